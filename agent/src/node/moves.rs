@@ -270,10 +270,9 @@ impl Node {
                 self.moves.still.insert(owner.hash(), sender);
                 self.sched_step(sched::Input::Leave { claim: &claim });
             }
-            _ => {
-                // Who asks may have gone away.
-                let _ = sender.send(());
-            }
+            // The move was cancelled and the pod goes on writing: dropping the sender fails it.
+            Some(_) => {}
+            None => super::reply(sender, ()),
         }
         receiver
     }

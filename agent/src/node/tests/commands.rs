@@ -158,7 +158,11 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
                 _ => None,
             }));
             if let Some(owner) = moving.ordered.pop_first() {
-                let _ = give(rig, BeginMove { owner: owner.clone(), to: "n2".into() });
+                if let Err(reason) = give(rig, BeginMove { owner: owner.clone(), to: "n2".into() })
+                {
+                    moving.still.remove(&owner);
+                    return give(rig, EndMove { owner, result: Err(reason) });
+                }
                 let ended = give(rig, EndForMove { owner: owner.clone() });
                 moving.ended.insert(owner, ended);
             }
@@ -219,6 +223,16 @@ fn check(rig: &Rig) {
         let slot = claim.record.slot;
         assert!(writers.insert(slot), "here and on n2 a pod writes the files of kv.{slot}");
     }
+}
+
+#[test]
+fn a_cancelled_move_does_not_report_a_running_pod_as_stopped() {
+    let mut rig = Rig::new();
+    rig.run(&kv("")).unwrap();
+    rig.until("it runs", |rig| rig.pods().iter().any(|pod| pod.ready));
+    let owner = Owner { namespace: "default".into(), app: "kv".into(), slot: 0 };
+    let mut stopped = give(&mut rig, EndForMove { owner });
+    assert_eq!(stopped.try_recv(), Err(oneshot::error::TryRecvError::Closed));
 }
 
 #[test]

@@ -358,9 +358,8 @@ impl Slots<'_> {
         // From its own epoch: a higher one that somebody claims is nobody's but his.
         let held = self.files.get(&owner.hash()).ok_or("its files are gone")?;
         let epoch = held.epoch.saturating_add(1);
-        if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
-            leaving.to.clone_from(&to);
-        }
+        let leaving = self.moves.leaving.get_mut(&owner.hash()).ok_or("its move was cancelled")?;
+        leaving.to.clone_from(&to);
         Ok((to, epoch))
     }
 
