@@ -521,11 +521,11 @@ fn the_caller_stays_in_its_namespace() {
     assert_ne!(inner, before);
 }
 
-/// What `nft` prints of the table, where that program is installed.
-fn ruleset(node: &Node) -> Option<String> {
+/// What `nft` prints of the table.
+fn ruleset(node: &Node) -> String {
     node.space.run(|| {
-        let out = std::process::Command::new("nft").args(["list", "ruleset"]).output().ok()?;
-        Some(String::from_utf8_lossy(&out.stdout).into_owned())
+        let out = std::process::Command::new("nft").args(["list", "ruleset"]).output().unwrap();
+        String::from_utf8_lossy(&out.stdout).into_owned()
     })
 }
 
@@ -546,17 +546,13 @@ fn pods_go_out_through_their_host_and_reach_nothing_of_any_host() {
         });
         node.overlay().set_egress(true).unwrap();
     }
-    if let Some(rules) = ruleset(&net.nodes[0]) {
-        for rule in [
-            "masquerade",
-            "hook forward",
-            "reject with tcp reset",
-            "ct state established,related accept",
-        ] {
-            assert!(rules.contains(rule), "{rule}: {rules}");
-        }
-        assert_eq!(rules.matches("masquerade").count(), 2, "written anew, not added: {rules}");
+    let rules = ruleset(&net.nodes[0]);
+    for rule in ["masquerade", "hook forward", "reject with tcp reset", "ct direction reply accept"]
+    {
+        assert!(rules.contains(rule), "{rule}: {rules}");
     }
+    net.nodes[0].space.run(|| netshim::nft::apply(&[]).unwrap());
+    assert_eq!(ruleset(&net.nodes[0]), rules, "written anew, not added");
     let outside = net.switch.run(current_netns);
     let (server, thread) = udp_echo(&outside, Ipv4Addr::new(10, 99, 0, 200));
     let listener = net.switch.run(|| TcpListener::bind("10.99.0.200:0").unwrap());

@@ -46,6 +46,10 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
     }
     run::install(&[
         ("ip", "iproute2"),
+        ("nft", "nftables"),
+        // An ACME server, and certificates of users.
+        ("pebble", "pebble"),
+        ("openssl", "openssl"),
         // What `initd`'s tests of state disks make, to be known or refused.
         ("mkfs.ext4", "e2fsprogs"),
         ("mkfs.vfat", "dosfstools"),
