@@ -14,6 +14,9 @@ use crate::why::SlotWhy;
 /// What a spec would change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
+    /// By app, a port or host name that it holds against this spec. The agent fills it in.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub conflicts: BTreeMap<String, String>,
     /// Pods that stay as they are.
     pub stay: u32,
     /// Pods that end: of another version, or one too many.

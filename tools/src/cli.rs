@@ -1,6 +1,7 @@
 //! The arguments of `quelea`.
 
 mod apps;
+mod ingress;
 mod nodes;
 mod objects;
 pub(crate) mod spellings;
@@ -10,6 +11,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub use apps::*;
+pub use ingress::*;
 pub use nodes::*;
 pub use objects::*;
 
@@ -249,6 +251,9 @@ pub enum Command {
     /// Show the pods' network: who is reached, and who is not by whose rule
     #[command(subcommand)]
     Net(Net),
+    /// List published host names and their certificates; configure ACME
+    #[command(subcommand)]
+    Ingress(Ingress),
     /// List the files that outlive their pods, and delete them
     #[command(subcommand)]
     Volume(VolumeAction),

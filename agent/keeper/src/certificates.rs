@@ -1,135 +1,118 @@
-//! Where each certificate comes from: the flock's own authority, or a secret of an operator.
+//! Where each host's certificate comes from: ACME, the flock's own authority, or a secret.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::opener::Opener;
 use gossip::Record;
-use ingress::authority::{Authority, Failed, RENEW_S};
-use ingress::certificate::{self, Certificate};
+use ingress::authority::{Authority, RENEW_S, VALID_S};
+use ingress::certificate;
+use ingress::x509::KeyError;
 
-/// A certificate that is wanted.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Source {
-    pub hosts: Vec<String>,
-    pub issuer: Issuer,
-}
-
-/// Who signs it.
-#[derive(Clone)]
+/// The source of a certificate.
+#[derive(Clone, PartialEq)]
 pub enum Issuer {
+    Acme,
     /// The flock's own authority.
-    Flock,
-    /// An operator has put certificate and key into a secret.
-    Secret {
-        /// `NAMESPACE/NAME`.
-        name: String,
-        record: Record,
-        /// Keys that had no room beside it.
-        pages: Vec<Record>,
-        /// Nodes that may hand on its key.
-        holders: Vec<(String, SocketAddr)>,
-    },
-    /// Why there is none.
-    Missing(String),
+    Internal,
+    /// A secret with certificate and key, or why it is missing.
+    Secret(Result<Secret, String>),
 }
 
-/// The nearest nodes change all the time, and no certificate with them.
-impl PartialEq for Issuer {
+/// A sealed value and the means to open it.
+#[derive(Clone)]
+pub struct Secret {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    pub record: Record,
+    /// Keys that had no room beside it.
+    pub pages: Vec<Record>,
+    /// Nodes that may hand on its key.
+    pub holders: Vec<(String, SocketAddr)>,
+}
+
+/// The nearest holders change all the time, and no certificate with them.
+impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Flock, Self::Flock) => true,
-            (Self::Secret { record, pages, .. }, Self::Secret { record: r, pages: p, .. }) => {
-                record == r && pages == p
-            }
-            (Self::Missing(one), Self::Missing(other)) => one == other,
-            _ => false,
-        }
+        self.record == other.record && self.pages == other.pages
     }
 }
 
-impl fmt::Debug for Issuer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Flock => write!(f, "the flock's authority"),
-            Self::Secret { name, .. } => write!(f, "the secret {name}"),
-            Self::Missing(why) => write!(f, "nobody: {why}"),
-        }
-    }
-}
+/// Chain and key in PEM, and the expiry time.
+type Bundle = (String, u64);
 
-/// Certificates that were made or opened.
+/// Issues internal certificates and opens secrets.
 pub(crate) struct Certificates {
     opener: Arc<Opener>,
     secret: [u8; 32],
     flock: String,
     /// Made when it is first needed: it takes milliseconds.
     authority: Option<Authority>,
-    /// Those of the flock's authority, and when each ends.
-    issued: BTreeMap<Vec<String>, (u64, String)>,
+    /// By host, the last usable certificate and its source.
+    current: BTreeMap<String, (Issuer, Bundle)>,
 }
 
 impl Certificates {
     pub(crate) fn new(opener: Arc<Opener>, secret: [u8; 32], flock: String) -> Self {
-        Self { opener, secret, flock, authority: None, issued: BTreeMap::new() }
+        Self { opener, secret, flock, authority: None, current: BTreeMap::new() }
     }
 
-    /// All that can be had; `told` gets the end of each, or what is wrong.
+    pub(crate) fn retain(&mut self, hosts: &BTreeMap<String, Issuer>) {
+        self.current.retain(|host, _| hosts.contains_key(host));
+    }
+
+    /// The certificate to serve, and any error. The last usable one stays while its successor is
+    /// pending or broken; so does an expired one, which browsers at least explain.
     pub(crate) fn get(
         &mut self,
-        wanted: &[Source],
-        told: &mut BTreeMap<Vec<String>, Result<u64, String>>,
-    ) -> Vec<Certificate> {
-        self.issued.retain(|hosts, _| wanted.iter().any(|source| source.hosts == *hosts));
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-        let mut all = Vec::new();
-        for Source { hosts, issuer } in wanted {
-            let got = match issuer {
-                Issuer::Flock => self.issue(hosts, now_s).map_err(|error| error.to_string()),
-                Issuer::Secret { name, record, pages, holders } => {
-                    let opened = self.opener.open_record(record, pages, holders);
-                    opened.and_then(|pem| {
-                        let until_s = certificate::check(&pem, hosts);
-                        let until_s = until_s.map_err(|bad| format!("the secret {name} {bad}"))?;
-                        Ok((until_s, String::from_utf8_lossy(&pem).into_owned()))
-                    })
-                }
-                Issuer::Missing(why) => Err(why.clone()),
-            };
-            let end = got.map(|(until_s, pem)| {
-                // One that has ended is given all the same: browsers say so, where a closed connection would say nothing.
-                all.push(Certificate { hosts: hosts.clone(), pem });
-                until_s
-            });
-            let ended = |until_s: &u64| *until_s <= now_s;
-            let end = match (end, issuer) {
-                (Ok(until_s), Issuer::Secret { name, .. }) if ended(&until_s) => {
-                    let days = (now_s - until_s) / 86_400;
-                    Err(format!("the certificate in the secret {name} ended {days} days ago"))
-                }
-                (end, _) => end,
-            };
-            told.insert(hosts.clone(), end);
+        host: &str,
+        issuer: &Issuer,
+        acme: acme::Status,
+        now_s: u64,
+    ) -> (Option<&Bundle>, Option<String>) {
+        let known = self.current.get(host).filter(|(source, _)| source == issuer);
+        let fresh = |until_s: &u64| (now_s + RENEW_S..=now_s + VALID_S).contains(until_s);
+        let new = match (issuer, known) {
+            (Issuer::Acme, _) => Ok(acme.certificate),
+            (Issuer::Internal, Some((_, (_, until_s)))) if fresh(until_s) => Ok(None),
+            (Issuer::Internal, _) => self.issue(host, now_s).map(Some).map_err(|e| e.to_string()),
+            (Issuer::Secret(_), Some(_)) => Ok(None),
+            (Issuer::Secret(Ok(secret)), None) => self.load(host, secret).map(Some),
+            (Issuer::Secret(Err(why)), None) => Err(why.clone()),
+        };
+        let error = new.as_ref().err().cloned().or(acme.error);
+        if let Ok(Some(bundle)) = new {
+            self.current.insert(host.to_owned(), (issuer.clone(), bundle));
         }
-        all
+        let bundle = self.current.get(host).map(|(_, bundle)| bundle);
+        let expired = bundle.and_then(|(_, until_s)| now_s.checked_sub(*until_s)).map(|age_s| {
+            let days = age_s / 86_400;
+            match issuer {
+                Issuer::Secret(Ok(Secret { name, .. })) => format!("the certificate expired {days} days ago: give a new one by `quelea secret set {name}`"),
+                _ => format!("the certificate expired {days} days ago by this node's clock"),
+            }
+        });
+        (bundle, error.or(expired))
     }
 
-    fn issue(&mut self, hosts: &[String], now_s: u64) -> Result<(u64, String), Failed> {
-        if let Some((until_s, pem)) = self.issued.get(hosts)
-            && now_s + RENEW_S < *until_s
-        {
-            return Ok((*until_s, pem.clone()));
-        }
+    pub(crate) fn open(&self, secret: &Secret) -> Result<Vec<u8>, String> {
+        let value = self.opener.open_record(&secret.record, &secret.pages, &secret.holders)?;
+        Ok(value.to_vec())
+    }
+
+    fn load(&self, host: &str, secret: &Secret) -> Result<Bundle, String> {
+        let pem = self.open(secret)?;
+        let until_s = certificate::check(&pem, &[host.to_owned()]);
+        let until_s = until_s.map_err(|bad| format!("the secret {} {bad}", secret.name))?;
+        Ok((String::from_utf8_lossy(&pem).into_owned(), until_s))
+    }
+
+    fn issue(&mut self, host: &str, now_s: u64) -> Result<Bundle, KeyError> {
         let authority = match self.authority.take() {
             Some(authority) => authority,
             None => Authority::new(&self.secret, &self.flock)?,
         };
-        let pem = self.authority.insert(authority).issue(hosts, now_s)?;
-        let issued = (now_s + ingress::authority::VALID_S, pem);
-        self.issued.insert(hosts.to_vec(), issued.clone());
-        Ok(issued)
+        Ok((self.authority.insert(authority).issue(&[host.to_owned()], now_s)?, now_s + VALID_S))
     }
 }

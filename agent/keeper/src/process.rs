@@ -55,6 +55,7 @@ impl Process {
         &mut self,
         setup: Setup,
         ports: &[u16],
+        counters: Option<BorrowedFd<'_>>,
     ) -> io::Result<BTreeMap<u16, String>> {
         self.reap();
         let here =
@@ -63,7 +64,9 @@ impl Process {
             Some(control) => control,
             None => {
                 self.given = None;
-                self.find(&setup)?
+                let mut control = self.find(&setup)?;
+                counters.map_or(Ok(()), |file| control.count(file))?;
+                control
             }
         };
         if self.given.as_ref() != Some(&setup) {

@@ -7,8 +7,7 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Json;
 use axum::routing::get;
-use client::types::{Flow, NetPeer, Trace};
-use ingress::names::Name;
+use client::types::{Flow, IngressRoute, NetPeer, Trace};
 use netshim::names::Directory;
 use netshim::service::{self, Kept, Place};
 use records::Grants;
@@ -40,12 +39,12 @@ async fn peers(State(shared): State<Shared>) -> Answer<Vec<NetPeer>> {
     Ok(Json(peers.into_iter().map(view).collect()))
 }
 
-/// Host names that this node answers.
+/// The flock's host names, with this node's state of each.
 async fn ingress(
     State(shared): State<Shared>,
     Extension(grants): Extension<Grants>,
-) -> Answer<Vec<Name>> {
-    Ok(Json(shared.core.read(move |node| node.web_names(&grants)).await?))
+) -> Answer<Vec<IngressRoute>> {
+    Ok(Json(shared.core.read(move |node| node.web_routes(&grants)).await?))
 }
 
 /// Whom browsers have to trust for names with `tls = "internal"`.

@@ -220,6 +220,6 @@ impl Node {
         }
         self.overlay_dirty = true;
         self.peers.changed();
-        self.names.changed();
+        self.ingress_changed();
     }
 }

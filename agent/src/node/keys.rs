@@ -47,6 +47,7 @@ impl Node {
         self.keys = ring;
         let stand = self.keys_view();
         if changed {
+            self.ingress_changed();
             let accepts: Vec<String> = stand.accepts.iter().map(u8::to_string).collect();
             let accepts = accepts.join(" and ");
             self.event("keys", format!("gossip key {} is used; accepted: {accepts}", stand.uses));

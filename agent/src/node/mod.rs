@@ -442,6 +442,7 @@ impl Node {
             self.alone_us,
             self.peers.next_deadline(),
             self.names.next_deadline(),
+            self.names.ports.web.next_deadline(self.clock.now_us()),
             Some(self.machine.next_deadline()),
             (self.unpublished || self.overlay_dirty || !self.todo.is_empty()).then_some(0),
         ]
@@ -542,9 +543,9 @@ impl Node {
         self.unpublished = true;
     }
 
-    /// Labels that operators gave this node while it ran.
-    fn given_labels(&self) -> BTreeMap<String, String> {
-        let record = self.signed_record(&Key::Labels(&self.config.name).to_string());
+    /// Labels that operators gave a node while it ran.
+    fn given_labels(&self, node: &str) -> BTreeMap<String, String> {
+        let record = self.signed_record(&Key::Labels(node).to_string());
         let body = record.and_then(|record| record.body);
         let given = body.and_then(|body| NodeLabels::decode(&body).ok());
         given.unwrap_or_default().labels
@@ -559,7 +560,7 @@ impl Node {
             label_from.insert("arch".into(), "measured".into());
             host::arch().into()
         });
-        for (key, value) in self.given_labels() {
+        for (key, value) in self.given_labels(&self.config.name) {
             label_from.insert(key.clone(), "an operator".into());
             labels.insert(key, value);
         }

@@ -30,6 +30,10 @@ const RETRY_FIRST_US: u64 = 5_000_000;
 const RETRY_LAST_US: u64 = 300_000_000;
 /// Apps that a condition names, and ports of each; it is told to the whole flock.
 const NAMED_MAX: usize = 5;
+/// A longer condition is cut: the node's record is bounded.
+const CONDITION_BYTES_MAX: usize = 1200;
+/// Stands between an app and its errors in the condition.
+const UNREACHED: &str = " is not reached by this node: ";
 
 /// What this node publishes.
 #[derive(Default)]
@@ -244,13 +248,12 @@ fn words(refused: &BTreeMap<App, Vec<String>>) -> String {
     };
     let of = |((namespace, app), why): (&App, &Vec<String>)| {
         let some = why.get(..NAMED_MAX).unwrap_or(why).join("; ");
-        format!(
-            "{namespace}/{app} is not reached by this node: {some}{}",
-            more(why.len(), "of its ports")
-        )
+        format!("{namespace}/{app}{UNREACHED}{some}{}", more(why.len(), "of its ports"))
     };
     let named: Vec<String> = refused.iter().take(NAMED_MAX).map(of).collect();
-    named.join("; ") + &more(refused.len(), "apps")
+    let mut named = named.join("; ");
+    named.truncate(named.floor_char_boundary(CONDITION_BYTES_MAX));
+    named + &more(refused.len(), "apps")
 }
 
 impl Node {
@@ -274,7 +277,7 @@ impl Node {
             claims.extend(of_app.map(|publish| Claim { since_ms, app, publish, address }));
         }
         let Settled { given: wanted, web, mut refused } = settle(&mut claims);
-        let web = self.web_wanted(&web);
+        let web = self.web_plan(&web);
         for (app, why) in self.names.ports.taken().into_iter().chain(self.names.ports.web.closed())
         {
             refused.entry(app).or_default().extend(why);
@@ -336,9 +339,6 @@ impl Node {
                     .into(),
             ));
         }
-        if let Some(publish) = spec.publish.iter().find(|publish| publish.web.is_some()) {
-            self.check_ingress(publish)?;
-        }
         let others =
             self.specs.iter().filter(|((n, a), _)| (n.as_str(), a.as_str()) != (namespace, app));
         for ((namespace, app), other) in others {
@@ -351,6 +351,19 @@ impl Node {
                     ),
                 ));
             }
+        }
+        if let Some(publish) = spec.publish.iter().find(|publish| publish.web.is_some()) {
+            self.check_ingress(publish)?;
+        }
+        self.conflicts(&spec).pop_first().map_or(Ok(()), |(_, reason)| Err((409, reason)))
+    }
+
+    /// By `NAMESPACE/APP`, a port or host name of `spec` that this other app has.
+    pub(super) fn conflicts(&self, spec: &sched::Spec) -> BTreeMap<String, String> {
+        let mut conflicts = BTreeMap::new();
+        for (namespace, app) in
+            self.specs.keys().filter(|(n, a)| (n, a) != (&spec.namespace, &spec.app))
+        {
             let Some(theirs) = self.sched.spec_of(namespace, app) else { continue };
             for port in &spec.publish {
                 let both =
@@ -365,14 +378,13 @@ impl Node {
                             (port.name(), "choose another port, or nodes or an address of its own")
                         }
                     };
-                    return Err((
-                        409,
-                        format!("{name} is published by {namespace}/{app} already: {way_out}"),
-                    ));
+                    let reason =
+                        format!("{name} is published by {namespace}/{app} already: {way_out}");
+                    conflicts.entry(format!("{namespace}/{app}")).or_insert(reason);
                 }
             }
         }
-        Ok(())
+        conflicts
     }
 
     /// Whether a node, maybe one to come, satisfies both.

@@ -13,7 +13,11 @@ use super::{Node, Stored};
 impl Node {
     /// A record that is no app is another now; no body: it is deleted, or void.
     pub(super) fn view_record(&mut self, key: &str, body: Option<&[u8]>) {
-        match Key::parse(key) {
+        let key = Key::parse(key);
+        if let Some(Key::Ingress | Key::Certificate(..) | Key::NodeKey(_) | Key::Labels(_)) = key {
+            self.ingress_changed();
+        }
+        match key {
             Some(Key::ImageName(reference)) => self.image_name_record(reference, body),
             Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
                 self.value_changed(namespace, name);
@@ -33,7 +37,7 @@ impl Node {
                 self.overlay_dirty = true;
                 self.names.changed();
             }
-            Some(Key::App(..) | Key::Rollout(..)) | None => {}
+            Some(Key::App(..) | Key::Rollout(..) | Key::Ingress | Key::Certificate(..)) | None => {}
             // What the node says of itself is made of what the map holds then.
             Some(_) => self.publish(),
         }
@@ -47,6 +51,14 @@ impl Node {
                     self.remembered(&record);
                 }
                 let serves = !record.in_maintenance();
+                let same = |old: &NodeRecord| {
+                    old.labels == record.labels
+                        && old.addresses == record.addresses
+                        && old.in_maintenance() != serves
+                };
+                if !self.nodes.get(name).is_some_and(same) {
+                    self.ingress_changed();
+                }
                 let before = self.nodes.insert(name.to_owned(), record);
                 if before.is_some_and(|before| before.in_maintenance() == serves) {
                     // Its pods are not ready any more, or again.
@@ -172,6 +184,6 @@ impl Node {
     pub(crate) fn plan(&mut self, body: &[u8]) -> Result<sched::Plan, String> {
         let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
         let app = wiring::read(&submission.namespace, &submission.app, body)?;
-        Ok(self.sched.plan(&app.spec))
+        Ok(sched::Plan { conflicts: self.conflicts(&app.spec), ..self.sched.plan(&app.spec) })
     }
 }

@@ -179,8 +179,10 @@ impl Node {
         for refused in self.names.ports.refused(namespace, app) {
             text.push_str(&format!("\n{}: {refused}", self.config.name));
         }
-        for nowhere in self.published_nowhere(namespace, app) {
-            text.push_str(&format!("\n{nowhere}"));
+        for line in
+            [self.published_nowhere(namespace, app), self.publish_notes(namespace, app)].concat()
+        {
+            text.push_str(&format!("\n{line}"));
         }
         why.known.then(|| Why { coordinator: why.coordinator.clone(), text })
     }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
+mod acme;
 mod api;
 mod apps;
 mod backup;
@@ -13,6 +14,7 @@ mod bad_input;
 mod containers;
 mod falls;
 mod images;
+mod ingress;
 mod join;
 mod keys;
 mod life;

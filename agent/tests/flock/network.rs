@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Flock, QUELEA, eventually, hello_spec, pids_with};
+use crate::support::{Flock, QUELEA, eventually, hello_spec};
 
 fn named(name: &str, replicas: u32, more: &str) -> String {
     hello_spec(replicas, more).replacen("\"hello\"", &format!("\"{name}\""), 1)
@@ -155,67 +155,6 @@ fn the_world_asks_any_node_and_a_lost_one_costs_a_second() {
     assert!(seen["failed"].as_u64().unwrap() <= 4, "more than were in flight: {seen}");
     assert!(seen["longest_ms"].as_f64().unwrap() <= 1_500.0, "{seen}");
     assert!(seen["from"].as_object().unwrap().len() >= 2, "both had served: {seen}");
-}
-
-#[test]
-fn a_host_name_is_answered_by_https_on_every_node() {
-    let flock = Flock::up("https", 2);
-    // Its pods hear nobody of the flock; clients from outside come through an ingress.
-    let publish = "[allow]\nfrom = [\"10.77.0.0/16\"]\n[[publish]]\nhost = \"shop.test\"\nto = 8080\ntls = \"internal\"\n";
-    flock.ok(&["run", &flock.file("web.toml", &named("web", 1, publish))]);
-    let api = flock.run_dir().join("nodes/n1/run/api.sock").display().to_string();
-    let url = "http://n1/v1/net/ingress/authority";
-    let ca = Command::new("curl").args(["-sS", "--unix-socket", &api, url]).output().unwrap();
-    let ca: String = serde_json::from_slice(&ca.stdout).unwrap();
-    let ca = flock.file("ca.pem", &ca);
-    let ask = |node: u8, url: &str| {
-        let at = |port: u16| format!("shop.test:{port}:10.77.0.{node}");
-        let (https, http) = (at(443), at(80));
-        let resolved = ["--resolve", &https, "--resolve", &http];
-        let args = [&["curl", "-sSi", "--max-time", "5", "--cacert", &ca][..], &resolved, &[url]];
-        outside(&flock, &args.concat())
-    };
-    // One of the two has no replica.
-    for node in 1..=2 {
-        let mut said = String::new();
-        eventually(&format!("n{node} answers"), || {
-            said = ask(node, "https://shop.test/");
-            said.contains("hello from web.0 ")
-        });
-        assert!(said.starts_with("HTTP/2 200"), "{said}");
-        let said = ask(node, "http://shop.test/x?y");
-        assert!(said.contains("308") && said.contains("https://shop.test/x?y"), "{said}");
-    }
-    // The process has no rights, and goes on without its agent.
-    let ingress = pids_with("quelea-ingress ingress");
-    assert_eq!(ingress.len(), 2, "one on each node");
-    for pid in &ingress {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        for line in [
-            "CapEff:\t0000000000000000",
-            "CapBnd:\t0000000000000000",
-            "NoNewPrivs:\t1",
-            "Seccomp:\t2",
-        ] {
-            assert!(status.contains(line), "{line}: {status}");
-        }
-        assert!(!status.contains("Uid:\t0\t"), "{status}");
-    }
-    let agent = format!("quelead agent --config {}", flock.run_dir().join("nodes/n1").display());
-    let [killed] = pids_with(&agent)[..] else { panic!("one agent on n1") };
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(killed), nix::sys::signal::SIGKILL).unwrap();
-    eventually("another agent runs", || pids_with(&agent).iter().any(|pid| *pid != killed));
-    eventually("n1 answers again", || ask(1, "https://shop.test/").contains("hello from web.0 "));
-    assert_eq!(pids_with("quelea-ingress ingress"), ingress, "no connection was lost with it");
-    let other = flock.file("other.toml", &named("other", 1, publish));
-    let refused = flock.say(&["run", &other]);
-    assert!(
-        refused.err.contains("shop.test is published by default/web already"),
-        "{}",
-        refused.err
-    );
-    flock.ok(&["rm", "web"]);
-    eventually("nothing is left of it", || pids_with("quelea-ingress ingress").is_empty());
 }
 
 /// `0` or `1` of the database says that it is the one that writes: the one whose `lead-N` answers.

@@ -12,6 +12,8 @@
 //! | `c/<ns>/<name>` | a config object | operators with `deploy` | their clocks | names | until deleted; the deletion for ever |
 //! | one of `s/`, `x/`, `c/`, then `/a.<n>` or `/b.<n>` | a chunk of its body: [`crate::chunks`] | who may write that | their clocks | 2 MiB each | until the next version; the deletion for ever |
 //! | `l/<node>` | labels that operators gave the node | operators with `node` | their clocks | nodes | until deleted; the deletion for ever |
+//! | `g/ingress` | settings of ingress and ACME | operators with `node` | their clocks | one | for ever |
+//! | `e/<node>/<slot>` | an ACME certificate with its sealed key, or an order | the node | its counter | 8 certificates a host | until it expires |
 //! | `n/<node>` | what the node is and has | the node | its counter | nodes | until its key goes |
 //! | `p/<node>` | its claim to pod addresses | the node | its counter | nodes | until its key goes |
 //! | `a/<node>/<seat>` | the pod on that seat | the node | its counter | [`SEATS_MAX`] a node | while the pod is there |
@@ -27,7 +29,7 @@ pub const AUTHORITY: &str = "ca";
 /// Seats of a node: more pods than these never run at once there.
 pub const SEATS_MAX: u32 = 1024;
 /// Keys whose deletions are kept for ever: what operators and the authority deleted must not come back from any disk.
-pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/"];
+pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -76,6 +78,10 @@ pub enum Key<'a> {
     Registry(&'a str),
     /// `l/<node>`
     Labels(&'a str),
+    /// `g/ingress`
+    Ingress,
+    /// `e/<node>/<slot>`
+    Certificate(&'a str, &'a str),
     /// `n/<node>`
     Node(&'a str),
     /// `p/<node>`
@@ -130,6 +136,11 @@ impl<'a> Key<'a> {
             }
             "m" => Key::Registry(rest),
             "l" => Key::Labels(one(rest)?),
+            "g" if rest == "ingress" => Key::Ingress,
+            "e" => {
+                let (node, slot) = two(rest)?;
+                Key::Certificate(node, one(slot)?)
+            }
             "n" => Key::Node(one(rest)?),
             "p" => Key::Prefix(one(rest)?),
             "a" => {
@@ -158,10 +169,12 @@ impl<'a> Key<'a> {
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
             Key::Sealed(namespace, _) => Writer::Operator(Verb::Secret, Some(namespace)),
-            Key::Labels(_) => Writer::Operator(Verb::Node, None),
-            Key::Node(node) | Key::Prefix(node) | Key::Claim(node, _) | Key::Rollout(.., node) => {
-                Writer::Node(node)
-            }
+            Key::Labels(_) | Key::Ingress => Writer::Operator(Verb::Node, None),
+            Key::Node(node)
+            | Key::Prefix(node)
+            | Key::Claim(node, _)
+            | Key::Rollout(.., node)
+            | Key::Certificate(node, _) => Writer::Node(node),
         }
     }
 }
@@ -175,6 +188,7 @@ impl Key<'_> {
         let checked = match self {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
+            Key::Ingress => crate::IngressSettings::decode(body).map(drop),
             Key::Labels(_) => {
                 let labels = NodeLabels::decode(body).map_err(|error| error.to_string())?.labels;
                 return check_labels(&labels);
@@ -197,10 +211,15 @@ impl Key<'_> {
                 (("set", "delete"), format!("config/{namespace}/{name}"))
             }
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
+            Key::Ingress => (("set", "delete"), "ingress".into()),
             Key::Labels(node) => (("label", "unlabel"), format!("node/{node}")),
             Key::NodeKey(name) => (("certify", "evict"), format!("node/{name}")),
             Key::OperatorKey(name) => (("certify", "remove"), format!("operator/{name}")),
-            Key::Node(_) | Key::Prefix(_) | Key::Claim(..) | Key::Rollout(..) => return None,
+            Key::Node(_)
+            | Key::Prefix(_)
+            | Key::Claim(..)
+            | Key::Rollout(..)
+            | Key::Certificate(..) => return None,
         };
         Some((if deleted { gone } else { written }, what))
     }
@@ -217,6 +236,8 @@ impl std::fmt::Display for Key<'_> {
             Key::Config(namespace, name) => write!(f, "c/{namespace}/{name}"),
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
+            Key::Ingress => write!(f, "g/ingress"),
+            Key::Certificate(node, slot) => write!(f, "e/{node}/{slot}"),
             Key::Node(node) => write!(f, "n/{node}"),
             Key::Prefix(node) => write!(f, "p/{node}"),
             Key::Claim(node, seat) => write!(f, "a/{node}/{seat}"),
@@ -239,6 +260,8 @@ mod tests {
             Key::Sealed("shop", "db"),
             Key::Config("shop", "nginx"),
             Key::Registry("ghcr.io/acme"),
+            Key::Ingress,
+            Key::Certificate("n1", "0a-1"),
             Key::Labels("n1"),
             Key::Node("n1"),
             Key::Prefix("n1"),

@@ -6,6 +6,7 @@
 //! | `/info`    | the same as JSON                                                        |
 //! | `/peers`   | JSON: every other replica, what it answered to `/info`, and in how long |
 //! | `/visits`  | how often this was asked: counted in a file of `$DATA`, on its disk before it is answered, or, where `$DATABASE` is a URL, there |
+//! | `/kilobyte` | 1,024 bytes, not logged: for benchmarks                                |
 //! | `/healthz` | `ok`                                                                    |
 //!
 //! `hello get URL` makes one request and prints the body, for images that hold nothing else. `hello flood BYTES` writes numbered
@@ -163,11 +164,12 @@ async fn answer(
     info: &Info,
 ) -> Response<Full<Bytes>> {
     // Probes come every second and would drown the rest.
-    if request.uri().path() != "/healthz" {
+    if !matches!(request.uri().path(), "/healthz" | "/kilobyte") {
         log(&format!("{} {} from {}", request.method(), request.uri().path(), from.ip()));
     }
     let (status, kind, body) = match (request.method(), request.uri().path()) {
-        (&Method::GET, "/") => (StatusCode::OK, "text/plain", info.line()),
+        (&Method::GET, "/kilobyte") => (StatusCode::OK, "text/plain", "x".repeat(1024)),
+        (&Method::GET | &Method::POST, "/") => (StatusCode::OK, "text/plain", info.line()),
         (&Method::GET, "/healthz") => (StatusCode::OK, "text/plain", "ok\n".into()),
         (&Method::GET, "/info") => (StatusCode::OK, "application/json", json(info)),
         (&Method::GET, "/visits") => match visits(from).await {

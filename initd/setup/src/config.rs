@@ -9,6 +9,7 @@
 //! state = "/var/lib/quelea"          # images, records, boot counter
 //! run = "/run/quelea"                # sockets, pods, mounts; PID 1 leaves there what it found
 //! maintenance = false                # start without pods and wait for an operator
+//! dev = false                        # of `quelea dev`: no public CA reaches it, so certificates are internal
 //! [labels]                           # over those of `labels`, the kernel command line, the network, in this order
 //! row = "a"
 //! rack = "a3"
@@ -82,6 +83,9 @@ pub struct NodeFile {
     /// Start without pods and wait for an operator.
     #[serde(default, deserialize_with = "spellings::truth")]
     pub maintenance: bool,
+    /// A node of `quelea dev`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dev: bool,
     /// Failure domains and whatever else placement may ask for.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -116,6 +120,7 @@ impl Default for NodeFile {
             state: default_state(),
             run: default_run(),
             maintenance: false,
+            dev: false,
             labels: BTreeMap::new(),
             capacity: Capacity::default(),
             ports: Ports::default(),
@@ -130,6 +135,8 @@ impl Default for NodeFile {
 /// What a node goes by: its file, and what the machine found out where that is silent.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
+    /// A node of `quelea dev`.
+    pub dev: bool,
     pub name: String,
     /// The address at which peers reach this machine.
     pub address: IpAddr,
@@ -377,6 +384,7 @@ impl NodeFile {
             ports: self.ports.clone(),
             images: self.images.clone(),
             registry: self.registry.clone(),
+            dev: self.dev,
             grants: self.grants.clone(),
         })
     }

@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 
-use crate::der;
 use crate::routes::covering;
+use crate::x509::Summary;
 
 /// What the ingress process is given. No `Debug`: it holds a key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,5 +96,7 @@ pub fn check(pem: &[u8], hosts: &[String]) -> Result<u64, Bad> {
     if let Some(host) = hosts.iter().find(|host| !covered(host)) {
         return Err(Bad::OtherNames(names, host.clone()));
     }
-    der::not_after(own).ok_or_else(|| Bad::Unreadable("it has no end".into()))
+    Summary::of_der(own)
+        .map(|summary| summary.not_after_s)
+        .ok_or_else(|| Bad::Unreadable("it has no end".into()))
 }

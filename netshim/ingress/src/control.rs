@@ -76,6 +76,14 @@ impl Control {
         self.ask(&Order { serve: Some(setup), ..Order::default() }, &[]).map(drop)
     }
 
+    /// Gives it the file of [`crate::counters`].
+    ///
+    /// # Errors
+    /// It has gone.
+    pub fn count(&mut self, file: BorrowedFd<'_>) -> io::Result<()> {
+        self.ask(&Order { counters: true, ..Order::default() }, &[file]).map(drop)
+    }
+
     /// Gives it listening sockets, each with its port and whether it is for HTTPS.
     ///
     /// # Errors
@@ -108,6 +116,8 @@ pub fn bind(port: u16) -> io::Result<OwnedFd> {
             io::ErrorKind::AddrInUse => Err(error),
             _ => of((Ipv4Addr::UNSPECIFIED, port).into()),
         })?;
+    // Connections queue here while the process is replaced. The kernel caps it at somaxconn.
+    rustix::net::listen(&listener, i32::MAX)?;
     listener.set_nonblocking(true)?;
     Ok(listener.into())
 }

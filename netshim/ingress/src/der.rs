@@ -44,20 +44,17 @@ pub(crate) fn read(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, content, rest))
 }
 
-/// When a certificate ends, in seconds since 1970.
-pub(crate) fn not_after(certificate: &[u8]) -> Option<u64> {
-    let (_, whole, _) = read(certificate)?;
-    let (_, mut rest, _) = read(whole)?;
-    // An optional version, the number, the algorithm and the issuer stand before it.
-    let (tag, _, after) = read(rest)?;
-    if tag == 0xa0 {
-        rest = after;
-    }
-    for _ in 0..3 {
-        rest = read(rest)?.2;
-    }
-    let (_, validity, _) = read(rest)?;
-    let (tag, text, _) = read(read(validity)?.2)?;
+/// Tags and contents of consecutive values.
+pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (tag, content, rest) = read(bytes)?;
+        bytes = rest;
+        Some((tag, content))
+    })
+}
+
+/// Seconds since 1970.
+pub(crate) fn read_time(tag: u8, text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let (year, rest) = match tag {
         UTC_TIME => {

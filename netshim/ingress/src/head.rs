@@ -25,17 +25,16 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const FORWARDED: [HeaderName; 9] = [
-    header::FORWARDED,
-    FORWARDED_FOR,
-    FORWARDED_HOST,
-    FORWARDED_PROTO,
-    HeaderName::from_static("x-forwarded-port"),
-    HeaderName::from_static("x-forwarded-prefix"),
-    HeaderName::from_static("x-forwarded-server"),
-    HeaderName::from_static("x-forwarded-ssl"),
-    HeaderName::from_static("x-real-ip"),
-];
+pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("client-cert");
+
+/// Whether only a proxy may set a header. CGI reads `X_Forwarded_For` as `X-Forwarded-For`.
+fn is_reserved(name: &str) -> bool {
+    if name.contains('_') {
+        return is_reserved(&name.replace('_', "-"));
+    }
+    name.starts_with("x-forwarded-")
+        || matches!(name, "forwarded" | "x-real-ip" | "client-cert" | "client-cert-chain")
+}
 
 /// The host name that a request is for, in lower case and without its port. `None`: it has none, or several, and servers disagree on which one counts.
 #[must_use]
@@ -100,20 +99,9 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 /// Says who asks, instead of what the client says of that.
 pub fn forward(headers: &mut HeaderMap, client: IpAddr, host: &HeaderValue, https: bool) {
-    for name in &FORWARDED {
-        headers.remove(name);
-    }
-    // `X_Forwarded_For` is the same to servers that make variables of headers (CGI).
-    let aliases: Vec<HeaderName> = headers
-        .keys()
-        .filter(|name| name.as_str().contains('_'))
-        .filter(|name| {
-            let plain = name.as_str().replace('_', "-");
-            FORWARDED.iter().any(|known| known.as_str() == plain)
-        })
-        .cloned()
-        .collect();
-    for name in aliases {
+    let forged: Vec<_> =
+        headers.keys().filter(|name| is_reserved(name.as_str())).cloned().collect();
+    for name in forged {
         headers.remove(name);
     }
     // An address is visible ASCII.
@@ -174,6 +162,8 @@ mod tests {
                 ("x-forwarded-for", "127.0.0.1"),
                 ("x-forwarded-for", "10.0.0.1"),
                 ("X_Forwarded_For", "127.0.0.1"),
+                ("x-forwarded-user", "admin"),
+                ("client-cert", ":AA==:"),
                 ("x-real-ip", "127.0.0.1"),
                 ("forwarded", "for=127.0.0.1"),
                 ("x-forwarded-proto", "https"),

@@ -20,7 +20,21 @@ pub(crate) enum Page {
     Broken,
     /// The client has sent nothing of its upload for long.
     Stalled,
+    /// The request body exceeds the route's limit.
+    TooLarge,
+    /// The route requires a client certificate.
+    NoCertificate,
+    /// The same, but the handshake was for another name.
+    Misdirected,
 }
+
+impl std::fmt::Display for Page {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.words().1)
+    }
+}
+
+impl std::error::Error for Page {}
 
 impl Page {
     fn words(self) -> (StatusCode, &'static str) {
@@ -34,6 +48,11 @@ impl Page {
             ),
             Self::Broken => {
                 (StatusCode::BAD_GATEWAY, "The app ended the connection without an answer.")
+            }
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "This request is too large."),
+            Self::NoCertificate => (StatusCode::FORBIDDEN, "This app needs a client certificate."),
+            Self::Misdirected => {
+                (StatusCode::MISDIRECTED_REQUEST, "This name needs a connection of its own.")
             }
             Self::Stalled => (StatusCode::REQUEST_TIMEOUT, "Nothing more of this request came."),
         }
@@ -67,5 +86,15 @@ pub(crate) fn redirect(host: &str, uri: &Uri) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(LOCATION, location);
+    response
+}
+
+/// The answer to any HTTP-01 challenge (RFC 8555, section 8.3). Only base64url is echoed.
+pub(crate) fn challenge(token: &str, thumbprint: &str) -> Response<Full<Bytes>> {
+    if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')) {
+        return Page::NoApp.response();
+    }
+    let mut response = Response::new(Full::from(format!("{token}.{thumbprint}")));
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("text/plain") });
     response
 }

@@ -24,19 +24,39 @@ pub struct Route {
     /// Clients that may ask: addresses and how many of their bits are fixed. `None`: everybody.
     #[serde(default)]
     pub from: Option<Vec<(Ipv4Addr, u8)>>,
+    /// The ingress answers HTTP-01 challenges for these hosts itself.
+    #[serde(default)]
+    pub acme: bool,
+    /// Clients need a certificate of this CA, in PEM.
+    #[serde(default)]
+    pub client_ca: Option<Arc<str>>,
+    #[serde(default)]
+    pub body_bytes_max: Option<u64>,
+    /// The app's slot in [`crate::counters`].
+    #[serde(default)]
+    pub slot: Option<usize>,
 }
 
 impl Route {
+    /// A route without restrictions.
+    #[must_use]
+    pub fn new(hosts: Vec<String>, path: String, app: String, to: SocketAddrV4) -> Self {
+        let (redirect, from, acme, client_ca, body_bytes_max, slot) = Default::default();
+        Self { hosts, path, app, to, redirect, from, acme, client_ca, body_bytes_max, slot }
+    }
+
     /// Whether a client may ask.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
-        let Some(ranges) = &self.from else { return true };
-        let IpAddr::V4(client) = client.to_canonical() else { return false };
-        let differ = |ip: Ipv4Addr| client.to_bits() ^ ip.to_bits();
-        ranges
-            .iter()
-            .any(|(ip, len)| differ(*ip).checked_shr(32 - u32::from(*len)).unwrap_or(0) == 0)
+        self.from.as_ref().is_none_or(|ranges| contains(ranges, client))
     }
+}
+
+pub(crate) fn contains(ranges: &[(Ipv4Addr, u8)], ip: IpAddr) -> bool {
+    let IpAddr::V4(ip) = ip.to_canonical() else { return false };
+    ranges
+        .iter()
+        .any(|(base, len)| (ip.to_bits() ^ base.to_bits()).leading_zeros() >= (*len).into())
 }
 
 /// All routes, by host name; those of one name with the longest path first.
@@ -60,6 +80,10 @@ impl Table {
         Self { hosts }
     }
 
+    pub(crate) fn uses_acme(&self, host: &str) -> bool {
+        self.hosts.get(host).is_some_and(|routes| routes.iter().any(|route| route.acme))
+    }
+
     /// The route of a request. A name of its own comes before a wildcard, also where only the latter has the path.
     #[must_use]
     pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
@@ -76,7 +100,8 @@ impl Table {
 
 /// A name, and the wildcard that covers it.
 pub(crate) fn covering(host: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    let wildcard = host.split_once('.').map(|(_, rest)| Cow::Owned(format!("*.{rest}")));
+    let wildcard =
+        host.split_once('.').into_iter().map(|(_, rest)| Cow::Owned(format!("*.{rest}")));
     [Cow::Borrowed(host)].into_iter().chain(wildcard)
 }
 
@@ -117,14 +142,8 @@ mod tests {
     use super::*;
 
     fn route(hosts: &[&str], path: &str, app: &str) -> Route {
-        Route {
-            hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
-            path: path.into(),
-            app: app.into(),
-            to: "10.0.0.1:80".parse().unwrap(),
-            redirect: false,
-            from: None,
-        }
+        let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
+        Route::new(hosts, path.into(), app.into(), "10.0.0.1:80".parse().unwrap())
     }
 
     #[test]

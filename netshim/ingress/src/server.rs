@@ -1,54 +1,30 @@
 //! The ingress process: some threads that serve, and one that listens to the agent.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
-use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use http_body_util::{Either, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{self, HeaderValue};
-use hyper::http::uri::{Authority, Scheme};
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode, Uri, Version};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::ServerConfig;
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 
-use crate::certificate;
-use crate::head;
-use crate::pages::{self, Page};
-use crate::routes::{Table, covering};
-use crate::upstream::{Pool, Upload};
+use crate::connection::{self, Server};
+use crate::counters::Counters;
+use crate::routes::Table;
+use crate::tls::Configs;
+use crate::upstream::Pool;
 use crate::wire::{self, Answer, Order, Setup};
 
 /// Connections of all clients, and of one address; one more is closed.
 const CONNECTIONS_MAX: u64 = 16_384;
 const CLIENT_CONNECTIONS_MAX: u32 = 1_024;
-/// A TLS handshake that takes longer is given up.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// From one request to the end of the next one's head.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The head of a request, and the longest line of it.
-const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Requests at once on one connection of HTTP/2.
-const STREAMS_MAX: u32 = 128;
-/// How often it is asked whether a silent client of HTTP/2 is still there.
-const PING_EVERY: Duration = Duration::from_secs(45);
+/// The default of [`Setup::client_timeout_ms`].
+const CLIENT_TIMEOUT_MS: u64 = 60_000;
 /// Pause after a connection could not be accepted: out of descriptors, for example.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// From one look for connections that nobody uses to the next.
@@ -58,99 +34,85 @@ const RETIRE_MAX: Duration = Duration::from_secs(3600);
 /// The stack of a thread; the kernel gives memory only for what is touched.
 const STACK_BYTES: usize = 1 << 20;
 
-type Reply = Response<Either<Full<Bytes>, Incoming>>;
-
-/// What requests are answered by.
+/// The current [`Setup`], ready for lookups.
 #[derive(Default)]
-struct Live {
-    routes: Table,
-    certificates: HashMap<String, Arc<CertifiedKey>>,
+pub(crate) struct Snapshot {
+    pub(crate) routes: Table,
+    pub(crate) tls: Configs,
+    pub(crate) thumbprint: String,
+    pub(crate) proxies: Vec<(Ipv4Addr, u8)>,
+    pub(crate) client_timeout: Duration,
 }
 
-impl Live {
-    /// A certificate that cannot be read is left out: the agent has looked at it before.
-    fn new(setup: Setup) -> Self {
-        let read = setup.certificates.iter().filter_map(|one| {
-            let key = certificate::read(one.pem.as_bytes()).ok()?;
-            Some(one.hosts.iter().map(move |host| (host.clone(), key.clone())))
-        });
-        Self { certificates: read.flatten().collect(), routes: Table::new(setup.routes) }
+impl Snapshot {
+    fn new(setup: Setup, previous: &Self) -> Self {
+        Self {
+            tls: Configs::new(&setup, &previous.tls),
+            routes: Table::new(setup.routes),
+            thumbprint: setup.thumbprint,
+            proxies: setup.proxies,
+            client_timeout: Duration::from_millis(
+                setup.client_timeout_ms.unwrap_or(CLIENT_TIMEOUT_MS),
+            ),
+        }
     }
 }
 
 /// What all threads share.
 #[derive(Default)]
-struct Shared {
-    live: RwLock<Arc<Live>>,
+pub(crate) struct Shared {
+    snapshot: RwLock<Arc<Snapshot>>,
+    pub(crate) counters: OnceLock<Arc<Counters>>,
     connections: AtomicU64,
-    /// Connections by address.
+    /// Connections by client.
     clients: Mutex<HashMap<IpAddr, u32>>,
 }
 
 impl Shared {
-    fn live(&self) -> Arc<Live> {
-        self.live.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Room for one more connection of a client.
-    fn place(self: &Arc<Self>, client: IpAddr) -> Option<Place> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.connections.load(Ordering::Relaxed) >= CONNECTIONS_MAX {
-            return None;
-        }
-        let own = clients.entry(client).or_default();
-        if *own >= CLIENT_CONNECTIONS_MAX {
-            return None;
-        }
-        *own += 1;
-        self.connections.fetch_add(1, Ordering::Relaxed);
-        Some(Place { shared: self.clone(), client })
+    fn permit(self: &Arc<Self>) -> Option<Permit> {
+        let before = self.connections.fetch_add(1, Ordering::Relaxed);
+        let permit = Permit { shared: self.clone(), client: None };
+        (before < CONNECTIONS_MAX).then_some(permit)
     }
 }
 
-/// A connection's place; it is free again when this goes.
-struct Place {
+/// Counts a connection against the limits until it is dropped.
+pub(crate) struct Permit {
     shared: Arc<Shared>,
-    client: IpAddr,
+    client: Option<IpAddr>,
 }
 
-impl Drop for Place {
+impl Permit {
+    /// Counts it for a client, too; `None` at that client's limit. In IPv6 a client is a /64.
+    pub(crate) fn of_client(mut self, client: IpAddr) -> Option<Self> {
+        let client = match client {
+            IpAddr::V4(_) => client,
+            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
+        };
+        let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = *clients.entry(client).and_modify(|count| *count += 1).or_insert(1);
+        drop(clients);
+        self.client = Some(client);
+        (count <= CLIENT_CONNECTIONS_MAX).then_some(self)
+    }
+}
+
+impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+        let Some(client) = &self.client else { return };
         let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = clients.get_mut(&self.client) {
-            *own -= 1;
-            if *own == 0 {
-                clients.remove(&self.client);
+        if let Some(count) = clients.get_mut(client) {
+            *count -= 1;
+            if *count == 0 {
+                clients.remove(client);
             }
         }
     }
-}
-
-impl fmt::Debug for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").finish_non_exhaustive()
-    }
-}
-
-/// Chooses a certificate by the name that a client asks for.
-impl ResolvesServerCert for Shared {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello.server_name()?.to_ascii_lowercase();
-        let live = self.live();
-        covering(&name).find_map(|name| live.certificates.get(&*name).cloned())
-    }
-}
-
-fn tls(shared: &Arc<Shared>) -> Result<TlsAcceptor, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_cert_resolver(shared.clone());
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.ticketer = rustls::crypto::ring::Ticketer::new()?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 /// A listening socket, its port, and whether it is for HTTPS.
@@ -162,12 +124,11 @@ type Listener = ((u16, bool), OwnedFd);
 /// It cannot start.
 pub fn run(agent: &UnixListener, build: &str, threads: usize) -> io::Result<()> {
     let shared = Arc::new(Shared::default());
-    let tls = tls(&shared).map_err(io::Error::other)?;
     let (sender, receiver) = watch::channel(Arc::new(Vec::<Listener>::new()));
     let mut workers = Vec::new();
     for _ in 0..threads.max(1) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let worker = work(shared.clone(), tls.clone(), receiver.clone());
+        let worker = work(shared.clone(), receiver.clone());
         let thread = thread::Builder::new().name("ingress".into()).stack_size(STACK_BYTES);
         workers.push(thread.spawn(move || runtime.block_on(worker))?);
     }
@@ -193,10 +154,16 @@ fn obey(
     listeners: &watch::Sender<Arc<Vec<Listener>>>,
     build: &str,
 ) -> bool {
-    while let Ok(Some((order, fds))) = wire::receive::<Order>(socket) {
+    while let Ok(Some((order, mut fds))) = wire::receive::<Order>(socket) {
         if let Some(setup) = order.serve {
-            let live = Arc::new(Live::new(setup));
-            *shared.live.write().unwrap_or_else(PoisonError::into_inner) = live;
+            let snapshot = Arc::new(Snapshot::new(setup, &shared.snapshot()));
+            *shared.snapshot.write().unwrap_or_else(PoisonError::into_inner) = snapshot;
+        }
+        if order.counters
+            && let Some(Ok(counters)) = fds.pop().map(|fd| Counters::map(&fd.into()))
+        {
+            // Each agent sends the same file.
+            let _ = shared.counters.set(Arc::new(counters));
         }
         let all = listeners.borrow().clone();
         if !fds.is_empty() {
@@ -224,11 +191,7 @@ fn obey(
 }
 
 /// One thread: accepts, serves, and finishes what it has once there are no listeners any more.
-async fn work(
-    shared: Arc<Shared>,
-    tls: TlsAcceptor,
-    mut listeners: watch::Receiver<Arc<Vec<Listener>>>,
-) {
+async fn work(shared: Arc<Shared>, mut listeners: watch::Receiver<Arc<Vec<Listener>>>) {
     // Connections see it go.
     let (serving, retiring) = watch::channel(());
     let pool = Pool::default();
@@ -248,9 +211,10 @@ async fn work(
             let server = Server {
                 shared: shared.clone(),
                 pool: pool.clone(),
-                tls: https.then(|| tls.clone()),
+                https: *https,
+                retiring: retiring.clone(),
             };
-            accepting.push(tokio::spawn(accept(listener, server, retiring.clone())));
+            accepting.push(tokio::spawn(accept(listener, server)));
         }
         if listeners.changed().await.is_err() {
             break;
@@ -265,168 +229,19 @@ async fn work(
     sweeping.abort();
 }
 
-/// What a connection is served with.
-#[derive(Clone)]
-struct Server {
-    shared: Arc<Shared>,
-    pool: Pool,
-    /// None on a port for HTTP.
-    tls: Option<TlsAcceptor>,
-}
-
-async fn accept(listener: TcpListener, server: Server, retiring: watch::Receiver<()>) {
+async fn accept(listener: TcpListener, server: Server) {
     loop {
         match listener.accept().await {
-            Ok((stream, client)) => {
-                let Some(place) = server.shared.place(client.ip()) else { continue };
-                // It only saves time.
-                let _ = stream.set_nodelay(true);
-                tokio::spawn(connection(stream, client, server.clone(), retiring.clone(), place));
+            Ok((stream, peer)) => {
+                let Some(permit) = server.shared.permit() else { continue };
+                tokio::spawn(connection::serve(
+                    stream,
+                    peer.ip().to_canonical(),
+                    server.clone(),
+                    permit,
+                ));
             }
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
-}
-
-async fn connection(
-    stream: TcpStream,
-    client: SocketAddr,
-    server: Server,
-    mut retiring: watch::Receiver<()>,
-    place: Place,
-) {
-    let caller = Arc::new(Caller {
-        ip: client.ip(),
-        https: server.tls.is_some(),
-        server,
-        retiring: retiring.clone(),
-        _place: place,
-    });
-    let Some(tls) = caller.server.tls.clone() else {
-        return http1(stream, caller).await;
-    };
-    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await;
-    let Ok(Ok(stream)) = handshake else { return };
-    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-        return http1(stream, caller).await;
-    }
-    let mut http = http2::Builder::new(TokioExecutor::new());
-    http.timer(TokioTimer::new())
-        .keep_alive_interval(PING_EVERY)
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_BYTES_MAX as u32);
-    let service = service_fn(move |request| serve(caller.clone(), request));
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-    // A client that breaks off is its own affair.
-    tokio::select! {
-        _ = connection.as_mut() => return,
-        _ = retiring.changed() => connection.as_mut().graceful_shutdown(),
-    }
-    let _ = connection.await;
-}
-
-async fn http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, caller: Arc<Caller>) {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-    let service = service_fn(move |request| serve(caller.clone(), request));
-    let connection = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
-    let _ = connection.await;
-}
-
-/// Who asks, by which way.
-struct Caller {
-    ip: IpAddr,
-    https: bool,
-    server: Server,
-    /// Its sender has gone once another process has taken over.
-    retiring: watch::Receiver<()>,
-    /// Held by the connection, and by what it becomes.
-    _place: Place,
-}
-
-async fn serve(caller: Arc<Caller>, request: Request<Incoming>) -> Result<Reply, Infallible> {
-    let (version, retiring) = (request.version(), caller.retiring.clone());
-    let reply = answer(caller, request).await;
-    let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
-    let goes_on = reply.status() == StatusCode::SWITCHING_PROTOCOLS || version > Version::HTTP_11;
-    if !goes_on && retiring.has_changed().is_err() {
-        // To close it without a word could lose the next request.
-        reply.headers_mut().insert(header::CONNECTION, const { HeaderValue::from_static("close") });
-    }
-    Ok(reply)
-}
-
-async fn answer(caller: Arc<Caller>, mut request: Request<Incoming>) -> Result<Reply, Page> {
-    let host = head::host(&request).ok_or(Page::Malformed)?;
-    if request.method() == Method::CONNECT {
-        return Err(Page::Malformed);
-    }
-    let live = caller.server.shared.live();
-    let route = live.routes.find(&host, request.uri().path()).ok_or(Page::NoApp)?;
-    if route.redirect && !caller.https {
-        return Ok(pages::redirect(&host, request.uri()).map(Either::Left));
-    }
-    if !route.admits(caller.ip) {
-        return Err(Page::Closed);
-    }
-    let upgrade = head::upgrade(request.version(), request.headers());
-    let client = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-    let grpc = head::is_grpc(request.headers());
-
-    let (mut parts, body) = request.into_parts();
-    let authority = match (&parts.uri.authority(), parts.headers.get(header::HOST)) {
-        (Some(authority), _) => HeaderValue::from_str(authority.as_str()),
-        (None, Some(host)) => Ok(host.clone()),
-        (None, None) => HeaderValue::from_str(&host),
-    };
-    let authority = authority.map_err(|_| Page::Malformed)?;
-    head::end_connection(&mut parts.headers);
-    head::forward(&mut parts.headers, caller.ip, &authority, caller.https);
-    head::join_cookies(&mut parts.headers);
-    parts.uri = target(&parts.uri, &authority, grpc)?;
-    if grpc {
-        parts.headers.remove(header::HOST);
-        parts.headers.insert(header::TE, const { HeaderValue::from_static("trailers") });
-        parts.version = Version::HTTP_2;
-    } else {
-        parts.headers.insert(header::HOST, authority);
-        parts.version = Version::HTTP_11;
-    }
-    if let Some(upgrade) = upgrade {
-        parts.headers.insert(header::CONNECTION, const { HeaderValue::from_static("upgrade") });
-        parts.headers.insert(header::UPGRADE, upgrade);
-    }
-    let request = Request::from_parts(parts, Upload::new(body));
-    let pool = &caller.server.pool;
-    let mut response = match grpc {
-        true => pool.ask_http2(route.to, request).await?,
-        false => pool.ask(route.to, request).await?,
-    };
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = client.ok_or(Page::Broken)?;
-        let replica = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
-            if let (Ok(client), Ok(replica)) = (client.await, replica.await) {
-                let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut replica).await;
-            }
-            drop(caller);
-        });
-        return Ok(response.map(Either::Right));
-    }
-    head::end_connection(response.headers_mut());
-    *response.version_mut() = Version::default();
-    Ok(response.map(Either::Right))
-}
-
-/// What a replica is asked for: by HTTP/1.1 a path, by HTTP/2 a whole address.
-fn target(uri: &Uri, authority: &HeaderValue, http2: bool) -> Result<Uri, Page> {
-    let mut parts = hyper::http::uri::Parts::default();
-    parts.path_and_query = uri.path_and_query().cloned();
-    if http2 {
-        parts.scheme = Some(Scheme::HTTP);
-        let authority = Authority::try_from(authority.as_bytes());
-        parts.authority = Some(authority.map_err(|_| Page::Malformed)?);
-    }
-    Uri::from_parts(parts).map_err(|_| Page::Malformed)
 }

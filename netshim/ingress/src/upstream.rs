@@ -7,32 +7,30 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::io;
 use std::net::SocketAddrV4;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
-use tokio::time::Sleep;
 
+use crate::body::Upload;
 use crate::pages::Page;
 
 /// Less than `drain` of a spec, which is 5 s unless it says otherwise.
 const REUSE: Duration = Duration::from_secs(2);
 /// Unused connections to one app; one more is closed.
-const IDLE_MAX: usize = 64;
+const IDLE_MAX: usize = 256;
 /// Replicas that are tried where one refuses the connection; each gets another one's turn.
 const TRIES: u32 = 4;
 /// Before the last try: an app may just have lost its only replica's program.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Within it, TCP has asked four replicas.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// An upload of which nothing comes for so long is given up.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Retries of a safe request whose connection broke before a response.
+const RETRIES_MAX: u32 = 2;
 
 type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
@@ -51,26 +49,29 @@ impl Pool {
     fn take(&self, to: SocketAddrV4) -> Option<(Instant, Http1)> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let of_app = idle.get_mut(&to)?;
-        of_app.retain(|(since, sender)| since.elapsed() < REUSE && sender.is_ready());
-        let taken = of_app.pop();
-        if of_app.is_empty() {
-            idle.remove(&to);
-        }
-        taken
+        std::iter::from_fn(|| of_app.pop())
+            .find(|(since, sender)| since.elapsed() < REUSE && sender.is_ready())
     }
 
     /// Keeps a connection as soon as its answer has been read.
     fn keep(&self, to: SocketAddrV4, since: Instant, mut sender: Http1) {
-        let idle = self.idle.clone();
+        if sender.is_ready() {
+            return self.put(to, since, sender);
+        }
+        let pool = self.clone();
         tokio::spawn(async move {
-            if sender.ready().await.is_ok() && since.elapsed() < REUSE {
-                let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
-                let of_app = idle.entry(to).or_default();
-                if of_app.len() < IDLE_MAX {
-                    of_app.push((since, sender));
-                }
+            if sender.ready().await.is_ok() {
+                pool.put(to, since, sender);
             }
         });
+    }
+
+    fn put(&self, to: SocketAddrV4, since: Instant, sender: Http1) {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_app = idle.entry(to).or_default();
+        if of_app.len() < IDLE_MAX {
+            of_app.push((since, sender));
+        }
     }
 
     /// Closes what nobody uses.
@@ -90,28 +91,28 @@ impl Pool {
         to: SocketAddrV4,
         mut request: Request<Upload>,
     ) -> Result<Response<Incoming>, Page> {
-        while let Some((since, mut sender)) = self.take(to) {
-            let again = request.body().is_empty().then(|| copy(&request)).flatten();
-            match sender.try_send_request(request).await {
+        let mut retries = 0;
+        loop {
+            // After one failure, the other idle connections may lead to the same dead replica.
+            let idle = if retries == 0 { self.take(to) } else { None };
+            let (since, mut sender) = match idle {
+                Some(idle) => idle,
+                None => Box::pin(connect_http1(to)).await?,
+            };
+            let again = copy(&request);
+            let mut error = match sender.try_send_request(request).await {
                 Ok(response) => {
                     self.keep(to, since, sender);
                     return Ok(response);
                 }
-                // The replica has closed the connection meanwhile, as it may: the request is as new.
-                Err(mut error) => match error.take_message().or(again) {
-                    Some(unsent) => request = unsent,
-                    None => return Err(page_of(error.error())),
-                },
+                Err(error) => error,
+            };
+            match error.take_message().or(again) {
+                Some(unsent) if retries < RETRIES_MAX => request = unsent,
+                _ => return Err(page_of(error.error())),
             }
+            retries += 1;
         }
-        let stream = connect(to).await?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|_| Page::Broken)?;
-        tokio::spawn(connection.with_upgrades());
-        let since = Instant::now();
-        let response = sender.send_request(request).await.map_err(|error| page_of(&error))?;
-        self.keep(to, since, sender);
-        Ok(response)
     }
 
     /// Asks an app by HTTP/2, whose connections carry many requests at once.
@@ -144,23 +145,33 @@ impl Pool {
 /// The same request for another connection, if asking twice does no harm.
 fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
     let safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    let mut copy = Request::new(Upload::empty());
+    if !safe || !request.body().is_end_stream() {
+        return None;
+    }
+    let mut copy = Request::new(Upload::default());
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
     *copy.headers_mut() = request.headers().clone();
-    safe.then_some(copy)
+    Some(copy)
 }
 
 /// Whose fault it is.
 fn page_of(error: &hyper::Error) -> Page {
     let mut cause = error.source();
     while let Some(error) = cause {
-        if error.is::<Stalled>() {
-            return Page::Stalled;
+        if let Some(page) = error.downcast_ref() {
+            return *page;
         }
         cause = error.source();
     }
     Page::Broken
+}
+
+async fn connect_http1(to: SocketAddrV4) -> Result<(Instant, Http1), Page> {
+    let io = TokioIo::new(connect(to).await?);
+    let (sender, connection) = http1::handshake(io).await.map_err(|_| Page::Broken)?;
+    tokio::spawn(connection.with_upgrades());
+    Ok((Instant::now(), sender))
 }
 
 async fn connect(to: SocketAddrV4) -> Result<TcpStream, Page> {
@@ -186,64 +197,4 @@ async fn connect(to: SocketAddrV4) -> Result<TcpStream, Page> {
     };
     let tried = tokio::time::timeout(CONNECT_TIMEOUT, tried).await;
     tried.ok().and_then(Result::ok).ok_or(Page::NoReplica)
-}
-
-/// What a client sends, for as long as something comes.
-pub(crate) struct Upload {
-    body: Option<Incoming>,
-    waits: Option<Pin<Box<Sleep>>>,
-}
-
-/// Nothing came for [`UPLOAD_TIMEOUT`].
-#[derive(Debug)]
-struct Stalled;
-
-impl std::fmt::Display for Stalled {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the client sent nothing of its request for {UPLOAD_TIMEOUT:?}")
-    }
-}
-
-impl Error for Stalled {}
-
-impl Upload {
-    pub(crate) fn new(body: Incoming) -> Self {
-        Self { body: Some(body), waits: None }
-    }
-
-    fn empty() -> Self {
-        Self { body: None, waits: None }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
-    }
-}
-
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let this = &mut *self;
-        let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
-            this.waits = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
-        }
-        let waits = this.waits.get_or_insert_with(|| Box::pin(tokio::time::sleep(UPLOAD_TIMEOUT)));
-        ready!(waits.as_mut().poll(cx));
-        Poll::Ready(Some(Err(Stalled.into())))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.is_empty()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
-    }
 }

@@ -33,6 +33,8 @@ pub struct Order {
     pub listen: Vec<(u16, bool)>,
     /// Give back the listening sockets, finish the connections that there are, and end.
     pub retire: bool,
+    /// The descriptor beside this message is the file of [`crate::counters`].
+    pub counters: bool,
 }
 
 /// What requests are answered by.
@@ -41,6 +43,14 @@ pub struct Order {
 pub struct Setup {
     pub routes: Vec<Route>,
     pub certificates: Vec<Certificate>,
+    /// Of the ACME account's key, for HTTP-01.
+    pub thumbprint: String,
+    /// Pending TLS-ALPN-01 challenges: host and key authorization.
+    pub challenges: Vec<(String, String)>,
+    /// Connections from these ranges start with a PROXY header.
+    pub proxies: Vec<(std::net::Ipv4Addr, u8)>,
+    /// How long a client may idle, take for a request head, or pause in a body.
+    pub client_timeout_ms: Option<u64>,
 }
 
 /// What the process answers to each message.

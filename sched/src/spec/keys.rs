@@ -681,22 +681,32 @@ pub const PUBLISH: Section = Section {
         key(
             "host",
             "A name, or several, that browsers ask for at the ports 443 and 80 of the nodes; `*.example.com` is each name with one label more. `to` is the replicas' port.",
-            "host = [\"shop.example.com\", \"www.example.com\"]\nto = 8080\ntls = \"internal\"",
+            "host = [\"shop.example.com\", \"www.example.com\"]\nto = 8080",
         ),
         key(
             "path",
             "Only this path of `host`, and what is below it. Of several apps the longest path that fits decides. Default: `/`.",
-            "host = \"shop.example.com\"\npath = \"/api\"\nto = 8080\ntls = \"internal\"",
+            "host = \"shop.example.com\"\npath = \"/api\"\nto = 8080",
         ),
         key(
             "tls",
-            "Where the certificate of `host` comes from. `internal`: the flock's own authority. `secret:NAME`: a secret that holds certificates and key in PEM. `none`: HTTP alone. Needed with `host`.",
+            "Where the certificate of `host` comes from. `acme`: Let's Encrypt, or the CA of `quelea ingress set`. `internal`: the flock's own authority. `secret:NAME`: a secret that holds certificates and key in PEM. `none`: HTTP alone. Default: `acme`; `internal` for private names such as `*.localhost`, and in `quelea dev`.",
             "host = \"shop.example.com\"\nto = 8080\ntls = \"secret:shop-tls\"",
         ),
         key(
             "redirect",
             "HTTP answers with the address of HTTPS. false: it answers as HTTPS does. Default: true.",
-            "host = \"shop.example.com\"\nto = 8080\ntls = \"internal\"\nredirect = false",
+            "host = \"shop.example.com\"\nto = 8080\nredirect = false",
+        ),
+        key(
+            "client_ca",
+            "Clients need a certificate of the CA in this config object (PEM); the app gets it in the header `Client-Cert`. Default: none.",
+            "host = \"admin.example.com\"\nto = 8080\nclient_ca = \"config:staff-ca\"",
+        ),
+        key(
+            "max_body",
+            "The largest request body; larger ones get 413. Default: no limit.",
+            "host = \"shop.example.com\"\nto = 8080\nmax_body = \"100Mi\"",
         ),
     ],
     later: &[],

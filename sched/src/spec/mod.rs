@@ -144,7 +144,7 @@ pub use container::{
 pub use demand::{Demand, Features};
 pub use diag::Diagnostic;
 pub use expr::Expr;
-pub use network::{Allow, Named, PUBLISH_MAX, Publish, Serve};
+pub use network::{Allow, Named, PUBLISH_MAX, Publish, Serve, Tls, Web};
 pub use schedule::{Overlap, Schedule};
 
 /// Replicas of one app.

@@ -11,7 +11,8 @@ use super::fields::Origin;
 
 mod web;
 
-pub(super) use web::{HOSTS_MAX, Tls, Web};
+pub(super) use web::HOSTS_MAX;
+pub use web::{Tls, Web};
 
 /// Entries of `[[publish]]` of one app; each may be a range.
 pub const PUBLISH_MAX: usize = 16;

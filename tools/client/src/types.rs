@@ -736,3 +736,38 @@ pub struct Link {
     /// Where it is asked.
     pub addr: SocketAddr,
 }
+
+/// A published host name as one node sees it: an entry of `GET /v1/net/ingress`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IngressRoute {
+    pub host: String,
+    pub path: String,
+    /// `NAMESPACE/APP`.
+    pub app: String,
+    /// The replicas' port.
+    pub to: u16,
+    /// `acme`, `internal`, `secret:NAME` or `none`.
+    pub tls: String,
+    /// The live nodes that are to serve it.
+    pub nodes: Vec<String>,
+    /// When this node's certificate expires, in seconds since 1970.
+    pub expires_s: Option<u64>,
+    pub errors: Vec<String>,
+    /// Of the whole app through this node, since the machine started.
+    pub traffic: HttpTraffic,
+}
+
+/// Requests through the ingress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HttpTraffic {
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+    /// By status class, 1xx to 5xx.
+    pub responses: [u64; 5],
+    /// A histogram of the time to the response head; the last count has no bound.
+    pub latency_bounds_ms: Vec<u64>,
+    pub latency_counts: Vec<u64>,
+    pub latency_sum_us: u64,
+}

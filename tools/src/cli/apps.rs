@@ -100,6 +100,9 @@ pub struct Quick {
     /// A port that it listens on; may be repeated. It is ready once it answers at the first
     #[arg(long, value_parser = port)]
     pub port: Vec<u16>,
+    /// Publish it by name, shop.example.com:80/https, or at a port of the nodes, 8080:80; may be repeated
+    #[arg(short, long, value_name = "MAPPING")]
+    pub publish: Vec<super::PortMapping>,
     /// KEY=VALUE; may be repeated
     #[arg(short, long)]
     pub env: Vec<String>,
@@ -125,7 +128,7 @@ fn port(text: &str) -> Result<u16, String> {
     if let Some((outside, inside)) = text.rsplit_once(':') {
         let outside = outside.rsplit(':').next().unwrap_or(outside);
         return Err(format!(
-            "this is the container's port alone: --port {inside}. To publish it at the nodes, write a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; `quelea port-forward` brings it to this machine"
+            "this is the container's port alone: --port {inside}. To publish it at the nodes, write -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; `quelea port-forward` brings it to this machine"
         ));
     }
     if text.ends_with("/udp") {

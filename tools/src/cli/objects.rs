@@ -166,12 +166,6 @@ pub enum Net {
     Peers,
     /// List the connections to apps' own addresses that the node asked keeps
     Flows,
-    /// List the host names that the node asked answers for, each with its app and its certificate
-    Ingress {
-        /// Print the certificate that browsers have to trust for names with `tls = "internal"`
-        #[arg(long)]
-        ca: bool,
-    },
     /// Say whether one may speak with the other, and which node would drop it by which rule
     Trace {
         /// [NAMESPACE/]APP[.SLOT], or an IPv4 address

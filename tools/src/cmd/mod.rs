@@ -14,6 +14,7 @@ mod export;
 mod forward;
 mod history;
 mod image;
+mod ingress;
 mod init;
 pub mod invite;
 mod keys;
@@ -178,6 +179,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             }
             Command::Registry(action) => registry::run(&context, format, &action).await?,
             Command::Net(action) => net::run(&context, format, &action).await?,
+            Command::Ingress(action) => ingress::run(&context, format, &action).await?,
             Command::Volume(action) => volume::run(&context, format, &action).await?,
             Command::Backup { dir } => backup::backup(&context, format, &dir).await?,
             Command::Restore(args) => restore::restore(&context, format, &args).await?,

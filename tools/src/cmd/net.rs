@@ -4,8 +4,6 @@ use anyhow::Result;
 use client::escape;
 use client::types::{Flow, NetPeer, Trace};
 
-use serde::{Deserialize, Serialize};
-
 use crate::cli::{Format, Net};
 use crate::context::Context;
 use crate::output::{self, Column, column};
@@ -29,36 +27,6 @@ const FLOWS: &[Column<Flow>] = &[
     column("STATE", |f| f.state.clone()),
 ];
 
-/// An entry of `GET /v1/net/ingress`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Names {
-    hosts: Vec<String>,
-    path: String,
-    app: String,
-    to: u16,
-    certificate: String,
-    until_s: u64,
-    error: String,
-}
-const INGRESS: &[Column<Names>] = &[
-    column("HOST", |n| n.hosts.join(",")),
-    column("PATH", |n| n.path.clone()),
-    column("APP", |n| format!("{}:{}", n.app, n.to)),
-    column("CERTIFICATE", |n| n.certificate.clone()),
-    column("ENDS", |n| ends(n.until_s)),
-    column("ERROR", |n| n.error.clone()),
-];
-
-/// In how many days; nothing where there is no certificate.
-fn ends(until_s: u64) -> String {
-    let now_s = std::time::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
-    match until_s {
-        0 => "-".into(),
-        until_s => format!("in {} days", until_s.saturating_sub(now_s) / 86_400),
-    }
-}
-
 /// `quelea net`.
 pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Result<()> {
     match action {
@@ -69,18 +37,6 @@ pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Resu
         Net::Flows => {
             let flows: Vec<Flow> = context.endpoint.get("/v1/net/flows").await?;
             output::list(format, &flows, FLOWS, |flow| flow.client.clone())
-        }
-        Net::Ingress { ca: true } => {
-            let certificate: String = context.endpoint.get("/v1/net/ingress/authority").await?;
-            match format {
-                Format::Json => output::json(&certificate)?,
-                _ => print!("{certificate}"),
-            }
-            Ok(())
-        }
-        Net::Ingress { ca: false } => {
-            let names: Vec<Names> = context.endpoint.get("/v1/net/ingress").await?;
-            output::list(format, &names, INGRESS, |names| names.hosts.join(","))
         }
         Net::Trace { from, to } => {
             let path = format!("/v1/net/trace?from={}&to={}", escape(from), escape(to));

@@ -150,7 +150,7 @@ async fn take_over(
 ) -> Result<usize> {
     let me = context.operator()?;
     let mut taken = 0;
-    for kind in ["s/", "t/", "x/", "c/", "m/"] {
+    for kind in records::LASTING.iter().filter(|kind| **kind != "k/") {
         for last in context.all_records(kind).await? {
             let lost = match Key::parse(&last.key).map(|key| key.writer()) {
                 Some(Writer::Operator(verb, namespace)) => loses(verb, namespace),

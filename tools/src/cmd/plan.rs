@@ -58,9 +58,13 @@ pub(super) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
         let of = if views.len() > 1 { format!("{namespace}/{app}: ") } else { String::new() };
         format!("{of}{} replicas would have no place: {why}", plan.pending)
     });
-    let homeless: Vec<String> = homeless.collect();
-    if !homeless.is_empty() {
-        bail!("{}", homeless.join("\n"));
+    // An app of the same change may give its port up.
+    let is_planned = |app: &str| views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app));
+    let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
+    let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
+    let errors: Vec<String> = homeless.chain(conflicts).collect();
+    if !errors.is_empty() {
+        bail!("{}", errors.join("\n"));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use toml::{Table, Value};
 
-use crate::cli::{Apps, Quick};
+use crate::cli::{Apps, PortMapping, Quick};
 use crate::context::split_namespace;
 
 /// So much of a file tells text from a program.
@@ -64,6 +64,7 @@ pub(super) fn none_beside_a_spec(args: &Apps) -> Result<()> {
         ("--name", quick.name.is_some()),
         ("--replicas", quick.replicas.is_some()),
         ("--port", !quick.port.is_empty()),
+        ("--publish", !quick.publish.is_empty()),
         ("--env", !quick.env.is_empty()),
         ("-- ARGUMENTS", !args.args.is_empty()),
     ];
@@ -115,7 +116,12 @@ fn command_line(document: &str) -> Option<(String, Vec<String>, Quick)> {
     let first = container.get("ready").and_then(|ready| ready.get("tcp")?.as_str());
     port.sort_by_key(|port| first != Some(&format!(":{port}")));
     let env = entries("env").filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)));
+    let publish = table.get("publish").and_then(Value::as_array).into_iter().flatten();
+    // By way of the text, which drops keys that no command line can give.
+    let publish =
+        publish.filter_map(|entry| PortMapping(entry.as_table()?.clone()).to_string().parse().ok());
     let quick = Quick {
+        publish: publish.collect(),
         name: text(table.get("app")?),
         replicas: u32::try_from(table.get("replicas")?.as_integer()?).ok(),
         port,
@@ -130,7 +136,9 @@ fn command_line(document: &str) -> Option<(String, Vec<String>, Quick)> {
 /// Whether a command line made an app that serves nobody: its program may have an end.
 pub(super) fn may_end(document: &str) -> bool {
     command_line(document).is_some_and(|(image, args, quick)| {
-        quick.port.is_empty() && write(&image, &args, &quick).is_ok_and(|text| text == document)
+        quick.port.is_empty()
+            && quick.publish.is_empty()
+            && write(&image, &args, &quick).is_ok_and(|text| text == document)
     })
 }
 
@@ -153,6 +161,9 @@ pub(super) fn check_replacement(args: &Apps, name: &str, now: &str) -> Result<()
     }
     if args.quick.port.is_empty() {
         lost.extend(before.port.iter().map(|port| format!("--port {port}")));
+    }
+    if args.quick.publish.is_empty() {
+        lost.extend(before.publish.iter().map(|mapping| format!("-p {mapping}")));
     }
     let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_owned();
     let given: Vec<String> = args.quick.env.iter().map(|pair| key(pair)).collect();
@@ -178,9 +189,12 @@ fn write(image: &str, args: &[String], quick: &Quick) -> Result<String> {
     if !args.is_empty() {
         container.insert("args".into(), args.to_vec().into());
     }
-    if let Some(first) = quick.port.first() {
+    if !quick.port.is_empty() {
         let port = |port: &u16| (format!("p{port}"), Value::from(i64::from(*port)));
         container.insert("ports".into(), quick.port.iter().map(port).collect::<Table>().into());
+    }
+    let published = quick.publish.iter().filter_map(PortMapping::tcp_port);
+    if let Some(first) = quick.port.iter().copied().chain(published).next() {
         let ready = Table::from_iter([("tcp".to_owned(), Value::from(format!(":{first}")))]);
         container.insert("ready".into(), ready.into());
     }
@@ -198,6 +212,10 @@ fn write(image: &str, args: &[String], quick: &Quick) -> Result<String> {
     spec.insert("app".into(), name.as_str().into());
     spec.insert("replicas".into(), i64::from(quick.replicas.unwrap_or(1)).into());
     spec.insert("container".into(), vec![Value::from(container)].into());
+    if !quick.publish.is_empty() {
+        let entries: Vec<Table> = quick.publish.iter().map(|mapping| mapping.0.clone()).collect();
+        spec.insert("publish".into(), entries.into());
+    }
     Ok(toml::to_string(&spec)?)
 }
 
@@ -290,6 +308,10 @@ mod tests {
         let lost = check("hello --env A=x", &full).unwrap_err();
         let flags = "--replicas 3 --port 90 --port 80 --env C=... -- -v";
         assert!(lost.contains(flags) && lost.contains("--name"), "{lost}");
+
+        let published = made_by("hello -p a.com:80 -p 53:53/udp");
+        check("hello:2 -p b.com:80", &published).unwrap();
+        assert!(check("hello", &published).unwrap_err().contains("-p a.com:80/https -p 53:53/udp"));
 
         let volume = "[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"1Mi\"\n";
         for own in [format!("{bare}{volume}"), format!("# Ours.\n{bare}"), "kind = 1".into()] {

@@ -14,6 +14,7 @@
 //! one if this one was killed. If the supervisor dies, the kernel kills the nodes (`PR_SET_PDEATHSIG`).
 
 mod control;
+mod gateway;
 mod node;
 mod preflight;
 mod proxy;

@@ -285,6 +285,7 @@ impl Supervised {
         make_dir(&run_dir())?;
         fs::write(run_dir().join("supervisor.pid"), std::process::id().to_string())?;
         let proxy = Proxy::start()?;
+        let machine = fs::File::open("/proc/thread-self/ns/net")?;
         // From here on the machine's own network is out of reach, and nothing of ours is in it.
         unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace")?;
         node::ip(&format!(
@@ -298,12 +299,15 @@ impl Supervised {
             None => Bundle::create(&bundle_dir, &registry::name(), "dev")?,
         };
         let nodes = plan.dev_nodes(&bundle.info);
+        super::gateway::start(machine, nodes.clone().into())?;
         let granted = plan.granted()?;
         for dev in &nodes {
             bundle.issue_node(&dev.name, &dev.dir().join("credentials"))?;
             let mut config = config(dev, &nodes, &granted)?;
             config.join.extend(&plan.join);
             config.registry.proxy = Some(proxy.to_string());
+            config.registry.no_proxy = vec![format!("10.77.{}.0/24", plan.subnet)];
+            config.dev = true;
             config.images.second_copies = plan.second_copies;
             let config = toml::to_string(&config)?;
             fs::write(dev.dir().join("node.toml"), config)?;

@@ -102,6 +102,11 @@ pub(crate) fn build() -> Result<Built> {
     Ok(built)
 }
 
+/// The release binaries, or those of the directory `$QUELEA_BUILT`.
+pub(crate) fn build_release() -> Result<Built> {
+    std::env::var_os("QUELEA_BUILT").map_or_else(build, |dir| Ok(Built { dir: dir.into() }))
+}
+
 /// Builds the same binaries larger, in a tenth of the time; or takes those of the directory `$QUELEA_BUILT`.
 pub(crate) fn build_quick() -> Result<Built> {
     build_as("fast")

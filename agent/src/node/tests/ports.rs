@@ -217,10 +217,10 @@ const SHOP: &str = "[[publish]]\nhost = \"shop.test\"\nto = 8080\ntls = \"intern
 fn a_host_name_has_one_app_and_no_port_of_its_own() {
     let mut rig = Rig::new();
     rig.run(&spec("web", SHOP)).unwrap();
-    let names = |rig: &Rig| rig.node.web_names(&records::Grants::default());
+    let names = |rig: &Rig| rig.node.web_routes(&records::Grants::default());
     rig.until("the ingress is told", |rig| names(rig).len() == 1);
     let [name] = &names(&rig)[..] else { unreachable!() };
-    assert_eq!((&*name.app, name.to, &*name.certificate), ("default/web", 8080, "internal"));
+    assert_eq!((&*name.app, name.to, &*name.tls), ("default/web", 8080, "internal"));
     assert!(rig.machine.published.is_empty(), "no packet is led there by its port");
     for (other, words) in [
         (SHOP.to_owned(), "shop.test is published by default/web already: choose another name"),
@@ -251,14 +251,15 @@ fn of_a_port_and_a_host_name_the_older_claim_is_served() {
         let why = rig.node.why_view("default", "api").unwrap().text;
         why.contains("n1: 80/tcp is published by default/web, which has claimed it longer")
     });
-    assert_eq!(rig.node.web_names(&records::Grants::default()), []);
+    assert_eq!(rig.node.web_routes(&records::Grants::default())[0].expires_s, None);
 }
 
 #[test]
-fn a_missing_certificate_is_named() {
+fn only_public_names_use_acme_by_default() {
     let mut rig = Rig::new();
-    rig.run(&spec("web", &SHOP.replace("internal", "secret:shop-tls"))).unwrap();
-    let names = |rig: &Rig| rig.node.web_names(&records::Grants::default());
-    rig.until("the ingress is told", |rig| names(rig).len() == 1);
-    assert_eq!(names(&rig)[0].certificate, "missing");
+    let hosts = r#"["shop.example.com", "shop.localhost", "nas.home.arpa", "intranet"]"#;
+    rig.run(&spec("web", &format!("[[publish]]\nhost = {hosts}\nto = 80"))).unwrap();
+    let routes = rig.node.web_routes(&records::Grants::default());
+    let tls: Vec<&str> = routes.iter().map(|route| &*route.tls).collect();
+    assert_eq!(tls, ["acme", "internal", "internal", "internal"]);
 }

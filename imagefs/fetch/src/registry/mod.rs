@@ -31,12 +31,11 @@ use imagefs::oci::{
     CONFIG_BYTES_MAX, Document, INDEX_DEPTH_MAX, MANIFEST_BYTES_MAX, Platform, media, pick,
 };
 use imagefs::{Digest, ImageRecord, Remote};
-use wire::Wire;
 
 pub use blob::Blob;
 pub use hosts::{IDENTITY, Login, Route, Settings, covers};
 pub use proxy::Proxy;
-pub use wire::{Url, connect};
+pub use wire::{Url, Wire, connect};
 
 /// Redirects followed for one answer.
 const REDIRECTS_MAX: usize = 5;

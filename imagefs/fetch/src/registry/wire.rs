@@ -14,6 +14,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{HOST, HeaderName, USER_AGENT};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -148,7 +149,10 @@ impl Url {
     }
 }
 
-pub(super) struct Wire {
+/// An HTTP client for servers outside the flock.
+pub struct Wire {
+    /// The command that adds a CA, for errors; by default that of registries.
+    trust_command: Option<&'static str>,
     proxy: Option<Proxy>,
     proxy_loopback: bool,
     authorities: String,
@@ -167,8 +171,22 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Wire {
-    pub(super) fn new(proxy: Option<Proxy>, proxy_loopback: bool, authorities: String) -> Self {
-        Self { proxy, proxy_loopback, authorities, tls: OnceLock::new(), plain: Mutex::default() }
+    /// `authorities`: certificates in PEM, trusted beside the machine's.
+    #[must_use]
+    pub fn new(proxy: Option<Proxy>, proxy_loopback: bool, authorities: String) -> Self {
+        Self {
+            proxy,
+            proxy_loopback,
+            authorities,
+            tls: OnceLock::new(),
+            plain: Mutex::default(),
+            trust_command: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_trust_command(self, command: &'static str) -> Self {
+        Self { trust_command: Some(command), ..self }
     }
 
     /// Sends a request on a connection of its own. A registry on this machine may speak without TLS: it is asked so
@@ -176,7 +194,7 @@ impl Wire {
     ///
     /// # Errors
     /// Words for people: what was tried, and why it failed.
-    pub(super) async fn send(
+    pub async fn send(
         &self,
         method: Method,
         url: &Url,
@@ -265,10 +283,15 @@ impl Wire {
         let shaken = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
         let stream = shaken.map_err(|e| {
             let inner = e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
+            let command = format!("quelea registry set {host}:{port} --ca FILE");
+            let command = self.trust_command.unwrap_or(&command);
             match inner {
+                Some(error @ rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })) => {
+                    Failed::Other(format!("{host}:{port}: {error}: is this machine's clock right?"))
+                }
                 // A real one that we do not believe is never replaced by a plain connection.
                 Some(rustls::Error::InvalidCertificate(why)) => Failed::Other(format!(
-                    "{host}:{port}: its certificate does not count here ({why:?}): where its authority is your own, give it by `quelea registry set {host}:{port} --ca FILE`"
+                    "{host}:{port}: its certificate does not count here ({why:?}): where its authority is your own, give it by `{command}`"
                 )),
                 _ => Failed::Handshake(format!("{host}:{port}: {e}")),
             }

@@ -17,6 +17,9 @@ pub struct Web {
     pub tls: Tls,
     /// HTTP answers with the address of HTTPS.
     pub redirect: bool,
+    /// The config object with the CA of client certificates.
+    pub client_ca: Option<String>,
+    pub body_bytes_max: Option<u64>,
 }
 
 /// Where the certificate of a host name comes from.
@@ -24,6 +27,9 @@ pub struct Web {
 pub enum Tls {
     /// HTTP alone.
     None,
+    /// ACME for public names, else internal.
+    Auto,
+    Acme,
     /// Signed by the flock's own authority.
     Internal,
     /// This secret of the app's namespace.
@@ -31,6 +37,25 @@ pub enum Tls {
 }
 
 impl Web {
+    /// Whether a public CA could issue for a host: its last label is not reserved for private use.
+    #[must_use]
+    pub fn is_public(host: &str) -> bool {
+        const PRIVATE: [&str; 11] = [
+            "arpa",
+            "corp",
+            "example",
+            "home",
+            "internal",
+            "invalid",
+            "lan",
+            "local",
+            "localdomain",
+            "localhost",
+            "test",
+        ];
+        host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE.contains(&last))
+    }
+
     /// Ports that an ingress listens on for it.
     #[must_use]
     pub fn ports(&self) -> &'static [u16] {
@@ -47,7 +72,7 @@ impl Web {
     pub fn secret(&self) -> Option<&str> {
         match &self.tls {
             Tls::Secret(name) => Some(name),
-            Tls::None | Tls::Internal => None,
+            Tls::None | Tls::Auto | Tls::Acme | Tls::Internal => None,
         }
     }
 

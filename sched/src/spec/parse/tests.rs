@@ -327,7 +327,7 @@ fn a_host_name_is_published_with_its_certificate() {
         refused(&format!("{BASE}{line}"), "is no host name", help);
     }
     for (lines, message, help) in [
-        ("host = \"a.de\"\nto = 80", "`tls` is missing", "internal"),
+        ("host = \"a.de\"\nto = 80\nclient_ca = \"ca.pem\"", "config:NAME", ""),
         ("host = \"a.de\"\nto = 80\ntls = \"yes\"", "cannot be `yes`", "secret:NAME"),
         ("host = \"a.de\"\ntls = \"none\"", "`to` is missing", "to = 8080"),
         ("host = \"a.de\"\nto = 80\ntls = \"none\"\nport = 80", "443 and 80", "`to` is the port"),

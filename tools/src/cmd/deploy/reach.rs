@@ -24,6 +24,9 @@ pub(super) async fn tell(context: &Context, spec: &Spec) {
     for way in ways(spec, &nodes.nodes, &why.text, dev) {
         eprintln!("{name}: {way}");
     }
+    if spec.publish.iter().any(|publish| publish.web.is_some()) {
+        super::super::ingress::report(context, &name).await;
+    }
 }
 
 /// One line for each way to an app, after its name: for other apps, from outside, and from this machine. None where it listens nowhere, as far as its
@@ -36,7 +39,7 @@ fn ways(spec: &Spec, nodes: &[Node], why: &str, dev: bool) -> Vec<String> {
         _ => format!(", in other namespaces {app}.{namespace}:{port}"),
     };
     let mut ways = vec![format!("other apps reach it at {app}:{port}{elsewhere}")];
-    ways.extend(spec.publish.iter().map(|publish| published(publish, nodes, why)));
+    ways.extend(spec.publish.iter().map(|publish| published(publish, nodes, why, dev)));
     if spec.publish.is_empty() || dev {
         let name = if namespace == "default" { app.clone() } else { format!("{namespace}/{app}") };
         let local = if port < FREE_PORTS { 8_000 + port } else { port };
@@ -65,7 +68,7 @@ fn port(spec: &Spec) -> Option<u16> {
 }
 
 /// Where a published port is asked; `why` says which are published nowhere.
-fn published(publish: &Publish, nodes: &[Node], why: &str) -> String {
+fn published(publish: &Publish, nodes: &[Node], why: &str, dev: bool) -> String {
     let name = publish.name();
     let nowhere = format!("{name} is published nowhere");
     if let Some(line) = why.lines().find(|line| line.starts_with(&nowhere)) {
@@ -77,6 +80,11 @@ fn published(publish: &Publish, nodes: &[Node], why: &str) -> String {
         let urls: Vec<String> =
             web.hosts.iter().map(|host| format!("{scheme}://{host}{}", web.path)).collect();
         let urls = urls.join(", ");
+        if dev {
+            return format!(
+                "this machine reaches it at {urls} if the name leads to 127.0.0.1, as *.localhost does, and no other program has ports 80 and 443"
+            );
+        }
         let (nodes, more) = hosts(publish, nodes);
         let more = if more == 0 { String::new() } else { format!(" or {more} more nodes") };
         return format!("the world reaches it at {urls} once DNS leads there to {nodes}{more}");

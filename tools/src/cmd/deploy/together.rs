@@ -28,6 +28,8 @@ use crate::output;
 /// `quelea run` with several specs, or a directory of them.
 pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> Result<ExitCode> {
     let submissions = checked(context, args).await?;
+    let specs: Vec<_> =
+        submissions.iter().filter_map(|submission| submission.spec().ok()).collect();
     let (mut outcomes, taken) = submit_all(context, submissions).await;
     let names: BTreeSet<String> = taken.iter().map(app_of).collect();
     // What waits for a job goes on only after it, and not at all if that fails.
@@ -52,6 +54,14 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
     outcomes.extend(wait_for(context, args, going).await);
     outcomes.sort_by_key(Outcome::name);
     summary(&outcomes);
+    for spec in specs.iter().filter(|spec| !spec.publish.is_empty()) {
+        let is_served = |o: &Outcome| {
+            (&o.namespace, &o.app) == (&spec.namespace, &spec.app) && o.outcome == End::Served
+        };
+        if outcomes.iter().any(is_served) {
+            super::reach::tell(context, spec).await;
+        }
+    }
     match format {
         Format::Json => output::json(&outcomes)?,
         Format::Name => outcomes.iter().for_each(|outcome| println!("{}", outcome.name())),
@@ -106,9 +116,11 @@ async fn checked(context: &Context, args: &cli::Run) -> Result<Vec<Submission>> 
     let sources = specs::prepared(context, &args.apps).await?;
     conditions::tell(context, &sources.iter().map(|source| &source.spec).collect::<Vec<_>>())
         .await?;
+    let apps: Vec<_> =
+        sources.iter().map(|s| format!("{}/{}", s.spec.namespace, s.spec.app)).collect();
     for source in sources {
         let name = source.name.clone();
-        match check(context, args, source).await {
+        match check(context, args, source, &apps).await {
             Ok(submission) => submissions.push(submission),
             Err(error) => wrong.push(format!("{name}: {error:#}")),
         }
@@ -119,14 +131,25 @@ async fn checked(context: &Context, args: &cli::Run) -> Result<Vec<Submission>> 
     Ok(submissions)
 }
 
-async fn check(context: &Context, args: &cli::Run, source: Source) -> Result<Submission> {
+/// `apps` are those of the same change, which may give their ports up.
+async fn check(
+    context: &Context,
+    args: &cli::Run,
+    source: Source,
+    apps: &[String],
+) -> Result<Submission> {
     let Source { document, spec, is_stale, .. } = source;
     let submission = meant(context, args.apps.pull, document, &spec).await?;
     let planned =
         context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await;
-    match planned.map(|_: serde_json::Value| ()) {
+    match planned {
+        Ok(sched::Plan { conflicts, .. }) => {
+            if let Some((_, reason)) = conflicts.iter().find(|(app, _)| !apps.contains(app)) {
+                bail!("{reason}");
+            }
+        }
         // A node of an earlier build lets fewer operators plan than deploy.
-        Ok(()) | Err(Error::Refused { status: 403, .. }) => {}
+        Err(Error::Refused { status: 403, .. }) => {}
         Err(error) => return Err(error.into()),
     }
     match spec.kind {

@@ -25,6 +25,25 @@ impl Flock {
         Ok(flock)
     }
 
+    /// Imports the example workload as the image `hello`.
+    pub(crate) fn import_hello(&self) -> Result<()> {
+        let (root, layout) = (self.path("root"), self.path("hello.oci"));
+        std::fs::create_dir_all(&root)?;
+        std::fs::copy(self.quelea.with_file_name("hello"), self.dir.join("root/hello"))?;
+        self.quelea(&[
+            "image",
+            "pack",
+            &root,
+            "--out",
+            &layout,
+            "--tag",
+            "hello",
+            "--entrypoint",
+            "/hello",
+        ])?;
+        self.quelea(&["--node", "n1", "image", "import", &layout]).map(drop)
+    }
+
     /// A file or directory of the bench.
     pub(crate) fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()

@@ -11,6 +11,7 @@ mod exec;
 mod gossip;
 mod idle;
 mod image;
+mod ingress;
 mod map;
 mod net;
 mod volume;
@@ -37,11 +38,12 @@ pub(crate) struct Options {
 
 fn only_help() -> String {
     format!(
-        "Only figures whose name begins so. Names of gossip's begin with: {}. Of container's: {}. Of exec's: {}. Of image's: {}. Of map's: {}. Of net's: {}. Of volume's: {}",
+        "Only figures whose name begins so. Names of gossip's begin with: {}. Of container's: {}. Of exec's: {}. Of image's: {}. Of ingress's: {}. Of map's: {}. Of net's: {}. Of volume's: {}",
         gossip::NAMES.join(", "),
         container::NAMES.join(", "),
         exec::NAMES.join(", "),
         image::NAMES.join(", "),
+        ingress::NAMES.join(", "),
         map::names().join(", "),
         net::NAMES.join(", "),
         volume::NAMES.join(", ")
@@ -56,11 +58,14 @@ pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
         "container" => container::run(options, &mut report)?,
         "exec" => exec::run(options, &mut report)?,
         "image" => image::run(options, &mut report)?,
+        "ingress" => ingress::run(options, &mut report)?,
         "map" => map::run(options, &mut report)?,
         "net" => net::run(options, &mut report)?,
         "volume" => volume::run(options, &mut report)?,
         _ => {
-            bail!("no bench {name:?}; there are: gossip, container, exec, image, map, net, volume")
+            bail!(
+                "no bench {name:?}; there are: gossip, container, exec, image, ingress, map, net, volume"
+            )
         }
     }
     report.finish()

@@ -74,12 +74,7 @@ fn web(replicas: u32, mark: &str) -> String {
 impl Net {
     fn start(built: &Path, count: u32) -> Result<Self> {
         let flock = Flock::start(built, 3)?;
-        let (root, layout) = (flock.path("root"), flock.path("hello.oci"));
-        std::fs::create_dir_all(&root)?;
-        std::fs::copy(built.join("hello"), flock.dir.join("root/hello"))?;
-        let entrypoint = ["--tag", "hello", "--entrypoint", "/hello"];
-        flock.quelea(&[&["image", "pack", &root, "--out", &layout], &entrypoint[..]].concat())?;
-        flock.quelea(&["--node", "n1", "image", "import", &layout])?;
+        flock.import_hello()?;
         let net = Self { flock, count };
         net.submit(&web(6, "1"), false)?;
         // A client on each node: there is one wherever nothing happens.
@@ -201,7 +196,7 @@ fn answers(report: &mut Report) -> Result<()> {
 /// Starts the build before this one: it refuses a configuration with keys that it does not know, and this build's `quelea dev` writes some.
 const START_BEFORE: &str = r#"#!/bin/sh
 for config; do :; done
-sed -i '/^second_copies/d' "$config"
+sed -i '/^second_copies/d; /^dev /d; /^no_proxy/d' "$config"
 exec "$(dirname "$0")/agent" "$@"
 "#;
 

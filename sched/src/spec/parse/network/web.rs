@@ -4,7 +4,7 @@ use super::super::super::fields::{At, Cx, Table};
 use super::super::super::network::{HOSTS_MAX, Tls, Web};
 
 /// Keys that say more about a host name, and nothing about a port.
-const OF_HOSTS: [&str; 3] = ["path", "tls", "redirect"];
+const OF_HOSTS: [&str; 5] = ["path", "tls", "redirect", "client_ca", "max_body"];
 /// Keys that say more about a port, and nothing about a host name.
 const OF_PORTS: [&str; 4] = ["port", "end_port", "protocol", "address"];
 const PATH_BYTES_MAX: usize = 1024;
@@ -57,22 +57,23 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     {
         cx.error(value.span(), "without `tls` there is no HTTPS to redirect to");
     }
-    Some(Web { hosts, path, redirect: redirect.unwrap_or(tls != Tls::None), tls })
+    let client_ca = table.read(cx, "client_ca", |text| match text.strip_prefix("config:") {
+        _ if tls == Tls::None => Err("without `tls` clients show no certificate".into()),
+        Some(name) if records_name(name) => Ok(name.to_owned()),
+        _ => Err("write \"config:NAME\", and `quelea config set NAME --from-file ca.pem`".into()),
+    });
+    let body_bytes_max = table.read(cx, "max_body", crate::spec::units::size);
+    let redirect = redirect.unwrap_or(tls != Tls::None);
+    Some(Web { hosts, path, tls, redirect, client_ca, body_bytes_max })
 }
 
 fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
-    const HELP: &str =
-        "`internal`: by the flock's own authority; `secret:NAME`: yours; `none`: HTTP alone";
-    let Some(at) = table.string(cx, "tls") else {
-        if table.get("tls").is_none() {
-            let message = "`tls` is missing beside `host`: where its certificate comes from";
-            cx.error_help(table.span.clone(), message, HELP);
-        }
-        return Tls::None;
-    };
+    const HELP: &str = "`acme`: by Let's Encrypt or another CA; `internal`: by the flock's own authority; `secret:NAME`: yours; `none`: HTTP alone";
+    let Some(at) = table.string(cx, "tls") else { return Tls::Auto };
     match at.value.split_once(':') {
         Some(("secret", name)) if records_name(name) => Tls::Secret(name.to_owned()),
         None if at.value == "internal" => Tls::Internal,
+        None if at.value == "acme" => Tls::Acme,
         None if at.value == "none" => Tls::None,
         _ => {
             cx.error_help(at.span, format!("`tls` cannot be `{}`", at.value), HELP);

@@ -1,6 +1,9 @@
 //! The whole process in threads, with browsers and replicas on the loopback.
 #![allow(clippy::unwrap_used)]
 
+mod http2;
+mod limits;
+
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::os::unix::net::UnixListener;
@@ -61,7 +64,25 @@ impl Ingress {
 
 fn route(host: &str, to: SocketAddrV4, redirect: bool) -> Route {
     let hosts = vec![host.to_owned()];
-    Route { hosts, path: "/".into(), app: "default/web".into(), to, redirect, from: None }
+    Route { redirect, ..Route::new(hosts, "/".into(), "default/web".into(), to) }
+}
+
+/// Adds a certificate for `a.test` and `b.test`; returns a client that trusts it.
+fn with_tls(mut setup: Setup) -> (Setup, rustls::ClientConfig) {
+    let authority = Authority::new(&[3; 32], "test").unwrap();
+    let hosts = vec!["a.test".to_owned(), "b.test".to_owned()];
+    let pem = authority.issue(&hosts, std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
+    setup.certificates.push(Certificate { hosts, pem });
+    let ca = authority.certificate().unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    (setup, config)
 }
 
 /// A replica that answers each request with `answer`, and what it was sent, by connection.
@@ -115,8 +136,9 @@ fn answer_all(stream: TcpStream, more: &str) {
 /// What comes back for some bytes, until the ingress closes or says nothing for a moment.
 fn say(to: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(Duration::from_millis(700))).unwrap();
-    stream.write_all(bytes).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+    // The ingress may close before it has read all of it.
+    let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
@@ -132,7 +154,7 @@ fn requests_reach_their_app_and_say_who_asks() {
     let gone = route("gone.test", SocketAddrV4::new(Ipv4Addr::LOCALHOST, gone), false);
     let moved = route("moved.test", to, true);
     let routes = vec![route("a.test", to, false), closed, gone, moved];
-    let ingress = ingress("reach", Setup { routes, certificates: vec![] });
+    let ingress = ingress("reach", Setup { routes, ..Setup::default() });
     let get = |host: &str| {
         say(ingress.http, format!("GET /x?y=1 HTTP/1.1\r\nHost: {host}\r\nX-Forwarded-For: 1.2.3.4\r\nConnection: close\r\n\r\n").as_bytes())
     };
@@ -164,7 +186,7 @@ fn requests_reach_their_app_and_say_who_asks() {
 fn no_request_is_smuggled() {
     let (to, seen) = replica("X-Replica: 1\r\n");
     let routes = vec![route("a.test", to, false)];
-    let ingress = ingress("smuggle", Setup { routes, certificates: vec![] });
+    let ingress = ingress("smuggle", Setup { routes, ..Setup::default() });
     let hidden = "GET /hidden HTTP/1.1\r\nHost: a.test\r\n\r\n";
     for (name, head, body) in [
         ("two lengths", "Content-Length: 0\r\nContent-Length: 40\r\n", hidden.to_owned()),
@@ -199,7 +221,7 @@ fn no_request_is_smuggled() {
         assert!(!answer.contains("get /hidden"), "{answer}");
     }
     // A bare line feed ends a line here, and goes on as a whole one.
-    let answer = say(ingress.http, b"GET / HTTP/1.1\nHost: a.test\nX-B: 2\n\n");
+    let answer = say(ingress.http, b"GET / HTTP/1.1\nHost: a.test\nX-B: 2\nConnection: close\n\n");
     assert!(answer.contains("x-b: 2\r\n") || answer.contains(" 400 "), "{answer}");
     let long = format!("GET / HTTP/1.1\r\nHost: a.test\r\nX-Long: {}\r\n\r\n", "a".repeat(300_000));
     let answer = say(ingress.http, long.as_bytes());
@@ -212,7 +234,7 @@ fn no_request_is_smuggled() {
 fn a_web_socket_is_carried_both_ways() {
     let (to, seen) = replica("");
     let routes = vec![route("a.test", to, false)];
-    let ingress = ingress("socket", Setup { routes, certificates: vec![] });
+    let ingress = ingress("socket", Setup { routes, ..Setup::default() });
     let mut client = TcpStream::connect(ingress.http).unwrap();
     client.set_read_timeout(Some(WAIT)).unwrap();
     client
@@ -243,7 +265,7 @@ fn a_web_socket_is_carried_both_ways() {
 fn a_replica_that_closes_its_connections_loses_no_request() {
     let (to, seen) = replica("X-Then: close\r\n");
     let routes = vec![route("a.test", to, false)];
-    let ingress = ingress("closing", Setup { routes, certificates: vec![] });
+    let ingress = ingress("closing", Setup { routes, ..Setup::default() });
     for _ in 0..50 {
         let answer = say_once(ingress.http);
         assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
@@ -264,22 +286,9 @@ fn say_once(to: SocketAddr) -> String {
 #[test]
 fn https_is_answered_with_the_certificate_of_its_name() {
     let (to, _seen) = replica("X-App: web\r\n");
-    let authority = Authority::new(&[3; 32], "test").unwrap();
-    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let hosts = vec!["a.test".to_owned(), "b.test".to_owned()];
-    let pem = authority.issue(&hosts, now_s).unwrap();
-    let certificates = vec![Certificate { hosts, pem }];
-    let ingress = ingress("tls", Setup { routes: vec![route("a.test", to, true)], certificates });
-
-    let ca = authority.certificate().unwrap();
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let (setup, config) =
+        with_tls(Setup { routes: vec![route("a.test", to, true)], ..Setup::default() });
+    let ingress = ingress("tls", setup);
     let config = Arc::new(config);
     let ask = |name: &'static str| {
         let mut tls =
@@ -304,7 +313,7 @@ fn https_is_answered_with_the_certificate_of_its_name() {
 #[test]
 fn the_next_process_takes_over_without_a_refused_connection() {
     let (to, _seen) = replica("X-App: web\r\n");
-    let setup = Setup { routes: vec![route("a.test", to, false)], certificates: vec![] };
+    let setup = Setup { routes: vec![route("a.test", to, false)], ..Setup::default() };
     let old = ingress("old", setup.clone());
     let http = old.http;
     let stop = Arc::new(atomic::AtomicBool::new(false));

@@ -1,0 +1,52 @@
+//! Problem documents of a CA (RFC 8555, section 6.7) as messages for operators.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde_json::Value;
+
+use super::{ALPN, DNS, Job, text};
+use crate::renewal::Failure;
+
+pub(super) fn problem(problem: &Value) -> Failure {
+    let kind = text(&problem["type"]).rsplit(':').next().unwrap_or_default();
+    let cause = match kind {
+        "rateLimited" => "the CA's rate limit is reached",
+        "externalAccountRequired" => {
+            "the CA needs an external account (`quelea ingress set --eab-kid ID --eab-secret NAME`)"
+        }
+        "rejectedIdentifier" => "the CA does not issue for this name (`tls = \"internal\"` does)",
+        "caa" => "a CAA record in DNS forbids this CA",
+        _ => "the CA refuses",
+    };
+    let message = format!("{cause}: {}", text(&problem["detail"]));
+    Failure { message, kind: kind.to_owned(), retry_after_s: None }
+}
+
+/// Explains a failed challenge by the CA's view of DNS, which may differ from the node's.
+pub(super) fn challenge(job: &Job, challenge: &Value) -> Failure {
+    let mut failure = problem(&challenge["error"]);
+    let (host, detail) = (&job.host, text(&challenge["error"]["detail"]));
+    let port = if challenge["type"] == ALPN { 443 } else { 80 };
+    let unresolved = failure.kind == "dns" || detail.to_lowercase().contains("resolv");
+    let address = text(&challenge["validationRecord"][0]["addressUsed"]).parse().ok();
+    let cause = match address.or_else(|| address_in(detail)) {
+        _ if failure.kind == "caa" => return failure,
+        _ if challenge["type"] == DNS => {
+            "the CA does not find the DNS hook's TXT record".to_owned()
+        }
+        _ if unresolved => format!("{host} has no address in DNS: point it at an ingress node"),
+        Some(ip) if !job.addresses.contains(&ip) => format!(
+            "DNS of {host} leads to {ip}, which is no node of this flock and does not forward port {port} to one"
+        ),
+        Some(ip) => format!("the CA does not reach the ingress at {ip}, port {port}"),
+        None => format!("the CA does not reach the ingress at {host}, port {port}"),
+    };
+    failure.message = format!("{cause} ({detail})");
+    failure
+}
+
+fn address_in(detail: &str) -> Option<IpAddr> {
+    detail.split_whitespace().map(|word| word.trim_end_matches([':', ','])).find_map(|word| {
+        word.parse().ok().or_else(|| word.parse().ok().map(|socket: SocketAddr| socket.ip()))
+    })
+}

@@ -1,0 +1,51 @@
+//! DNS-01 by the operator's program: `PROGRAM present|cleanup FQDN VALUE`, as lego's `exec` calls it.
+
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use super::Job;
+
+/// The program also waits for the record to propagate.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const POLL: Duration = Duration::from_millis(50);
+
+/// A TXT record; removed on drop.
+pub(super) struct TxtRecord<'a> {
+    job: &'a Job,
+    value: String,
+}
+
+pub(super) fn present(job: &Job, value: String) -> Result<TxtRecord<'_>, String> {
+    let record = TxtRecord { job, value };
+    record.run("present").map_err(|error| {
+        format!("the DNS hook {} failed on {}: {error}", job.settings.dns_hook, job.node)
+    })?;
+    Ok(record)
+}
+
+impl TxtRecord<'_> {
+    fn run(&self, action: &str) -> Result<(), String> {
+        let name = format!("_acme-challenge.{}.", self.job.host.trim_start_matches("*."));
+        let mut command = Command::new(&self.job.settings.dns_hook);
+        command.args([action, &name, &self.value]).stdin(Stdio::null());
+        let mut child = command.spawn().map_err(|error| error.to_string())?;
+        let start = Instant::now();
+        while start.elapsed() < TIMEOUT {
+            match child.try_wait().map_err(|error| error.to_string())? {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => return Err(format!("{status}; its output is in the agent's log")),
+                None => std::thread::sleep(POLL),
+            }
+        }
+        // It may have exited just now.
+        let _ = child.kill().and_then(|()| child.wait());
+        Err(format!("killed after {TIMEOUT:?}"))
+    }
+}
+
+impl Drop for TxtRecord<'_> {
+    fn drop(&mut self) {
+        // A leftover record does no harm.
+        let _ = self.run("cleanup");
+    }
+}

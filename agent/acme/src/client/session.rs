@@ -1,0 +1,231 @@
+//! Signed requests to one ACME directory (RFC 8555, section 6).
+
+use std::time::{Duration, Instant, SystemTime};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use fetch::registry::{Url, Wire};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Bytes;
+use hyper::{HeaderMap, Method, StatusCode, header};
+use ingress::x509::{self, KeyError};
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use ring::{digest, hmac};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::{Job, diagnosis};
+use crate::renewal::Failure;
+
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Any nonce may be rejected (section 6.5).
+const NONCE_RETRIES_MAX: u32 = 10;
+const POLL_FIRST: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_secs(10);
+const PENDING_MAX: Duration = Duration::from_secs(90);
+/// A node whose clock is further off would renew at the wrong time, again and again.
+const SKEW_MAX: Duration = Duration::from_secs(2 * 3600);
+/// For a rate limit that names no time.
+const RETRY_AFTER_DEFAULT_S: u64 = 3600;
+
+pub(super) fn base64url(bytes: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+pub(super) fn sha256(text: &str) -> Vec<u8> {
+    digest::digest(&digest::SHA256, text.as_bytes()).as_ref().to_vec()
+}
+
+/// An ES256 key.
+pub(super) struct Signer(EcdsaKeyPair);
+
+impl Signer {
+    pub(super) fn from_seed(seed: &[u8; 32]) -> Result<Self, KeyError> {
+        x509::derive_key(seed, &ECDSA_P256_SHA256_FIXED_SIGNING).map(Self)
+    }
+
+    pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
+        x509::parse_key(pem, &ECDSA_P256_SHA256_FIXED_SIGNING).map(Self)
+    }
+
+    /// Members are in lexical order, as thumbprints need them (RFC 7638).
+    fn jwk(&self) -> Value {
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        json!({ "crv": "P-256", "kty": "EC", "x": base64url(x), "y": base64url(y) })
+    }
+
+    pub(super) fn thumbprint(&self) -> String {
+        base64url(&sha256(&self.jwk().to_string()))
+    }
+}
+
+/// A flattened JWS (RFC 7515, section 7.2.2).
+fn jws(
+    protected: &Value,
+    payload: Option<&Value>,
+    sign: &dyn Fn(&[u8]) -> Result<String, KeyError>,
+) -> Result<Value, KeyError> {
+    let encode = |value: &Value| base64url(value.to_string().as_bytes());
+    let (protected, payload) = (encode(protected), payload.map(encode).unwrap_or_default());
+    let signature = sign(format!("{protected}.{payload}").as_bytes())?;
+    Ok(json!({ "protected": protected, "payload": payload, "signature": signature }))
+}
+
+pub(super) struct Response {
+    status: StatusCode,
+    headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+impl Response {
+    pub(super) fn header(&self, name: &str) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    fn retry_after_s(&self) -> Option<u64> {
+        let value = self.header("retry-after");
+        let date = || httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok();
+        value.parse().ok().or_else(|| date().map(|wait| wait.as_secs()))
+    }
+}
+
+pub(super) struct Session<'a> {
+    job: &'a Job,
+    runtime: Runtime,
+    wire: Wire,
+    directory: Value,
+    pub(super) signer: Signer,
+    /// The account's URL, once registered.
+    account: Option<String>,
+    nonce: Option<String>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn open(job: &'a Job, directory: &str, signer: Signer) -> Result<Self, Failure> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        let wire = Wire::new(job.proxy.clone(), false, job.settings.roots.clone())
+            .with_trust_command("quelea ingress set --acme-ca FILE");
+        let mut session =
+            Self { job, runtime, wire, directory: Value::Null, signer, account: None, nonce: None };
+        let response = session.get(directory)?;
+        if let Ok(date) = httpdate::parse_http_date(response.header("date")) {
+            let skew = date.elapsed().unwrap_or_else(|ahead| ahead.duration());
+            if skew > SKEW_MAX {
+                let (node, hours) = (&job.node, (skew.as_secs() + 1800) / 3600);
+                let error =
+                    format!("the clock of {node} is {hours} hours off the CA's: set it by NTP");
+                return Err(error.into());
+            }
+        }
+        session.directory = response.json();
+        Ok(session)
+    }
+
+    pub(super) fn endpoint(&self, name: &str) -> Result<String, Failure> {
+        self.directory[name].as_str().map(str::to_owned).ok_or_else(|| {
+            let url = self.job.settings.directory();
+            format!("{url} is no ACME directory (no {name}): see `quelea ingress set --help`")
+                .into()
+        })
+    }
+
+    /// Creates the account, or finds it by its key (section 7.3.1).
+    pub(super) fn register(&mut self) -> Result<(), Failure> {
+        let (url, settings) = (self.endpoint("newAccount")?, &self.job.settings);
+        let mut request = json!({ "termsOfServiceAgreed": true });
+        if !settings.email.is_empty() {
+            request["contact"] = json!([format!("mailto:{}", settings.email)]);
+        }
+        if !settings.eab_kid.is_empty() {
+            let key = String::from_utf8_lossy(&self.job.eab_key.clone()?).into_owned();
+            let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+            let key = URL_SAFE_NO_PAD.decode(key).map_err(|_| {
+                format!("the secret {} is no HMAC key in base64", settings.eab_secret)
+            })?;
+            let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
+            let protected = json!({ "alg": "HS256", "kid": settings.eab_kid, "url": url });
+            let sign = |bytes: &[u8]| Ok(base64url(hmac::sign(&key, bytes).as_ref()));
+            request["externalAccountBinding"] = jws(&protected, Some(&self.signer.jwk()), &sign)?;
+        }
+        self.account = Some(self.post(&url, Some(&request))?.header("location").to_owned());
+        Ok(())
+    }
+
+    pub(super) fn get(&mut self, url: &str) -> Result<Response, Failure> {
+        self.send(Method::GET, url, Bytes::new())
+    }
+
+    /// Without a payload this is a POST-as-GET.
+    pub(super) fn post(&mut self, url: &str, payload: Option<&Value>) -> Result<Response, Failure> {
+        let mut retries = 0;
+        loop {
+            if self.nonce.is_none() {
+                self.send(Method::HEAD, &self.endpoint("newNonce")?, Bytes::new())?;
+            }
+            let mut protected = json!({ "alg": "ES256", "nonce": self.nonce.take(), "url": url });
+            match &self.account {
+                Some(account) => protected["kid"] = account.as_str().into(),
+                None => protected["jwk"] = self.signer.jwk(),
+            }
+            let body = jws(&protected, payload, &|bytes| {
+                Ok(base64url(self.signer.0.sign(&SystemRandom::new(), bytes)?.as_ref()))
+            })?;
+            match self.send(Method::POST, url, body.to_string().into()) {
+                Err(failure) if failure.kind == "badNonce" && retries < NONCE_RETRIES_MAX => {}
+                result => return result,
+            }
+            retries += 1;
+        }
+    }
+
+    /// Polls an order or an authorization until the CA has decided.
+    pub(super) fn wait(&mut self, url: &str) -> Result<Value, Failure> {
+        let (start, mut pause) = (Instant::now(), POLL_FIRST);
+        while start.elapsed() < PENDING_MAX {
+            std::thread::sleep(pause);
+            let response = self.post(url, None)?;
+            let object = response.json();
+            if object["status"] != "pending" && object["status"] != "processing" {
+                return Ok(object);
+            }
+            let asked = Duration::from_secs(response.retry_after_s().unwrap_or(0));
+            pause = asked.max(pause * 2).min(POLL_MAX);
+        }
+        Err(format!("the CA has not decided within {PENDING_MAX:?}").into())
+    }
+
+    fn send(&mut self, method: Method, url: &str, body: Bytes) -> Result<Response, Failure> {
+        let url =
+            Url::parse(url).map_err(|error| format!("invalid response of the CA: {error}"))?;
+        let headers = [(header::CONTENT_TYPE, "application/jose+json".to_owned())];
+        let response = self.runtime.block_on(async {
+            let (head, body) = self.wire.send(method, &url, &headers, &body).await?.into_parts();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
+            let body = tokio::time::timeout(BODY_TIMEOUT, body).await.map_err(|e| e.to_string())?;
+            let body = body.map_err(|error| error.to_string())?.to_bytes();
+            Ok(Response { status: head.status, headers: head.headers, body })
+        });
+        let node = &self.job.node;
+        let response = response.map_err(|e: String| format!("{node} cannot reach the CA: {e}"))?;
+        self.nonce = Some(response.header("replay-nonce").to_owned()).filter(|n| !n.is_empty());
+        if response.status.is_success() {
+            return Ok(response);
+        }
+        let mut failure = diagnosis::problem(&response.json());
+        if failure.kind.is_empty() {
+            failure.message = format!("{}{} answers {}", url.host(), url.path(), response.status);
+        }
+        let limited =
+            failure.kind == "rateLimited" || response.status == StatusCode::TOO_MANY_REQUESTS;
+        failure.retry_after_s =
+            response.retry_after_s().or(limited.then_some(RETRY_AFTER_DEFAULT_S));
+        Err(failure)
+    }
+}

@@ -1,0 +1,250 @@
+//! The shell around `renewal`: decodes records, runs one task at a time, encodes changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _, Write as _};
+use std::net::IpAddr;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use fetch::registry::Proxy;
+use gossip::Record;
+use records::sealed::SealingSecret;
+use records::{IngressSettings, Key};
+
+use crate::client::{self, Job};
+use crate::entry::Entry;
+use crate::renewal::{Change, Context, Event, Host, Renewal, Task};
+
+/// A task sends one challenge and one result.
+const EVENTS_MAX: usize = 2;
+/// The last attempt for a host that is no longer published is kept this long.
+const ATTEMPT_KEEP_S: u64 = 7 * 86_400;
+
+/// The flock as this node sees it. No `Debug`: it holds the account key.
+#[derive(Clone, Default, PartialEq)]
+pub struct View {
+    /// The hosts that this node serves.
+    pub hosts: Vec<Host>,
+    /// All live `e/` records.
+    pub records: Vec<Record>,
+    pub evicted: BTreeSet<String>,
+    pub settings: IngressSettings,
+    /// The revision of the settings' record.
+    pub settings_ms: u64,
+    /// The seed of the account key.
+    pub account: [u8; 32],
+    /// The addresses of all nodes, to explain failed challenges.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+/// A record key, and its new body or `None` to delete it.
+pub type Write = (String, Option<Vec<u8>>);
+
+/// The state of one host. No `Debug`: it holds a private key.
+#[derive(Default)]
+pub struct Status {
+    /// Chain and key in PEM, and the expiry time.
+    pub certificate: Option<(String, u64)>,
+    /// The key authorization of a pending TLS-ALPN-01 challenge.
+    pub challenge: Option<String>,
+    pub error: Option<String>,
+}
+
+/// Keeps this node's ACME certificates. Readable as a descriptor when a task has made progress.
+pub struct Manager {
+    node: String,
+    secret: SealingSecret,
+    proxy: Option<Proxy>,
+    started_s: u64,
+    renewals: BTreeMap<String, Renewal>,
+    /// Decoded records, with their hosts: opening a key takes a key agreement.
+    entries: BTreeMap<String, (Record, String, Entry)>,
+    task: Option<(String, Receiver<Event>)>,
+    waker: (Arc<UnixStream>, UnixStream),
+    deadline_s: Option<u64>,
+}
+
+impl AsFd for Manager {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.waker.1.as_fd()
+    }
+}
+
+impl Manager {
+    /// `started_s` is the start of the agent.
+    ///
+    /// # Errors
+    /// No socket.
+    pub fn new(
+        node: String,
+        secret: SealingSecret,
+        proxy: Option<Proxy>,
+        started_s: u64,
+    ) -> io::Result<Self> {
+        let (sender, receiver) = UnixStream::pair()?;
+        receiver.set_nonblocking(true)?;
+        let waker = (Arc::new(sender), receiver);
+        let (renewals, entries, task, deadline_s) = Default::default();
+        Ok(Self { node, secret, proxy, started_s, renewals, entries, task, waker, deadline_s })
+    }
+
+    /// When [`Self::step`] is due, apart from once a minute and after each change.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.deadline_s
+    }
+
+    /// Does what is due. `eab_key` opens the secret of the external account.
+    pub fn step(
+        &mut self,
+        now_s: u64,
+        view: &View,
+        eab_key: &dyn Fn() -> Result<Vec<u8>, String>,
+        writes: &mut Vec<Write>,
+    ) -> BTreeMap<String, Status> {
+        // An empty socket is no error.
+        let _ = self.waker.1.read(&mut [0; 64]);
+        self.decode(&view.records);
+        let (task_host, mut events) = self.events();
+        let mut entries = BTreeMap::<&str, Vec<(&Record, &Entry)>>::new();
+        for (record, host, entry) in self.entries.values() {
+            entries.entry(host).or_default().push((record, entry));
+        }
+        let mut statuses = BTreeMap::new();
+        self.deadline_s = None;
+        for host in &view.hosts {
+            let cx = Context {
+                now_s,
+                me: &self.node,
+                host,
+                evicted: &view.evicted,
+                directory: view.settings.directory(),
+                settings_ms: view.settings_ms,
+                request_ms: view.settings.renew.get(&host.name).copied().unwrap_or(0),
+                started_s: self.started_s,
+            };
+            let mut renewal = self.renewals.remove(&host.name).unwrap_or_default();
+            for (record, entry) in entries.remove(host.name.as_str()).unwrap_or_default() {
+                if let Some(Key::Certificate(writer, slot)) = Key::parse(&record.key) {
+                    renewal.merge(&cx, writer, slot, entry);
+                }
+            }
+            if task_host == host.name {
+                events.drain(..).for_each(|event| renewal.handle(&cx, event));
+            }
+            renewal.refresh(&cx);
+            if let Some(task) = renewal.next_task(&cx, self.task.is_none()) {
+                match self.spawn(view, &host.name, eab_key(), task) {
+                    Ok(events) => self.task = Some((host.name.clone(), events)),
+                    Err(error) => renewal.handle(&cx, Event::Failed(error.to_string().into())),
+                }
+            }
+            let mut status = status(&renewal, &cx);
+            for change in renewal.changes(&cx) {
+                match encode(&cx, change) {
+                    Ok(write) => writes.push(write),
+                    Err(error) => status.error = Some(format!("cannot seal the key: {error}")),
+                }
+            }
+            self.deadline_s = self.deadline_s.into_iter().chain(renewal.next_deadline(&cx)).min();
+            statuses.insert(host.name.clone(), status);
+            self.renewals.insert(host.name.clone(), renewal);
+        }
+        self.renewals.retain(|host, _| statuses.contains_key(host));
+        // An app that is deleted and run again finds its certificate, and its rate limit.
+        for (record, entry) in entries.into_values().flatten() {
+            let until_s = match entry {
+                Entry::Certificate(certificate, _) => certificate.not_after_s,
+                Entry::Attempt(attempt) => attempt.at_s.saturating_add(ATTEMPT_KEEP_S),
+            };
+            if *record.writer == *self.node && until_s < now_s {
+                writes.push((record.key.to_string(), None));
+            }
+        }
+        statuses
+    }
+
+    fn decode(&mut self, records: &[Record]) {
+        let mut old = std::mem::take(&mut self.entries);
+        for record in records {
+            let decoded = old.remove(&*record.key).filter(|old| old.0 == *record).or_else(|| {
+                let (host, entry) = Entry::decode(record.body.as_deref()?, &self.secret)?;
+                Some((record.clone(), host, entry))
+            });
+            self.entries.extend(decoded.map(|decoded| (record.key.to_string(), decoded)));
+        }
+    }
+
+    /// The running task's host and new events.
+    fn events(&mut self) -> (String, Vec<Event>) {
+        let Some((host, receiver)) = &self.task else { return Default::default() };
+        let (host, events) = (host.clone(), receiver.try_iter().collect::<Vec<_>>());
+        if events.iter().any(|event| !matches!(event, Event::Challenge(_))) {
+            self.task = None;
+        }
+        (host, events)
+    }
+
+    fn spawn(
+        &self,
+        view: &View,
+        host: &str,
+        eab_key: Result<Vec<u8>, String>,
+        task: Task,
+    ) -> io::Result<Receiver<Event>> {
+        let (sender, receiver) = sync_channel(EVENTS_MAX);
+        let waker = self.waker.0.clone();
+        let job = Job {
+            node: self.node.clone(),
+            host: host.to_owned(),
+            settings: view.settings.clone(),
+            account: view.account,
+            eab_key,
+            proxy: self.proxy.clone(),
+            addresses: view.addresses.clone(),
+            report: Box::new(move |event| {
+                // Both fail only while the agent exits.
+                let _ = (sender.send(event), (&*waker).write(&[1]));
+            }),
+        };
+        thread::Builder::new().name("acme".into()).spawn(move || client::run(&job, task))?;
+        Ok(receiver)
+    }
+}
+
+fn encode(cx: &Context<'_>, change: Change) -> Result<Write, String> {
+    let (slot, body) = match change {
+        Change::Delete { slot } => (slot, None),
+        Change::Put { slot, entry, recipients } => {
+            (slot, Some(entry.encode(&cx.host.name, &recipients)?))
+        }
+    };
+    Ok((Key::Certificate(cx.me, &slot).to_string(), body))
+}
+
+fn status(renewal: &Renewal, cx: &Context<'_>) -> Status {
+    let me = cx.me;
+    let error = match renewal.attempt().filter(|attempt| !attempt.error.is_empty()) {
+        _ if !cx.host.peers.iter().any(|peer| peer.name == me) => Some(format!(
+            "{me} gets no certificate key: the labels that make it an ingress are not signed; set them by `quelea label {me} KEY=VALUE`"
+        )),
+        Some(attempt) if attempt.running => Some(format!("{}; retrying now", attempt.error)),
+        Some(attempt) => {
+            let retry_s = attempt.at_s.saturating_add(attempt.backoff_s).min(u32::MAX.into());
+            let retry = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(retry_s));
+            Some(format!("{}; next attempt after {retry}", attempt.error))
+        }
+        None => renewal
+            .revoke_error()
+            .map(|error| format!("the previous certificate is not revoked yet: {error}")),
+    };
+    Status {
+        certificate: renewal.serving().map(|(c, key)| (format!("{}{key}", c.chain), c.not_after_s)),
+        challenge: renewal.attempt().and_then(|attempt| attempt.alpn.clone()),
+        error,
+    }
+}

@@ -1,0 +1,114 @@
+//! The ingress process on real nodes, with internal and own certificates.
+
+use std::fs::{read_link, read_to_string};
+use std::path::{Path, PathBuf};
+
+use pebble::{Daemon, in_netns, self_signed};
+
+use crate::support::{Flock, QUELEA, Said, eventually, hello_spec, pids_with};
+
+const SHOP: &str = "https://shop.test/";
+
+fn spec(flock: &Flock, more: &str) -> String {
+    let publish = format!("[[publish]]\nhost = \"shop.test\"\nto = 8080\n{more}\n");
+    flock.file("web.toml", &hello_spec(1, &publish))
+}
+
+fn curl(flock: &Flock, node: u8, args: &[&str]) -> String {
+    let mut curl = in_netns(&flock.run_dir().join("supervisor.pid"), "curl");
+    curl.args(["-sSi", "--max-time", "5", "--connect-to", &format!("::10.77.0.{node}:")]);
+    let said = Said::from(curl.args(args).output().unwrap());
+    said.out + &said.err
+}
+
+fn n1(flock: &Flock) -> PathBuf {
+    flock.run_dir().join("nodes/n1")
+}
+
+/// Ingress processes of n1; other tests have theirs.
+fn processes(flock: &Flock) -> Vec<i32> {
+    let netns = |pid: &str| read_link(format!("/proc/{}/ns/net", pid.trim())).ok();
+    let own = netns(&read_to_string(n1(flock).join("pid")).unwrap());
+    let all = pids_with("quelea-ingress ingress").into_iter();
+    all.filter(|pid| netns(&pid.to_string()) == own).collect()
+}
+
+#[test]
+fn every_node_serves_a_host_by_a_confined_process_that_outlives_the_agent() {
+    let flock = Flock::up("https", 2);
+    flock.ok(&["run", &spec(&flock, "[allow]\nfrom = [\"10.77.0.0/16\"]")]);
+    let ca = flock.file("ca.pem", &flock.ok(&["ingress", "ca"]));
+    let serves = |node| curl(&flock, node, &["--cacert", &ca, SHOP]).starts_with("HTTP/2 200");
+    for node in 1..=2 {
+        eventually(&format!("n{node} answers"), || serves(node));
+        let said = curl(&flock, node, &["http://shop.test/x?y"]);
+        assert!(said.contains("308") && said.contains("https://shop.test/x?y"), "{said}");
+    }
+    let [pid] = processes(&flock)[..] else { panic!("one process on n1") };
+    let status = read_to_string(format!("/proc/{pid}/status")).unwrap();
+    for line in
+        ["CapEff:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"]
+    {
+        assert!(status.contains(line), "{line}: {status}");
+    }
+    assert!(!status.contains("Uid:\t0\t"), "{status}");
+
+    let agent = format!("quelead agent --config {}", n1(&flock).display());
+    let [killed] = pids_with(&agent)[..] else { panic!("one agent on n1") };
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(killed), nix::sys::signal::SIGKILL).unwrap();
+    eventually("another agent runs", || pids_with(&agent).iter().any(|pid| *pid != killed));
+    eventually("n1 answers again", || serves(1));
+    eventually("the counters have kept both redirects", || {
+        flock.json(&["--node", "n2", "ingress", "ls"])[0]["traffic"]["responses"][2] == 2
+    });
+    assert_eq!(processes(&flock), [pid]);
+
+    for command in ["plan", "run"] {
+        let said = flock.say(&[command, "hello", "--name", "other", "-p", "shop.test:8080"]);
+        assert!(
+            said.code == 1 && said.err.contains("shop.test is published by default/hello"),
+            "{said:?}"
+        );
+    }
+    flock.ok(&["rm", "hello"]);
+    eventually("the process ends", || processes(&flock).is_empty());
+}
+
+#[test]
+fn own_and_client_certificates_work_and_each_mistake_is_named() {
+    let flock = Flock::up("owncert", 1);
+    let why = |words: &str| eventually(words, || flock.ok(&["why", "hello"]).contains(words));
+    let set =
+        |pem: &str| flock.ok(&["secret", "set", "tls", "--from-file", &flock.file("tls", pem)]);
+    let cat = |files: [&String; 2]| files.map(|file| read_to_string(file).unwrap()).concat();
+    let [[cert, key], [staff, staff_key], [guest, guest_key]] = ["shop", "staff", "guest"]
+        .map(|name| self_signed(&flock.dir.join(name), &format!("DNS:{name}.test")).unwrap());
+
+    let hello = Path::new(QUELEA).with_file_name("hello").display().to_string();
+    let mut squatter = in_netns(&n1(&flock).join("pid"), &hello);
+    let squatter = Daemon::spawn(squatter.env("PORT", "443"), &flock.dir.join("log")).unwrap();
+    eventually("443 is taken", || curl(&flock, 1, &["http://shop.test:443/"]).contains("200 OK"));
+    flock.ok(&["run", &spec(&flock, "tls = \"secret:tls\"\nclient_ca = \"config:staff\"")]);
+    why("443/tcp is used by");
+    drop(squatter);
+    why("no secret default/tls");
+    set(&cat([&staff, &staff_key]));
+    why("is for staff.test, not for shop.test");
+    let authority = ingress::authority::Authority::new(&[1; 32], "old").unwrap();
+    set(&authority.issue(&["shop.test".into()], 1_600_000_000).unwrap());
+    why("the certificate expired");
+    set(&cat([&cert, &key]));
+
+    let get = |args: &[&str]| curl(&flock, 1, &[&["--cacert", &cert, SHOP], args].concat());
+    let as_staff = ["--cert", &staff, "--key", &staff_key];
+    eventually("without its CA the route is closed", || get(&as_staff).starts_with("HTTP/2 403"));
+    why("all clients are refused");
+    flock.ok(&["config", "set", "staff", "--from-file", &staff]);
+    eventually("staff passes", || get(&as_staff).starts_with("HTTP/2 200"));
+    assert!(get(&[]).starts_with("HTTP/2 403"));
+    assert!(get(&["--cert", &guest, "--key", &guest_key]).starts_with("curl: "));
+
+    set(&cat([&cert, &guest_key]));
+    why("a key that does not fit");
+    assert!(get(&as_staff).starts_with("HTTP/2 200"), "the last good certificate stays");
+}

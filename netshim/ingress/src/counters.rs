@@ -1,0 +1,102 @@
+//! Traffic per app, in a file that the agent and its ingress processes map.
+//!
+//! The agent assigns slots; the processes only add. The file outlives both.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use memmap2::{MmapOptions, MmapRaw};
+
+/// Further apps are served but not counted.
+const SLOTS_MAX: usize = 4096;
+/// Upper bounds of the latency buckets; one more bucket has none.
+pub const LATENCY_BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000];
+pub const FILE_BYTES: usize = SLOTS_MAX * size_of::<Slot>();
+
+/// One app. Builds share this layout: new counters take spare words.
+#[derive(Debug)]
+#[repr(C)]
+pub struct Slot {
+    /// A hash of the app's name; 0 when free.
+    owner: AtomicU64,
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
+    /// By status class, 1xx to 5xx.
+    pub responses: [AtomicU64; 5],
+    /// Time to the response head.
+    pub latency: [AtomicU64; LATENCY_BOUNDS_MS.len() + 1],
+    pub latency_sum_us: AtomicU64,
+    _spare: [AtomicU64; 10],
+}
+
+#[derive(Debug)]
+pub struct Counters(MmapRaw);
+
+impl Counters {
+    /// Maps a file of [`FILE_BYTES`].
+    ///
+    /// # Errors
+    /// That of mmap(2).
+    pub fn map(file: &File) -> io::Result<Self> {
+        MmapOptions::new().len(FILE_BYTES).map_raw(file).map(Self)
+    }
+
+    #[allow(unsafe_code)]
+    fn slots(&self) -> &[Slot] {
+        // SAFETY: the mapping is page-aligned, has this length and lives as long as `self`. A slot
+        // holds only atomics, so any content and concurrent writers are sound.
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), SLOTS_MAX) }
+    }
+
+    #[must_use]
+    pub fn slot(&self, index: usize) -> Option<&Slot> {
+        self.slots().get(index)
+    }
+
+    /// The slot of `owner`, which is not 0. A new owner takes over a slot that is not `in_use`.
+    pub fn assign(&self, owner: u64, in_use: impl Fn(u64) -> bool) -> Option<usize> {
+        let owners = || self.slots().iter().map(|slot| slot.owner.load(Relaxed));
+        owners().take_while(|other| *other != 0).position(|other| other == owner).or_else(|| {
+            let index = owners().position(|other| !in_use(other))?;
+            let slot = self.slot(index)?;
+            let sums = [&slot.received_bytes, &slot.sent_bytes, &slot.latency_sum_us];
+            let all = slot.responses.iter().chain(&slot.latency).chain(sums);
+            all.for_each(|counter| counter.store(0, Relaxed));
+            slot.owner.store(owner, Relaxed);
+            Some(index)
+        })
+    }
+}
+
+/// A request's handle on the counters of its app.
+#[derive(Clone, Default)]
+pub(crate) struct Meter(pub(crate) Option<(Arc<Counters>, usize)>);
+
+impl Meter {
+    fn add(&self, amount: u64, counter: impl FnOnce(&Slot) -> Option<&AtomicU64>) {
+        let slot = self.0.as_ref().and_then(|(counters, index)| counters.slot(*index));
+        if let Some(counter) = slot.and_then(counter) {
+            counter.fetch_add(amount, Relaxed);
+        }
+    }
+
+    pub(crate) fn received(&self, bytes: u64) {
+        self.add(bytes, |slot| Some(&slot.received_bytes));
+    }
+
+    pub(crate) fn sent(&self, bytes: u64) {
+        self.add(bytes, |slot| Some(&slot.sent_bytes));
+    }
+
+    pub(crate) fn response(&self, status: u16, latency: Duration) {
+        let latency_us = latency.as_micros() as u64;
+        let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < latency_us);
+        self.add(1, |slot| slot.responses.get(usize::from(status / 100).clamp(1, 5) - 1));
+        self.add(1, |slot| slot.latency.get(bucket));
+        self.add(latency_us, |slot| Some(&slot.latency_sum_us));
+    }
+}

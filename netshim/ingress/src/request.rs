@@ -1,0 +1,154 @@
+//! One request: route, access checks, forwarding.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Instant;
+
+use http_body_util::{Either, Full};
+use hyper::body::{Body as _, Bytes, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::http::uri::{Authority, Scheme};
+use hyper::upgrade::OnUpgrade;
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+use hyper_util::rt::TokioIo;
+
+use crate::body::{Download, Upload};
+use crate::connection::Client;
+use crate::counters::Meter;
+use crate::head;
+use crate::pages::{self, Page};
+use crate::routes::Route;
+
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+type Reply = Response<Either<Full<Bytes>, Download>>;
+
+pub(crate) async fn serve(
+    client: Arc<Client>,
+    request: Request<Incoming>,
+) -> Result<Reply, Infallible> {
+    let (start, version, _busy) = (Instant::now(), request.version(), client.busy());
+    let mut meter = Meter::default();
+    let reply = answer(&client, request, &mut meter).await;
+    let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
+    meter.response(reply.status().as_u16(), start.elapsed());
+    let goes_on = reply.status() == StatusCode::SWITCHING_PROTOCOLS || version > Version::HTTP_11;
+    if !goes_on && client.server.retiring.has_changed().is_err() {
+        // Closing without notice could lose the next request.
+        reply.headers_mut().insert(header::CONNECTION, const { HeaderValue::from_static("close") });
+    }
+    Ok(reply)
+}
+
+async fn answer(
+    client: &Arc<Client>,
+    mut request: Request<Incoming>,
+    meter: &mut Meter,
+) -> Result<Reply, Page> {
+    let host = head::host(&request).ok_or(Page::Malformed)?;
+    if request.method() == Method::CONNECT {
+        return Err(Page::Malformed);
+    }
+    let (snapshot, path) = (client.server.shared.snapshot(), request.uri().path());
+    if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
+        && snapshot.routes.uses_acme(&host)
+    {
+        return Ok(pages::challenge(token, &snapshot.thumbprint).map(Either::Left));
+    }
+    let route = snapshot.routes.find(&host, path).ok_or(Page::NoApp)?;
+    *meter = Meter(client.server.shared.counters.get().cloned().zip(route.slot));
+    if route.redirect && !client.server.https {
+        return Ok(pages::redirect(&host, request.uri()).map(Either::Left));
+    }
+    let certificate = admit(client, route, &host)?;
+    let limit = route.body_bytes_max.unwrap_or(u64::MAX);
+    if request.body().size_hint().lower() > limit {
+        return Err(Page::TooLarge);
+    }
+    let upgrade = head::upgrade(request.version(), request.headers());
+    let upgraded = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
+    let grpc = head::is_grpc(request.headers());
+    rewrite(&mut request, client, grpc)?;
+    let headers = request.headers_mut();
+    if let Some(certificate) = certificate {
+        headers.insert(head::CLIENT_CERT, certificate);
+    }
+    if let Some(upgrade) = upgrade {
+        headers.insert(header::CONNECTION, const { HeaderValue::from_static("upgrade") });
+        headers.insert(header::UPGRADE, upgrade);
+    }
+    // A gRPC stream may be silent for as long as both ends like.
+    let patience = (!grpc).then_some(snapshot.client_timeout);
+    let request = request.map(|body| Upload::new(body, limit, patience, meter.clone()));
+    let mut response = match grpc {
+        true => Box::pin(client.server.pool.ask_http2(route.to, request)).await?,
+        false => client.server.pool.ask(route.to, request).await?,
+    };
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let ends = [upgraded.ok_or(Page::Broken)?, hyper::upgrade::on(&mut response)];
+        tokio::spawn(tunnel(ends, client.clone(), meter.clone()));
+    } else {
+        head::end_connection(response.headers_mut());
+        *response.version_mut() = Version::default();
+    }
+    Ok(response.map(|body| Either::Right(Download::new(body, client.clone(), meter.clone()))))
+}
+
+/// Returns the client's certificate if the route requires one.
+fn admit(client: &Client, route: &Route, host: &str) -> Result<Option<HeaderValue>, Page> {
+    if !route.admits(client.ip) {
+        return Err(Page::Closed);
+    }
+    match (&route.client_ca, &client.identity) {
+        (None, _) => Ok(None),
+        (Some(required), Some((ca, certificate))) if required == ca => {
+            Ok(Some(certificate.clone()))
+        }
+        // Browsers share a connection among the names of one certificate.
+        _ if client.sni.as_deref().is_some_and(|sni| sni != host) => Err(Page::Misdirected),
+        _ => Err(Page::NoCertificate),
+    }
+}
+
+fn rewrite(request: &mut Request<Incoming>, client: &Client, grpc: bool) -> Result<(), Page> {
+    let authority = match request.uri().authority() {
+        Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
+        None => request.headers().get(header::HOST).cloned(),
+    };
+    let authority = authority.ok_or(Page::Malformed)?;
+    *request.uri_mut() = target(request.uri(), &authority, grpc)?;
+    *request.version_mut() = if grpc { Version::HTTP_2 } else { Version::HTTP_11 };
+    let headers = request.headers_mut();
+    head::end_connection(headers);
+    head::forward(headers, client.ip, &authority, client.server.https);
+    head::join_cookies(headers);
+    if grpc {
+        headers.remove(header::HOST);
+        headers.insert(header::TE, const { HeaderValue::from_static("trailers") });
+    } else {
+        headers.insert(header::HOST, authority);
+    }
+    Ok(())
+}
+
+/// Holds `_client` so that the tunnel counts as its connection.
+async fn tunnel([client, replica]: [OnUpgrade; 2], _client: Arc<Client>, meter: Meter) {
+    let (Ok(client), Ok(replica)) = (client.await, replica.await) else { return };
+    let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
+    if let Ok((received, sent)) = tokio::io::copy_bidirectional(&mut client, &mut replica).await {
+        meter.received(received);
+        meter.sent(sent);
+    }
+}
+
+/// What a replica is asked for: by HTTP/1.1 a path, by HTTP/2 a whole address.
+fn target(uri: &Uri, authority: &HeaderValue, http2: bool) -> Result<Uri, Page> {
+    let mut parts = hyper::http::uri::Parts::default();
+    parts.path_and_query = uri.path_and_query().cloned();
+    if http2 {
+        parts.scheme = Some(Scheme::HTTP);
+        let authority = Authority::try_from(authority.as_bytes());
+        parts.authority = Some(authority.map_err(|_| Page::Malformed)?);
+    }
+    Uri::from_parts(parts).map_err(|_| Page::Malformed)
+}

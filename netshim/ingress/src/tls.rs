@@ -1,0 +1,112 @@
+//! Chooses certificate and TLS configuration by the ClientHello.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use rustls::crypto::ring::{Ticketer, default_provider, sign};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, ProducesTickets, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
+
+use crate::certificate;
+use crate::routes::covering;
+use crate::wire::Setup;
+use crate::x509::KeyPair;
+
+/// The ALPN protocol of TLS-ALPN-01.
+pub(crate) const ACME_TLS: &[u8] = b"acme-tls/1";
+
+/// A configuration, and the CA that it verifies client certificates with.
+pub(crate) type Choice = (Arc<ServerConfig>, Option<Arc<str>>);
+
+#[derive(Debug)]
+struct Resolver(HashMap<String, Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        covering(hello.server_name()?).find_map(|name| self.0.get(&*name).cloned())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Configs {
+    ticketer: Option<Arc<dyn ProducesTickets>>,
+    public: Option<Arc<ServerConfig>>,
+    challenge: Option<Arc<ServerConfig>>,
+    /// By host. Each has its own session cache, so that no session resumes under another CA.
+    mutual: HashMap<String, Choice>,
+}
+
+impl Configs {
+    /// Unreadable certificates are left out: the agent reports them. Session tickets stay valid.
+    pub(crate) fn new(setup: &Setup, previous: &Self) -> Self {
+        let certificates = setup.certificates.iter().filter_map(|one| {
+            let key = certificate::read(one.pem.as_bytes()).ok()?;
+            Some(one.hosts.iter().map(move |host| (host.clone(), key.clone())))
+        });
+        let resolver = Arc::new(Resolver(certificates.flatten().collect()));
+        let ticketer = previous.ticketer.clone().or_else(|| Ticketer::new().ok());
+        let public =
+            config(resolver.clone(), WebPkiClientVerifier::no_client_auth()).map(|mut config| {
+                config.ticketer = ticketer.clone().unwrap_or(config.ticketer);
+                Arc::new(config)
+            });
+        let mut mutual = HashMap::new();
+        for route in &setup.routes {
+            let Some(ca) = &route.client_ca else { continue };
+            let config = verifier(ca).and_then(|verifier| config(resolver.clone(), verifier));
+            let Some(config) = config.map(Arc::new) else { continue };
+            for host in &route.hosts {
+                mutual.entry(host.clone()).or_insert_with(|| (config.clone(), Some(ca.clone())));
+            }
+        }
+        Self { ticketer, public, challenge: challenge_config(setup), mutual }
+    }
+
+    pub(crate) fn choose(&self, hello: &ClientHello<'_>) -> Option<Choice> {
+        if hello.alpn().is_some_and(|mut protocols| protocols.any(|name| name == ACME_TLS)) {
+            return Some((self.challenge.clone()?, None));
+        }
+        let mut names = hello.server_name().into_iter().flat_map(covering);
+        let mutual = names.find_map(|name| self.mutual.get(&*name).cloned());
+        mutual.or_else(|| Some((self.public.clone()?, None)))
+    }
+}
+
+fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Option<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .ok()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(resolver);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    config.send_tls13_tickets = 1;
+    Some(config)
+}
+
+/// A client without a certificate passes the handshake: other paths of the host may be public.
+fn verifier(ca: &str) -> Option<Arc<dyn ClientCertVerifier>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(
+        CertificateDer::pem_slice_iter(ca.as_bytes()).map_while(Result::ok),
+    );
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
+    builder.allow_unauthenticated().build().ok()
+}
+
+fn challenge_config(setup: &Setup) -> Option<Arc<ServerConfig>> {
+    let answers = setup.challenges.iter().filter_map(|(host, authorization)| {
+        let pair = KeyPair::generate().ok()?;
+        let key = PrivateKeyDer::from_pem_slice(pair.pem().as_bytes()).ok()?;
+        let chain = vec![pair.challenge(host, authorization).ok()?.into()];
+        Some((host.clone(), Arc::new(CertifiedKey::new(chain, sign::any_ecdsa_type(&key).ok()?))))
+    });
+    let resolver = Arc::new(Resolver(answers.collect()));
+    let mut config = config(resolver, WebPkiClientVerifier::no_client_auth())?;
+    config.alpn_protocols = vec![ACME_TLS.to_vec()];
+    Some(Arc::new(config))
+}

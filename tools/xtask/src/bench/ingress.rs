@@ -1,0 +1,64 @@
+//! The ingress: its cost beside nginx, Caddy and Traefik, and what clients notice of changes.
+
+mod changes;
+mod cost;
+mod proxies;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::{Better, Figure, Options, Report};
+use crate::run;
+
+/// What figures' names begin with.
+pub(crate) const NAMES: [&str; 7] = ["binary", "first", "lost", "cpu", "p99", "memory", "orders"];
+const HOST: &str = "shop.example.com";
+
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
+    if let Some(only) = &options.only {
+        super::known(only, &NAMES)?;
+    }
+    let wanted = |name: &str| options.only.as_deref().is_none_or(|only| super::meant(only, name));
+    run::install(&[
+        ("pebble", "pebble"),
+        ("h2load", "nghttp2-client"),
+        ("nginx", "nginx-light"),
+        ("openssl", "openssl"),
+        ("curl", "curl"),
+    ])?;
+    let built = run::build_release()?.dir;
+    let bytes = std::fs::metadata(built.join("quelead"))?.len();
+    report.add(lower("binary", bytes as f64 / 1e6, "MB").goal(9.0))?;
+    if wanted("first") || wanted("lost") {
+        changes::run(&built, wanted("lost"), report)?;
+    }
+    if wanted("cpu") || wanted("p99") {
+        cost::compare(&built, if options.quick { 1 } else { 3 }, report)?;
+    }
+    if wanted("memory") {
+        cost::memory(&built, report)?;
+    }
+    if wanted("orders") {
+        let test = ["test", "--locked", "-p", "acme", "--lib", "a_year_of", "--", "--nocapture"];
+        let text = run::output(&mut run::cargo(&test))?;
+        let line = text.lines().find_map(|line| line.get(line.find('{')?..));
+        let figure: serde_json::Value = serde_json::from_str(line.context("no figure")?)?;
+        let orders = figure["value"].as_f64().context("no value")?;
+        report.add(lower("orders_per_year", orders, "orders").goal(7.0))?;
+    }
+    Ok(())
+}
+
+fn lower(metric: &str, value: f64, unit: &str) -> Figure {
+    Figure::new("ingress", metric, Some(value), unit, Better::Lower)
+}
+
+fn until(what: &str, mut done: impl FnMut() -> bool) -> Result<()> {
+    let start = Instant::now();
+    while !done() {
+        ensure!(start.elapsed() < Duration::from_secs(60), "timed out until {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
