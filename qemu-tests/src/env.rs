@@ -86,8 +86,8 @@ impl Env {
             Some(path) => Ok(path.clone()),
             None => built(&bin_dir, name, package, profile),
         };
-        let quelead = find(&options.quelead, "quelead", "agent");
-        let quelea = find(&options.quelea, "quelea", "tools");
+        let quelead = find(&options.quelead, "quelead", "quelead");
+        let quelea = find(&options.quelea, "quelea", "quelea");
 
         let bare = Initramfs::build(Set::Qemu, &kernel, &guest, &[])?;
         let out = target.join(if options.oldest { "qemu-image-oldest" } else { "qemu-image" });
@@ -169,7 +169,7 @@ fn bin_dir() -> Result<PathBuf> {
 }
 
 /// Built together, as the demo does it: alone each would have its dependencies built anew, for they have other features then.
-const SHIPPED: [&str; 3] = ["agent", "tools", "hello"];
+const SHIPPED: [&str; 3] = ["quelead", "quelea", "hello"];
 
 /// Builds a binary and returns its path.
 fn built(bin_dir: &Path, name: &str, package: &str, profile: &str) -> Result<PathBuf> {

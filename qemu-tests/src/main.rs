@@ -15,8 +15,8 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   NAME            run these (a prefix is enough); all when none is given
   --smoke         run the short set; what is skipped in it counts as failed
   --list          say what there is
-  --quelead FILE  the node binary (default: cargo build --release -p agent)
-  --quelea FILE   the operator's binary (default: cargo build --release -p tools)
+  --quelead FILE  the node binary (default: cargo build --release -p quelead)
+  --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
   --hello FILE    the example workload (default: cargo build --release -p hello)
   --oldest        on the oldest kernel that nodes run on, Debian 12's own
   --stand-in      the test helper is PID 1 and keeps quelead's agent running

@@ -154,6 +154,8 @@ pub enum Command {
     Run(Run),
     /// Print Compose files, or objects of Kubernetes, as specs to keep; what has no counterpart is told on standard error
     Convert(Convert),
+    /// List stacks: each namespace with its apps, as a Compose project has one
+    Ls,
     /// List apps and their replicas
     Ps {
         /// Only this app: [NAMESPACE/]APP
@@ -194,7 +196,7 @@ pub enum Command {
     },
     /// Let the update of an app go on
     Resume(Start),
-    /// Delete an app, or all that a namespace has
+    /// Delete an app, the apps of a Compose file, or all that a namespace has
     Rm(Rm),
     /// Print an app's spec as it was submitted
     ///

@@ -26,7 +26,7 @@ impl Bed {
     fn config(&self, case: &Case) -> Option<Value> {
         let patch = self.recorded["cases"].get(case.name);
         let patch = patch.unwrap_or_else(|| {
-            panic!("{} is not recorded: cargo run -p tools --example record_podman", case.name)
+            panic!("{} is not recorded: cargo run -p quelea --example record_podman", case.name)
         });
         if patch.is_null() {
             return None;

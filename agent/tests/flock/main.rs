@@ -11,6 +11,7 @@ mod apps;
 mod backup;
 mod bad;
 mod bad_input;
+mod compose;
 mod containers;
 mod falls;
 mod images;

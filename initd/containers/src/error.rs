@@ -112,7 +112,9 @@ impl fmt::Display for Error {
             Self::Spec { field, why } => write!(f, "pod spec: {field}: {why}"),
             Self::Format { what, why } => write!(f, "{what}: {why}"),
             Self::NoSuchUser { user, file } => {
-                write!(f, "user \"{user}\" is not in the image's {}", file.display())
+                let (kind, name) =
+                    user.strip_prefix(':').map_or(("user", &**user), |name| ("group", name));
+                write!(f, "{kind} \"{name}\" is not in the image's {}", file.display())
             }
             Self::NotGranted { what, name } if name.is_empty() => {
                 write!(f, "{what}: not granted on this node")

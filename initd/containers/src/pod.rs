@@ -26,7 +26,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 4;
+pub const SPEC_VERSION: u8 = 5;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
@@ -63,6 +63,8 @@ pub struct PodSpec {
     pub addresses: Vec<IpAddr>,
     /// All containers in one PID namespace, where they see and may signal each other. Its PID 1 is the shim's and reaps.
     pub share_pid: bool,
+    /// Names and values. The caller vouches that they belong to the network or IPC namespace.
+    pub sysctls: Vec<(String, String)>,
     /// File systems that containers share and that end with the pod.
     pub volumes: Vec<Volume>,
     /// In the order of their start. Init containers run one after the other before the rest.
@@ -100,6 +102,8 @@ pub struct ContainerSpec {
     pub workdir: String,
     /// `name`, `uid`, `name:group`, `uid:gid`; empty means `0:0`. Names come from the root file system.
     pub user: String,
+    /// Further supplementary groups, by name or number.
+    pub groups: Vec<String>,
     /// Run the built-in init as PID 1 and the program as its child.
     pub init: bool,
     /// The built-in init makes way for a program that ends because it has to be PID 1 itself.
@@ -397,6 +401,7 @@ impl ContainerSpec {
             argv: argv.into_iter().map(Into::into).collect(),
             env: Vec::new(),
             workdir: String::new(),
+            groups: Vec::new(),
             user: String::new(),
             init: false,
             init_yields: false,
@@ -471,6 +476,7 @@ impl PodSpec {
             host_network: false,
             addresses: Vec::new(),
             share_pid: false,
+            sysctls: Vec::new(),
             volumes: Vec::new(),
             containers: Vec::new(),
         }

@@ -202,6 +202,7 @@ impl Plan {
         // Among pods the pod's own weight counts, among its containers theirs.
         pod.resources.cpu_weight = Some(container::cpu_weight(self.claim.spec.cpu_milli()));
         pod.share_pid = self.claim.spec.share_pid;
+        pod.sysctls = self.claim.spec.sysctls.clone().into_iter().collect();
         pod.addresses = vec![self.addr.ip4.into(), self.addr.ip6.into()];
         let volume = |v: &spec::Volume| Volume {
             name: v.name.clone(),

@@ -38,6 +38,8 @@ pub struct Container {
     pub user: Option<String>,
     /// Absolute; `None` is the image's.
     pub workdir: Option<String>,
+    /// Supplementary groups, by name or number.
+    pub groups: Vec<String>,
     /// The root file system is mounted read-only.
     pub read_only: bool,
     /// What the shim does when it exits.

@@ -110,6 +110,7 @@ fn later(c: &Container) -> Vec<(&'static str, Vec<u8>)> {
     add("exec", c.exec.is_some(), bytes(&c.exec));
     add("ready_after", c.ready_after_ms.is_some(), bytes(&c.ready_after_ms));
     add("stdin", c.stdin != Stdin::default(), bytes(&c.stdin));
+    add("groups", !c.groups.is_empty(), bytes(&c.groups));
     add("log", c.log != Log::default(), bytes(&c.log));
     list
 }
@@ -140,6 +141,9 @@ impl Spec {
         if !self.hosts.is_empty() {
             let value = postcard::to_allocvec(&self.hosts);
             more.push((usize::MAX, "hosts", value.expect("plain data into a Vec cannot fail")));
+        }
+        for (name, value) in &self.sysctls {
+            more.push((usize::MAX, "sysctl", format!("{name}={value}").into_bytes()));
         }
         if self.restarted_ms != 0 {
             let value = self.restarted_ms.to_le_bytes().to_vec();

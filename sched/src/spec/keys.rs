@@ -133,6 +133,11 @@ pub const SPEC: Section = Section {
             "share_pid = true",
         ),
         key(
+            "sysctls",
+            "Kernel parameters of the pod's own network and IPC namespaces.",
+            "sysctls = { \"net.core.somaxconn\" = 4096 }",
+        ),
+        key(
             "hosts",
             "Names for `/etc/hosts` and their addresses.",
             "hosts = { db = \"10.0.0.9\" }",
@@ -223,6 +228,11 @@ pub const CONTAINER: Section = Section {
             "user",
             "`USER[:GROUP]`, names of the image or numbers. Default: the image's.",
             "user = \"1000:1000\"",
+        ),
+        key(
+            "groups",
+            "Supplementary groups beside the user's own: names of the image, or numbers.",
+            "groups = [\"video\", \"109\"]",
         ),
         key(
             "workdir",
@@ -970,7 +980,7 @@ const ELSEWHERE: [(&str, &str); 61] = [
     ("nodeSelector", "[place] with require = [\"arch == amd64\"]"),
     ("affinity", "[place] with `require`, `spread` and `unique`"),
     ("logging", "log = { size = \"16Mi\", files = 3 }"),
-    ("sysctls", "none is given to containers: nodes set them"),
+    ("group_add", "groups = [\"video\"]"),
     ("build", "build the image where you build images, then `quelea image import`"),
     ("platform", "[place] with require = [\"arch == arm64\"]"),
 ];

@@ -189,6 +189,8 @@ pub struct Spec {
     /// Its containers see and may signal each other's processes.
     #[serde(default)]
     pub share_pid: bool,
+    /// Kernel parameters of the pod's network and IPC namespaces.
+    pub sysctls: BTreeMap<String, String>,
     /// Names for `/etc/hosts`, and what they mean.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,

@@ -9,6 +9,7 @@ use crate::depends::Parts;
 use crate::load::{Project, says};
 use crate::mounts::{Mount, Reader};
 use crate::note::{Notes, Weight};
+use crate::routes::Routes;
 use crate::service::{self, Scope};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
@@ -37,6 +38,7 @@ pub(crate) struct Cx<'a> {
     /// Of the job that is written now.
     pub(crate) retries: Option<u64>,
     parts: Parts,
+    pub(crate) routes: Routes,
     pub(crate) values: Vec<Given>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
@@ -63,7 +65,9 @@ pub(crate) fn translate(
         mounts.insert(key.name.clone(), reader.of(&key.name, service, &mut notes)?);
     }
     let parts = Parts::new(&project, &mounts)?;
+    let routes = Routes::read(project.services(), &mut notes);
     let mut cx = Cx {
+        routes,
         files,
         project: &project,
         notes,
@@ -470,6 +474,35 @@ fn mentions(text: &str, word: &str) -> bool {
             let after = text[at + word.len()..].chars().next();
             !before.is_some_and(part) && !after.is_some_and(part)
         })
+}
+
+/// Why a spec with this top-level key would be refused.
+pub(crate) fn invalid(key: &str, value: impl Into<Toml>) -> Option<String> {
+    let mut document =
+        Document { top: Table::default().with("app", "a").with(key, value), ..Document::default() };
+    document.top.push("container", Table::default().with("name", "a").with("image", "a"));
+    Some(Spec::parse(&document.text(), "").err()?.into_iter().next()?.message)
+}
+
+/// Adds a sysctl to the pod, or notes why it cannot have it.
+pub(crate) fn sysctl(
+    notes: &mut Notes,
+    service: &str,
+    name: &str,
+    value: &Node,
+    document: &mut Document,
+) {
+    let (name, text) = (name.trim().replace('/', "."), value.scalar().unwrap_or_default());
+    match invalid("sysctls", Table::default().with(&name, text.trim())) {
+        Some(error) => notes.add(
+            Weight::Lacking,
+            &format!("sysctls: {name}"),
+            service,
+            &value.at,
+            format!("{error}: it is left out"),
+        ),
+        None => document.table("sysctls").set(&name, text.trim()),
+    }
 }
 
 /// Why a capability is not given, as the reader of specs says it.

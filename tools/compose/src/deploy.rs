@@ -182,12 +182,7 @@ fn update(scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
 }
 
 /// Labels that other programs read by Docker's socket: what they do, and what does it here.
-const READERS: [(&str, &str); 5] = [
-    (
-        "traefik.",
-        "Traefik reads its routes from Docker, which is not there: give them to it as a file",
-    ),
-    ("caddy", "Caddy reads its routes from Docker, which is not there: give it a Caddyfile"),
+const READERS: [(&str, &str); 3] = [
     (
         "com.github.jrcs.letsencrypt",
         "the proxy reads them from Docker, which is not there: give it a configuration of its own",
@@ -211,7 +206,7 @@ pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
                 let key = format!("labels: {}", begin.trim_end_matches('.'));
                 cx.notes.add(Weight::Lacking, &key, service, &name.at, *said);
             }
-            None => others = true,
+            None => others |= !crate::routes::reads(&name.name),
         }
     }
     if others {

@@ -2,6 +2,7 @@
 //! Secrets values. What asks the Kubernetes API is refused by name.
 
 mod container;
+mod ingress;
 mod pod;
 mod service;
 
@@ -30,7 +31,7 @@ const NEEDLESS: [&str; 9] = [
     "ResourceQuota",
 ];
 /// Kinds that cannot be left out in silence: the word that does it all the same, and what their part is here.
-const OTHERS: [(&str, &str, &str); 12] = [
+const OTHERS: [(&str, &str, &str); 11] = [
     ("Role", "kubernetes-api", API),
     ("ClusterRole", "kubernetes-api", API),
     ("RoleBinding", "kubernetes-api", API),
@@ -42,14 +43,13 @@ const OTHERS: [(&str, &str, &str); 12] = [
         "network-policies",
         "every app reaches every other: write [allow] into the specs of those that it closes",
     ),
-    ("Ingress", "routes", ROUTES),
     ("IngressRoute", "routes", ROUTES),
     ("IngressRouteUDP", "routes", ROUTES),
     ("Middleware", "routes", ROUTES),
     ("HTTPRoute", "routes", ROUTES),
 ];
 const API: &str = "there is no Kubernetes API to ask: what its rights are for does not work here";
-const ROUTES: &str = "hosts and paths are no part of it: the app is reached by its name, and from outside by [[publish]]";
+const ROUTES: &str = "it is not translated: write `host` and `path` in [[publish]]";
 
 /// An object, and what all objects have.
 pub(crate) struct Object<'a> {
@@ -129,6 +129,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convert
     }
     cx.scale(&objects, &mut apps);
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
+    ingress::ingresses(&mut cx, &objects, &mut apps);
     let mut done: Vec<App> = Vec::new();
     for (object, document) in &apps {
         let key = Key { name: object.name.clone(), at: object.node.at.clone() };
@@ -214,7 +215,9 @@ impl<'a> Cx<'a> {
                 job.and_then(|job| job.get("template"))
             }
             "Pod" => Some(object.node),
-            "ConfigMap" | "Secret" | "Service" | "HorizontalPodAutoscaler" => return Ok(None),
+            "ConfigMap" | "Secret" | "Service" | "Ingress" | "HorizontalPodAutoscaler" => {
+                return Ok(None);
+            }
             kind => {
                 if !NEEDLESS.contains(&kind) && !OTHERS.iter().any(|(other, ..)| *other == kind) {
                     let said = "nothing here does what such an object does";

@@ -18,6 +18,7 @@ mod merge;
 mod mounts;
 mod note;
 mod ports;
+mod routes;
 mod scalar;
 mod service;
 mod shape;

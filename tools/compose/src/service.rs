@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use sched::spec::units;
 
-use crate::app::{Cx, caps, name};
+use crate::app::{Cx, caps, name, sysctl};
 use crate::load::says;
 use crate::mounts::{From, Mount};
 use crate::note::Weight;
@@ -88,6 +88,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     for (key, value) in node.entries() {
         other(cx, scope, &mut container.table, key, value)?;
     }
+    scope.document.publish.extend(cx.routes.of(service));
     mounts(cx, scope, &mut container.table);
     container.env = environment(cx, node)?;
     Ok(container)
@@ -160,6 +161,8 @@ fn other(
         "tty" | "stdin_open" => {}
         "stop_signal" => stop(table, "signal", text.trim_start_matches("SIG")),
         "stop_grace_period" => stop(table, "grace", &duration(value)?),
+        "mem_limit" | "cpus" | "cpu_count" | "cpu_quota" | "cpu_shares" | "shm_size"
+            if text.parse::<f64>().is_ok_and(|unlimited| unlimited <= 0.0) => {}
         "mem_limit" => table.set("memory", size(value)?),
         "shm_size" => {
             let bytes = size(value)?;
@@ -210,16 +213,11 @@ fn other(
         "blkio_config" => blkio(cx, value, table)?,
         "pid" | "ipc" => namespace(cx, service, key, &text, scope.document),
         "sysctls" => {
-            let names: Vec<&str> =
-                value.entries().iter().map(|(key, _)| key.name.as_str()).collect();
-            let said = format!("containers cannot set {}: nodes do", names.join(", "));
-            cx.notes.add(Weight::Lacking, name, service, &key.at, said);
+            for (key, value) in value.entries() {
+                sysctl(&mut cx.notes, service, &key.name, value, scope.document);
+            }
         }
-        "group_add" => {
-            let said =
-                "a container has the groups that its image gives its user, or the one in `user`";
-            cx.notes.add(Weight::Lacking, name, service, &key.at, said);
-        }
+        "group_add" => table.set("groups", strings(value)),
         "hostname" => {
             let said = "programs see the name of their replica, as web-0";
             cx.notes.add(Weight::Differs, name, service, &key.at, said);
@@ -346,6 +344,18 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             cx.notes.add(Weight::Differs, "ports", service, &item.at, said);
             continue;
         };
+        if cx.routes.replaces(service, port) {
+            let said =
+                "the ingress has taken this proxy's place at ports 80 and 443: remove the service";
+            cx.notes.add(Weight::Differs, "ports: 80, 443", service, &item.at, said);
+            continue;
+        }
+        let protocol = text("protocol").to_ascii_lowercase();
+        if !matches!(protocol.as_str(), "" | "tcp" | "udp") {
+            let said = "only TCP and UDP ports are published";
+            cx.notes.add(Weight::Lacking, &format!("ports: {protocol}"), service, &item.at, said);
+            continue;
+        }
         let mut table = Table::default().with("port", u64::from(port));
         // Of several for one Docker takes any that is free.
         let is_range = end > port && to_end > to;
@@ -355,7 +365,7 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
         if to != port {
             table.set("to", u64::from(to));
         }
-        if text("protocol") == "udp" {
+        if protocol == "udp" {
             table.set("protocol", "udp");
         }
         match text("host_ip").as_str() {

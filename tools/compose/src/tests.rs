@@ -1,5 +1,7 @@
 //! Small files with the keys and traps of real ones. Values are what `docker compose config` makes of them.
 
+mod routes;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -546,4 +548,22 @@ items:
         refused.contains("no Kubernetes API") && refused.ends_with("--force kubernetes-api"),
         "{refused}"
     );
+}
+
+#[test]
+fn groups_and_namespaced_sysctls_are_kept() {
+    let done = of(
+        "  a: { image: a, group_add: [video, 109], sysctls: [net.core.somaxconn=9, vm.swappiness=1] }",
+    );
+    assert_eq!(done.container("a").groups, ["video", "109"]);
+    assert_eq!(done.spec("a").sysctls, [("net.core.somaxconn".into(), "9".into())].into());
+    assert!(done.said().contains("sysctls: vm.swappiness"), "{}", done.said());
+}
+
+#[test]
+fn zero_is_no_limit_and_sctp_is_not_tcp() {
+    let done = of("  a: { image: a, mem_limit: 0, cpus: 0, ports: ['9:9/sctp'] }");
+    let container = done.container("a");
+    assert_eq!((container.memory_bytes, container.cpu_max_milli), (None, None));
+    assert!(done.spec("a").publish.is_empty() && done.said().contains("ports: sctp"));
 }

@@ -238,7 +238,9 @@ pub struct Rollback {
 /// `quelea rm`.
 #[derive(Args, Debug)]
 pub struct Rm {
-    /// [NAMESPACE/]APP
+    #[command(flatten)]
+    pub translation: Translation,
+    /// [NAMESPACE/]APP, or a Compose or Kubernetes file; volumes stay
     #[arg(required_unless_present = "namespace", conflicts_with = "namespace")]
     pub app: Option<String>,
     /// Delete each app and each sealed value of this namespace

@@ -194,15 +194,23 @@ struct Removed {
 
 /// `quelea rm`.
 pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Result<()> {
-    let (namespace, app, doomed) = match (&args.namespace, &args.app) {
-        (Some(namespace), _) => {
-            (namespace.as_str(), None, doomed(context, namespace, args.yes).await?)
+    let doomed = match (&args.namespace, &args.app) {
+        (Some(namespace), _) => doomed(context, namespace, args.yes).await?,
+        (None, Some(file)) if super::stack::is_file(file) => {
+            super::stack::records(context, file, &args.translation).await?
         }
-        (None, Some(app)) => {
-            let (namespace, app) = split_namespace(app);
+        (None, Some(name)) => {
+            let (namespace, app) = split_namespace(name);
             let last = context.record(&Key::App(namespace, app).to_string()).await?;
-            let last = last.filter(|last| !last.is_tombstone());
-            (namespace, Some(app), vec![last.ok_or_else(|| no_app(namespace, app))?])
+            match last.filter(|last| !last.is_tombstone()) {
+                Some(last) => vec![last],
+                None if super::stack::exists(context, name).await => {
+                    return Err(missing(format!(
+                        "no app {namespace}/{app}; the stack is deleted by `quelea rm --namespace {name}`"
+                    )));
+                }
+                None => return Err(no_app(namespace, app)),
+            }
         }
         (None, None) => bail!("which app? or which --namespace?"),
     };
@@ -220,8 +228,9 @@ pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Res
             _ => {}
         }
     }
-    if !args.detach {
-        gone(context, namespace, app, args.timeout).await?;
+    for name in removed.apps.iter().filter(|_| !args.detach) {
+        let (namespace, app) = split_namespace(name);
+        gone(context, namespace, args.namespace.is_none().then_some(app), args.timeout).await?;
     }
     match format {
         Format::Json => output::json(&removed),

@@ -37,6 +37,7 @@ pub mod remove;
 mod restore;
 mod run;
 mod scale;
+mod stack;
 mod stranger;
 mod top;
 pub mod up;
@@ -160,6 +161,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             Command::RunNow { app } => return app::run_now(&context, format, &app).await,
             Command::Pause { app } => return app::pause(&context, format, &app).await,
             Command::Resume(args) => return app::resume(&context, format, &args).await,
+            Command::Ls => stack::ls(&context, format).await?,
             Command::Rm(args) => app::rm(&context, format, &args).await?,
             Command::Spec(args) => app::spec(&context, format, &args).await?,
             Command::History { app, generation: None } => {

@@ -88,7 +88,7 @@ fn small() -> String {
 pub(crate) fn build() -> Result<Built> {
     let start = Instant::now();
     let small = small();
-    let packages = ["-p", "agent", "-p", "tools", "-p", "hello"];
+    let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
     let args = [&["--config", &small, "build", "--release", "--locked"], &packages[..]].concat();
     check(&mut cargo(&args))?;
     // A second call only names what the first has built.
@@ -122,7 +122,7 @@ fn build_as(profile: &str) -> Result<Built> {
         return Ok(Built { dir: dir.into() });
     }
     let start = Instant::now();
-    let packages = ["-p", "agent", "-p", "tools", "-p", "hello"];
+    let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
     let args = [&["build", "--profile", profile, "--locked"], &packages[..]].concat();
     check(&mut cargo(&args))?;
     // A second call only names what the first has built.
@@ -215,6 +215,6 @@ pub(crate) fn compat(only: &str) -> Result<()> {
         return images::images(name.trim_start_matches('/'));
     }
     install(&[("crun", "crun"), ("runc", "runc"), ("busybox", "busybox-static")])?;
-    let args = ["test", "--locked", "-p", "agent", "--test", "compat", "--", "--nocapture"];
+    let args = ["test", "--locked", "-p", "quelead", "--test", "compat", "--", "--nocapture"];
     check(cargo(&args).env("QUELEA_COMPAT", only).env("QUELEA_NO_SKIP", "1"))
 }

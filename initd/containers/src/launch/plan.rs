@@ -162,7 +162,8 @@ impl<'a> Plan<'a> {
         if spec.stdin == Stdin::Terminal {
             (master, stdio) = new_terminal(&attach)?;
         }
-        let user = user::resolve(root.as_fd(), &spec.user).map_err(|e| user_failure(&e))?;
+        let user =
+            user::resolve(root.as_fd(), &spec.user, &spec.groups).map_err(|e| user_failure(&e))?;
         for fd in stdio.iter().flatten() {
             // A program that is not root may want to open /dev/stdout again, as web servers do.
             let owner = |id: u32| Some(outside.saturating_add(id));
@@ -203,7 +204,7 @@ impl<'a> Plan<'a> {
         )
         .map_err(|e| Failure::new(Step::Rootfs, e, "opening the container's root"))?;
         let name = if exec.user.is_empty() { &spec.user } else { &exec.user };
-        let user = user::resolve(root.as_fd(), name).map_err(|e| user_failure(&e))?;
+        let user = user::resolve(root.as_fd(), name, &spec.groups).map_err(|e| user_failure(&e))?;
         if let Some(fd) = stdio.first().and_then(Option::as_ref).filter(|_| terminal) {
             let outside = userns.filter(|_| joining.in_userns).map_or(0, |(_, m)| m.outside);
             let owner = rustix::fs::Uid::from_raw(outside.saturating_add(user.uid));

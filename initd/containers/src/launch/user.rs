@@ -24,10 +24,19 @@ pub(crate) struct User {
 }
 
 /// Resolves `name`, `uid`, `name:group` or `uid:gid` (empty: root) against the files below `root`.
-pub(crate) fn resolve(root: BorrowedFd<'_>, user: &str) -> Result<User> {
+pub(crate) fn resolve(root: BorrowedFd<'_>, user: &str, extra_groups: &[String]) -> Result<User> {
     let passwd = read(root, "etc/passwd")?;
     let group = read(root, "etc/group")?;
-    look_up(user, &passwd, &group)
+    let mut user = look_up(user, &passwd, &group)?;
+    for name in extra_groups {
+        let missing = || Error::NoSuchUser { user: format!(":{name}"), file: "/etc/group".into() };
+        user.groups.push(group_id(name, &group).ok_or_else(missing)?);
+    }
+    Ok(user)
+}
+
+fn group_id(name: &str, file: &str) -> Option<u32> {
+    id(name).or_else(|| Some(file.lines().filter_map(Group::parse).find(|g| g.name == name)?.gid))
 }
 
 /// The reading of the two files; pure.
@@ -53,15 +62,7 @@ pub(crate) fn look_up(user: &str, passwd: &str, group: &str) -> Result<User> {
     };
     let gid = match with {
         None | Some("") => default_gid,
-        Some(g) => match id(g) {
-            Some(n) => n,
-            None => group
-                .lines()
-                .filter_map(Group::parse)
-                .find(|e| e.name == g)
-                .map(|e| e.gid)
-                .ok_or_else(|| no_such(user, "/etc/group"))?,
-        },
+        Some(name) => group_id(name, group).ok_or_else(|| no_such(user, "/etc/group"))?,
     };
     let mut groups = Vec::new();
     if let (Some(e), None) = (&entry, with) {

@@ -146,7 +146,7 @@ fn enter(mut spec: PodSpec, mut held: Held) -> Result<Entered> {
     match &held.netns {
         Some(netns) => sys::setns(netns.as_fd(), libc::CLONE_NEWNET)
             .map_err(|e| Error::sys("setns", "network namespace", e))?,
-        None if spec.host_network => {}
+        None if spec.host_network && spec.sysctls.is_empty() => {}
         None => {
             let why = "a pod without a network namespace that did not ask for the node's";
             return Err(Error::Spec { field: "host_network".into(), why });
@@ -157,6 +157,12 @@ fn enter(mut spec: PodSpec, mut held: Held) -> Result<Entered> {
         .map_err(|e| Error::sys("unshare", "IPC and UTS namespaces", e))?;
     rustix::system::sethostname(spec.hostname.as_bytes())
         .map_err(|e| Error::sys("sethostname", &spec.hostname, e))?;
+    for (name, value) in &spec.sysctls {
+        let path = format!("/proc/sys/{}", name.replace('.', "/"));
+        rustix::fs::open(path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
+            .and_then(|file| rustix::io::write(file, value.as_bytes()))
+            .map_err(|e| Error::sys("set", format!("the pod's sysctl {name} = {value}"), e))?;
+    }
     if held.userns.is_none() {
         conditions.push(Condition::NoUserns);
     }

@@ -37,6 +37,7 @@ pub(super) fn fill(
     container.init_yields = !from.init_stays;
     container.workdir = from.workdir.clone().unwrap_or_else(|| of_image(|i| &i.config.working_dir));
     container.user = from.user.clone().unwrap_or_else(|| of_image(|i| &i.config.user));
+    container.groups.clone_from(&from.groups);
     container.caps = caps(from)?;
     container.seccomp = seccomp(from, grants)?;
     container.tmpfs = from.tmpfs.iter().map(tmpfs).collect();

@@ -132,6 +132,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         stop: stop(cx, table),
         caps: security::caps(cx, table),
         user: security::user(cx, table),
+        groups: security::groups(cx, table),
         workdir: table.read(cx, "workdir", workdir),
         read_only: table.boolean(cx, "read_only").unwrap_or(false),
         restart: restart(cx, table),

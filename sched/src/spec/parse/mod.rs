@@ -114,6 +114,7 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let limits = [("preferred", false), ("required", true)];
     let limits_required = top.word(cx, "limits", &limits, &[]).unwrap_or(false);
     let share_pid = top.boolean(cx, "share_pid").unwrap_or(false);
+    let sysctls = top.map(cx, "sysctls", security::sysctl);
     let hosts = top.map(cx, "hosts", network::host);
     let drain_ms = duration(cx, &top, "drain", 0, DAY_MS).unwrap_or(DRAIN_MS);
     let publish = network::publish(cx, &top);
@@ -154,6 +155,7 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         volumes,
         limits_required,
         share_pid,
+        sysctls,
         hosts,
         drain_ms,
         publish,

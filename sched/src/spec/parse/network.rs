@@ -105,7 +105,7 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
 }
 
 /// Keys that mean nothing to an app that runs nothing.
-const OF_PODS: [&str; 13] = [
+const OF_PODS: [&str; 14] = [
     "container",
     "replicas",
     "volume",
@@ -116,6 +116,7 @@ const OF_PODS: [&str; 13] = [
     "drain",
     "limits",
     "share_pid",
+    "sysctls",
     "allow",
     "completions",
     "parallelism",

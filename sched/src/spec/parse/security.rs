@@ -1,5 +1,8 @@
 //! What a container may do: user, capabilities, system calls, devices.
 
+use toml::Spanned;
+use toml::de::DeValue;
+
 use super::super::fields::{Cx, Table};
 use super::super::{MOUNTS_MAX, Profile};
 use super::name;
@@ -107,17 +110,57 @@ fn near_cap(bare: &str) -> Option<String> {
 
 pub(super) fn user(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
     table.read(cx, "user", |text| {
-        let part = |p: &str| {
-            let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-            !p.is_empty() && p.len() <= 64 && p.chars().all(fine)
-        };
         let (user, group) = text.split_once(':').unwrap_or((text, "0"));
-        if part(user) && part(group) {
+        if is_word(user) && is_word(group) {
             Ok(text.to_owned())
         } else {
             Err(format!("`{text}` is no user; write `1000`, `www` or `1000:1000`"))
         }
     })
+}
+
+fn is_word(text: &str) -> bool {
+    let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    !text.is_empty() && text.len() <= 64 && text.chars().all(fine)
+}
+
+pub(super) fn groups(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
+    let groups = table.strings(cx, "groups").unwrap_or_default();
+    for group in groups.iter().filter(|group| !is_word(&group.value)) {
+        let message = format!("`{}` is no group; write `video` or `44`", group.value);
+        cx.error(group.span.clone(), message);
+    }
+    groups.into_iter().map(|group| group.value).collect()
+}
+
+/// One entry of `sysctls`. The shim writes it as root, so only namespaced parameters pass.
+pub(super) fn sysctl(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) -> Option<String> {
+    const NAMESPACED: [&str; 8] = [
+        "net.core.",
+        "net.ipv4.",
+        "net.ipv6.",
+        "net.unix.",
+        "kernel.shm",
+        "kernel.msg",
+        "kernel.sem",
+        "fs.mqueue.",
+    ];
+    let text = match value.get_ref() {
+        DeValue::String(text) if text.len() <= 256 && !text.trim().is_empty() => text.to_string(),
+        DeValue::Integer(number) if number.radix() == 10 => number.as_str().replace('_', ""),
+        _ => {
+            let message = format!("the sysctl `{name}` wants a number or a string");
+            let help = "names stand in quotes: sysctls = { \"net.core.somaxconn\" = 4096 }";
+            cx.error_help(value.span(), message, help);
+            return None;
+        }
+    };
+    if !is_word(name) || !NAMESPACED.iter().any(|prefix| name.starts_with(prefix)) {
+        let help = format!("set it on the nodes; a pod can set {}*", NAMESPACED.join("*, "));
+        cx.error_help(value.span(), format!("`{name}` is no sysctl of a pod's namespaces"), help);
+        return None;
+    }
+    Some(text)
 }
 
 pub(super) fn profile(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Profile {

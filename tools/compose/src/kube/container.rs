@@ -266,6 +266,10 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         let said = "no container is: name what it needs in `caps` and `devices`";
         cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, said);
     }
+    let groups = all.and_then(|all| all.get("supplementalGroups")).map(Node::items);
+    for group in groups.unwrap_or_default().iter().filter_map(Node::scalar).chain(text("fsGroup")) {
+        table.push("groups", group);
+    }
     if let Some(group) = all.and_then(|all| all.get("fsGroup")) {
         let said = "a volume belongs to whom the image says, not to a group of the pod";
         cx.notes.add(Weight::Differs, "fsGroup", &pod.object.name, &group.at, said);

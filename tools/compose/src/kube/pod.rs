@@ -70,12 +70,20 @@ pub(super) fn pod(
     for (key, value) in spec.entries() {
         let name = key.name.as_str();
         match name {
-            "containers"
-            | "initContainers"
-            | "volumes"
-            | "securityContext"
-            | "terminationGracePeriodSeconds" => {}
+            "containers" | "initContainers" | "volumes" | "terminationGracePeriodSeconds" => {}
             _ if kube::is_null(&value.value) => {}
+            "securityContext" => {
+                for item in value.get("sysctls").map(Node::items).unwrap_or_default() {
+                    let name = item.get("name").and_then(Node::scalar).unwrap_or_default();
+                    app::sysctl(
+                        &mut cx.notes,
+                        &object.name,
+                        &name,
+                        item.get("value").unwrap_or(item),
+                        document,
+                    );
+                }
+            }
             "nodeSelector" => selector(value, document),
             "nodeName" => {
                 push_condition(document, format!("node == {}", value.scalar().unwrap_or_default()))

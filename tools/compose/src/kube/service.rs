@@ -17,14 +17,7 @@ pub(super) fn services(
 ) -> Result<Vec<App>, Error> {
     let mut names = Vec::new();
     for service in objects.iter().filter(|object| object.kind == "Service") {
-        let selector = texts(service.spec().get("selector"));
-        let is_meant = |object: &Object<'_>| {
-            let labels = labels(object);
-            !selector.is_empty()
-                && object.namespace == service.namespace
-                && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-        };
-        let meant: Vec<usize> = (0..apps.len()).filter(|at| is_meant(apps[*at].0)).collect();
+        let meant = selected(service, apps);
         if meant.is_empty() {
             let said = "it names no pods of these files: see `quelea spec --help external`";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, said);
@@ -62,6 +55,24 @@ pub(super) fn services(
     Ok(names)
 }
 
+/// Indices of the apps that a Service selects.
+pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -> Vec<usize> {
+    let selector = texts(service.spec().get("selector"));
+    let is_meant = |object: &Object<'_>| {
+        let labels = labels(object);
+        !selector.is_empty()
+            && object.namespace == service.namespace
+            && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+    };
+    (0..apps.len()).filter(|at| is_meant(apps[*at].0)).collect()
+}
+
+/// The containers' port behind one of a Service's ports.
+pub(super) fn target_port(item: &Node, document: &Document) -> Option<u16> {
+    let target = item.get("targetPort").or_else(|| item.get("port"))?.scalar()?;
+    target.parse().ok().or_else(|| named(document, &target))
+}
+
 /// The labels of an object's pods.
 fn labels(object: &Object<'_>) -> BTreeMap<String, String> {
     let spec = object.spec();
@@ -76,13 +87,7 @@ fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
     for item in spec.get("ports").map(Node::items).unwrap_or_default() {
         let text = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
         let Some((port, _)) = ports::range(&text("port")) else { continue };
-        let to = match text("targetPort") {
-            none if none.is_empty() => port,
-            number if ports::range(&number).is_some() => {
-                ports::range(&number).map_or(port, |(port, _)| port)
-            }
-            name => named(document, &name).unwrap_or(port),
-        };
+        let to = target_port(item, document).unwrap_or(port);
         if to != port {
             let name = &service.name;
             let said = format!(

@@ -93,8 +93,18 @@ fn private_kb(pid: u32) -> Option<f64> {
 
 /// Builds, fills a node, waits and measures.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
-    let args =
-        ["--profile", "fast", "--quiet", "--locked", "-p", "agent", "-p", "tools", "-p", "hello"];
+    let args = [
+        "--profile",
+        "fast",
+        "--quiet",
+        "--locked",
+        "-p",
+        "quelead",
+        "-p",
+        "quelea",
+        "-p",
+        "hello",
+    ];
     run::check(run::cargo(&["build"]).args(args))?;
     let built = run::built(run::cargo(&["build"]).args(args))?;
     let node = Node::start(&built.dir)?;

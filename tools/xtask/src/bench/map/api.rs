@@ -22,7 +22,7 @@ struct Line {
 }
 
 pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
-    let args = ["--profile", "fast", "--quiet", "--locked", "-p", "agent", "-p", "tools"];
+    let args = ["--profile", "fast", "--quiet", "--locked", "-p", "quelead", "-p", "quelea"];
     let binaries = [&args[..], &["--bins", "--example", "api_load"]].concat();
     run::check(run::cargo(&["build"]).args(&binaries))?;
     let built = run::built(run::cargo(&["build"]).args(&binaries))?;
