@@ -2,6 +2,7 @@
 
 mod boot;
 mod data;
+mod debian;
 mod fence;
 mod flock;
 mod kernels;
@@ -310,6 +311,12 @@ pub const ALL: &[Scenario] = &[
         about: "machines without a configuration are found by a node and adopted by their fingerprint, once; a disk remembers it",
         smoke: false,
         run: stranger::is_adopted,
+    },
+    Scenario {
+        name: "debian_servers",
+        about: "three Debian 13 servers: up, upgrades, reboots, faults, small MTUs, Docker, purge",
+        smoke: false,
+        run: debian::servers,
     },
 ];
 

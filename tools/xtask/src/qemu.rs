@@ -79,6 +79,13 @@ pub(crate) fn qemu(asked: &Asked) -> Result<()> {
     if !asked.smoke {
         // What `database_outlives_power` runs.
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
+        // What `debian_servers` needs.
+        run::install(&[
+            ("mmdebstrap", "mmdebstrap"),
+            ("ssh", "openssh-client"),
+            ("busybox", "busybox-static"),
+            ("ip", "iproute2"),
+        ])?;
     }
     command.args(["--profile", &asked.profile, "--seed", &asked.seed.to_string()]);
     // Where `cargo xtask image` keeps them, too, and CI from one run to the next.

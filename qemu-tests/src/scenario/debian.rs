@@ -1,0 +1,253 @@
+//! Three Debian 13 servers with systemd, from `quelea up` to `apt purge`.
+
+mod load;
+mod servers;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use serde_json::Value;
+
+use self::servers::{ALL, OPERATOR, Servers, login, output};
+use super::Outcome;
+use crate::cluster::name;
+use crate::figures::Figure;
+use crate::{Env, pace, vm};
+
+/// A daemon that serves 10 MB, and makes a request when it gets SIGTERM.
+const PROBE: &str = r#"app = "probe"
+kind = "daemon"
+update = { watch = "1s" }
+[[container]]
+name = "probe"
+image = "hello"
+command = ["/busybox", "sh", "-c", "trap '/hello get http://hello:8080/; exit' TERM; truncate -s 10000000 /big; httpd -f -h / & wait"]
+"#;
+const LEFTOVERS: &str = "{ ps -eo comm; cat /proc/mounts; ip -o link; nft list ruleset; \
+    find / /run /sys/fs/cgroup -xdev -name '*quelea*'; } | grep -E 'quelea|mesh0|hello|busybox' || true";
+
+type Change<'a> = &'a dyn Fn() -> Result<String>;
+type Step = fn(&Servers) -> Result<Vec<Figure>>;
+
+pub(super) fn servers(env: &Env, test: &str) -> Result<Outcome> {
+    let built = env.quelead.as_ref().and_then(|path| path.parent()).context("no quelead")?;
+    let (image, dir) = (servers::image(&env.cache)?, vm::test_dir(test)?);
+    fs::write(dir.join("probe.toml"), PROBE)?;
+    // Trailing bytes make another build.
+    let files = r#"mkdir root; cp "$0/hello" /bin/busybox root
+        for build in bin next deb1 deb2; do mkdir $build; cp "$0/quelea" "$0/quelead" $build; echo $build >>$build/quelead; done
+        bin/quelea image pack root --out hello.oci --tag hello --entrypoint /hello"#;
+    output(Command::new("sh").args(["-ec", files]).arg(built).current_dir(&dir))?;
+    for build in ["deb1", "deb2"].map(|build| dir.join(build)) {
+        let mut package = Command::new("cargo");
+        package
+            .args(["xtask", "package", "--quick", "--built"])
+            .arg(&build)
+            .arg("--out")
+            .arg(&build);
+        output(package.current_dir(env!("CARGO_MANIFEST_DIR")))?;
+    }
+    let run = || -> Result<Vec<Figure>> {
+        let servers = Servers::boot(&image, &dir)?;
+        let mut figures = install(&servers)?;
+        let steps: [(&str, Step); 6] = [
+            ("upgrades", upgrades),
+            ("reboots", reboots),
+            ("faults", faults),
+            ("MTUs", mtus),
+            ("Docker", docker),
+            ("removal", removal),
+        ];
+        // A boot is dear: one run tells of all steps.
+        let mut failed = Vec::new();
+        for (name, step) in steps {
+            let result = healthy(&servers).and_then(|_| step(&servers));
+            eprintln!(
+                "     {name}: {}",
+                result.as_ref().map_or_else(|error| format!("{error:#}"), |_| "ok".into())
+            );
+            failed.extend(result.is_err().then_some(name));
+            figures.extend(result.unwrap_or_default());
+        }
+        ensure!(failed.is_empty(), "{failed:?} failed; measured: {figures:?}");
+        Ok(figures)
+    };
+    let figures = std::thread::scope(|scope| scope.spawn(run).join())
+        .map_err(|_| anyhow!("a step panicked"))??;
+    if !env.keep {
+        vm::remove_dir(&dir);
+    }
+    Ok(Outcome::Passed(figures))
+}
+
+fn seconds(metric: &str, time: Duration, goal: Option<f64>) -> Figure {
+    Figure::lower("debian", metric, time.as_secs_f64(), "s", goal)
+}
+
+fn requests(metric: &str, count: usize) -> Figure {
+    Figure { better: "higher", ..Figure::lower("debian", metric, count as f64, "requests", None) }
+}
+
+/// Waits until all pods are ready and every node serves; returns the pods.
+fn healthy(servers: &Servers) -> Result<Vec<Value>> {
+    pace::eventually(Duration::from_secs(90), "the flock is healthy", || {
+        ALL.into_iter().try_for_each(|n| load::request(n, Duration::from_secs(1)))?;
+        let nodes = servers.local("quelea nodes")?;
+        ensure!(nodes.matches("alive").count() == ALL.len(), "{nodes}");
+        let ps: Value = serde_json::from_str(&servers.local("quelea ps -o json")?)?;
+        let pods = ps["pods"].as_array().into_iter().flatten();
+        let ready: Vec<Value> = pods.filter(|pod| pod["ready"] == true).cloned().collect();
+        ensure!(ready.len() == 6 + ALL.len(), "{}", servers.local("quelea ps")?);
+        Ok(ready)
+    })
+}
+
+fn install(servers: &Servers) -> Result<Vec<Figure>> {
+    let start = Instant::now();
+    servers.local(&format!("quelea up {}", ALL.map(login).join(" ")))?;
+    // In place of the download from a registry.
+    servers.local("quelea image import hello.oci")?;
+    servers.local("quelea run hello --replicas 6 -p 80:8080 --detach")?;
+    for n in ALL {
+        pace::eventually(Duration::from_secs(60), "the app answers", || {
+            load::request(n, Duration::from_secs(1))
+        })?;
+    }
+    let figure = seconds("first_app", start.elapsed(), Some(20.0));
+    servers.local("quelea run probe.toml")?;
+    Ok(vec![figure])
+}
+
+fn install_deb(servers: &Servers, n: usize, build: &str) -> Result<String> {
+    let install = "cat >/tmp/p.deb; apt-get install -y --reinstall /tmp/p.deb";
+    servers.local(&format!("cat {build}/*.deb | ssh {} '{install}'", login(n)))
+}
+
+fn upgrades(servers: &Servers) -> Result<Vec<Figure>> {
+    let pods = || -> Result<BTreeSet<String>> {
+        Ok(healthy(servers)?
+            .iter()
+            .map(|pod| format!("{} {}", pod["claim"], pod["restarts"]))
+            .collect())
+    };
+    let (before, mut sent) = (pods()?, 0);
+    let changes: [(&str, &str, Change<'_>); 5] = [
+        ("restart", "bin", &|| servers.on(2, "systemctl restart quelea")),
+        ("kill", "bin", &|| servers.on(2, "kill -9 $(systemctl show -P MainPID quelea); sleep 8")),
+        ("upgrade", "next", &|| servers.local("next/quelea upgrade --all")),
+        ("package", "deb1", &|| install_deb(servers, 2, "deb1")),
+        ("package upgrade", "deb2", &|| install_deb(servers, 2, "deb2")),
+    ];
+    for (what, build, change) in changes {
+        sent += load::lossless(&ALL, || change().and_then(|_| healthy(servers)).map(drop))
+            .context(what)?;
+        let running = servers.on(2, "tail -c 5 /proc/$(systemctl show -P MainPID quelea)/exe")?;
+        ensure!(running.contains(build), "{what}: the agent is of {running:?}");
+        let after = pods()?;
+        ensure!(after == before, "{what}: pods {before:?} became {after:?}");
+    }
+    Ok(vec![requests("upgrades_answered", sent)])
+}
+
+fn reboots(servers: &Servers) -> Result<Vec<Figure>> {
+    let mut sent = 0;
+    for n in ALL {
+        let others: Vec<usize> = ALL.into_iter().filter(|other| *other != n).collect();
+        sent += load::lossless(&others, || {
+            servers.reboot(n).and_then(|()| healthy(servers)).map(drop)
+        })?;
+        servers
+            .on(n, "grep 'hello from' /var/lib/quelea/logs/*/logs/probe.log")
+            .context("no network at SIGTERM")?;
+    }
+    Ok(vec![requests("reboots_answered", sent)])
+}
+
+/// Each script returns when its fault has ended.
+fn faults(servers: &Servers) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    let mut recovery = |fault: &str| -> Result<()> {
+        let start = Instant::now();
+        healthy(servers).context(fault.to_owned())?;
+        figures.push(seconds(&format!("healthy_after_{fault}"), start.elapsed(), Some(10.0)));
+        Ok(())
+    };
+    for (fault, script) in [
+        ("clock_ahead", "date -s '1 hour'; sleep 8; date -s '1 hour ago'"),
+        ("clock_behind", "date -s '1 hour ago'; sleep 8; date -s '1 hour'"),
+        ("run_full", "cat /dev/zero >/run/full || sleep 8; rm /run/full"),
+        ("nftables_reload", "nft -f /etc/nftables.conf"),
+        ("networkd_restart", "systemctl restart systemd-networkd"),
+        ("daemon_reload", "systemctl daemon-reload"),
+    ] {
+        servers.on(1, script)?;
+        recovery(fault)?;
+    }
+    // The agent starts, and the link comes up 30 s later.
+    servers.on(1, r#"cd /etc/systemd
+        printf '[Link]\nActivationPolicy=manual\n' >>network/10-n1.network
+        printf '[Service]\nExecStart=sh -c "sleep 30; networkctl up 2"\n[Install]\nWantedBy=multi-user.target\n' >system/late.service
+        systemctl enable late; systemctl mask systemd-networkd-wait-online"#)?;
+    servers.reboot(1)?;
+    recovery("late_address")?;
+    Ok(figures)
+}
+
+/// A bridge drops frames above a port's MTU without ICMP.
+fn mtus(servers: &Servers) -> Result<Vec<Figure>> {
+    let pods = healthy(servers)?;
+    let source =
+        pods.iter().find(|pod| pod["name"] == "probe.n3").and_then(|pod| pod["ip"].as_str());
+    let download = format!(
+        "quelea exec probe.n1 -- /busybox sh -c 'timeout 90 wget -qO /got http://{}/big; stat -c %s /got'",
+        source.context("no probe on n3")?
+    );
+    let figures = [1500, 1450, 1340, 1280].into_iter().map(|mtu| {
+        servers.local(&format!("ip link set tap0 mtu {mtu}; ip link set tap2 mtu {mtu}"))?;
+        // The first one meets the shrunken path.
+        servers.local(&download)?;
+        let start = Instant::now();
+        ensure!(servers.local(&download)?.trim() == "10000000", "incomplete at MTU {mtu}");
+        Ok(seconds(&format!("ten_mb_at_mtu_{mtu}"), start.elapsed(), None))
+    });
+    let figures = figures.collect();
+    servers.local("ip link set tap0 mtu 1500; ip link set tap2 mtu 1500")?;
+    figures
+}
+
+fn docker(servers: &Servers) -> Result<Vec<Figure>> {
+    // Docker sets the policy only if it is the one to switch forwarding on.
+    servers.on(2, "systemctl stop quelea; sysctl net.ipv4.ip_forward=0; systemctl start docker; systemctl start quelea; iptables -S | grep 'P FORWARD DROP'")?;
+    healthy(servers)?;
+    servers.local(&format!(
+        "busybox httpd -f -p {OPERATOR}:8000 & trap 'kill $!' EXIT
+        quelea exec probe.n3 -- /hello get http://hello:8080/
+        quelea exec probe.n3 -- /hello get http://{OPERATOR}:8000/probe.toml | grep daemon"
+    ))?;
+    Ok(Vec::new())
+}
+
+/// Two nodes go, and come back by the package and by the tarball.
+fn removal(servers: &Servers) -> Result<Vec<Figure>> {
+    let reinstall = |n: usize, install: Change<'_>| -> Result<()> {
+        let left = servers.on(n, LEFTOVERS)?;
+        ensure!(left.is_empty(), "left on {}:\n{left}", name(n));
+        install()?;
+        servers.on(n, &servers.local(&format!("quelea invite {} --installed", name(n)))?)?;
+        healthy(servers).map(drop)
+    };
+    servers.on(2, "apt-get purge -y quelea")?;
+    servers.local("quelea forget n3")?;
+    reinstall(2, &|| install_deb(servers, 2, "deb2"))?;
+    servers.local("quelea remove n2 --purge")?;
+    reinstall(1, &|| {
+        servers.local(&format!(
+            "cat deb2/*.tar.gz | ssh {} 'tar -xzC /; systemctl daemon-reload'",
+            login(1)
+        ))
+    })?;
+    Ok(Vec::new())
+}

@@ -1,0 +1,50 @@
+//! Clients of the published port.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+
+use crate::cluster::address;
+
+/// Packets wait while an agent restarts, which takes seconds under emulation.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+pub(super) fn request(n: usize, timeout: Duration) -> Result<()> {
+    let mut stream = TcpStream::connect_timeout(&(address(n), 80).into(), timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    ensure!(response.contains("hello from"), "{response:?}");
+    Ok(())
+}
+
+/// Fails if a request through one of `nodes` is lost during `change`. Returns how many were sent.
+pub(super) fn lossless(nodes: &[usize], change: impl FnOnce() -> Result<()>) -> Result<usize> {
+    let done = AtomicBool::new(false);
+    let client = |n: usize| {
+        let mut results = Vec::new();
+        while !done.load(Ordering::Relaxed) {
+            results.push(request(n, TIMEOUT).map_err(|error| format!("{}: {error}", address(n))));
+            thread::sleep(Duration::from_millis(200));
+        }
+        results
+    };
+    thread::scope(|scope| {
+        let clients: Vec<_> = nodes.iter().map(|n| scope.spawn(|| client(*n))).collect();
+        let changed = change();
+        done.store(true, Ordering::Relaxed);
+        changed?;
+        let mut results = Vec::new();
+        for client in clients {
+            results.extend(client.join().map_err(|_| anyhow!("a client panicked"))?);
+        }
+        let lost: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+        ensure!(lost.is_empty(), "of {} requests these were lost: {lost:?}", results.len());
+        Ok(results.len())
+    })
+}

@@ -1,0 +1,124 @@
+//! Debian servers on a bridge. The calling thread's new network namespace is the operator's machine.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::cluster::{address, name};
+use crate::{pace, sys, vm};
+
+pub(super) const ALL: [usize; 3] = [0, 1, 2];
+pub(super) const OPERATOR: &str = "10.77.0.1";
+const RECIPE: &str = include_str!("image.sh");
+
+pub(super) fn output(command: &mut Command) -> Result<String> {
+    let what = format!("{:?}", command.get_args().collect::<Vec<_>>());
+    let output = command.stdin(Stdio::null()).output().with_context(|| what.clone())?;
+    let [out, err] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    ensure!(output.status.success(), "{what}: {}\n{out}{err}", output.status);
+    Ok(out)
+}
+
+/// The directory of the disk image, built once per recipe.
+pub(super) fn image(cache: &Path) -> Result<PathBuf> {
+    let dir = cache.join("debian-13");
+    if fs::read_to_string(dir.join("recipe")).ok().as_deref() != Some(RECIPE) {
+        fs::create_dir_all(&dir)?;
+        output(Command::new("unshare").args(["--mount", "sh", "-c", RECIPE]).current_dir(&dir))?;
+        fs::write(dir.join("recipe"), RECIPE)?;
+    }
+    Ok(dir)
+}
+
+pub(super) struct Servers {
+    dir: PathBuf,
+    machines: Vec<Child>,
+}
+
+impl Servers {
+    /// `dir` is the operator's home, with `quelea` in `bin`.
+    pub(super) fn boot(image: &Path, dir: &Path) -> Result<Self> {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        let mut servers = Self { dir: dir.to_owned(), machines: Vec::new() };
+        // ssh ignores $HOME.
+        let ssh = format!(
+            "#!/bin/sh\nexec /usr/bin/ssh -F none -i '{}/key' -o UserKnownHostsFile=\"$HOME/known\" \
+             -o StrictHostKeyChecking=accept-new -o KexAlgorithms=curve25519-sha256 -o ServerAliveInterval=10 \"$@\"\n",
+            image.display()
+        );
+        fs::write(dir.join("bin/ssh"), ssh)?;
+        fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
+        servers.local(&format!("ip link set lo up; ip link add lan up address 52:54:00:71:01:00 type bridge; ip addr add {OPERATOR}/24 dev lan"))?;
+        for n in ALL {
+            servers.local(&format!(
+                "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
+            ))?;
+            let hardware = format!(
+                "-accel tcg -M q35 -cpu max,la57=off -m 1024 -nodefaults -display none -serial stdio \
+                 -kernel vmlinuz -initrd initrd -drive file=disk,format=raw,if=virtio,snapshot=on -device virtio-rng-pci \
+                 -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
+                 -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
+            );
+            let args = format!(
+                "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
+                vm::KERNEL_ARGS,
+                name(n)
+            );
+            let mut qemu = Command::new("qemu-system-x86_64");
+            qemu.args(hardware.split(' ')).args(["-append", &args]).current_dir(image);
+            qemu.stdin(Stdio::null()).stdout(fs::File::create(dir.join(format!("serial{n}")))?);
+            sys::die_with_us(&mut qemu);
+            servers.machines.push(qemu.spawn()?);
+        }
+        for n in ALL {
+            pace::eventually(Duration::from_secs(240), "sshd answers", || servers.on(n, "true"))?;
+        }
+        Ok(servers)
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        let path = format!("{}/bin:/usr/sbin:/usr/bin", self.dir.display());
+        command.env_clear().env("PATH", path).env("HOME", &self.dir).current_dir(&self.dir);
+        command.env("QUELEA_PULL", "never").env("QUELEA_DEV", "none");
+        command
+    }
+
+    /// Runs a script on the operator's machine.
+    pub(super) fn local(&self, script: &str) -> Result<String> {
+        output(self.command("sh").args(["-ec", script]))
+    }
+
+    /// Runs a script on a server.
+    pub(super) fn on(&self, n: usize, script: &str) -> Result<String> {
+        output(self.command("ssh").args([login(n), format!("set -e; {script}")]))
+    }
+
+    pub(super) fn reboot(&self, n: usize) -> Result<()> {
+        let boot_id = || self.on(n, "cat /proc/sys/kernel/random/boot_id");
+        let before = boot_id()?;
+        self.on(n, "(sleep 1; systemctl reboot) >/dev/null 2>&1 &")?;
+        pace::eventually(Duration::from_secs(240), "the next boot", || {
+            ensure!(boot_id()? != before, "it has not gone down");
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        for machine in &mut self.machines {
+            let _ = machine.kill().and_then(|()| machine.wait());
+        }
+    }
+}
+
+pub(super) fn login(n: usize) -> String {
+    format!("root@{}", address(n))
+}
