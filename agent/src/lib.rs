@@ -18,6 +18,7 @@
 pub mod api;
 pub mod backtrace;
 pub mod clean;
+pub mod decompressor;
 pub mod events;
 pub mod heaps;
 pub mod join;

@@ -53,6 +53,9 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == "ingress") {
         return code(keeper::main());
     }
+    if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
+        return code(agent::decompressor::main());
+    }
     // `modprobe`, `poweroff`, `reboot`: by the name it is called by.
     if let Some(status) = initd::machine::personality(all.iter().map(OsString::as_os_str)) {
         return code(status);

@@ -182,7 +182,7 @@ fn start(
     let idle = machine.in_maintenance();
     // In maintenance the node's own store may be what is broken.
     let images = if idle { config.run.join("maintenance") } else { config.state.join("images") };
-    let store = Arc::new(Store::open(images)?);
+    let store = Arc::new(Store::open(images)?.with_decompressor(crate::decompressor::command));
     let root = Cgroups::probe();
     let cgroups = root.as_ref().map(|root| delegated(root).unwrap_or_else(|| root.clone()));
     let mut conditions = cgroup_conditions(cgroups.as_ref());

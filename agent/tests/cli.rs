@@ -73,3 +73,22 @@ fn an_agent_in_a_mount_namespace_of_its_own_does_not_start() {
     let said = String::from_utf8_lossy(&here.stderr);
     assert!(said.contains("/nonexistent.toml") && !said.contains("PrivateTmp="), "{said}");
 }
+
+#[test]
+fn the_decompressor_has_no_privileges_while_it_reads() {
+    use std::io::{Read as _, Write as _};
+    use std::process::Stdio;
+
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quelead"));
+    let mut child =
+        command.arg("decompress").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdin.as_mut().unwrap().write_all(b"plain").unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0; 5]).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+    for line in
+        ["CapPrm:\t0000000000000000", "CapBnd:\t0000000000000000", "Seccomp:\t2", "NoNewPrivs:\t1"]
+    {
+        assert!(status.contains(line) && !status.contains("Uid:\t0"), "{status}");
+    }
+    assert!(child.wait().unwrap().success());
+}

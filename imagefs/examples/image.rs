@@ -27,9 +27,14 @@ fn main() {
     let path = |i: usize| Path::new(&args[i]);
     match args[0].to_str().unwrap() {
         "import" => {
-            let store = Store::open(path(2)).unwrap();
+            let store = Store::open(path(2)).unwrap().with_decompressor(|| {
+                let mut command = std::process::Command::new("/proc/self/exe");
+                command.arg("decompress");
+                command
+            });
             store.import(path(1), None, &mut |_| {}).unwrap();
         }
+        "decompress" => imagefs::decompress_stdio(|| Ok(())).unwrap(),
         "large" => {
             let tree = path(1).with_extension("tree");
             make_tree(&tree, 350);

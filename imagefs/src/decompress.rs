@@ -1,10 +1,16 @@
 //! gzip, zstd or plain, told apart by the first bytes: media types are wrong often enough (Docker's `tar.gzip` on plain
 //! tars), and the digests decide anyway.
 
+mod process;
+
 use std::io::{self, BufRead, Read, Result};
+use std::process::Command;
 
 use flate2::{Decompress, FlushDecompress, Status};
 use ruzstd::decoding::StreamingDecoder;
+
+use process::Process;
+pub use process::decompress_stdio;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -16,6 +22,7 @@ pub(crate) enum Decoder<R: BufRead> {
     Plain(R),
     Gzip(Gzip<R>),
     Zstd(Zstd<R>),
+    Process(Process<R>),
 }
 
 impl<R: BufRead> Decoder<R> {
@@ -30,9 +37,18 @@ impl<R: BufRead> Decoder<R> {
             Decoder::Plain(inner)
         })
     }
-}
 
-impl<R: BufRead> Decoder<R> {
+    /// Leaves a compressed stream to a child process, if there is a command for one.
+    pub(crate) fn isolated(inner: R, command: Option<fn() -> Command>) -> Result<Decoder<R>> {
+        match (Decoder::new(inner)?, command) {
+            (
+                Decoder::Gzip(Gzip { inner, .. }) | Decoder::Zstd(Zstd::Between(inner)),
+                Some(command),
+            ) => Process::spawn(command(), inner).map(Decoder::Process),
+            (decoder, _) => Ok(decoder),
+        }
+    }
+
     /// The reader underneath, where the decoder in use shows it.
     pub(crate) fn get_ref(&self) -> Option<&R> {
         match self {
@@ -40,6 +56,7 @@ impl<R: BufRead> Decoder<R> {
             Decoder::Gzip(r) => Some(&r.inner),
             Decoder::Zstd(Zstd::Between(r)) => Some(r),
             Decoder::Zstd(Zstd::Frame(r)) => Some(r.get_ref()),
+            Decoder::Process(r) => Some(&r.source),
             Decoder::Zstd(Zstd::Ended) => None,
         }
     }
@@ -62,6 +79,7 @@ impl<R: BufRead> Read for Decoder<R> {
             Decoder::Plain(r) => r.read(out),
             Decoder::Gzip(r) => r.read(out),
             Decoder::Zstd(r) => r.read(out),
+            Decoder::Process(r) => r.read(out),
         }
     }
 }

@@ -234,7 +234,7 @@ impl Store {
         let mut writer = LayerWriter::new(self, diff_id)?;
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut next_report = PROGRESS_BYTES;
-        let mut decoder = Decoder::new(&mut counted).map_err(bad)?;
+        let mut decoder = Decoder::isolated(&mut counted, self.decompressor).map_err(bad)?;
         loop {
             let n = decoder.read(&mut buffer).map_err(bad)?;
             if n == 0 {

@@ -64,6 +64,7 @@ mod sys;
 mod tarfmt;
 mod tree;
 
+pub use decompress::decompress_stdio;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use import::Progress;

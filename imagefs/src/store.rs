@@ -25,6 +25,7 @@ use std::fs::{File, Permissions};
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -101,6 +102,7 @@ impl Limits {
 #[derive(Debug, Clone)]
 pub struct Store {
     shared: Arc<Shared>,
+    pub(crate) decompressor: Option<fn() -> Command>,
 }
 
 #[derive(Debug)]
@@ -173,9 +175,15 @@ impl Store {
             arriving: Mutex::default(),
             unpacks: AtomicBool::new(false),
         };
-        let store = Store { shared: Arc::new(shared) };
+        let store = Store { shared: Arc::new(shared), decompressor: None };
         store.note_boot()?;
         Ok(store)
+    }
+
+    /// Decompresses in children that run [`crate::decompress_stdio`].
+    #[must_use]
+    pub fn with_decompressor(self, command: fn() -> Command) -> Store {
+        Store { decompressor: Some(command), shared: self.shared.clone() }
     }
 
     /// Finds out whether the machine went down with the store open, and marks it open.

@@ -4,6 +4,7 @@ mod apps;
 mod ingress;
 mod nodes;
 mod objects;
+mod scan;
 pub(crate) mod spellings;
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ pub use apps::*;
 pub use ingress::*;
 pub use nodes::*;
 pub use objects::*;
+pub use scan::{Gate, SbomFormat, Scan};
 
 /// Runs apps on a flock of machines, without a master.
 ///

@@ -1,19 +1,13 @@
 //! `quelead ingress`: what the process does first, and what it may do from then on.
 
-use std::io;
 use std::os::unix::net::UnixListener;
 
-use containers::seccomp::table::{NUMBERS, Profile, Verdict};
-use containers::seccomp::{self, names};
+use containers::sandbox::{self, Helper};
+use containers::seccomp::table::{Profile, Verdict};
 use containers::shim::raise_open_files;
 use containers::sys;
-use containers::userns::IdMap;
 use ingress::{control, server};
 
-/// Its user and group: behind the last range of a pod, and nobody else's.
-const ID: u32 = (IdMap::SLOTS_MAX + 1) << 16;
-/// The highest capability that any kernel may have.
-const CAPABILITY_MAX: u32 = 63;
 /// One process for a machine whose CPUs are the apps'.
 const THREADS_MAX: usize = 4;
 
@@ -85,7 +79,7 @@ pub fn main() -> i32 {
         let build = control::build();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         raise_open_files();
-        confine()?;
+        sandbox::confine(Helper::Ingress, &profile())?;
         server::run(&agent, &build, threads.min(THREADS_MAX))
     };
     match run() {
@@ -97,40 +91,20 @@ pub fn main() -> i32 {
     }
 }
 
-/// Gives up all rights. Before there are threads, which would keep theirs.
-fn confine() -> io::Result<()> {
-    for capability in 0..=CAPABILITY_MAX {
-        // Those that the kernel does not know are refused.
-        let _ = sys::drop_bounding(capability);
-    }
-    sys::set_groups(&[])?;
-    sys::set_gid(ID)?;
-    sys::set_uid(ID)?;
-    sys::set_caps(0, 0)?;
-    rustix::thread::set_no_new_privs(true)?;
-    let program = seccomp::compile(&profile()).map_err(io::Error::other)?;
-    sys::seccomp(program.insns())?;
-    Ok(())
-}
-
 fn profile() -> Profile {
     // `clone3`, whose flags no filter sees, is as good as missing: `clone` takes its place.
-    let mut profile = [Verdict::Enosys; NUMBERS];
-    let mut allow = |call: &str, verdict| {
-        // Some are of other machines.
-        if let Some(slot) = names::number(call).and_then(|number| profile.get_mut(number)) {
-            *slot = verdict;
-        }
-    };
-    CALLS.iter().for_each(|call| allow(call, Verdict::Allow));
-    allow("clone", Verdict::CloneWithoutNamespaces);
-    allow("socket", Verdict::SafeSocket);
-    allow("ioctl", Verdict::SafeIoctl);
-    profile
+    let by_argument = [
+        ("clone", Verdict::CloneWithoutNamespaces),
+        ("socket", Verdict::SafeSocket),
+        ("ioctl", Verdict::SafeIoctl),
+    ];
+    sandbox::profile(CALLS.into_iter().map(|call| (call, Verdict::Allow)).chain(by_argument))
 }
 
 #[cfg(test)]
 mod tests {
+    use containers::seccomp::{self, names};
+
     use super::*;
 
     #[test]

@@ -1,5 +1,7 @@
 //! Images from a registry: through one node for all, by digest, and what it refuses is told.
 
+mod admission;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -126,8 +126,9 @@ impl Archive {
             None => Error::Compression { what: path.display().to_string(), detail: e.to_string() },
         };
         let mut reader = BufReader::with_capacity(128 << 10, &file);
-        let mut decoder = Decoder::new(&mut reader).map_err(bad)?;
+        let mut decoder = Decoder::isolated(&mut reader, store.decompressor).map_err(bad)?;
         if matches!(decoder, Decoder::Plain(_)) {
+            drop(decoder);
             return Archive::scan(Arc::new(file), size, path, None);
         }
         // Blobs are read out of order, so a compressed archive is unpacked beside the layers first.

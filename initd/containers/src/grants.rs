@@ -96,6 +96,8 @@ impl Grants {
     pub fn filter(&self, name: &str) -> Result<Seccomp> {
         match name {
             "default" => Ok(Seccomp::Default),
+            // A node's own filter may have had this name first.
+            "i386" if !self.seccomp.contains_key(name) => Ok(Seccomp::I386),
             "compat" => Ok(Seccomp::Compat),
             _ => {
                 let program = self.seccomp.get(name);

@@ -32,6 +32,7 @@ pub mod launch;
 pub mod log;
 pub mod pod;
 pub mod probe;
+pub mod sandbox;
 pub mod seccomp;
 pub mod shim;
 pub mod sys;

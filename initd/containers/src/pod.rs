@@ -211,6 +211,8 @@ pub enum Seccomp {
         name: String,
         program: Vec<Insn>,
     },
+    /// The default, also for 32-bit x86 programs.
+    I386,
 }
 
 /// Names of `RLIMIT_*`, in the order of their numbers (asm-generic/resource.h).

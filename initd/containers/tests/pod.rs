@@ -848,3 +848,34 @@ fn a_program_on_a_terminal() {
     until(&mut shim, "refusal", |e| matches!(e, Event::ExecFailed { .. }));
     finish(shim);
 }
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn a_32_bit_program_runs_under_the_i386_filter() {
+    if !root_or_skip("i386") {
+        return;
+    }
+    let bed = Bed::new("i386");
+    // Prints only if unshare(0), which no kernel refuses, has failed with EPERM.
+    let source = r#".globl _start; text: .ascii "filtered\n"
+        _start: mov $310, %eax; xor %ebx, %ebx; int $0x80; inc %eax; jnz end
+        mov $4, %eax; mov $1, %ebx; mov $text, %ecx; mov $9, %edx; int $0x80
+        end: mov $1, %eax; xor %ebx, %ebx; int $0x80
+    "#;
+    let root = bed.root();
+    std::fs::write(root.join("old.s"), source).expect("file");
+    let args = ["-m32", "-nostdlib", "-static", "-o", "bin/old", "old.s"];
+    assert!(
+        std::process::Command::new("cc")
+            .args(args)
+            .current_dir(&root)
+            .status()
+            .expect("cc")
+            .success()
+    );
+    let seccomp = containers::pod::Seccomp::I386;
+    let c = ContainerSpec { argv: vec!["/bin/old".into()], seccomp, ..bed.container(&[]) };
+    let mut shim = bed.spawn(&bed.pod(vec![c]));
+    until(&mut shim, "stop", |e| matches!(e, Event::Stopped));
+    assert_eq!(bed.log("main"), "filtered\n");
+}

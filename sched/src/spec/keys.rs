@@ -362,7 +362,7 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "seccomp",
-            "The filter of system calls: `default`, `compat`, or one that nodes have under this name. Default: the profile's.",
+            "The filter of system calls: `default`, `compat`, `i386` (the default, also for 32-bit x86 programs), or one that nodes have under this name. Default: the profile's.",
             "seccomp = \"compat\"",
         ),
         key("log", "What is kept of its output: see log.", "log = { size = \"16Mi\" }"),

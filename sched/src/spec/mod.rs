@@ -158,7 +158,7 @@ pub const VOLUMES_MAX: usize = 16;
 /// Volumes, tmpfs and devices of one container, each.
 pub const MOUNTS_MAX: usize = 32;
 /// System call filters that every node has.
-pub const SECCOMP_BUILT_IN: [&str; 2] = ["default", "compat"];
+pub const SECCOMP_BUILT_IN: [&str; 3] = ["default", "compat", "i386"];
 
 /// A valid app spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -42,6 +42,8 @@ pub struct Apps {
     /// Ask registries what an image's tag means now
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,
+    #[command(flatten)]
+    pub gate: super::Gate,
 }
 
 impl Apps {

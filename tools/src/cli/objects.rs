@@ -334,6 +334,8 @@ pub enum Image {
         /// Its name
         image: String,
     },
+    /// List an image's packages, or with --osv its known vulnerabilities
+    Scan(super::Scan),
     /// Write an image to a tar that `docker load`, podman and skopeo read
     Export {
         /// Its name

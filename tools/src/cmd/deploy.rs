@@ -43,7 +43,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
     }
     let Source { document, spec, .. } = one(context, &args.apps).await?;
     conditions::tell(context, &[&spec]).await?;
-    let submission = meant(context, args.apps.pull, document, &spec).await;
+    let submission = meant(context, &args.apps, document, &spec).await;
     let submission = match quick::is_spec(&args.apps.what) {
         true => submission?,
         false => submission.with_context(|| {

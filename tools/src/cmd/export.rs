@@ -25,7 +25,7 @@ use crate::output;
 const BLOCK: usize = 512;
 
 /// An image's record, and who holds it.
-async fn find(context: &Context, name: &str) -> Result<(ImageRecord, Vec<String>)> {
+pub(super) async fn find(context: &Context, name: &str) -> Result<(ImageRecord, Vec<String>)> {
     let path = format!("/v1/images/resolve?reference={}", escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);

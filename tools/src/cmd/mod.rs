@@ -37,6 +37,8 @@ pub mod remove;
 mod restore;
 mod run;
 mod scale;
+mod scan;
+mod signature;
 mod stack;
 mod stranger;
 mod top;
@@ -204,6 +206,9 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             }
             Command::Image(crate::cli::Image::Export { image, out }) => {
                 export::export(&context, &image, out.as_deref()).await?;
+            }
+            Command::Image(crate::cli::Image::Scan(args)) => {
+                scan::scan(&context, format, &args).await?
             }
             Command::Image(crate::cli::Image::Verify { image }) => {
                 return export::verify(&context, format, &image).await;

@@ -71,7 +71,7 @@ pub(super) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
 
 async fn of(context: &Context, args: &Apps, source: Source) -> Result<View> {
     let Source { document, spec, .. } = source;
-    let submission = meant(context, args.pull, document, &spec).await?;
+    let submission = meant(context, args, document, &spec).await?;
     let now = newest(context, &spec.namespace, &spec.app).await?;
     let plan: Plan =
         context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await?;

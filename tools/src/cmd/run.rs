@@ -26,13 +26,13 @@ use crate::zone;
 /// What is to be signed of a spec: its text, and what its names of images, secrets and time zones mean now.
 pub(super) async fn meant(
     context: &Context,
-    pull: cli::Pull,
+    args: &cli::Apps,
     document: String,
     spec: &Spec,
 ) -> Result<Submission> {
     let last = newest(context, &spec.namespace, &spec.app).await.ok().flatten();
     let last = last.map(|last| last.images).unwrap_or_default();
-    let mut meaning = Meaning::new(context, &spec.namespace, pull).after(last);
+    let mut meaning = Meaning::new(context, &spec.namespace, args.pull).after(last);
     let (mut images, mut records) = (BTreeMap::new(), Vec::new());
     for container in spec.containers.iter().filter(|c| c.exec.is_none()) {
         let record = meaning.of(&container.image).await?;
@@ -40,6 +40,8 @@ pub(super) async fn meant(
         for forgotten in forgotten(container, &image.says) {
             eprintln!("{}: {forgotten}", container.image);
         }
+        super::signature::enforce(context, &spec.namespace, &image).await?;
+        super::scan::enforce(context, &spec.namespace, &image, &args.gate).await?;
         records.push(image);
         images.insert(container.image.clone(), record);
     }

@@ -102,6 +102,9 @@ pub(super) async fn config(context: &Context, format: Format, action: &Config) -
             let value = read(source)?;
             let (namespace, object) = split_namespace(name);
             let key = named(Key::Config(namespace, object), object)?;
+            if object == super::signature::POLICY {
+                super::signature::keys(&value)?;
+            }
             if object == Allow::DEFAULTS {
                 check_rules(name, &value)?;
             }

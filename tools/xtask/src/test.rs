@@ -63,6 +63,8 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         ("tar", "tar"),
         ("python3", "python3"),
         ("zstd", "zstd"),
+        // Writes the package database that `sbom` reads.
+        ("rpmbuild", "rpm"),
         // What `containers` compares its isolation and its filters with. (A path stands for itself.)
         ("crun", "crun"),
         ("runc", "runc"),

@@ -99,6 +99,8 @@ enum What<'a> {
     Head(&'a str),
     /// By digest, from this byte on.
     Blob(&'a str, u64),
+    /// The manifests whose subject has this digest.
+    Referrers(&'a Digest),
     Anything,
 }
 
@@ -238,6 +240,17 @@ impl Client {
         verified(remote, "manifest", expected, bytes)
     }
 
+    /// The index of manifests that refer to one: by the referrers API, else by its fallback tag.
+    ///
+    /// # Errors
+    /// As [`Client::resolve`].
+    pub async fn referrers(&self, remote: &Remote, subject: &Digest) -> Result<Vec<u8>, Fault> {
+        match self.get(remote, What::Referrers(subject)).await {
+            Ok(answer) => read_small(remote, answer, MANIFEST_BYTES_MAX).await,
+            Err(_) => self.manifest(remote, &format!("sha256-{}", subject.hex())).await,
+        }
+    }
+
     /// A config, verified.
     ///
     /// # Errors
@@ -326,6 +339,7 @@ impl Client {
                 format!("/v2/{}/manifests/{version}", target.repository)
             }
             What::Blob(digest, _) => format!("/v2/{}/blobs/{digest}", target.repository),
+            What::Referrers(digest) => format!("/v2/{}/referrers/{digest}", target.repository),
             What::Anything => "/v2/".to_owned(),
         };
         let start = target.base.join(&path).map_err(&unreachable)?;
@@ -402,7 +416,7 @@ impl Client {
 
 fn accepted(what: What<'_>) -> String {
     match what {
-        What::Manifest(_) | What::Head(_) => {
+        What::Manifest(_) | What::Head(_) | What::Referrers(_) => {
             [media::MANIFEST, media::INDEX, media::DOCKER_MANIFEST, media::DOCKER_INDEX].join(", ")
         }
         What::Blob(..) | What::Anything => "*/*".into(),
@@ -440,6 +454,7 @@ async fn refused(
         StatusCode::NOT_FOUND => match what {
             What::Manifest(version) | What::Head(version) => format!("it has no {version}"),
             What::Blob(digest, _) => format!("it has the image and not its blob {digest}"),
+            What::Referrers(_) => "it has no referrers API".into(),
             What::Anything => "it is no registry".into(),
         },
         _ => String::new(),

@@ -112,7 +112,7 @@ pub(super) fn without_calls(root: &OwnedFd, programs: &[CString]) -> Option<Stri
     let (program, bytes) = found?;
     let machine = foreign(&bytes).filter(|machine| machine == "i386")?;
     Some(format!(
-        "{program:?} is built for {machine}, whose system calls containers do not have: use an image for amd64"
+        "{program:?} is built for {machine}, whose system calls containers do not have: set seccomp = \"i386\", or use an image for amd64"
     ))
 }
 

@@ -239,7 +239,8 @@ impl<'a> Plan<'a> {
         let program = run.argv.first().cloned().unwrap_or_default();
         let path = env.iter().find(|(k, _)| k == "PATH").map_or(PATH_DEFAULT, |(_, v)| v.as_str());
         let programs = candidates(&program, path);
-        if let (Space::New { root, .. }, false) = (&space, spec.seccomp == Seccomp::Unconfined)
+        if let (Space::New { root, .. }, false) =
+            (&space, matches!(spec.seccomp, Seccomp::Unconfined | Seccomp::I386))
             && let Some(why) = explain::without_calls(root, &programs)
         {
             return Err(Failure::new(Step::Exec, Errno::NOEXEC, why));
@@ -269,6 +270,7 @@ impl<'a> Plan<'a> {
             seccomp: match &spec.seccomp {
                 Seccomp::Default => Some(crate::seccomp::DEFAULT),
                 Seccomp::Compat => Some(crate::seccomp::COMPAT),
+                Seccomp::I386 => Some(&crate::seccomp::i386::FILTER),
                 Seccomp::Unconfined => None,
                 Seccomp::Own { program, .. } => Some(program),
             },

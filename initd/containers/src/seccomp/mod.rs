@@ -8,6 +8,7 @@
 //! `clone3` (whose flags lie behind a pointer, so that a C library falls back to `clone`) and for calls of another
 //! architecture; a few are allowed by their first arguments.
 
+pub mod i386;
 pub mod names;
 pub mod own;
 pub mod table;

@@ -139,7 +139,7 @@ async fn check(
     apps: &[String],
 ) -> Result<Submission> {
     let Source { document, spec, is_stale, .. } = source;
-    let submission = meant(context, args.apps.pull, document, &spec).await?;
+    let submission = meant(context, &args.apps, document, &spec).await?;
     let planned =
         context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await;
     match planned {

@@ -23,7 +23,7 @@ struct Disk;
 impl Files for Disk {
     fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>> {
         let is_stream = path.file_name().is_some_and(|name| name == "-");
-        if is_stream || !path.is_file() {
+        if is_stream || !path.metadata()?.is_file() {
             let path = if is_stream { Path::new("-") } else { path };
             return super::text(path).map(String::into_bytes).map_err(std::io::Error::other);
         }
