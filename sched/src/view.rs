@@ -236,7 +236,8 @@ impl View {
         if was_live && !node.live() {
             node.died_us = now_us;
         }
-        if was_live && state == MemberState::Left {
+        // Also when the leave is only read from disk or heard late: it may be just as recent.
+        if state == MemberState::Left {
             self.departed.insert(name.to_owned(), now_us);
         } else {
             self.departed.remove(name);
@@ -581,6 +582,20 @@ mod tests {
         assert_eq!(v.voters_until(), Some(DEPARTED_US));
         v.now_us = DEPARTED_US;
         assert_eq!((v.live(), v.voters(), v.voters_until()), (2, 3, None));
+    }
+
+    #[test]
+    fn a_leave_that_was_not_witnessed_still_counts_for_the_majority() {
+        let mut v = View::new("me");
+        for (name, state) in [
+            ("a", MemberState::Dead),
+            ("b", MemberState::Dead),
+            ("b", MemberState::Left),
+            ("c", MemberState::Left),
+        ] {
+            v.member(0, name, state).unwrap();
+        }
+        assert_eq!((v.roster(), v.voters()), (2, 4));
     }
 
     #[test]

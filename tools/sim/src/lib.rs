@@ -67,7 +67,7 @@ const fn drawn(seed: u64, kinds: usize) -> Regression {
 /// Run for ever, with `--nodes 3..24 --seconds 90`. The n-th fault of a seed is drawn from the seed and n alone
 /// ([`world`]), so that neither another kind of fault nor another datagram changes it. Those of 14 kinds were found before that was
 /// so: their flocks, kinds and rates are those of then, their schedules are not.
-pub const REGRESSIONS: [Regression; 30] = [
+pub const REGRESSIONS: [Regression; 31] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -110,6 +110,8 @@ pub const REGRESSIONS: [Regression; 30] = [
     drawn(72001145, 24),
     // A node alone remembered that an update had settled, and the coordinator that undid it was not told.
     drawn(98000153, 24),
+    // After a power cut both halves of a partition had forgotten a recent leave, and each was a majority.
+    drawn(412254020, 24),
 ];
 
 #[must_use]
