@@ -90,7 +90,9 @@ impl DevNode {
 
     /// Whether its power is on.
     pub fn is_up(&self) -> bool {
+        // Without a number the path would be /proc/stat, which always exists.
         let pid = std::fs::read_to_string(self.pid_path()).unwrap_or_default();
+        let Ok(pid) = pid.trim().parse::<u32>() else { return false };
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         // The state follows the name, which may hold anything in parentheses (proc(5)); a zombie has no power.
         let state = stat.rsplit(')').next().unwrap_or_default().trim_start().chars().next();
