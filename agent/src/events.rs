@@ -92,6 +92,15 @@ impl Events {
         self.next.subscribe()
     }
 
+    /// Those of one namespace and of the flock that these grants show.
+    pub fn within(&self, wanted: &str, grants: &Grants) -> Vec<Event> {
+        let shown = self.ring.iter().filter(|(_, namespace)| {
+            namespace.as_ref().is_none_or(|name| name == wanted)
+                && grants.reads(namespace.as_deref())
+        });
+        shown.map(|(event, _)| event.clone()).collect()
+    }
+
     /// Those at or after a cursor that may be read with these grants, oldest first.
     pub fn since(&self, cursor: u64, grants: &Grants) -> Vec<Event> {
         let shown = |(event, namespace): &&(Event, Option<String>)| {

@@ -23,6 +23,7 @@ pub mod events;
 pub mod heaps;
 pub mod join;
 pub mod logging;
+mod monitor;
 pub mod moves;
 pub mod namespace;
 pub mod node;

@@ -299,6 +299,9 @@ fn start(
         name: config.name.as_str().into(),
         journal,
     };
+    if !idle {
+        crate::monitor::start(shared.clone(), config).context("cannot start the monitor thread")?;
+    }
     start_api(shared, config)?;
     tracing::info!(
         node = %config.name,

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub mod directory;
 mod forward;
 pub(crate) mod fuzz;
+pub mod lookup;
 pub(crate) mod message;
 mod resolvers;
 mod server;

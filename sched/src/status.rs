@@ -338,6 +338,12 @@ impl Sched {
         self.view.claims_after(after)
     }
 
+    /// One claim, by its id.
+    #[must_use]
+    pub fn claim(&self, id: &str) -> Option<&crate::ClaimRecord> {
+        self.view.claim(id).map(|claim| &claim.record)
+    }
+
     /// The claims of one app, from the first id after this one on.
     pub fn claims_of(
         &self,

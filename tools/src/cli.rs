@@ -227,7 +227,14 @@ pub enum Command {
     Why {
         /// [NAMESPACE/]APP
         app: String,
+        /// Say how it was at a moment of the last day: 03:12, 2h, or 2026-01-31T03:12:00Z
+        #[arg(long, value_name = "TIME")]
+        at: Option<String>,
     },
+    /// Open a live page of the flock in the browser
+    Dashboard(crate::cmd::dashboard::Dashboard),
+    /// Show or set where the nodes send logs and alerts; an empty value switches one off
+    Monitor(crate::cmd::monitor::Monitor),
     /// List what happened on the node asked
     Events {
         /// Go on until interrupted

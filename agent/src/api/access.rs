@@ -40,6 +40,7 @@ pub(super) async fn known_keys(
     next: Next,
 ) -> Response {
     match request.extensions().get::<Caller>().map(|caller| check_key(&shared.trust, caller)) {
+        Some(Ok(record)) if grants(record.as_ref()).is_scraper() => scraper().into_response(),
         Some(Ok(record)) => {
             request.extensions_mut().insert(grants(record.as_ref()));
             next.run(request).await
@@ -78,6 +79,10 @@ fn grants(record: Option<&KeyRecord>) -> Grants {
     record.map(Grants::of).unwrap_or_default()
 }
 
+fn scraper() -> Refused {
+    Refused(403, "this key is for /v1/metrics alone".into())
+}
+
 fn nobody() -> Refused {
     Refused(403, "who is calling?".into())
 }
@@ -114,6 +119,9 @@ fn check_call(
         return Err(Refused(403, "a node is calling: this call is for operators".into()));
     };
     let grants = Grants::of(&record);
+    if grants.is_scraper() && !path.starts_with("/v1/metrics") {
+        return Err(scraper());
+    }
     if matches!(*method, Method::GET | Method::HEAD) {
         check_reading(&grants, name, path)?;
     } else if let Some((verb, namespace)) = needed(path) {
@@ -184,7 +192,7 @@ fn told(path: &str) -> Told<'_> {
         ["apps" | "pods" | "volumes" | "records" | "events" | "watch" | "usage" | "audit"] => {
             Told::Filtered
         }
-        ["net", ..] => Told::Filtered,
+        ["net" | "metrics" | "history", ..] => Told::Filtered,
         ["apps" | "pods" | "ended" | "volumes", namespace, ..] => Told::Of(namespace),
         _ => Told::All,
     }

@@ -63,7 +63,7 @@ impl Core {
     }
 
     /// Makes a long list in pieces; other calls are served between them.
-    pub(super) async fn list<T: Send + 'static>(
+    pub(crate) async fn list<T: Send + 'static>(
         &self,
         page: impl Fn(&Node, Option<&str>) -> Page<T> + Clone + Send + 'static,
     ) -> Result<Vec<T>, Refused> {

@@ -373,6 +373,7 @@ pub(crate) fn router(shared: Shared) -> Router {
         .merge(super::netboot::routes())
         .merge(super::volumes::routes())
         .merge(super::net::routes())
+        .merge(super::metrics::routes())
         .route("/v1/pods", get(all_pods))
         .route("/v1/apps", get(apps))
         .route("/v1/addresses", get(addresses))
@@ -393,6 +394,7 @@ pub(crate) fn router(shared: Shared) -> Router {
         .merge(super::keys::routes())
         .route("/v1/pods/{namespace}/{pod}", get(pods::detail))
         .route("/v1/pods/{namespace}/{pod}/logs", get(pods::logs))
+        .route("/v1/pods/{namespace}/{pod}/lookup", get(super::lookup::lookup))
         .route("/v1/ended/{namespace}/{pod}", get(pods::ended))
         .route("/v1/pods/{namespace}/{pod}/exec", post(programs::exec_in))
         .route("/v1/pods/{namespace}/{pod}/attach", post(programs::attach))
@@ -418,7 +420,7 @@ async fn status(
     Ok(Json(status))
 }
 
-async fn nodes(
+pub(super) async fn nodes(
     State(shared): State<Shared>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Nodes> {
@@ -448,7 +450,7 @@ fn slot(pod: &str) -> u32 {
     pod.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
 }
 
-async fn apps(
+pub(super) async fn apps(
     State(shared): State<Shared>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,

@@ -68,17 +68,21 @@ fn pod(known: PodUsage, dir: Option<&Path>) -> PodUsage {
     }
 }
 
-/// The pod's traffic, through the eyes of any process in it.
 fn traffic_of(dir: &Path) -> Option<Traffic> {
+    any_process(dir, |pid| {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
+        traffic(&text, |name| name == netshim::podnet::POD_INTERFACE)
+    })
+}
+
+/// Looks into a pod through any process of its cgroup.
+pub(super) fn any_process<T>(dir: &Path, look: impl Fn(&str) -> Option<T>) -> Option<T> {
     let mut dirs = vec![dir.to_owned()];
     let mut looked = 0;
     while let Some(dir) = dirs.pop().filter(|_| looked < CGROUPS_MAX) {
         looked += 1;
         let pids = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-        let found = pids.lines().take(PIDS_MAX).find_map(|pid| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
-            traffic(&text, |name| name == netshim::podnet::POD_INTERFACE)
-        });
+        let found = pids.lines().take(PIDS_MAX).find_map(&look);
         if found.is_some() {
             return found;
         }
@@ -88,7 +92,7 @@ fn traffic_of(dir: &Path) -> Option<Traffic> {
     None
 }
 
-fn machine() -> NodeUsage {
+pub(crate) fn machine() -> NodeUsage {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let memory = read("/proc/meminfo");
     let field = |name| host::field_kib(&memory, name).map(|kib| kib << 10);

@@ -129,6 +129,8 @@ commands! { node:
     EndMove { owner: Owner, result: Result<String, String> } -> () = node.end_move(&owner, result);
     /// The other node says that it has no such files.
     NotTaken { owner: Owner, to: String } -> () = node.not_taken(&owner, &to);
+    /// An event of the monitor thread.
+    Report { text: String } -> () = node.event("monitor", text);
     /// Old copies of these slots' files are kept here.
     FoundOld { owners: Vec<Owner> } -> () = node.found_old(owners);
     /// Runs the program that makes a volume ready to be copied.

@@ -19,6 +19,7 @@ mod keys;
 mod layers;
 mod machine;
 mod memory;
+pub(crate) mod metrics;
 mod moves;
 mod names;
 mod network;
@@ -125,7 +126,7 @@ pub struct Node {
     /// Whether the data thread has `mesh0`.
     host_attached: bool,
     overlay: Arc<Overlay>,
-    cgroup: Option<NodeCgroup>,
+    pub(crate) cgroup: Option<NodeCgroup>,
     grants: Arc<containers::grants::Grants>,
     /// How containers' layers are bounded, in words.
     layering: String,

@@ -28,7 +28,7 @@ const MAKE_LATEST_US: u64 = 500_000;
 #[derive(Default)]
 pub(super) struct Names {
     shelf: Arc<Shelf>,
-    server: Option<Server>,
+    pub(super) server: Option<Server>,
     stale: bool,
     free_us: u64,
     /// As the data thread has them.

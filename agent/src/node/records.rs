@@ -37,7 +37,14 @@ impl Node {
                 self.overlay_dirty = true;
                 self.names.changed();
             }
-            Some(Key::App(..) | Key::Rollout(..) | Key::Ingress | Key::Certificate(..)) | None => {}
+            Some(
+                Key::App(..)
+                | Key::Rollout(..)
+                | Key::Monitor
+                | Key::Ingress
+                | Key::Certificate(..),
+            )
+            | None => {}
             // What the node says of itself is made of what the map holds then.
             Some(_) => self.publish(),
         }

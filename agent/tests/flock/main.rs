@@ -20,6 +20,7 @@ mod join;
 mod keys;
 mod life;
 mod machines;
+mod monitoring;
 mod network;
 mod operators;
 mod parity;

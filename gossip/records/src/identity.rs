@@ -17,10 +17,13 @@ pub enum Verb {
     Exec,
     /// Drain, reboot and upgrade machines, rotate keys.
     Node,
+    /// Read metrics. A key with this verb alone reads nothing else.
+    Metrics,
 }
 
 impl Verb {
-    pub const ALL: [Verb; 5] = [Verb::Deploy, Verb::Image, Verb::Secret, Verb::Exec, Verb::Node];
+    pub const ALL: [Verb; 6] =
+        [Verb::Deploy, Verb::Image, Verb::Secret, Verb::Exec, Verb::Node, Verb::Metrics];
 
     /// As it is typed and stored.
     #[must_use]
@@ -31,6 +34,7 @@ impl Verb {
             Verb::Secret => "secret",
             Verb::Exec => "exec",
             Verb::Node => "node",
+            Verb::Metrics => "metrics",
         }
     }
 
@@ -111,6 +115,14 @@ impl Grants {
     #[must_use]
     pub fn are_all(&self) -> bool {
         self.verbs.is_none() && self.namespaces.is_none()
+    }
+
+    /// Whether the key is for metrics alone.
+    #[must_use]
+    pub fn is_scraper(&self) -> bool {
+        self.verbs.as_ref().is_some_and(|verbs| {
+            !verbs.is_empty() && verbs.iter().all(|verb| verb == Verb::Metrics.as_str())
+        })
     }
 
     /// Whether this verb is allowed, in this namespace if one is named. Who is bound to namespaces may do nothing that concerns

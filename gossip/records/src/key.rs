@@ -13,6 +13,7 @@
 //! | one of `s/`, `x/`, `c/`, then `/a.<n>` or `/b.<n>` | a chunk of its body: [`crate::chunks`] | who may write that | their clocks | 2 MiB each | until the next version; the deletion for ever |
 //! | `l/<node>` | labels that operators gave the node | operators with `node` | their clocks | nodes | until deleted; the deletion for ever |
 //! | `g/ingress` | settings of ingress and ACME | operators with `node` | their clocks | one | for ever |
+//! | `g/monitor` | where logs and alerts go | operators with `node` | their clocks | one | for ever |
 //! | `e/<node>/<slot>` | an ACME certificate with its sealed key, or an order | the node | its counter | 8 certificates a host | until it expires |
 //! | `n/<node>` | what the node is and has | the node | its counter | nodes | until its key goes |
 //! | `p/<node>` | its claim to pod addresses | the node | its counter | nodes | until its key goes |
@@ -80,6 +81,8 @@ pub enum Key<'a> {
     Labels(&'a str),
     /// `g/ingress`
     Ingress,
+    /// `g/monitor`
+    Monitor,
     /// `e/<node>/<slot>`
     Certificate(&'a str, &'a str),
     /// `n/<node>`
@@ -137,6 +140,7 @@ impl<'a> Key<'a> {
             "m" => Key::Registry(rest),
             "l" => Key::Labels(one(rest)?),
             "g" if rest == "ingress" => Key::Ingress,
+            "g" if rest == "monitor" => Key::Monitor,
             "e" => {
                 let (node, slot) = two(rest)?;
                 Key::Certificate(node, one(slot)?)
@@ -169,7 +173,7 @@ impl<'a> Key<'a> {
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
             Key::Sealed(namespace, _) => Writer::Operator(Verb::Secret, Some(namespace)),
-            Key::Labels(_) | Key::Ingress => Writer::Operator(Verb::Node, None),
+            Key::Labels(_) | Key::Ingress | Key::Monitor => Writer::Operator(Verb::Node, None),
             Key::Node(node)
             | Key::Prefix(node)
             | Key::Claim(node, _)
@@ -188,6 +192,7 @@ impl Key<'_> {
         let checked = match self {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
+            Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
             Key::Labels(_) => {
                 let labels = NodeLabels::decode(body).map_err(|error| error.to_string())?.labels;
@@ -211,6 +216,7 @@ impl Key<'_> {
                 (("set", "delete"), format!("config/{namespace}/{name}"))
             }
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
+            Key::Monitor => (("set", "delete"), "monitor".into()),
             Key::Ingress => (("set", "delete"), "ingress".into()),
             Key::Labels(node) => (("label", "unlabel"), format!("node/{node}")),
             Key::NodeKey(name) => (("certify", "evict"), format!("node/{name}")),
@@ -236,6 +242,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Config(namespace, name) => write!(f, "c/{namespace}/{name}"),
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
+            Key::Monitor => write!(f, "g/monitor"),
             Key::Ingress => write!(f, "g/ingress"),
             Key::Certificate(node, slot) => write!(f, "e/{node}/{slot}"),
             Key::Node(node) => write!(f, "n/{node}"),
@@ -261,6 +268,7 @@ mod tests {
             Key::Config("shop", "nginx"),
             Key::Registry("ghcr.io/acme"),
             Key::Ingress,
+            Key::Monitor,
             Key::Certificate("n1", "0a-1"),
             Key::Labels("n1"),
             Key::Node("n1"),

@@ -24,6 +24,7 @@ mod ingress;
 mod key;
 mod keyring;
 mod label;
+mod monitor;
 pub mod registry;
 pub mod sealed;
 
@@ -34,6 +35,7 @@ pub use ingress::IngressSettings;
 pub use key::*;
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{check_named, check_not_swallowed, parse_label, trimmed};
+pub use monitor::MonitorSettings;
 
 /// Bounds of the map for a flock of 1,000 nodes with 250 pods each.
 #[must_use]

@@ -21,7 +21,9 @@ use rustix::io::Errno;
 
 pub use limits::limit;
 pub(crate) use usage::oom_kills;
-pub use usage::{Pressure, PressureTimes, Usage, forks_refused, pressure, usage, working_set};
+pub use usage::{
+    Pressure, PressureTimes, Usage, cpu_and_memory, forks_refused, pressure, usage, working_set,
+};
 
 use crate::error::{Error, Result};
 use crate::pod::is_name;

@@ -395,7 +395,7 @@ pub(super) fn refused(query: &[u8], code: Code) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::tests::question;
+    use super::super::message::question;
     use super::super::message::{A, AAAA, Data};
     use super::*;
 

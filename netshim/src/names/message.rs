@@ -338,24 +338,25 @@ pub(crate) fn answers(reply: &[u8], query: &[u8]) -> bool {
         && reply.get(HEADER..end + 4).zip(question).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
 }
 
+/// A recursive query.
+pub(crate) fn question(id: u16, name: &str, kind: u16, edns: Option<u16>) -> Vec<u8> {
+    let mut bytes = id.to_be_bytes().to_vec();
+    bytes.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(edns.is_some())]);
+    write_name(&mut bytes, name);
+    bytes.extend_from_slice(&kind.to_be_bytes());
+    bytes.extend_from_slice(&[0, 1]);
+    if let Some(size) = edns {
+        let [s0, s1] = size.to_be_bytes();
+        bytes.extend_from_slice(&[0, 0, 41, s0, s1, 0, 0, 0, 0, 0, 0]);
+    }
+    bytes
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    pub(crate) fn question(id: u16, name: &str, kind: u16, edns: Option<u16>) -> Vec<u8> {
-        let mut bytes = id.to_be_bytes().to_vec();
-        bytes.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(edns.is_some())]);
-        write_name(&mut bytes, name);
-        bytes.extend_from_slice(&kind.to_be_bytes());
-        bytes.extend_from_slice(&[0, 1]);
-        if let Some(size) = edns {
-            let [s0, s1] = size.to_be_bytes();
-            bytes.extend_from_slice(&[0, 0, 41, s0, s1, 0, 0, 0, 0, 0, 0]);
-        }
-        bytes
-    }
 
     #[test]
     fn many_replicas_are_cut_and_whole_by_tcp() {

@@ -205,7 +205,8 @@ impl Bundle {
 
     /// A node serves its API and asks its peers for blobs.
     fn issue_to_node(&self, name: &str, key: &KeyPair) -> Result<Certificate, Error> {
-        let names = vec![format!("{name}{NODE_SUFFIX}")];
+        // The second is every node's: Prometheus verifies one server name for all targets of a job.
+        let names = vec![format!("{name}{NODE_SUFFIX}"), NODE_SUFFIX[1..].to_owned()];
         self.issue_certificate(names, key, ExtendedKeyUsagePurpose::ServerAuth)
     }
 

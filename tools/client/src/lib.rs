@@ -2,6 +2,7 @@
 //! TLS to any address, or over the unix socket of a node on this machine.
 
 pub mod exec;
+pub mod history;
 pub mod invited;
 pub mod netboot;
 pub mod opener;

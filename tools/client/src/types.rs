@@ -771,3 +771,14 @@ pub struct HttpTraffic {
     pub latency_counts: Vec<u64>,
     pub latency_sum_us: u64,
 }
+
+/// `GET /v1/pods/NAMESPACE/POD/lookup?name=NAME`: the IPv4 addresses that a pod gets for a name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lookup {
+    /// `NOERROR`, `NXDOMAIN` or `SERVFAIL`.
+    pub status: String,
+    pub addresses: Vec<String>,
+    /// Where the answer is from, in words.
+    pub source: String,
+}

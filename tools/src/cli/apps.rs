@@ -170,6 +170,12 @@ pub struct Top {
     /// Print once, also on a terminal
     #[arg(long)]
     pub once: bool,
+    /// Sum up the history instead, of at most a day: 1h, 03:00
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Print each point of that history as CSV
+    #[arg(long, requires = "since")]
+    pub csv: bool,
 }
 
 /// A pause that leaves the nodes time for other things.
@@ -293,6 +299,9 @@ pub struct Logs {
     /// Only what was written since: 90s, 10m, 2h ago, or a moment like 2026-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub since: Option<String>,
+    /// Only lines that match this regular expression; (?i) ignores case
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    pub grep: Option<regex_lite::Regex>,
     /// Print when each line was written
     #[arg(short, long)]
     pub timestamps: bool,

@@ -166,6 +166,12 @@ pub enum Net {
     Peers,
     /// List the connections to apps' own addresses that the node asked keeps
     Flows,
+    /// Look a name up from inside a replica, and say where the answer is from
+    Lookup {
+        /// [NAMESPACE/]APP[.SLOT]
+        pod: String,
+        name: String,
+    },
     /// Say whether one may speak with the other, and which node would drop it by which rule
     Trace {
         /// [NAMESPACE/]APP[.SLOT], or an IPv4 address
@@ -255,7 +261,7 @@ pub struct Source {
 /// What an operator may do.
 #[derive(Args, Debug)]
 pub struct Granted {
-    /// deploy, image, secret, exec, node: some of them, with commas between [default: all]
+    /// deploy, image, secret, exec, node: some of them, with commas between; or metrics, for a key that reads nothing else [default: all]
     #[arg(long = "verb", value_delimiter = ',', value_name = "VERB", value_parser = verb)]
     pub verbs: Vec<records::Verb>,
     /// Only in these namespaces, with commas between [default: in all]

@@ -96,7 +96,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
 }
 
 /// All routes, with the state of every node that serves them.
-async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
+pub(super) async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
     let mut routes: Vec<IngressRoute> = context.endpoint.get(ROUTES).await?;
     let asked = context.endpoint.get::<Nodes>("/v1/nodes").await?.answered_by;
     let mut nodes: BTreeSet<String> = routes.iter().flat_map(|route| route.nodes.clone()).collect();

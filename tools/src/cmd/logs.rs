@@ -4,7 +4,7 @@
 //! written, and replicas that come later are followed, too.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
@@ -13,6 +13,7 @@ use client::{Endpoint, empty, escape};
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Incoming;
+use regex_lite::Regex;
 use tokio::sync::mpsc;
 
 use crate::cli;
@@ -121,7 +122,8 @@ async fn print(
     let mut lines = Vec::new();
     for source in sources {
         let prefix = prefix(&source, several);
-        lines.push(Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await?);
+        let log = Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await?;
+        lines.push(Lines { grep: args.grep.clone(), ..log });
     }
     in_order(lines, args.timestamps).await
 }
@@ -184,6 +186,7 @@ struct Lines {
     body: Incoming,
     pending: Vec<u8>,
     ready: VecDeque<Vec<u8>>,
+    grep: Option<Regex>,
 }
 
 impl Lines {
@@ -216,6 +219,7 @@ impl Lines {
             body: response.into_body(),
             pending: Vec::new(),
             ready: VecDeque::new(),
+            grep: None,
         })
     }
 
@@ -223,6 +227,14 @@ impl Lines {
     async fn next(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             if let Some(line) = self.ready.pop_front() {
+                if self.grep.as_ref().is_some_and(|grep| {
+                    !grep.is_match(
+                        String::from_utf8_lossy(&shown(&line, false))
+                            .trim_end_matches(['\r', '\n']),
+                    )
+                }) {
+                    continue;
+                }
                 return Ok(Some(line));
             }
             let Some(frame) = self.body.frame().await else {
@@ -259,7 +271,7 @@ async fn in_order(mut logs: Vec<Lines>, timestamps: bool) -> Result<()> {
         let next = log.next().await?;
         if let Some(line) = std::mem::replace(head, next) {
             out.write_all(log.prefix.as_bytes())?;
-            out.write_all(&shown(&line, timestamps))?;
+            out.write_all(&for_stdout(shown(&line, timestamps)))?;
         }
     }
     out.flush()?;
@@ -291,7 +303,7 @@ async fn follow(
             let opened =
                 Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await;
             let mut log = match opened {
-                Ok(log) => log,
+                Ok(log) => Lines { grep: args.grep.clone(), ..log },
                 // Between two looks it may have gone again.
                 Err(error) if seen.len() > 1 => {
                     eprintln!("{}: {error:#}", source.pod.name);
@@ -321,7 +333,7 @@ async fn follow(
             line = lines.recv() => match line {
                 Some(Ok(line)) if !line.is_empty() => {
                     let mut out = std::io::stdout().lock();
-                    out.write_all(&line)?;
+                    out.write_all(&for_stdout(line))?;
                     out.flush()?;
                 }
                 Some(Ok(_)) => going -= 1,
@@ -346,6 +358,19 @@ async fn follow(
             return Ok(());
         }
     }
+}
+
+/// A terminal gets text without escape sequences; a pipe gets the bytes.
+fn for_stdout(line: Vec<u8>) -> Vec<u8> {
+    static COLOURS: std::sync::LazyLock<Option<Regex>> = std::sync::LazyLock::new(|| {
+        std::io::stdout()
+            .is_terminal()
+            .then(|| Regex::new(r"\x1b\[[0-9;]*m|\r").expect("a fixed pattern"))
+    });
+    let Some(colours) = &*COLOURS else { return line };
+    client::printable::printable(&colours.replace_all(&String::from_utf8_lossy(&line), ""))
+        .as_bytes()
+        .to_vec()
 }
 
 /// A log line is `TIME STREAM F|P TEXT` (the format of the Kubernetes CRI); a partial one has no end of its own.

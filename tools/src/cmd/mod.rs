@@ -7,6 +7,7 @@ pub mod boot;
 mod changes;
 mod conditions;
 mod convert;
+pub mod dashboard;
 mod deploy;
 pub mod doctor;
 mod exec;
@@ -22,6 +23,7 @@ mod list;
 mod login;
 mod logs;
 mod meaning;
+pub mod monitor;
 mod net;
 mod node;
 mod operator;
@@ -44,6 +46,7 @@ mod stranger;
 mod top;
 pub mod up;
 mod upgrade;
+mod usage;
 mod value;
 mod volume;
 mod watched;
@@ -111,6 +114,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
         }
         _ => {}
     }
+    let typed = cli.global.clone();
     cli.global = crate::flocks::choose(cli.global)?;
     let format = cli.global.output;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -150,7 +154,10 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
                 list::ps(&context, format, app.as_deref(), watch).await?;
             }
             Command::Pod { target } => pod::show(&context, format, &target).await?,
-            Command::Why { app } => list::why(&context, format, &app).await?,
+            Command::Dashboard(args) => dashboard::run(context, typed, &args).await?,
+            Command::Monitor(args) => monitor::run(&context, format, args).await?,
+            Command::Why { app, at: Some(at) } => usage::why(&context, format, &app, &at).await?,
+            Command::Why { app, at: None } => list::why(&context, format, &app).await?,
             Command::Events { follow } => list::events(&context, format, follow).await?,
             Command::Status => list::status(&context, format).await?,
             Command::Run(args) => return deploy::run(&context, format, &args).await,
@@ -187,6 +194,9 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             Command::Volume(action) => volume::run(&context, format, &action).await?,
             Command::Backup { dir } => backup::backup(&context, format, &dir).await?,
             Command::Restore(args) => restore::restore(&context, format, &args).await?,
+            Command::Top(args) if args.since.is_some() => {
+                usage::top(&context, format, &args).await?
+            }
             Command::Top(args) => top::top(&context, format, &args).await?,
             Command::Logs(args) => logs::logs(&context, &args).await?,
             Command::Exec(args) => return exec::exec(&context, &args).await,

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use client::escape;
-use client::types::{Flow, NetPeer, Trace};
+use client::types::{Flow, Lookup, NetPeer, Trace};
 
 use crate::cli::{Format, Net};
 use crate::context::Context;
@@ -37,6 +37,28 @@ pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Resu
         Net::Flows => {
             let flows: Vec<Flow> = context.endpoint.get("/v1/net/flows").await?;
             output::list(format, &flows, FLOWS, |flow| flow.client.clone())
+        }
+        Net::Lookup { pod, name } => {
+            let (endpoint, pod) = context.find_pod(pod).await?;
+            let found: Lookup = endpoint
+                .get(&format!(
+                    "/v1/pods/{}/{}/lookup?name={}",
+                    pod.namespace,
+                    pod.name,
+                    escape(name)
+                ))
+                .await?;
+            match format {
+                Format::Json => output::json(&found)?,
+                _ => found.addresses.iter().for_each(|address| println!("{address}")),
+            }
+            let summary =
+                format!("{} for {} on {}, from {}", found.status, pod.name, pod.node, found.source);
+            if found.addresses.is_empty() {
+                return Err(crate::exit::missing(format!("{name} has no IPv4 address: {summary}")));
+            }
+            eprintln!("{summary}");
+            Ok(())
         }
         Net::Trace { from, to } => {
             let path = format!("/v1/net/trace?from={}&to={}", escape(from), escape(to));

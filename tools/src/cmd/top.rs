@@ -355,7 +355,15 @@ mod tests {
     }
 
     fn args(sort: SortBy, app: Option<&str>) -> cli::Top {
-        cli::Top { app: app.map(str::to_owned), sort, on: Vec::new(), every: 2.0, once: true }
+        cli::Top {
+            csv: false,
+            since: None,
+            app: app.map(str::to_owned),
+            sort,
+            on: Vec::new(),
+            every: 2.0,
+            once: true,
+        }
     }
 
     #[test]

@@ -51,7 +51,7 @@ enum Task {
     },
     /// Measure one part against its goals and its peers
     Bench {
-        /// Which: gossip, container, exec, image, ingress, map, net or volume
+        /// Which: gossip, container, dashboard, exec, image, ingress, map, net or volume
         name: String,
         #[command(flatten)]
         options: bench::Options,

@@ -24,6 +24,7 @@ const STAGES: &[Stage] = &[
         run: crate::sim::stage,
     },
     Stage { name: "demo", what: "the demo, with its checks", run: demo },
+    Stage { name: "dashboard", what: "the page in a browser", run: crate::bench::dashboard::stage },
     Stage {
         name: "released",
         what: "what a release has stored opens whole, and programs that rely on it go on",
@@ -69,6 +70,8 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         ("crun", "crun"),
         ("runc", "runc"),
         ("cc", "gcc"),
+        // Checks and scrapes the metrics.
+        ("promtool", "prometheus"),
         // What programs of users call, and how they read the answers.
         ("curl", "curl"),
         ("jq", "jq"),

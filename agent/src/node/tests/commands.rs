@@ -183,6 +183,7 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
             give(rig, EndMove { owner, result: Err("it broke off".into()) });
         }
         "NotTaken" => give(rig, NotTaken { owner, to }),
+        "Report" => give(rig, Report { text: to }),
         "FoundOld" => give(rig, FoundOld { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =

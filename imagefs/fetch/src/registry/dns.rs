@@ -36,7 +36,7 @@ struct Resolvers {
 ///
 /// # Errors
 /// Nobody knows it, or nobody answers.
-pub(super) async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
+pub async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![address]);
     }

@@ -33,6 +33,7 @@ use imagefs::oci::{
 use imagefs::{Digest, ImageRecord, Remote};
 
 pub use blob::Blob;
+pub use dns::addresses;
 pub use hosts::{IDENTITY, Login, Route, Settings, covers};
 pub use proxy::Proxy;
 pub use wire::{Url, Wire, connect};

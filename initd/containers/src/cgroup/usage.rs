@@ -110,6 +110,23 @@ pub fn working_set(dir: &Path) -> Option<u64> {
     Some(all.saturating_sub(keyed(&read("memory.stat")?, "inactive_file").unwrap_or(0)))
 }
 
+/// Only [`Usage::cpu_us`] and [`Usage::memory_bytes`], in three system calls each.
+#[must_use]
+pub fn cpu_and_memory(dir: &Path) -> (Option<u64>, Option<u64>) {
+    let first_number = |file: &str| {
+        let mut head = [0; 48];
+        let length = rustix::io::read(std::fs::File::open(dir.join(file)).ok()?, &mut head).ok()?;
+        str::from_utf8(&head[..length])
+            .ok()?
+            .lines()
+            .next()?
+            .trim_start_matches("usage_usec ")
+            .parse()
+            .ok()
+    };
+    (first_number("cpu.stat"), first_number("memory.current"))
+}
+
 /// Only [`Usage::pids_max_events`]: for who asks often.
 #[must_use]
 pub fn forks_refused(dir: &Path) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! What a node costs while nothing happens: a hundred pods that idle on a dev node of their own.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -28,12 +29,7 @@ struct Node(Flock);
 impl Node {
     fn start(built: &Path) -> Result<Self> {
         let node = Flock::start(built, 1)?;
-        let (root, layout) = (node.path("root"), node.path("hello.oci"));
-        std::fs::create_dir_all(&root)?;
-        std::fs::copy(built.join("hello"), node.dir.join("root/hello"))?;
-        let entrypoint = ["--tag", "hello", "--entrypoint", "/hello"];
-        node.quelea(&[&["image", "pack", &root, "--out", &layout], &entrypoint[..]].concat())?;
-        node.quelea(&["image", "import", &layout])?;
+        node.import_hello()?;
         Ok(Self(node))
     }
 
@@ -93,20 +89,7 @@ fn private_kb(pid: u32) -> Option<f64> {
 
 /// Builds, fills a node, waits and measures.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
-    let args = [
-        "--profile",
-        "fast",
-        "--quiet",
-        "--locked",
-        "-p",
-        "quelead",
-        "-p",
-        "quelea",
-        "-p",
-        "hello",
-    ];
-    run::check(run::cargo(&["build"]).args(args))?;
-    let built = run::built(run::cargo(&["build"]).args(args))?;
+    let built = run::build_quick()?;
     let node = Node::start(&built.dir)?;
     node.fill()?;
     std::thread::sleep(SETTLE);
@@ -135,7 +118,29 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     private.sort_by(f64::total_cmp);
     let median = private.get(private.len() / 2).copied();
     report.add(figure("shim_private", median, "kB").goal(SHIM_KB))?;
-    Ok(())
+    report
+        .add(figure("metrics_cpu", Some(metrics_percent(&node, agent)?), "% of a CPU").goal(0.1))?;
+    let ring =
+        Path::new("/var/lib/quelea-dev").join(node.0.run_dir().file_name().unwrap_or_default());
+    let bytes =
+        run::output(Command::new("find").arg(ring).args(["-name", "usage.v1", "-printf", "%s"]))?;
+    report.add(figure("history_file", Some(bytes.parse::<f64>()? / 1_048_576.0), "MiB").goal(8.0))
+}
+
+/// The agent's CPU for a scrape every 15 s. Scrapes are apart, so that caches are cold.
+fn metrics_percent(node: &Node, agent: u32) -> Result<f64> {
+    const SCRAPES: u32 = 10;
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "http://node/v1/metrics", "--unix-socket"])
+        .arg(node.0.run_dir().join("nodes/n1/run/api.sock"));
+    let mut ns = 0;
+    for _ in 0..SCRAPES {
+        std::thread::sleep(Duration::from_secs(1));
+        let before = cpu_ns(agent);
+        run::output(&mut curl)?;
+        ns += cpu_ns(agent).saturating_sub(before);
+    }
+    Ok(ns as f64 / f64::from(SCRAPES) / 15e9 * 100.0)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! a table.
 
 mod container;
+pub(crate) mod dashboard;
 mod dev;
 mod exec;
 mod gossip;
@@ -56,6 +57,7 @@ pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
     match name {
         "gossip" => gossip::run(options, &mut report)?,
         "container" => container::run(options, &mut report)?,
+        "dashboard" => dashboard::run(&mut report)?,
         "exec" => exec::run(options, &mut report)?,
         "image" => image::run(options, &mut report)?,
         "ingress" => ingress::run(options, &mut report)?,
@@ -64,7 +66,7 @@ pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
         "volume" => volume::run(options, &mut report)?,
         _ => {
             bail!(
-                "no bench {name:?}; there are: gossip, container, exec, image, ingress, map, net, volume"
+                "no bench {name:?}; there are: gossip, container, dashboard, exec, image, ingress, map, net, volume"
             )
         }
     }

@@ -1,0 +1,62 @@
+//! A DNS lookup from inside a pod.
+
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd as _;
+
+use axum::extract::{Path, Query, State};
+use axum::response::Json;
+use client::types::Lookup;
+use netshim::names::lookup::{query, source};
+use serde::Deserialize;
+
+use super::pods::PodPath;
+use super::server::{Answer, Refused, Shared};
+use crate::node::Node;
+
+#[derive(Deserialize)]
+pub(super) struct Name {
+    name: String,
+}
+
+pub(super) async fn lookup(
+    State(shared): State<Shared>,
+    Path((namespace, pod)): PodPath,
+    Query(Name { name }): Query<Name>,
+) -> Answer<Lookup> {
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    let not_running = format!("{pod} has no running container on {}", shared.name);
+    let find = move |node: &Node| {
+        let record = node.sched.claim(&node.find_local(&namespace, &pod).ok()?)?;
+        let hosts = node.sched.spec_of(&namespace, &record.app)?.hosts.clone();
+        Some((
+            node.cgroup.as_ref()?.pod(&record.id),
+            record.ip.parse::<Ipv4Addr>().ok()?,
+            hosts,
+            node.directory_now(),
+        ))
+    };
+    let (cgroup, ip, hosts, directory) =
+        shared.core.read(find).await?.ok_or(Refused(404, not_running.clone()))?;
+    if let Some((_, address)) = hosts.iter().find(|(host, _)| host.eq_ignore_ascii_case(&name)) {
+        return Ok(Json(Lookup {
+            status: "NOERROR".into(),
+            addresses: vec![address.to_string()],
+            source: "`hosts` of its spec".into(),
+        }));
+    }
+    let netns =
+        super::usage::any_process(&cgroup, |pid| File::open(format!("/proc/{pid}/ns/net")).ok())
+            .ok_or(Refused(404, not_running))?;
+    let (source, (sender, receiver)) =
+        (source(&directory, ip, &name).into(), tokio::sync::oneshot::channel());
+    std::thread::spawn(move || sender.send(query(netns.as_fd(), ip, &name)));
+    let answer = receiver.await.map_err(std::io::Error::other).flatten();
+    let (status, addresses) =
+        answer.map_err(|error| Refused(400, format!("the lookup failed: {error}")))?;
+    Ok(Json(Lookup {
+        status: status.into(),
+        addresses: addresses.iter().map(ToString::to_string).collect(),
+        source,
+    }))
+}

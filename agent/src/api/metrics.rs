@@ -1,0 +1,182 @@
+//! Metrics for Prometheus, its list of targets, and the node's history.
+
+use axum::Extension;
+use axum::extract::{Path, Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Json, Response};
+use axum::routing::get;
+use client::history::{Range, Series};
+use client::types::{App, Event, HttpTraffic, IngressRoute, Only};
+use records::Grants;
+use serde_json::{Value, json};
+use setup::host;
+use telemetry::exposition::{CONTENT_TYPE, Exposition};
+use telemetry::ring::Ring;
+
+use super::server::{self, Answer, Refused, Shared};
+use crate::monitor;
+use crate::node::Node;
+use crate::node::metrics::{self, PodState};
+
+pub(super) fn routes() -> axum::Router<Shared> {
+    axum::Router::new()
+        .route("/v1/metrics", get(scrape))
+        .route("/v1/metrics/targets", get(targets))
+        .route("/v1/history", get(history))
+        .route("/v1/history/events/{namespace}", get(events))
+}
+
+async fn scrape(
+    State(shared): State<Shared>,
+    Extension(grants): Extension<Grants>,
+) -> Result<Response, Refused> {
+    let Json(mut coordinated) =
+        server::apps(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
+            .await?;
+    coordinated.retain(|app| *app.coordinator == *shared.name);
+    let read = move |node: &Node| {
+        let mut pods = metrics::pods(node);
+        pods.retain(|pod| grants.reads(Some(&pod.namespace)));
+        (metrics::counters(node), pods, node.web_routes(&grants))
+    };
+    let (mut out, local, routes) = shared.core.read(read).await?;
+    machine(&mut out, &shared);
+    apps(&mut out, &coordinated);
+    pods(&mut out, &local);
+    ingress(&mut out, routes);
+    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())
+}
+
+fn machine(out: &mut Exposition, shared: &Shared) {
+    let usage = super::usage::machine();
+    let net = usage.net.unwrap_or_default();
+    let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
+    add("node_cpus", usage.cpus_milli / 1000, "CPUs of the machine.");
+    add("node_cpu_seconds_total", usage.cpu_us, "Busy time of all CPUs.");
+    add("node_memory_bytes", usage.memory_total_bytes, "Memory of the machine.");
+    add("node_memory_used_bytes", usage.memory_bytes, "Memory that is not available.");
+    add("node_received_bytes_total", net.received_bytes, "Received on all interfaces.");
+    add("node_sent_bytes_total", net.sent_bytes, "Sent on all interfaces.");
+    add("agent_cpu_seconds_total", usage.agent_cpu_us, "CPU time of the agent.");
+    add("agent_resident_bytes", usage.agent_rss_bytes, "Resident memory of the agent.");
+    if let Some((size, free)) = monitor::disk(shared) {
+        add("disk_size_bytes", size, "Size of the state disk.");
+        add("disk_free_bytes", free, "Free space on the state disk, less its reserve.");
+    }
+}
+
+/// Only an app's coordinator exports it, so that the series do not multiply by the nodes.
+fn apps(out: &mut Exposition, apps: &[App]) {
+    let mut add = |name: &str, value: fn(&App) -> u64, help: &str| {
+        out.family(name, help);
+        for app in apps {
+            out.sample(&[("namespace", &app.namespace), ("app", &app.app)], value(app));
+        }
+    };
+    add("app_desired_replicas", |app| app.desired.into(), "Replicas wanted.");
+    add("app_ready_replicas", |app| app.ready.into(), "Replicas ready.");
+    add("app_generation", |app| app.generation, "Submissions of the spec.");
+    add(
+        "app_degraded",
+        |app| monitor::is_degraded(app).into(),
+        "1 if it lacks replicas or has failed.",
+    );
+}
+
+fn pods(out: &mut Exposition, pods: &[PodState]) {
+    let usage: Vec<_> = pods.iter().map(PodState::cpu_and_memory).collect();
+    let mut add = |name: &str, value: &dyn Fn(usize) -> Option<u64>, help: &str| {
+        out.family(name, help);
+        for (pod, value) in pods.iter().enumerate().filter_map(|(n, pod)| Some((pod, value(n)?))) {
+            out.sample(
+                &[("namespace", &pod.namespace), ("app", &pod.app), ("pod", &pod.name)],
+                value,
+            );
+        }
+    };
+    add("pod_ready", &|n| Some(pods[n].is_ready.into()), "1 if its probes pass.");
+    add("pod_restarts_total", &|n| Some(pods[n].restarts), "Restarts of its containers.");
+    add("pod_cpu_seconds_total", &|n| usage[n].0, "CPU time.");
+    add("pod_memory_bytes", &|n| usage[n].1, "Memory, with the page cache.");
+}
+
+type Labels<'a> = [(&'a str, &'a str); 2];
+
+fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
+    out.family("certificate_expiry_timestamp_seconds", "When a host's certificate expires.");
+    let hosts: std::collections::BTreeMap<_, _> =
+        routes.iter().filter_map(|route| Some((route.host.clone(), route.expires_s?))).collect();
+    for (host, expires_s) in hosts {
+        out.sample(&[("host", &host)], expires_s.saturating_mul(1_000_000));
+    }
+    routes.retain(|route| !route.traffic.latency_counts.is_empty());
+    routes.dedup_by(|a, b| a.app == b.app);
+    let apps: Vec<(Labels<'_>, &HttpTraffic)> = routes
+        .iter()
+        .filter_map(|route| {
+            let (namespace, app) = route.app.split_once('/')?;
+            Some(([("namespace", namespace), ("app", app)], &route.traffic))
+        })
+        .collect();
+    out.family("ingress_requests_total", "Responses, by status class.");
+    for ([namespace, app], traffic) in &apps {
+        for (status, count) in
+            ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(traffic.responses)
+        {
+            out.sample(&[*namespace, *app, ("status", status)], count);
+        }
+    }
+    out.family("ingress_received_bytes_total", "Request bodies.");
+    apps.iter().for_each(|(labels, traffic)| out.sample(labels, traffic.received_bytes));
+    out.family("ingress_sent_bytes_total", "Response bodies.");
+    apps.iter().for_each(|(labels, traffic)| out.sample(labels, traffic.sent_bytes));
+    out.family("ingress_request_duration_seconds", "Time to the response head.");
+    for (labels, traffic) in &apps {
+        out.histogram(
+            labels,
+            &traffic.latency_bounds_ms,
+            &traffic.latency_counts,
+            traffic.latency_sum_us,
+        );
+    }
+}
+
+/// Prometheus's HTTP service discovery. Dead nodes stay, so that their `up` is 0.
+async fn targets(shared: State<Shared>, grants: Extension<Grants>) -> Answer<Value> {
+    let nodes = server::nodes(shared, grants)
+        .await?
+        .0
+        .nodes
+        .into_iter()
+        .filter(|node| !node.api.is_empty());
+    let target = |node: client::types::Node| {
+        let labels = json!({ "node": node.name, "rack": node.labels.get("rack").map_or("", String::as_str) });
+        json!({ "targets": [node.api], "labels": labels })
+    };
+    Ok(Json(nodes.map(target).collect()))
+}
+
+async fn history(
+    State(shared): State<Shared>,
+    Extension(grants): Extension<Grants>,
+    Query(range): Query<Range>,
+) -> Answer<Vec<Series>> {
+    let found =
+        Ring::open(&shared.state).and_then(|ring| ring.query(host::wall_ms() / 1000, &range));
+    let mut all = found.map_err(|error| {
+        Refused(500, format!("cannot read the history of {}: {error}", shared.name))
+    })?;
+    all.retain(|series| {
+        series.name.split_once('/').is_none_or(|(namespace, _)| grants.reads(Some(namespace)))
+    });
+    all.iter_mut().for_each(|series| series.node = shared.name.to_string());
+    Ok(Json(all))
+}
+
+async fn events(
+    State(shared): State<Shared>,
+    Extension(grants): Extension<Grants>,
+    Path(namespace): Path<String>,
+) -> Answer<Vec<Event>> {
+    shared.core.read(move |node| node.events.within(&namespace, &grants)).await.map(Json)
+}

@@ -1,0 +1,67 @@
+//! The monitor thread: it records the history, sends alerts and forwards logs.
+
+mod alerts;
+mod history;
+mod logs;
+
+use std::io;
+use std::time::Duration;
+
+use client::types::App;
+use fetch::registry::Wire;
+use setup::config::NodeConfig;
+
+use crate::api::server::Shared;
+use crate::node::command::Report;
+
+const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
+
+pub(crate) fn start(shared: Shared, config: &NodeConfig) -> io::Result<()> {
+    let shared = Shared { core: shared.core.patient(), ..shared };
+    let wire = Wire::new(config.registry.settings().proxy, false, String::new())
+        .with_trust_command("update-ca-certificates");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // They end with the core thread.
+    let run = move || {
+        drop(runtime.block_on(async {
+            tokio::try_join!(
+                history::run(&shared),
+                alerts::run(&shared, &wire),
+                logs::run(&shared, &wire)
+            )
+        }))
+    };
+    std::thread::Builder::new().name("monitor".into()).spawn(run).map(drop)
+}
+
+pub(crate) fn is_degraded(app: &App) -> bool {
+    let serves = matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed";
+    !app.stopped && (app.phase == "failed" || serves && app.ready < app.desired)
+}
+
+/// Bytes of the state disk: all, and free beyond the reserve.
+pub(crate) fn disk(shared: &Shared) -> Option<(u64, u64)> {
+    let disk = rustix::fs::statvfs(&shared.state).ok()?;
+    let free = (disk.f_bavail * disk.f_frsize).saturating_sub(shared.store.limits().reserve_bytes);
+    Some((disk.f_blocks * disk.f_frsize, free))
+}
+
+/// Makes an event when a task begins to fail, and when it recovers.
+struct Health {
+    task: &'static str,
+    is_failing: bool,
+}
+
+impl Health {
+    fn of(task: &'static str) -> Self {
+        Self { task, is_failing: false }
+    }
+
+    async fn report(&mut self, shared: &Shared, error: Option<&io::Error>) {
+        if std::mem::replace(&mut self.is_failing, error.is_some()) != error.is_some() {
+            let state =
+                error.map_or_else(|| "works again".into(), |error| format!("fails: {error}"));
+            let _ = shared.core.command(Report { text: format!("{} {state}", self.task) }).await;
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Samples the machine, its pods and its ingress into the ring.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use client::history::{INGRESS, MACHINE, Point};
+use records::Grants;
+use setup::host;
+use telemetry::ring::{Ring, STEP_S};
+
+use super::Health;
+use crate::api::server::{Refused, Shared};
+use crate::node::metrics;
+
+pub(super) async fn run(shared: &Shared) -> Result<(), Refused> {
+    let (mut ring, mut health) = (None, Health::of("recording the history"));
+    let mut last: Option<(Instant, Totals)> = None;
+    loop {
+        let (now, totals) = (Instant::now(), totals(shared).await?);
+        if let Some((then, before)) = &last {
+            let samples = samples(before, &totals, now - *then);
+            let written = ring
+                .take()
+                .map_or_else(|| Ring::open(&shared.state), Ok)
+                .and_then(|open| ring.insert(open).record(host::wall_ms() / 1000, &samples));
+            health.report(shared, written.as_ref().err()).await;
+        }
+        last = Some((now, totals));
+        // The middle of the next step, so that jitter skips no row.
+        let step_ms = STEP_S * 1000;
+        tokio::time::sleep(Duration::from_millis(step_ms * 3 / 2 - host::wall_ms() % step_ms))
+            .await;
+    }
+}
+
+/// Running totals by series, with the claim that they are of.
+type Totals = BTreeMap<String, (String, Point)>;
+
+async fn totals(shared: &Shared) -> Result<Totals, Refused> {
+    let (pods, routes) =
+        shared.core.read(|node| (metrics::pods(node), node.web_routes(&Grants::default()))).await?;
+    let (machine, mut totals) = (crate::api::usage::machine(), Totals::new());
+    let point = Point {
+        cpu_ms: machine.cpu_us / 1000,
+        memory_bytes: machine.memory_bytes,
+        ..Point::default()
+    };
+    totals.insert(MACHINE.into(), (String::new(), point));
+    for pod in pods {
+        let (cpu_us, memory_bytes) = pod.cpu_and_memory();
+        let point = Point {
+            cpu_ms: cpu_us.unwrap_or(0) / 1000,
+            memory_bytes: memory_bytes.unwrap_or(0),
+            restarts: pod.restarts,
+            unready_s: (!pod.is_ready).into(),
+            ..Point::default()
+        };
+        totals.insert(format!("{}/{}", pod.namespace, pod.name), (pod.claim, point));
+    }
+    for route in routes {
+        let traffic = &route.traffic;
+        let requests = traffic.responses.into_iter().fold(0, u64::saturating_add);
+        let point = Point {
+            requests,
+            errors: traffic.responses[4],
+            latency_ms: traffic.latency_sum_us / 1000,
+            ..Point::default()
+        };
+        // The counters outlive the agent, which sees them only once it serves the route.
+        if !traffic.latency_counts.is_empty() {
+            totals.insert(format!("{}.{INGRESS}", route.app), (String::new(), point));
+        }
+    }
+    Ok(totals)
+}
+
+fn samples(before: &Totals, now: &Totals, elapsed: Duration) -> BTreeMap<String, Point> {
+    let seconds = (elapsed + Duration::from_millis(500)).as_secs().max(1);
+    let mut samples = BTreeMap::new();
+    for (name, (claim, total)) in now {
+        // A new series only sets its baseline: its counters may be older than this agent.
+        let old =
+            before.get(name).filter(|(other, _)| other == claim).map_or(total, |(_, old)| old);
+        let growth = |counter: fn(&Point) -> u64| counter(total).saturating_sub(counter(old));
+        let cpu_ms = growth(|point| point.cpu_ms);
+        let point = Point {
+            seconds,
+            cpu_ms,
+            cpu_peak_milli: cpu_ms / seconds,
+            unready_s: total.unready_s * seconds,
+            restarts: growth(|point| point.restarts),
+            requests: growth(|point| point.requests),
+            errors: growth(|point| point.errors),
+            latency_ms: growth(|point| point.latency_ms),
+            ..*total
+        };
+        samples.insert(name.clone(), point);
+    }
+    samples
+}

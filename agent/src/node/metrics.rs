@@ -1,0 +1,142 @@
+//! What metrics and monitoring read from the core thread.
+
+use std::path::PathBuf;
+
+use records::{Key, MonitorSettings};
+use telemetry::exposition::Exposition;
+use telemetry::forwarder::Source;
+
+use super::Node;
+
+/// A pod of this node.
+pub(crate) struct PodState {
+    pub(crate) claim: String,
+    pub(crate) namespace: String,
+    pub(crate) app: String,
+    pub(crate) name: String,
+    pub(crate) is_ready: bool,
+    pub(crate) restarts: u64,
+    pub(crate) cgroup: Option<PathBuf>,
+}
+
+impl PodState {
+    /// Microseconds and bytes. It reads files: not for the core thread.
+    pub(crate) fn cpu_and_memory(&self) -> (Option<u64>, Option<u64>) {
+        self.cgroup.as_deref().map(containers::cgroup::cpu_and_memory).unwrap_or_default()
+    }
+}
+
+/// One pod per name: during an update, the ready one.
+pub(crate) fn pods(node: &Node) -> Vec<PodState> {
+    let pods = node.local.iter().map(|(claim, local)| {
+        let record = node.sched.claim(claim).unwrap_or(local.record());
+        PodState {
+            claim: claim.clone(),
+            namespace: record.namespace.clone(),
+            app: record.app.clone(),
+            name: record.pod_name(),
+            is_ready: record.ready,
+            restarts: record.restarts.into(),
+            cgroup: node.cgroup.as_ref().map(|cgroup| cgroup.pod(claim)),
+        }
+    });
+    let mut pods: Vec<PodState> = pods.collect();
+    pods.sort_unstable_by(|a, b| {
+        (&a.name, &a.namespace, b.is_ready).cmp(&(&b.name, &b.namespace, a.is_ready))
+    });
+    pods.dedup_by(|a, b| (&a.name, &a.namespace) == (&b.name, &b.namespace));
+    pods
+}
+
+pub(crate) fn log_sources(node: &Node) -> Vec<Source> {
+    let sources = node.local.iter().flat_map(|(claim, local)| {
+        local.checkpoint.containers.iter().map(move |container| Source {
+            node: node.config.name.clone(),
+            namespace: local.record().namespace.clone(),
+            pod: local.record().pod_name(),
+            claim: claim.clone(),
+            container: container.clone(),
+            dir: node.pod_dir(claim).join("logs"),
+        })
+    });
+    sources.collect()
+}
+
+pub(crate) fn settings(node: &Node) -> MonitorSettings {
+    let record = node.driver.gossip().record(&Key::Monitor.to_string());
+    record
+        .and_then(|record| MonitorSettings::decode(record.body.as_deref()?).ok())
+        .unwrap_or_default()
+}
+
+/// Each member's name and state, this node's too.
+pub(crate) fn members(node: &Node) -> impl Iterator<Item = (&str, gossip::State)> {
+    let gossip = node.driver.gossip();
+    let others = gossip.members().filter(|member| member.name != gossip.me().name);
+    others.chain([gossip.me()]).map(|member| (&*member.name, member.state))
+}
+
+/// The counters of gossip, overlay, DNS and the core thread.
+pub(crate) fn counters(node: &Node) -> Exposition {
+    // No `..`: a new counter does not compile until it is exported.
+    let gossip::Stats { accepted, refused, sent: frames, health, records } =
+        node.driver.gossip().stats();
+    let gossip::driver::DriverStats {
+        received,
+        sent,
+        sent_bytes,
+        unsent,
+        too_long,
+        slow_calls,
+        slowest_us,
+    } = node.driver.stats();
+    let netshim::names::Stats { questions, outside, failed } =
+        node.names.server.as_ref().map(|server| server.stats()).unwrap_or_default();
+    let overlay = node.overlay.stats();
+    let mut out = Exposition::default();
+    let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
+    add("gossip_accepted_frames_total", accepted, "Authentic, fresh frames.");
+    add("gossip_refused_datagrams_total", refused, "Foreign or replayed datagrams.");
+    add("gossip_sent_frames_total", frames, "Frames sent.");
+    add("gossip_health_score", health.into(), "Lifeguard's score, 0 (good) to 8.");
+    add("gossip_records", records as u64, "Records in the map, with tombstones.");
+    add("gossip_received_datagrams_total", received, "Datagrams received.");
+    add("gossip_sent_datagrams_total", sent, "Datagrams sent.");
+    add("gossip_sent_bytes_total", sent_bytes, "UDP payload sent.");
+    add("gossip_send_errors_total", unsent, "Datagrams that the kernel refused.");
+    add("gossip_oversized_datagrams_total", too_long, "Datagrams above the link's MTU.");
+    add("gossip_slow_calls_total", slow_calls, "Steps that took over 100 ms.");
+    add("gossip_slowest_call_seconds", slowest_us, "The longest step.");
+    add("dns_queries_total", questions, "Queries of pods.");
+    add("dns_forwarded_queries_total", outside, "Queries sent to the node's resolvers.");
+    add("dns_failed_queries_total", failed, "Forwarded queries without an answer.");
+    add("core_longest_turn_seconds", node.longest_turn_us, "CPU time of the longest turn.");
+    add("agent_uptime_seconds", node.clock.now_us(), "Time since the agent started.");
+    add("images", node.copies.here().count() as u64, "Images on this node.");
+    add("published_ports", node.names.ports.published().len() as u64, "Ports open for apps.");
+    add("overlay_sessions", overlay.sessions, "Peers with a working session.");
+    add("overlay_offload", overlay.gso.into(), "1 if UDP segmentation offload is on.");
+    for (counter, value) in &overlay.counts {
+        add(
+            &format!("overlay_{}_total", counter.name()),
+            *value,
+            &format!("Overlay: {}.", counter.name().replace('_', " ")),
+        );
+    }
+    out.family("overlay_dropped_packets_total", "Packets dropped by overlay, services and rules.");
+    for (reason, value) in &overlay.drops {
+        out.sample(&[("reason", reason.name())], *value);
+    }
+    out.family("nodes", "Members of the flock, as this node sees them.");
+    for state in
+        [gossip::State::Alive, gossip::State::Suspect, gossip::State::Dead, gossip::State::Left]
+    {
+        out.sample(
+            &[("state", &state.to_string())],
+            members(node).filter(|member| member.1 == state).count() as u64,
+        );
+    }
+    out.family("build_info", "The agent's version.")
+        .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
+    out
+}

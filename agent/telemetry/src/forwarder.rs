@@ -1,0 +1,199 @@
+//! Follows containers' log files and sends their lines, at least once.
+//!
+//! The files are the only queue: a slow sink holds up no app, and lines that rotate away are counted in a line of their own.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use containers::log::{self, Line, Tail};
+use fetch::registry::Wire;
+
+use crate::sink::Sink;
+
+/// Per source and round, so that a noisy container starves no other.
+const BATCH_BYTES: usize = 32 << 10;
+const CURSORS: &str = "forwarded.json";
+
+/// One container's log.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub node: String,
+    pub namespace: String,
+    pub pod: String,
+    pub claim: String,
+    pub container: String,
+    pub dir: PathBuf,
+}
+
+impl Source {
+    pub(crate) fn app(&self) -> &str {
+        self.pod.split('.').next().unwrap_or_default()
+    }
+
+    fn key(&self) -> String {
+        format!("{}/{}", self.claim, self.container)
+    }
+}
+
+/// The time of the last line sent, and how many lines of that time were sent.
+type Cursor = (String, usize);
+
+struct Reader {
+    dir: PathBuf,
+    tail: Tail,
+    /// Up to here a newly opened log is skipped.
+    skip: Option<Cursor>,
+    unsent: Vec<u8>,
+}
+
+impl Reader {
+    /// Whether the log had more.
+    fn fill(&mut self) -> bool {
+        if !self.unsent.is_empty() {
+            return true;
+        }
+        // An unreadable log must not hold up the others.
+        let more = self.tail.read(BATCH_BYTES, &mut self.unsent).unwrap_or(false);
+        let mut skipped = 0;
+        for line in self.unsent.split_inclusive(|byte| *byte == b'\n') {
+            match &mut self.skip {
+                Some((time, count @ 1..)) if line.starts_with(time.as_bytes()) => *count -= 1,
+                Some((time, _)) if line < time.as_bytes() => {}
+                _ => {
+                    self.skip = None;
+                    break;
+                }
+            }
+            skipped += line.len();
+        }
+        self.unsent.drain(..skipped);
+        more
+    }
+}
+
+pub struct Forwarder {
+    sink: Sink,
+    since: String,
+    path: PathBuf,
+    cursors: BTreeMap<String, Cursor>,
+    is_dirty: bool,
+    readers: BTreeMap<String, Reader>,
+}
+
+impl Forwarder {
+    /// Continues where the last forwarder of `state` ended, but not before `since`.
+    #[must_use]
+    pub fn new(sink: Sink, since: &str, state: &Path) -> Self {
+        let path = state.join(CURSORS);
+        let cursors =
+            serde_json::from_slice(&std::fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        Self {
+            sink,
+            since: since.trim_end_matches('Z').into(),
+            path,
+            cursors,
+            is_dirty: false,
+            readers: BTreeMap::new(),
+        }
+    }
+
+    /// Sends one batch of each source. Returns the sources that may have more.
+    pub async fn round(&mut self, wire: &Wire, sources: Vec<Source>) -> io::Result<Vec<Source>> {
+        let mut busy = Vec::new();
+        for source in sources {
+            let cursor = self.cursors.entry(source.key()).or_default();
+            // The logs of an ended pod move.
+            if self.readers.get(&source.key()).is_none_or(|reader| reader.dir != source.dir)
+                && let Ok(tail) = Tail::oldest(&source.dir, &source.container)
+            {
+                let skip = Some(cursor.clone().max((self.since.clone(), 0)));
+                self.readers.insert(
+                    source.key(),
+                    Reader { dir: source.dir.clone(), tail, skip, unsent: Vec::new() },
+                );
+            }
+            let Some(reader) = self.readers.get_mut(&source.key()) else { continue };
+            if !reader.fill() {
+                continue;
+            }
+            let lines: Vec<Line<'_>> =
+                reader.unsent.split(|byte| *byte == b'\n').filter_map(log::parse).collect();
+            let sent =
+                if lines.is_empty() { Ok(()) } else { self.sink.send(wire, &source, &lines).await };
+            if sent.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
+                for line in lines {
+                    *cursor =
+                        (line.time.into(), if cursor.0 == line.time { cursor.1 + 1 } else { 1 });
+                }
+                (reader.unsent, self.is_dirty) = (Vec::new(), true);
+            }
+            sent?;
+            busy.push(source);
+        }
+        Ok(busy)
+    }
+
+    /// Forgets logs that are gone, and saves the cursors. Losing them costs duplicates.
+    pub fn checkpoint(&mut self, sources: &[Source]) -> io::Result<()> {
+        let keys: Vec<String> = sources.iter().map(Source::key).collect();
+        // One call later than its reader: a pod that is just ending may be in no list.
+        self.cursors.retain(|key, _| self.readers.contains_key(key) || keys.contains(key));
+        self.readers.retain(|key, _| keys.contains(key));
+        if std::mem::take(&mut self.is_dirty) {
+            let new = self.path.with_extension("new");
+            std::fs::write(&new, serde_json::to_vec(&self.cursors)?)?;
+            std::fs::rename(new, &self.path)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn lines_wait_for_the_sink_and_a_restart_repeats_none() {
+        let dir = scratch::temp_dir("forwarder");
+        let source = Source {
+            node: "n1".into(),
+            namespace: "shop".into(),
+            pod: "web.0".into(),
+            claim: "x".into(),
+            container: "c".into(),
+            dir: dir.clone(),
+        };
+        let (sources, wire) = (vec![source], Wire::new(None, false, String::new()));
+        let line = |second: u8, text: &str| {
+            format!("2026-01-01T00:00:0{second}.000000000Z stdout F {text}\n")
+        };
+        let mut log = line(1, "old") + &line(2, "a");
+        std::fs::write(dir.join("c.log"), &log).unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("tcp://{}", socket.local_addr().unwrap());
+        let start = || Forwarder::new(url.parse().unwrap(), "2026-01-01T00:00:02Z", &dir);
+
+        let mut first = Some(start());
+        assert!(first.as_mut().unwrap().round(&wire, sources.clone()).await.is_err());
+        let listener = socket.listen(1).unwrap().into_std().unwrap();
+        listener.set_nonblocking(false).unwrap();
+        for expected in ["a", "b"] {
+            let mut forwarder = first.take().unwrap_or_else(start);
+            forwarder.round(&wire, sources.clone()).await.unwrap();
+            forwarder.checkpoint(&sources).unwrap();
+            drop(forwarder);
+            let mut received = String::new();
+            listener.accept().unwrap().0.read_to_string(&mut received).unwrap();
+            assert_eq!(
+                received,
+                format!("57 <30>1 2026-01-01T00:00:02.000000Z n1 web.shop web.0 c - {expected}")
+            );
+            log += &line(2, "b");
+            std::fs::write(dir.join("c.log"), &log).unwrap();
+        }
+    }
+}

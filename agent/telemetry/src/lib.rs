@@ -1,0 +1,7 @@
+//! A node's metrics, history, alerts and log forwarding. `agent::monitor` feeds and drives them.
+
+pub mod alerts;
+pub mod exposition;
+pub mod forwarder;
+pub mod ring;
+pub mod sink;

@@ -1,0 +1,125 @@
+//! Metrics through a real Prometheus, history, forwarded logs and alerts.
+
+use std::fs;
+use std::process::Command;
+
+use pebble::{Daemon, in_netns};
+use serde_json::Value;
+
+use crate::support::{Flock, Said, eventually, hello_spec};
+
+const RULES: &str = include_str!("../../../docs/prometheus/rules.yml");
+const CONFIG: &str = include_str!("../../../docs/prometheus/prometheus.yml");
+/// Prints what is posted to it.
+const RECEIVER: &str = "import http.server as h, socketserver
+class R(h.BaseHTTPRequestHandler):
+    def do_POST(s):
+        print(s.path, s.rfile.read(int(s.headers['content-length'])).decode(), flush=True)
+        s.send_response_only(204); s.end_headers()
+socketserver.TCPServer(('', 4318), R).serve_forever()";
+
+/// A command on the nodes' link.
+fn beside(flock: &Flock, script: &str) -> Command {
+    let mut command = in_netns(&flock.run_dir().join("supervisor.pid"), "sh");
+    command.args(["-c", script]).current_dir(&flock.dir);
+    command
+}
+
+#[test]
+fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
+    let flock = Flock::up("metrics", 2);
+    let sh = |script: &str| Said::from(beside(&flock, script).output().unwrap());
+    flock.ok(&[
+        "run",
+        &flock.file("a.toml", &hello_spec(2, "[[publish]]\nhost = 'a.test'\nto = 8080\n")),
+    ]);
+    flock.ok(&[
+        "operator",
+        "add",
+        "prometheus",
+        "--verb",
+        "metrics",
+        "--out",
+        flock.dir.join("key").to_str().unwrap(),
+    ]);
+    flock.file("rules.yml", RULES);
+    flock.file("prometheus.yml", &CONFIG.replace("10.0.0.11", "10.77.0.1").replace("15s", "2s"));
+    let start = "exec prometheus --config.file prometheus.yml --storage.tsdb.path data";
+    let _prometheus = Daemon::spawn(&mut beside(&flock, start), &flock.dir.join("log")).unwrap();
+    let names = RULES
+        .split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| word.starts_with("quelea_"));
+    for query in
+        ["sum(quelea_pod_ready)==2", "sum(quelea_app_ready_replicas)==2"].into_iter().chain(names)
+    {
+        eventually(query, || {
+            sh(&format!("curl -s localhost:9090/api/v1/query --data-urlencode 'query={query}'"))
+                .out
+                .contains("\"value\"")
+        });
+    }
+    let curl = "curl -fsS --cacert key/ca.pem --cert key/operator.pem --key key/operator.key --connect-to ::10.77.0.1: https://node.quelea:7402/v1";
+    let lint = sh(&format!("{curl}/metrics >metrics && promtool check metrics <metrics"));
+    assert_eq!(lint.code, 0, "{lint:?}");
+    for path in ["records", "status", "pods", "history"] {
+        assert!(sh(&format!("{curl}/{path}")).err.contains("403"), "{path}");
+    }
+
+    let has_requests = || {
+        let totals = flock.say(&["top", "hello", "--since", "2h", "--on", "n2", "-o", "json"]).out;
+        serde_json::from_str::<Vec<Value>>(&totals)
+            .unwrap_or_default()
+            .iter()
+            .any(|total| total["requests"] != 0)
+    };
+    eventually("requests are in the history", || {
+        sh("curl -fk --connect-to ::10.77.0.2: https://a.test").code == 0 && has_requests()
+    });
+    let why = flock.ok(&["why", "hello", "--at", "40s"]);
+    assert!(why.contains("default/hello.1") && why.contains("slot 0 placed"), "{why}");
+    flock.ok(&["dev", "kill", "n2"]);
+    flock.ok(&["dev", "start", "n2"]);
+    eventually("they are still there", has_requests);
+}
+
+#[test]
+fn logs_and_alerts_reach_a_receiver_that_comes_late() {
+    let flock = Flock::up("monitor", 2);
+    let url = "http://10.77.0.254:4318";
+    assert!(flock.say(&["monitor", "--logs", "logs.lan:514"]).err.contains("tcp://"));
+    flock.ok(&[
+        "monitor",
+        "--logs",
+        url,
+        "--webhook",
+        &format!("{url}/hook"),
+        "--alert-after",
+        "0s",
+    ]);
+    flock.ok(&["run", &flock.file("a.toml", &hello_spec(2, ""))]);
+    let huge = hello_spec(1, "").replacen("hello", "huge", 1).replace("16Mi", "900Gi");
+    flock.ok(&["run", &flock.file("huge.toml", &huge), "--detach"]);
+    flock.ok(&["exec", "hello.0", "--", "/hello", "get", "http://127.0.0.1:8080/info"]);
+    eventually("--grep finds one line", || {
+        flock.ok(&["logs", "hello", "--grep", "^.*GET /inf."]).lines().count() == 1
+    });
+    let found = flock.json(&["net", "lookup", "hello.1", "hello"]);
+    assert!(
+        found["addresses"][0].is_string() && found["source"] == "the flock's own names",
+        "{found}"
+    );
+    assert!(flock.say(&["net", "lookup", "hello.1", "nobody.quelea"]).err.contains("NXDOMAIN"));
+    eventually("the failure is an event", || {
+        flock.ok(&["events"]).contains("sending alerts fails")
+    });
+    flock.ok(&["rm", "hello"]);
+
+    let (script, log) = (flock.file("receiver.py", RECEIVER), flock.dir.join("received"));
+    let _receiver =
+        Daemon::spawn(&mut beside(&flock, &format!("exec python3 {script}")), &log).unwrap();
+    let count = |text: &str| fs::read_to_string(&log).unwrap().matches(text).count();
+    let expected = ["GET /info", "default/huge has 0 of 1"];
+    eventually("both arrive", || expected.map(count) == [1, 1]);
+    flock.ok(&["rm", "huge"]);
+    eventually("the alert resolves", || count("[resolved]") > 0 && expected.map(count) == [1, 2]);
+}

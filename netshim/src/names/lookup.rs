@@ -1,0 +1,58 @@
+//! A query from inside a pod, for operators.
+
+use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::os::fd::BorrowedFd;
+use std::time::Duration;
+
+use super::Directory;
+use super::directory::Meaning;
+use super::message::{self, A, Data, UDP_MAX};
+
+/// Longer than the name server waits for resolvers.
+const TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The response code and the addresses. The calling thread stays in `netns`.
+///
+/// # Errors
+/// The name is none, or the name server does not answer.
+pub fn query(
+    netns: BorrowedFd<'_>,
+    pod: Ipv4Addr,
+    name: &str,
+) -> io::Result<(&'static str, Vec<Ipv4Addr>)> {
+    if name.len() > 253 || name.split('.').any(|label| !(1..=63).contains(&label.len())) {
+        return Err(io::Error::other("it is no DNS name"));
+    }
+    crate::sys::enter_netns(netns)?;
+    let ([a, b, c, _], socket) = (pod.octets(), UdpSocket::bind((pod, 0))?);
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.connect((Ipv4Addr::new(a, b, c, 1), 53))?;
+    socket.send(&message::question(1, name, A, Some(UDP_MAX as u16)))?;
+    let mut reply = [0; UDP_MAX];
+    let length = socket.recv(&mut reply)?;
+    let status = match message::code(&reply[..length]) {
+        Some(0) => "NOERROR",
+        Some(3) => "NXDOMAIN",
+        _ => "SERVFAIL",
+    };
+    let records = message::addresses(&reply[..length]).into_iter();
+    Ok((
+        status,
+        records
+            .filter_map(|(_, data)| if let Data::A(ip) = data { Some(ip) } else { None })
+            .collect(),
+    ))
+}
+
+/// Where the name server takes its answer from.
+#[must_use]
+pub fn source(directory: &Directory, pod: Ipv4Addr, name: &str) -> &'static str {
+    match directory.resolve(pod, &Vec::from_iter(name.split('.')), A) {
+        Meaning::Records(_) | Meaning::Nothing => "the flock's own names",
+        Meaning::Short => {
+            "the node's search domains, since no app of the pod's namespace has this name"
+        }
+        Meaning::Outside => "the node's resolvers",
+    }
+}

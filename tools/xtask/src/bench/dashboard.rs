@@ -1,0 +1,51 @@
+//! The dashboard in headless Chromium: its tests, its speed and its screenshots.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::dev::Flock;
+use super::{Better, Figure, Report};
+use crate::run;
+
+const PACKAGES: [&str; 2] = ["playwright-core@1.56.1", "axe-core@4.10.3"];
+
+/// The tests alone: speed depends on the machine.
+pub(crate) fn stage() -> Result<()> {
+    scripts(&run::build_plain()?.dir, "").map(|times| print!("{times}"))
+}
+
+/// Also rewrites the screenshots in `docs/images`.
+pub(super) fn run(report: &mut Report) -> Result<()> {
+    let times: serde_json::Value =
+        serde_json::from_str(&scripts(&run::build_release()?.dir, "docs/images")?)?;
+    for (metric, goal) in [("first_view", 500.0), ("app_change", 300.0), ("node_change", 300.0)] {
+        report.add(
+            Figure::new("dashboard", metric, times[metric].as_f64(), "ms", Better::Lower)
+                .goal(goal),
+        )?;
+    }
+    Ok(())
+}
+
+fn scripts(built: &Path, screenshots: &str) -> Result<String> {
+    run::install(&[("chromium", "chromium"), ("npm", "npm")])?;
+    let packages = run::root().join("target/browser");
+    run::output(
+        Command::new("npm")
+            .args(["install", "--ignore-scripts", "--no-audit", "--prefix"])
+            .arg(&packages)
+            .args(PACKAGES),
+    )?;
+    let flock = Flock::start(built, 3)?;
+    flock.import_hello()?;
+    let script = |name: &str| {
+        let mut node = Command::new("timeout");
+        node.args(["600", "node", &format!("tools/dashboard/test/{name}.mjs")])
+            .current_dir(run::root());
+        node.env("QUELEA", flock.program()).env("QUELEA_PULL", "never").env("PACKAGES", &packages);
+        run::output(flock.of(node.env("SCRATCH", &flock.dir).env("SCREENSHOTS", screenshots)))
+    };
+    script("operate").and_then(|_| script("scale"))
+}
