@@ -264,8 +264,9 @@ impl Node {
             seen.exit = Some(exit);
         }
         let main = self.is_main(&claim, container);
-        // An init container that ended well, or a sidecar that is done: the pod goes on.
-        if restart_in_ms.is_none() && !main && well {
+        // After a container has completed the pod goes on, unless it was the last main one.
+        let goes_on = !main || self.local.get(&claim).is_some_and(Local::mains_run);
+        if restart_in_ms.is_none() && well && goes_on {
             return;
         }
         if main {
@@ -335,10 +336,14 @@ impl Local {
         }
     }
 
-    /// Whether all main containers run, as far as was told.
+    /// Whether some main containers run and the others have completed, as far as was told.
     pub(super) fn mains_run(&self) -> bool {
-        let mut mains = self.checkpoint.containers.iter().filter(|c| self.checkpoint.is_main(c));
-        mains.all(|c| self.seen.get(c).is_some_and(|seen| seen.state == "running"))
+        let mains = self.checkpoint.containers.iter().filter(|c| self.checkpoint.is_main(c));
+        let completed =
+            |seen: &Seen| seen.state == "done" && seen.exit.is_some_and(|exit| exit.success());
+        let mut rest =
+            mains.map(|c| self.seen.get(c)).filter(|seen| !seen.is_some_and(completed)).peekable();
+        rest.peek().is_some() && rest.all(|seen| seen.is_some_and(|seen| seen.state == "running"))
     }
 }
 

@@ -11,7 +11,9 @@ services:
     sysctls: { net.core.somaxconn: 777, kernel.msgmax: 888 }
     x-ports: ['shop.test:8080/http']
     depends_on: [db]
-  db: { image: tools, command: /bin/hello }
+  db: { image: tools, command: /bin/hello, volumes: ['data:/data', '/sys:/sys:ro'] }
+  one-shot: { image: tools, command: /bin/sleep 0, volumes: ['data:/data'] }
+volumes: { data: }
 ";
 
 #[test]

@@ -149,6 +149,8 @@ struct Container {
     row: u32,
     /// Gave up by liveness: its end counts as a failure.
     unhealthy: bool,
+    /// It has exited successfully, for good.
+    completed: bool,
     running_since_us: u64,
     /// When it is told next why it is not ready, and how long after that again.
     tell_at_us: u64,
@@ -199,6 +201,7 @@ impl Supervisor {
             starts: 0,
             row: 0,
             unhealthy: false,
+            completed: false,
             running_since_us: 0,
             tell_at_us: 0,
             tell_wait_us: 0,
@@ -363,8 +366,8 @@ impl Supervisor {
             c.row = 0;
         }
         self.forget_checks(i, out);
-        self.set_ready(i, false, out);
         let restart_in_ms = self.after_end(i, ok, now_us);
+        self.set_ready(i, false, out);
         out.push(Output::Exited { container: i, exit, restart_in_ms });
     }
 
@@ -410,7 +413,7 @@ impl Supervisor {
             (_, Restart::Never) => false,
         };
         if !again {
-            c.state = State::Done;
+            (c.state, c.completed) = (State::Done, ok);
             if c.kind == Kind::Init && !ok && !stopping {
                 // The rest can never be started.
                 self.stopping = true;

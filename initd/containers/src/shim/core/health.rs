@@ -164,11 +164,13 @@ impl Supervisor {
     }
 
     pub(super) fn compute_pod_ready(&self) -> bool {
+        // A one-shot container beside a server does not keep the pod unready.
         !self.stopping
+            && !self.mains_done()
             && self
                 .containers
                 .iter()
-                .filter(|c| c.kind == Kind::Main)
+                .filter(|c| c.kind == Kind::Main && !c.completed)
                 .all(|c| c.ready && matches!(c.state, State::Running { .. }))
     }
 
