@@ -8,6 +8,13 @@ use crate::note::{Notes, Weight};
 use crate::yaml::{At, Node};
 use crate::{Entry, Error, Files, app};
 
+pub(crate) const KERNEL_PATH: &str =
+    "a container keeps its own /proc and /sys: mount the node's elsewhere, as /host/sys";
+
+pub(crate) fn is_kernel_path(target: &str) -> bool {
+    ["/proc", "/sys"].iter().any(|top| Path::new(target).starts_with(top))
+}
+
 /// A folder of at most so many small files becomes config objects, one each.
 const FOLDER_FILES_MAX: usize = 16;
 const FOLDER_BYTES_MAX: u64 = 256 << 10;
@@ -222,6 +229,10 @@ impl Reader<'_> {
         if last.ends_with(".sock") && (last.starts_with("docker") || last.starts_with("podman")) {
             let said = "there is no Docker to speak with: what finds or manages containers by its socket does not work here";
             notes.add(Weight::Lacking, "volumes: docker.sock", service, at, said);
+            return None;
+        }
+        if is_kernel_path(target) {
+            notes.add(Weight::Lacking, "volumes: /proc, /sys", service, at, KERNEL_PATH);
             return None;
         }
         if ["/etc/localtime", "/etc/timezone"].iter().any(|path| source == Path::new(path)) {

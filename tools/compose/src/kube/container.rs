@@ -390,6 +390,16 @@ fn mounts(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table, docume
     for mount in node.get("volumeMounts").map(Node::items).unwrap_or_default() {
         let text = |key: &str| mount.get(key).and_then(Node::scalar).unwrap_or_default();
         let (path, part) = (format!("/{}", text("mountPath").trim_matches('/')), text("subPath"));
+        if crate::mounts::is_kernel_path(&path) {
+            cx.notes.add(
+                Weight::Lacking,
+                "volumeMounts: /proc, /sys",
+                &pod.object.name,
+                &mount.at,
+                crate::mounts::KERNEL_PATH,
+            );
+            continue;
+        }
         match pod.volumes.get(&text("name")) {
             Some(Source::Values { is_secret, map, items, mode }) => {
                 for (key, below) in
