@@ -21,7 +21,13 @@ fn go(section: &[u8]) -> Option<Vec<Package>> {
     let toolchain = go_string(&mut rest)?;
     let version = toolchain.strip_prefix("go")?.split([' ', '-']).next()?;
     let mut packages = vec![Package::new(Kind::Golang, "stdlib", version)];
-    for line in go_string(&mut rest)?.lines() {
+    let modules = go_string(&mut rest)?;
+    // The program itself, if it was built outside of a versioned module.
+    if !modules.lines().any(|line| line.starts_with("mod\t") && line.contains("\tv")) {
+        let path = modules.split_once("path\t").and_then(|(_, rest)| rest.lines().next());
+        packages.extend(path.map(|path| Package::new(Kind::Golang, path, "")));
+    }
+    for line in modules.lines() {
         if let [role @ ("mod" | "dep" | "=>"), name, version, ..] =
             line.split('\t').collect::<Vec<_>>()[..]
             && version.starts_with('v')

@@ -86,7 +86,7 @@ fn text(value: &Value) -> &str {
 impl<'a> Matcher<'a> {
     pub(crate) fn new(inventory: &'a Inventory) -> Self {
         let mut by_name: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for package in &inventory.packages {
+        for package in inventory.packages.iter().filter(|package| !package.version.is_empty()) {
             by_name.entry(&package.source).or_default().push(package);
             // Some RPM distributions name binary packages.
             if package.kind == Kind::Rpm {

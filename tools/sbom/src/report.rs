@@ -28,7 +28,7 @@ impl Report<'_> {
         let (kind, name, version) =
             (package.kind.name(), escape(&package.name), escape(&package.version));
         if !package.kind.is_distro() || distro.is_empty() {
-            return format!("pkg:{kind}/{name}@{version}");
+            return format!("pkg:{kind}/{name}@{version}").trim_end_matches('@').into();
         }
         let [distro, release, arch, source] =
             [distro, release, &package.arch, &package.source].map(|text| escape(text));
