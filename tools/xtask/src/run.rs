@@ -78,8 +78,18 @@ struct Message {
 /// of a package with a level of optimisation of its own.
 fn small() -> String {
     let script = root().join("tools/xtask/src/no-unwind.ld");
+    // Panic messages name their files: without the builder's directories they are 40 kB less.
+    let sources = std::fs::read_dir(
+        Path::new(option_env!("CARGO_HOME").unwrap_or_default()).join("registry/src"),
+    )
+    .into_iter()
+    .flatten()
+    .flatten();
+    let remap = String::from_iter(
+        sources.map(|dir| format!("'--remap-path-prefix={}=',", dir.path().display())),
+    );
     format!(
-        r#"target.'cfg(target_os="linux")'.rustflags=["-Cstrip=symbols","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
+        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
         script.display()
     )
 }
