@@ -25,6 +25,7 @@ use std::net::Ipv4Addr;
 use crate::Error;
 use crate::listening::InUse;
 use crate::netlink::attributes;
+pub(crate) use message::generation;
 use message::{
     ACK, APPEND, Batch, CREATE, DELETE_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, NEW_CHAIN,
     NEW_ELEMENTS, NEW_RULE, NEW_SET, NEW_TABLE, attribute, nested, number, text, value,

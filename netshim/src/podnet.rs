@@ -1,5 +1,6 @@
 //! Network namespaces of pods and the host's own interface, made through rtnetlink and `/dev/net/tun`.
 
+mod forward_policy;
 mod host_network;
 mod notices;
 
@@ -323,6 +324,7 @@ fn addresses(netlink: &mut Netlink, index: u32) -> Result<Vec<(IpAddr, u8)>, Err
 /// # Errors
 /// [`Error::Netlink`].
 pub fn remove_host() -> Result<bool, Error> {
+    forward_policy::remove();
     let Ok(index) = sys::interface_index(HOST_INTERFACE) else { return Ok(false) };
     open_netlink()?.link_delete(index).map_err(|errno| Error::Netlink {
         op: "delete",

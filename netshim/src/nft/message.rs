@@ -55,7 +55,7 @@ impl Batch {
 }
 
 /// The number of the newest transaction in this network namespace, whoever's.
-pub(super) fn generation() -> io::Result<u32> {
+pub(crate) fn generation() -> io::Result<u32> {
     let mut found = None;
     request(GET_GENERATION, ACK, &[], |body| {
         let id = attributes(body).find(|(kind, _)| *kind == 1);

@@ -15,6 +15,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
 use super::{HostConfig, close_host, host, mend_host, update_host};
 use crate::listening::{self, InUse};
@@ -164,11 +165,15 @@ impl HostNetwork {
     /// is the end as well.
     pub fn watch(&self, mut tell: impl FnMut(Look) -> bool) {
         let (mut notices, mut told, mut pause) = (Notices::open(), None, RETRY_FIRST);
+        let mut policy = ForwardPolicy::default();
         loop {
             let wait = if told.is_some() { pause } else { LOOK_EVERY };
             let by = notices.wait(wait);
             let began = std::time::Instant::now();
-            let look = self.look_after(by.as_deref());
+            let mut look = self.look_after(by.as_deref());
+            if self.state().wanted.is_some() && policy.repair() {
+                look.mended.push("the FORWARD policy of iptables dropped the pods' packets".into());
+            }
             let took = began.elapsed();
             pause = if look.closed.is_some() { (pause * 2).min(RETRY_LAST) } else { RETRY_FIRST };
             let news = !look.mended.is_empty() || look.closed != told;

@@ -231,8 +231,8 @@ fn firewall(facts: &Facts, check: &mut Check) {
     }
     if facts.drops_forwarded {
         check.warn(
-            "its firewall drops what is forwarded, as Docker sets it up: pods reach neither the world nor published ports",
-            "`iptables -I FORWARD -i mesh0 -j ACCEPT`, `iptables -I FORWARD -o mesh0 -j ACCEPT`, at each start of the machine",
+            "its firewall drops what is forwarded, as Docker sets it up: the agent will exempt pods and their published ports",
+            "`iptables -I FORWARD -i mesh0 …` with a rule of your own keeps the agent from adding any",
         );
     }
 }
