@@ -1,5 +1,6 @@
 //! Debian servers on a bridge. The calling thread's new network namespace is the operator's machine.
 
+use std::cell::RefCell;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -38,14 +39,16 @@ pub(super) fn image(cache: &Path) -> Result<PathBuf> {
 
 pub(super) struct Servers {
     dir: PathBuf,
-    machines: Vec<Child>,
+    image: PathBuf,
+    machines: Vec<RefCell<Child>>,
 }
 
 impl Servers {
     /// `dir` is the operator's home, with `quelea` in `bin`.
     pub(super) fn boot(image: &Path, dir: &Path) -> Result<Self> {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        let mut servers = Self { dir: dir.to_owned(), machines: Vec::new() };
+        let mut servers =
+            Self { dir: dir.to_owned(), image: image.to_owned(), machines: Vec::new() };
         // ssh ignores $HOME.
         let ssh = format!(
             "#!/bin/sh\nexec /usr/bin/ssh -F none -i '{}/key' -o UserKnownHostsFile=\"$HOME/known\" \
@@ -59,27 +62,41 @@ impl Servers {
             servers.local(&format!(
                 "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
             ))?;
-            let hardware = format!(
-                "-accel tcg -M q35 -cpu max,la57=off -m 1024 -nodefaults -display none -serial stdio \
-                 -kernel vmlinuz -initrd initrd -drive file=disk,format=raw,if=virtio,snapshot=on -device virtio-rng-pci \
-                 -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
-                 -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
-            );
-            let args = format!(
-                "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
-                vm::KERNEL_ARGS,
-                name(n)
-            );
-            let mut qemu = Command::new("qemu-system-x86_64");
-            qemu.args(hardware.split(' ')).args(["-append", &args]).current_dir(image);
-            qemu.stdin(Stdio::null()).stdout(fs::File::create(dir.join(format!("serial{n}")))?);
-            sys::die_with_us(&mut qemu);
-            servers.machines.push(qemu.spawn()?);
+            output(Command::new("cp").arg(image.join("disk")).arg(dir.join(format!("disk{n}"))))?;
+            servers.machines.push(servers.power_on(n)?.into());
         }
         for n in ALL {
             pace::eventually(Duration::from_secs(240), "sshd answers", || servers.on(n, "true"))?;
         }
         Ok(servers)
+    }
+
+    fn power_on(&self, n: usize) -> Result<Child> {
+        let hardware = format!(
+            "-accel tcg,tb-size=512 -M q35 -cpu max,la57=off -m 1024 -nodefaults -display none -serial stdio \
+                 -no-reboot -drive file=disk{n},format=raw,if=virtio,cache=unsafe -device virtio-rng-pci \
+                 -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
+                 -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
+        );
+        let args = format!(
+            "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
+            vm::KERNEL_ARGS,
+            name(n)
+        );
+        let mut qemu = Command::new("qemu-system-x86_64");
+        qemu.args(hardware.split(' ')).args(["-append", &args]).current_dir(&self.dir);
+        qemu.arg("-kernel")
+            .arg(self.image.join("vmlinuz"))
+            .arg("-initrd")
+            .arg(self.image.join("initrd"));
+        qemu.stdin(Stdio::null()).stdout(
+            fs::File::options()
+                .create(true)
+                .append(true)
+                .open(self.dir.join(format!("serial{n}")))?,
+        );
+        sys::die_with_us(&mut qemu);
+        Ok(qemu.spawn()?)
     }
 
     fn command(&self, program: &str) -> Command {
@@ -101,19 +118,19 @@ impl Servers {
     }
 
     pub(super) fn reboot(&self, n: usize) -> Result<()> {
-        let boot_id = || self.on(n, "cat /proc/sys/kernel/random/boot_id");
-        let before = boot_id()?;
         self.on(n, "(sleep 1; systemctl reboot) >/dev/null 2>&1 &")?;
-        pace::eventually(Duration::from_secs(240), "the next boot", || {
-            ensure!(boot_id()? != before, "it has not gone down");
-            Ok(())
-        })
+        let mut machine = self.machines[n].borrow_mut();
+        pace::eventually(Duration::from_secs(120), "it goes down", || {
+            machine.try_wait()?.context("QEMU runs")
+        })?;
+        *machine = self.power_on(n)?;
+        pace::eventually(Duration::from_secs(240), "sshd answers", || self.on(n, "true")).map(drop)
     }
 }
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        for machine in &mut self.machines {
+        for machine in self.machines.iter_mut().map(RefCell::get_mut) {
             let _ = machine.kill().and_then(|()| machine.wait());
         }
     }
