@@ -114,6 +114,8 @@ pub struct Table {
     pub published: BTreeMap<(bool, u16), Vec<(Machines, Place)>>,
     /// Whether replicas that are not in it are gone. An agent that has just started has not heard of all.
     pub complete: bool,
+    /// The agent has just restarted, and may not know a service or its replicas yet.
+    pub recovering: bool,
 }
 
 /// What becomes of a packet to a service's address.
@@ -124,6 +126,8 @@ pub enum Outward {
     To(Place, Option<Place>),
     /// Nobody is there to take it: the sender is told at once.
     Refused,
+    /// No replica is known yet: dropped, so that the client retransmits.
+    Early,
     /// It belongs to no connection that is known here: reset, so that the client begins anew.
     Unknown,
     /// The table is full of connections in use.
@@ -315,7 +319,7 @@ impl Services {
         end_of: impl Fn(Ipv4Addr) -> Option<End>,
     ) -> Outward {
         let Some((chosen, end)) = self.choose(now_us, (client.0, service.0), failed, end_of) else {
-            return Outward::Refused;
+            return if self.table.recovering { Outward::Early } else { Outward::Refused };
         };
         let backend = (chosen.ip, chosen.port.unwrap_or(service.1));
         let kind = Kind::Client { end: from, front };

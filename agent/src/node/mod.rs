@@ -308,6 +308,8 @@ impl Node {
             trust,
             config,
         };
+        // Before the first packet, which must not be refused.
+        node.tell_services(&netshim::names::Directory::default());
         node.recover(parts.adopted, parts.remains)?;
         Ok(node)
     }

@@ -66,7 +66,8 @@ impl Names {
         if self.stale {
             return Some(self.free_us);
         }
-        let incomplete = !self.services.services.is_empty() && !self.services.complete;
+        let Table { services, complete, recovering, .. } = &self.services;
+        let incomplete = *recovering || !services.is_empty() && !complete;
         let waits = self.ports.next_deadline().map(|at| at.max(self.free_us));
         incomplete.then_some(self.free_us.max(COMPLETE_US)).into_iter().chain(waits).min()
     }
@@ -131,8 +132,10 @@ impl Node {
     }
 
     /// Tells the data thread who serves what.
-    fn tell_services(&mut self, directory: &Directory) {
-        let mut table = Table { complete: self.clock.now_us() >= COMPLETE_US, ..Table::default() };
+    pub(super) fn tell_services(&mut self, directory: &Directory) {
+        let complete = self.clock.now_us() >= COMPLETE_US;
+        let recovering = !complete && self.driver.gossip().me().generation > 1;
+        let mut table = Table { complete, recovering, ..Table::default() };
         for ((namespace, name), app) in &directory.apps {
             let Some(address) = app.address else { continue };
             let Some(spec) = self.sched.spec_of(namespace, name) else { continue };

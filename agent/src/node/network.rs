@@ -152,8 +152,10 @@ impl Node {
             mtu: POD_MTU,
             offload: true,
         };
+        // The ports of the agent before stay open.
+        let ports = nft::published().unwrap_or_default();
         // Without it whatever listens on this machine would answer pods: then they do not reach the host at all.
-        let guarded = nft::forward().and_then(|_| nft::apply(&self.names.ports.rules()));
+        let guarded = nft::forward().and_then(|_| nft::apply(&ports));
         if let Err(error) = &guarded {
             self.condition(format!(
                 "pods reach no address outside of the flock, nor this machine them: {error}; does the kernel have nf_tables with ct, fib, masq, nat and reject?"

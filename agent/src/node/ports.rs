@@ -83,12 +83,6 @@ impl Ports {
         self.refused.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// What the firewall has to have.
-    pub(super) fn rules(&self) -> Vec<nft::Published> {
-        let ports = self.given.iter().flat_map(|(port, _)| port.without(&self.in_use));
-        ports.collect()
-    }
-
     /// When to try again without a word of the flock: a program of this machine that has a port may have ended.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.again_us

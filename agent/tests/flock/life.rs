@@ -1,6 +1,9 @@
 //! Apps come, move, change and go; nodes and agents die.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::TcpStream;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -87,6 +90,28 @@ fn pods_outlive_their_agent() {
     let url = format!("http://{}:8080/", after[1]["ip"].as_str().unwrap());
     flock.ok(&["exec", "hello.0", "--", "/hello", "get", &url]);
     flock.ok(&["stop", "hello"]);
+}
+
+#[test]
+fn a_restarting_agent_refuses_no_connection_to_a_published_port() {
+    let flock = Flock::up("restart-port", 2);
+    let more = "[[publish]]\nport = 80\nto = 8080\n[place]\nrequire = ['node == n2']\n";
+    flock.ok(&["run", &flock.file("hello.toml", &hello_spec(1, more))]);
+    let link = std::fs::read_to_string(flock.run_dir().join("supervisor.pid")).unwrap();
+    let link = std::fs::File::open(format!("/proc/{}/ns/net", link.trim())).unwrap();
+    nix::sched::setns(link, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+    let connect =
+        |ms| TcpStream::connect_timeout(&([10, 77, 0, 1], 80).into(), Duration::from_millis(ms));
+    eventually("the port is open", || connect(1000).is_ok());
+    let agent = format!("agent --config {}", flock.run_dir().join("nodes/n1/node.toml").display());
+    let old = pids_with(&agent)[0];
+    kill(Pid::from_raw(old), Signal::SIGTERM).unwrap();
+    eventually("the next agent serves", || {
+        let is_new = !pids_with(&agent).contains(&old);
+        let errors: Vec<_> = (0..200).filter_map(|_| Some(connect(3).err()?.kind())).collect();
+        assert!(!errors.contains(&ErrorKind::ConnectionRefused));
+        is_new && errors.len() < 200
+    });
 }
 
 /// Does something while n1 has no agent.

@@ -154,6 +154,7 @@ impl World {
             services: [(FRONT, service)].into(),
             published: [((true, 8_080), vec![(None, (FRONT, 80))])].into(),
             complete: true,
+            recovering: false,
         };
         for at in 0..2 {
             self.engines[at].set_services(table.clone(), &mut self.ports[at]);

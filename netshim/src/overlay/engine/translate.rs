@@ -99,6 +99,10 @@ impl<R: Rng> Engine<R> {
                 self.refuse_service(now_us, from, inner, packet, ports);
                 None
             }
+            Outward::Early => {
+                self.counters.dropped(DropReason::NoBackend);
+                None
+            }
             Outward::Full => {
                 self.counters.dropped(DropReason::FlowsFull);
                 None
