@@ -409,6 +409,19 @@ impl Services {
         Some(answer)
     }
 
+    /// A packet to a pod's own address. A SYN from the port of a closed service connection to that pod
+    /// drops the old flow, which would claim the replies.
+    pub fn direct(&mut self, inner: &Inner, packet: &[u8]) {
+        if inner.protocol == PROTOCOL_TCP
+            && Segment::of(inner, packet).is_some_and(|segment| segment.flags & (SYN | ACK) == SYN)
+            && let Some((client, pod)) = places(inner)
+            && let Some(at) = self.flows.of_replica(Key::new(PROTOCOL_TCP, pod, client))
+            && self.flows.get(at).is_some_and(|flow| flow.ended != 0)
+        {
+            self.flows.remove(at);
+        }
+    }
+
     /// More of an answer has come at once, up to this sequence number; nothing else was asked in between.
     pub fn grown(&mut self, flow: u32, sequence: u32) {
         let Some(flow) = self.flows.get_mut(flow) else { return };

@@ -38,7 +38,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The largest answer read from a peer, in bytes; a longer one is an error.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// Connections served at once; more wait in the listen queue.
-const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: usize = 1000;
 
 /// Who this replica is, from the environment that the node sets.
 #[derive(Clone, Serialize, Deserialize)]

@@ -407,3 +407,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_closed_flow_does_not_claim_the_replies_of_a_direct_connection() {
+    let mut rig = Rig::new([1]);
+    let pod = rig.opens(0, 7);
+    let (syn, syn_bytes) = packet(PROTOCOL_TCP, client(7), (pod, 80), SYN, 9);
+    rig.0.direct(&syn, &syn_bytes);
+    // An open one stays.
+    rig.answers(0, 7, pod, SYN | ACK);
+    rig.send(0, 7, RST);
+    rig.0.direct(&syn, &syn_bytes);
+    let (reply, bytes) = packet(PROTOCOL_TCP, (pod, 80), client(7), SYN | ACK, 1);
+    assert!(rig.0.inward(0, &reply, &bytes).is_none());
+}

@@ -73,6 +73,7 @@ impl<R: Rng> Engine<R> {
             }
         }
         if !asks {
+            self.services.direct(inner, packet);
             return Some(Way::default());
         }
         let (IpAddr::V4(ip), Some((_, port))) = (inner.destination, inner.ports) else {
