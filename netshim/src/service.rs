@@ -114,7 +114,7 @@ pub struct Table {
     pub published: BTreeMap<(bool, u16), Vec<(Machines, Place)>>,
     /// Whether replicas that are not in it are gone. An agent that has just started has not heard of all.
     pub complete: bool,
-    /// The agent has just restarted, and may not know a service or its replicas yet.
+    /// Replicas may be missing for a moment: the agent has just restarted, or a node is fenced.
     pub recovering: bool,
 }
 

@@ -67,7 +67,7 @@ impl Names {
             return Some(self.free_us);
         }
         let Table { services, complete, recovering, .. } = &self.services;
-        let incomplete = *recovering || !services.is_empty() && !complete;
+        let incomplete = !complete && (*recovering || !services.is_empty());
         let waits = self.ports.next_deadline().map(|at| at.max(self.free_us));
         incomplete.then_some(self.free_us.max(COMPLETE_US)).into_iter().chain(waits).min()
     }
@@ -134,7 +134,8 @@ impl Node {
     /// Tells the data thread who serves what.
     pub(super) fn tell_services(&mut self, directory: &Directory) {
         let complete = self.clock.now_us() >= COMPLETE_US;
-        let recovering = !complete && self.driver.gossip().me().generation > 1;
+        let is_fenced = self.sched.claims().any(|(_, pod)| pod.fenced && self.is_live(&pod.node));
+        let recovering = is_fenced || !complete && self.driver.gossip().me().generation > 1;
         let mut table = Table { complete, recovering, ..Table::default() };
         for ((namespace, name), app) in &directory.apps {
             let Some(address) = app.address else { continue };
