@@ -116,3 +116,23 @@ fn who_is_remembered_from_a_later_boot_is_told_at_once() {
     assert!(took <= 2 * S, "took {} ms", took / MS);
     assert!(world.nodes[0].gossip.me().generation > 9);
 }
+
+/// The disk has a peer's old incarnation, and the answer to a greeting has no proof of the new one.
+#[test]
+fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
+    let mut world = World::new(54).with_keys();
+    world.spawn_with(3, |cfg| cfg.seeds = vec![addr(0)]);
+    world.until(20 * S, World::agreed).expect("they join");
+    world.run(3 * S);
+    let records = world.nodes[2].gossip.records().cloned().collect();
+    let kept = Restored { records, ..disk(&world, 2) };
+    world.pause(0);
+    world.until(20 * S, |w| w.state(1, 0) == Some(State::Suspect)).expect("it is suspected");
+    world.resume(0);
+    world.run(5 * S);
+    world.clear_events();
+    world.restart_with(2, kept);
+    world.run(5 * S);
+    assert!(world.agreed());
+    assert!(!world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::HeldDead)));
+}

@@ -310,7 +310,7 @@ impl Swim {
         self.apply(u, ctx);
         self.ask_for_proofs(dest, ctx);
         self.push_update(dest, self.table.my_nid(), true, ctx);
-        if self.table.get(u.nid).is_some_and(|e| e.member.state != State::Alive) {
+        if self.table.get(u.nid).is_some_and(|e| e.member.state != State::Alive && !e.remembered) {
             // It lives but does not know that it has to refute.
             self.push_update(dest, u.nid, false, ctx);
         }
