@@ -57,15 +57,14 @@ fn a_directory_is_one_change_that_is_right_as_a_whole_or_not_begun() {
     let moved = flock.json(&["run", &files[0], &files[1]]);
     assert_eq!(each(&moved, "outcome").len(), 2, "{moved}");
     assert!(each(&moved, "outcome").iter().all(|(_, outcome)| outcome == "served"), "{moved}");
-    // What is refused is named, and the rest stands.
+    // A port of an app outside of the change stops all of it.
     let files = [
         flock.file("b.toml", &spec("second", port)),
         flock.file("c.toml", &third.replace("0.05", "0.06")),
     ];
-    let part = flock.say(&["run", &files[0], &files[1], "-o", "json"]);
-    assert!(part.code == 1 && part.err.contains("default/second  not submitted"), "{part:?}");
-    let ended = each(&parse(&part.out), "outcome");
-    assert_eq!(ended, [("second".into(), "failed".into()), ("third".into(), "served".into())]);
+    let refused = flock.say(&["run", &files[0], &files[1]]);
+    assert!(refused.code == 1 && refused.err.contains("published by default/first"), "{refused:?}");
+    assert!(!flock.ok(&["spec", "third"]).contains("0.06"));
 }
 
 #[test]
