@@ -125,7 +125,7 @@ impl Bench {
             if wanted("quelead") {
                 let bytes = std::fs::metadata(built.join("quelead"))?.len();
                 let mb = Some(bytes as f64 / 1e6);
-                report.add(figure("quelead_size", mb, "MB").goal(8.0))?;
+                report.add(figure("quelead_size", mb, "MB").goal(9.0))?;
             }
             if wanted("registry") || wanted("quelead") {
                 self.registry(&built, report)?;
@@ -180,8 +180,8 @@ impl Bench {
         let wall = |all: &[Spent]| median(all.iter().map(|s| s.wall_s));
         let ratio = |ours: Option<f64>, theirs: Option<f64>| Some(ours? / theirs?);
         for (name, of, goal) in [
-            ("import_cpu", &cpu as &dyn Fn(&[Spent]) -> Option<f64>, 0.8),
-            ("import_wall", &wall, 0.6),
+            ("import_cpu", &cpu as &dyn Fn(&[Spent]) -> Option<f64>, 0.2),
+            ("import_wall", &wall, 0.22),
         ] {
             let (ours, theirs) = (of(&ours), of(&theirs));
             report.add(figure(name, ours, "s").peer("umoci", theirs))?;
