@@ -16,8 +16,8 @@ use crate::run;
 
 const CLIENTS: u32 = 32;
 const REQUESTS: u32 = 30_000;
-/// Handshakes at once, below nginx's backlog; and how often.
-const HANDSHAKES: (u32, u32) = (250, 8);
+/// Handshakes at once, and how often. The pools of four proxies share the backend's 1,000 connections.
+const HANDSHAKES: (u32, u32) = (100, 20);
 /// `USER_HZ`.
 const TICKS_PER_S: f64 = 100.0;
 
@@ -29,6 +29,10 @@ fn h2load(flock: &Flock, address: &str, port: u16, options: &str) -> Command {
 }
 
 fn load(flock: &Flock, proxy: &Proxy, requests: u32, options: &str) -> Result<()> {
+    // Peers call the pod's address and ours the app's, which must not share a source port.
+    let ports = if proxy.name == "quelea" { "32768 60999" } else { "10000 29999" };
+    let set_range = format!("echo {ports} > /proc/sys/net/ipv4/ip_local_port_range");
+    run::check(in_netns(&node(flock), "sh").args(["-c", &set_range]))?;
     let options = format!("-n {requests} {options}");
     let text = run::output(&mut h2load(flock, "127.0.0.1", proxy.port, &options))?;
     ensure!(text.contains(&format!("status codes: {requests} 2xx")), "{}: {text}", proxy.name);
