@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const DIR: &str = "/srv/boot";
 const LOG: &str = "/run/boot-serve.log";
 /// For the agent, and for what it serves: 20 MB, once as files and once in memory.
-const SERVER_MIB: u32 = 384;
+const SERVER_MIB: u32 = 512;
 
 pub(super) fn bios(env: &Env, test: &str) -> Result<Outcome> {
     netboot(env, test, Firmware::Bios)

@@ -12,8 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::{path::Path, process::Command, time::Duration};
 
-/// Megabytes a machine with an agent and pods is given.
-pub(super) const MEMORY_MIB: u32 = 192;
+/// For a machine with an agent and pods. The initramfs may fill half, and quick builds take 50 MB of it.
+pub(super) const MEMORY_MIB: u32 = 288;
 
 pub(super) const fn seconds(s: u64) -> Duration {
     Duration::from_secs(s)

@@ -96,7 +96,7 @@ pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome
         files.file(&format!("{SUITE}/{}", program.name), 0o755, program.bytes.clone())?;
     }
     files.symlink("usr/bin/ip", &format!("/{GUEST}"))?;
-    let builder = Cluster::builder(env, test).memory_mib(288).args(ARGS).extra(files);
+    let builder = Cluster::builder(env, test).memory_mib(384).args(ARGS).extra(files);
     // Two processors, for those that may use one only.
     let mut cluster = builder.qemu(&["-smp", "2"]).disk(&Disk::virtio(16)).start()?;
     cluster.network_up()?;
