@@ -146,7 +146,7 @@ fn pods(flock: &[Seen<'_>], app: &str, spec: Option<&Spec>) -> Result<(), String
         match spec.kind {
             Kind::Service => want.extend((0..spec.replicas).map(|n| format!("{app}.{n}"))),
             Kind::Daemon => want.extend(flock.iter().map(|s| format!("{app}.{}", s.name))),
-            // What ends by itself is not submitted here; `sched/tests/flock/work.rs` has it.
+            // What ends by itself is not submitted here; `agent/wiring/tests/flock/work.rs` has it.
             Kind::Job | Kind::Cron => return Err(format!("{app} is neither service nor daemon")),
         }
     }

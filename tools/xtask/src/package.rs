@@ -13,7 +13,7 @@ use clap::Args;
 use crate::{deps, run};
 
 /// Without the crate around it, which takes a minute to build.
-#[path = "../../../initd/setup/src/service/files.rs"]
+#[path = "../../../agent/setup/src/service/files.rs"]
 #[allow(unreachable_pub, reason = "it is so in its own crate")]
 mod files;
 mod manual;

@@ -131,7 +131,7 @@ fn unit() -> Result<()> {
         run::check(&mut run::cargo(&["install", "cargo-nextest", "--locked", "--quiet"]))?;
     }
     let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
-    // What is skipped has failed, but for what `tools/skip` lists.
+    // What is skipped has failed, but for what `initd/skip` lists.
     run::check(run::cargo(&args).env("QUELEA_NO_SKIP", "1"))
 }
 

@@ -1,4 +1,4 @@
-//! Responses that Pebble cannot give. `agent/tests/flock/acme.rs` runs whole orders against it.
+//! Responses that Pebble cannot give. `tools/tests/flock/acme.rs` runs whole orders against it.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;

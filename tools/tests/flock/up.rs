@@ -87,8 +87,7 @@ impl Machines {
     /// It gets its link once it has a network of its own.
     fn switch_on(&self, number: usize, name: &str) -> Child {
         let (dir, cgroup) = (self.disks().join(format!("m{number}")), self.cgroup(number));
-        let script =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/flock/up/machine.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flock/up/machine.sh");
         let child = Command::new("sh")
             .args(["-c", "echo $$ >$0/cgroup.procs; exec \"$@\""])
             .arg(&cgroup)

@@ -2,7 +2,7 @@
 
 use crate::support::Flock;
 
-#[path = "../../../tools/examples/api_load/load.rs"]
+#[path = "../../examples/api_load/load.rs"]
 mod load;
 
 /// The bench holds a release build to 20 ms; a turn of this build takes several times that, and on a virtual machine what its host
