@@ -17,7 +17,7 @@ use client::types::Nodes;
 use identity::{Error, base64, hex, invite, pinned};
 use setup::config::NodeFile;
 use setup::service::facts::Facts;
-use setup::service::plan::{Plan, Service, Wanted, plan};
+use setup::service::plan::{InstallRequest, Plan, Service, plan};
 use setup::service::{self, FILES, QUELEAD};
 
 /// Where the line has its half of the key: arguments are for everybody on the machine to see.
@@ -98,7 +98,7 @@ fn look(goes_on: bool) -> Result<Plan> {
         .collect();
     let nodes = named.into_iter().collect();
     let (flock, clock_s) = (facts.flock.as_ref(), facts.clock_s);
-    let wanted = Wanted { flock, nodes: &nodes, sha256: &sha256, upgrade: false, clock_s };
+    let wanted = InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade: false, clock_s };
     plan(&facts, &wanted).map_err(|reasons| {
         let reasons = reasons.join("\n  ");
         anyhow::anyhow!("nothing was changed, and the line works still:\n  {reasons}")

@@ -11,13 +11,13 @@ use client::types::App;
 use fetch::registry::Wire;
 use setup::config::NodeConfig;
 
-use crate::api::server::Shared;
+use crate::api::server::ServerState;
 use crate::node::command::Report;
 
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
-pub(crate) fn start(shared: Shared, config: &NodeConfig) -> io::Result<()> {
-    let shared = Shared { core: shared.core.patient(), ..shared };
+pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> {
+    let shared = ServerState { core: shared.core.patient(), ..shared };
     let wire = Wire::new(config.registry.settings().proxy, false, String::new())
         .with_trust_command("update-ca-certificates");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -40,7 +40,7 @@ pub(crate) fn is_degraded(app: &App) -> bool {
 }
 
 /// Bytes of the state disk: all, and free beyond the reserve.
-pub(crate) fn disk(shared: &Shared) -> Option<(u64, u64)> {
+pub(crate) fn disk(shared: &ServerState) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(&shared.state).ok()?;
     let free = (disk.f_bavail * disk.f_frsize).saturating_sub(shared.store.limits().reserve_bytes);
     Some((disk.f_blocks * disk.f_frsize, free))
@@ -57,7 +57,7 @@ impl Health {
         Self { task, is_failing: false }
     }
 
-    async fn report(&mut self, shared: &Shared, error: Option<&io::Error>) {
+    async fn report(&mut self, shared: &ServerState, error: Option<&io::Error>) {
         if std::mem::replace(&mut self.is_failing, error.is_some()) != error.is_some() {
             let state =
                 error.map_or_else(|| "works again".into(), |error| format!("fails: {error}"));

@@ -21,8 +21,8 @@ use rustls::ClientConfig;
 use sched::spec::units::show_size;
 use setup::host;
 use storage::volumes::mark::{self, Mark, Real, State};
-use storage::volumes::retention::{Copied, Taken};
-use storage::volumes::send::{Passed, Sender};
+use storage::volumes::retention::{CopySource, LastCopy};
+use storage::volumes::send::{PassSummary, Sender};
 use storage::volumes::{self, Owner, Snapshot};
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ use crate::api::core::Core;
 use crate::node::command::{
     BeginMove, EndCopy, EndForMove, EndMove, FoundOld, HandOver, NotTaken, RunBeforeCopy, TellMove,
 };
-use crate::node::{Begun, Copying, ExecNews, Running};
+use crate::node::{Begun, Copying, ExecNews, ExecSession};
 
 pub use storage::volumes::slots::{Copy, MOVES_MAX, Order, What};
 
@@ -92,7 +92,7 @@ impl Mover {
                 let volume = copy.volume.unwrap_or_default();
                 let copied = result.clone().and_then(|_| {
                     let copied =
-                        Copied { at_ms: host::wall_ms(), to: copy.to, ..Copied::default() };
+                        LastCopy { at_ms: host::wall_ms(), to: copy.to, ..LastCopy::default() };
                     let places = owner.places(&self.state);
                     mark::copied(&Real, &places, &volume, copied.clone())
                         .map_err(|error| format!("its mark cannot be written: {error}"))?;
@@ -199,7 +199,7 @@ impl Mover {
         let home = owner.places(&self.state).home();
         let history = known(&home)?.history;
         let volume = Some(copy.volume.clone().unwrap_or_default());
-        let taken = Taken { volume, by_hand: copy.by_hand, bytes: None };
+        let taken = CopySource { volume, by_hand: copy.by_hand, bytes: None };
         let snapshot = if runs && !copy.whole && copy.run.is_empty() {
             Some(self.snapshot(owner, home.clone(), cgroup).await?)
         } else {
@@ -278,7 +278,7 @@ impl Mover {
         let stdio = stdio().map_err(|error| failed(&error.to_string()))?;
         let (owner, volume, argv) = (owner.clone(), volume.to_owned(), run.to_vec());
         let started = self.core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
-        let Running { mut news, .. } = started.map_err(stopping)?.map_err(|e| failed(&e))?;
+        let ExecSession { mut news, .. } = started.map_err(stopping)?.map_err(|e| failed(&e))?;
         match news.recv().await {
             Some(ExecNews::Exited(exit)) if exit.success() => Ok(()),
             Some(ExecNews::Exited(_)) => {
@@ -306,7 +306,7 @@ impl Mover {
         (there, to, epoch): (&Endpoint, &str, u64),
         mut sender: Sender,
         still: bool,
-    ) -> Result<(Sender, Passed), String> {
+    ) -> Result<(Sender, PassSummary), String> {
         let (give, pieces) = mpsc::channel::<std::io::Result<Bytes>>(PIECES_MAX);
         let read = tokio::task::spawn_blocking(move || {
             let gone = |_| std::io::Error::other("the other node takes no more");

@@ -15,13 +15,13 @@ use fetch::pull::Puller;
 use fetch::{Fetcher, ORDERS_MAX};
 use identity::tls;
 use identity::{Credentials, FlockInfo};
-use imagefs::{Backing, Mounts, Store};
+use imagefs::{LayerBackend, Mounts, Store};
 use initd::init::link::{self, AgentEnd, ToAgent, ToInit};
 use initd::init::systemd;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll};
 use netshim::podnet::HostNetwork;
-use pods::worker::{Done, JOBS_MAX, Worker};
+use pods::worker::{JOBS_MAX, JobResult, Worker};
 use setup::adopt;
 use setup::boot_facts::{self, Boot, Net};
 use setup::config::{NodeConfig, NodeFile};
@@ -31,10 +31,12 @@ use storage::volumes;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::api::core::{CALLS_MAX, Core};
-use crate::api::server::{self, Shared};
+use crate::api::server::{self, ServerState};
 use crate::heaps;
 use crate::moves::{self, MOVERS, MOVES_MAX, Mover};
-use crate::node::{Adopted, Channels, Exit, Machine, Node, Parts, cgroup_conditions, find_pods};
+use crate::node::{
+    Channels, Exit, Machine, Node, Parts, SurvivingPod, cgroup_conditions, find_pods,
+};
 use crate::stranger;
 use crate::turns::{self, GOSSIP, INIT, Inbox, SIGNALS, WAKER, signalled};
 
@@ -222,7 +224,7 @@ fn start(
             mounts.use_loops();
         }
         sweep(config, &store, &mut mounts, (&adopted, &remains), &mut conditions);
-        if mounts.choose(&store, config.images.unpack_layers)? == Backing::Unpacked {
+        if mounts.choose(&store, config.images.unpack_layers)? == LayerBackend::Unpacked {
             conditions.push(UNPACKED.to_owned());
         }
         let quelead = std::env::current_exe().context("cannot find the agent's own binary")?;
@@ -236,7 +238,7 @@ fn start(
         // A big layer takes seconds to walk; pods do not wait for that.
         let mut looks = disk::Looks::default();
         spawn("layers", waker.clone(), layers, done_sender.clone(), move |layers| {
-            Some(Done::Measured(looks.look(&layers)))
+            Some(JobResult::Measured(looks.look(&layers)))
         })?;
         let mover = Mover {
             core: core.patient(),
@@ -284,7 +286,7 @@ fn start(
         layering,
     };
     let mut node = Node::open(config.clone(), parts, GOSSIP)?;
-    let shared = Shared {
+    let shared = ServerState {
         core,
         store,
         state: config.state.clone(),
@@ -342,7 +344,7 @@ fn sweep(
     config: &NodeConfig,
     store: &Store,
     mounts: &mut Mounts,
-    (adopted, remains): (&[Adopted], &[String]),
+    (adopted, remains): (&[SurvivingPod], &[String]),
     conditions: &mut Vec<String>,
 ) {
     // What remains of a pod is torn down in order, a little later.
@@ -402,7 +404,7 @@ fn spawn<I: Send + 'static, O: Send + 'static>(
     Ok(())
 }
 
-fn start_api(shared: Shared, config: &NodeConfig) -> anyhow::Result<()> {
+fn start_api(shared: ServerState, config: &NodeConfig) -> anyhow::Result<()> {
     let tls = tls::server(&config.credentials)?;
     let (socket, addr) = (config.socket_path(), config.api_addr());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use crossbeam_channel::Receiver;
-use fetch::Fetched;
+use fetch::FetchResult;
 use mio::{Events, Poll, Token};
-use pods::worker::Done;
+use pods::worker::JobResult;
 
 use crate::api::core::Call;
 use crate::node::Exit;
@@ -46,9 +46,9 @@ pub(crate) trait Core: Sized {
     /// The agent is to end, its pods are not.
     fn quit(&mut self);
     /// A job is done.
-    fn job_done(&mut self, done: Done);
+    fn job_done(&mut self, done: JobResult);
     /// An order is done.
-    fn order_done(&mut self, fetched: Fetched);
+    fn order_done(&mut self, fetched: FetchResult);
     /// Carries on what follows from what was taken, until the time is over. True: nothing is left.
     fn carry(&mut self, until: Instant) -> bool;
     /// Does what is due.
@@ -62,8 +62,8 @@ pub(crate) trait Core: Sized {
 /// What other threads send to the core thread.
 pub(crate) struct Inbox<'a, N> {
     pub(crate) signals: &'a OwnedFd,
-    pub(crate) done: Receiver<Done>,
-    pub(crate) fetched: Receiver<Fetched>,
+    pub(crate) done: Receiver<JobResult>,
+    pub(crate) fetched: Receiver<FetchResult>,
     pub(crate) calls: Receiver<Call<N>>,
 }
 
@@ -213,10 +213,10 @@ mod tests {
         }
         fn shim_readable(&mut self, _: Token) {}
         fn quit(&mut self) {}
-        fn job_done(&mut self, _: Done) {
+        fn job_done(&mut self, _: JobResult) {
             self.jobs += 1;
         }
-        fn order_done(&mut self, _: Fetched) {}
+        fn order_done(&mut self, _: FetchResult) {}
         fn carry(&mut self, until: Instant) -> bool {
             while self.left > 0 {
                 self.left -= 1;
@@ -266,7 +266,7 @@ mod tests {
         let peers = std::thread::spawn(move || {
             while start.elapsed() < Duration::from_millis(400) {
                 waker.wake().unwrap();
-                jobs.send(Done::Told { failed: Vec::new() }).unwrap();
+                jobs.send(JobResult::Told { failed: Vec::new() }).unwrap();
                 std::thread::sleep(Duration::from_millis(10));
             }
         });

@@ -5,8 +5,8 @@
 use std::net::SocketAddr;
 
 use gossip::{
-    Config, Gossip, Identity, Input, KeyRing, MemberInfo, Profile, Record, Restored, SecretKey,
-    State,
+    Config, Gossip, Identity, Input, KeyRing, MemberInfo, PersistedState, Profile, Record,
+    SecretKey, State,
 };
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -51,7 +51,7 @@ fn main() {
         // One by one, so that nothing but the node itself is in memory.
         let records = (i < records).then(|| record(i)).into_iter().collect();
         let roster = (i < members).then(|| member(i)).into_iter().collect();
-        gossip.restore(0, 0, Restored { records, roster, saved_ms: 0 });
+        gossip.restore(0, 0, PersistedState { records, roster, saved_ms: 0 });
     }
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     gossip.step(1, 1, Input::Timer, &mut rng, &mut Vec::new());

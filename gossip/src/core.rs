@@ -37,7 +37,7 @@ pub struct Gossip {
 
 /// What a node remembered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct PersistedState {
     pub records: Vec<Record>,
     /// Members at the time.
     pub roster: Vec<MemberInfo>,
@@ -92,7 +92,7 @@ impl Gossip {
     }
 
     /// Takes back what was on disk; before the first step. Members are listed as dead until they answer.
-    pub fn restore(&mut self, now_us: u64, wall_ms: u64, restored: Restored) {
+    pub fn restore(&mut self, now_us: u64, wall_ms: u64, restored: PersistedState) {
         let absent_ms = wall_ms.saturating_sub(restored.saved_ms);
         let outlived = restored.saved_ms > 0 && absent_ms > self.map.tombstone_ms();
         // The records hold the members' keys.

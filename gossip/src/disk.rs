@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::api::Persist;
-use crate::core::Restored;
+use crate::core::PersistedState;
 use crate::error::Error;
 use crate::map::Record;
 use crate::member::MemberInfo;
@@ -67,7 +67,7 @@ impl Disk {
         dir: &Path,
         name: &str,
         wall_ms: u64,
-    ) -> Result<(Disk, Restored, u64), Error> {
+    ) -> Result<(Disk, PersistedState, u64), Error> {
         Disk::open_on(Arc::new(Real), dir, name, wall_ms)
     }
 
@@ -76,7 +76,7 @@ impl Disk {
         dir: &Path,
         name: &str,
         wall_ms: u64,
-    ) -> Result<(Disk, Restored, u64), Error> {
+    ) -> Result<(Disk, PersistedState, u64), Error> {
         let new = files.make_dir(dir).map_err(|e| failed("create directory", dir, &e))?;
         if let Some(parent) = dir.parent().filter(|_| new) {
             // Else a power cut takes the directory and with it the boot counter.

@@ -68,7 +68,7 @@ pub use config::{
     BODY_MAX_BYTES, Config, KEY_MAX_BYTES, Limits, MEMBERS_MAX, NAME_MAX_BYTES, PACKET_MAX_BYTES,
     PACKET_SAFE_BYTES, Profile, SEEDS_MAX, Timing, UNICAST_MAX_BYTES,
 };
-pub use core::{Gossip, Restored, Stats};
+pub use core::{Gossip, PersistedState, Stats};
 pub use error::Error;
 pub use frame::{KeyRing, SecretKey};
 pub use map::{Record, Rev};

@@ -2,7 +2,7 @@
 
 mod world;
 
-use gossip::{Event, Expect, Input, Limits, MemberInfo, Record, Restored, State};
+use gossip::{Event, Expect, Input, Limits, MemberInfo, PersistedState, Record, State};
 use world::{MS, S, World, addr, name};
 
 fn joined(seed: u64, count: usize) -> World {
@@ -268,7 +268,7 @@ fn nodes_that_remember_each_other_from_later_boots_meet() {
             proof: None,
         };
         let saved_ms = world.wall_ms(node);
-        let restored = Restored { records: Vec::new(), roster: vec![info], saved_ms };
+        let restored = PersistedState { records: Vec::new(), roster: vec![info], saved_ms };
         world.restart_with(node, restored);
     }
     assert!(world.until(10 * S, World::agreed).is_some());
@@ -478,7 +478,7 @@ fn who_was_away_longer_than_deletions_are_remembered_asks_for_everything() {
         world.run(up * S);
         let wall_ms = world.wall_ms(2);
         let (roster, saved_ms) = (Vec::new(), wall_ms - days * DAY_MS);
-        world.restart_with(2, Restored { records, roster, saved_ms });
+        world.restart_with(2, PersistedState { records, roster, saved_ms });
         assert!(world.until(10 * S, World::agreed).is_some());
         world.run(3 * S);
         for node in 0..3 {

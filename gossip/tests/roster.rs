@@ -2,7 +2,7 @@
 
 mod world;
 
-use gossip::{Event, MemberInfo, Restored, State};
+use gossip::{Event, MemberInfo, PersistedState, State};
 use world::{MS, S, World, addr};
 
 fn joined(seed: u64, count: usize) -> World {
@@ -15,9 +15,9 @@ fn joined(seed: u64, count: usize) -> World {
 }
 
 /// What the disk of a node holds.
-fn disk(world: &World, node: usize) -> Restored {
+fn disk(world: &World, node: usize) -> PersistedState {
     let roster: Vec<MemberInfo> = world.nodes[node].gossip.roster().collect();
-    Restored { roster, ..Restored::default() }
+    PersistedState { roster, ..PersistedState::default() }
 }
 
 /// All machines are off; the first comes back with its disk, the second with an empty one, the others later.
@@ -101,7 +101,7 @@ fn who_is_remembered_from_a_later_boot_is_told_at_once() {
     let (name, addr) = (world.nodes[0].name.clone(), addr(0));
     let past =
         MemberInfo { name, addr, generation: 9, incarnation: 2, state: State::Alive, proof: None };
-    let restored = Restored { roster: vec![past], ..Restored::default() };
+    let restored = PersistedState { roster: vec![past], ..PersistedState::default() };
     world.restart_with(1, restored);
     world.run(10 * S);
     world.clear_events();
@@ -125,7 +125,7 @@ fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
     world.until(20 * S, World::agreed).expect("they join");
     world.run(3 * S);
     let records = world.nodes[2].gossip.records().cloned().collect();
-    let kept = Restored { records, ..disk(&world, 2) };
+    let kept = PersistedState { records, ..disk(&world, 2) };
     world.pause(0);
     world.until(20 * S, |w| w.state(1, 0) == Some(State::Suspect)).expect("it is suspected");
     world.resume(0);

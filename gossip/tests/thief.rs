@@ -5,7 +5,7 @@ mod world;
 use std::sync::Arc;
 
 use gossip::rig::{LAST, Lie, Signer, Thief};
-use gossip::{Event, Input, Member, Record, Restored, State};
+use gossip::{Event, Input, Member, PersistedState, Record, State};
 use world::{MS, S, World, addr, keys, name};
 
 /// The machine that was stolen; it is no node of the world but what the tests say in its name.
@@ -52,10 +52,10 @@ fn tell(world: &mut World, thief: &mut Thief<Signer>, of: &str, lie: Lie) {
 }
 
 /// What a node has on its disk.
-fn disk(world: &World, node: usize) -> Restored {
+fn disk(world: &World, node: usize) -> PersistedState {
     let gossip = &world.nodes[node].gossip;
     let records: Vec<Record> = gossip.records().cloned().collect();
-    Restored { records, roster: gossip.roster().collect(), saved_ms: world.wall_ms(node) }
+    PersistedState { records, roster: gossip.roster().collect(), saved_ms: world.wall_ms(node) }
 }
 
 fn lies(generation: u64) -> [Lie; 9] {

@@ -62,7 +62,7 @@ pub struct Rootfs {
 /// How layers get mounted on this machine; goes into the node's conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Backing {
+pub enum LayerBackend {
     /// EROFS straight from files, data read past the page cache of the tar.
     FileDirect,
     /// EROFS straight from files, buffered.
@@ -90,7 +90,7 @@ pub struct Mounts {
     holders: BTreeMap<PathBuf, Holder>,
     /// Holders without an overlay.
     stale: BTreeMap<PathBuf, Holder>,
-    backing: Option<Backing>,
+    backing: Option<LayerBackend>,
     /// Files are not tried.
     loops: bool,
     /// Layers are not mounted, but unpacked.
@@ -148,11 +148,11 @@ impl Mounts {
     /// Finds out, by trying, how this machine mounts the store's layers. Where it mounts none from files (before Linux 6.12), or is told
     /// to `unpack`, the store unpacks each layer as it comes. What containers of before use stays as it is; of other unpacked layers
     /// none is left where they are not needed.
-    pub fn choose(&mut self, store: &Store, unpack: bool) -> Result<Backing> {
+    pub fn choose(&mut self, store: &Store, unpack: bool) -> Result<LayerBackend> {
         let tried = if unpack { None } else { self.try_layer(store)? };
         // Loop devices are for stores in memory, where a second copy of each layer would be dearest, and for those who ask for them.
         let loops = self.loops || disk::is_in_memory(store.root());
-        let backing = tried.filter(|backing| loops || *backing != Backing::Loop);
+        let backing = tried.filter(|backing| loops || *backing != LayerBackend::Loop);
         self.unpack = backing.is_none();
         let hidden = self.stale.values().flat_map(|holder| &holder.layers);
         for diff_id in self.layers.keys().chain(hidden).filter(|d| store.has_unpacked(d)) {
@@ -163,11 +163,11 @@ impl Mounts {
         } else {
             store.forget_all_unpacked()?;
         }
-        Ok(backing.unwrap_or(Backing::Unpacked))
+        Ok(backing.unwrap_or(LayerBackend::Unpacked))
     }
 
     /// Mounts a layer with nothing in it. None: there is no way.
-    fn try_layer(&self, store: &Store) -> Result<Option<Backing>> {
+    fn try_layer(&self, store: &Store) -> Result<Option<LayerBackend>> {
         let (dir, at) = (store.ingest_dir()?, self.run_dir.join("trial"));
         disk::make_dir(&at)?;
         let tried = layer::mount(&store.empty_layer(&dir)?, &at, self.loops);
@@ -272,10 +272,10 @@ impl Mounts {
         Ok(path)
     }
 
-    fn bind_layer(&mut self, store: &Store, diff_id: &Digest, at: &Path) -> Result<Backing> {
+    fn bind_layer(&mut self, store: &Store, diff_id: &Digest, at: &Path) -> Result<LayerBackend> {
         self.pins.insert(*diff_id, store.pin_digests([*diff_id]));
         fs::bind_layer(&store.unpacked(diff_id)?, at)?;
-        Ok(Backing::Unpacked)
+        Ok(LayerBackend::Unpacked)
     }
 
     /// One holder less; the last one unmounts.
@@ -365,7 +365,7 @@ impl Mounts {
     }
 
     /// How the last layer was mounted; None before the first.
-    pub fn backing(&self) -> Option<Backing> {
+    pub fn backing(&self) -> Option<LayerBackend> {
         self.backing
     }
 }

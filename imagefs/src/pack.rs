@@ -51,7 +51,7 @@ pub struct PackOptions {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packed {
+pub struct PackSummary {
     /// The name in the index.
     pub reference: String,
     pub manifest_digest: Digest,
@@ -66,7 +66,7 @@ pub struct Packed {
 
 /// Packs `dir` into an OCI layout at `out` (made if absent; other images in it are kept, one of the same name is
 /// replaced). Sockets are left out. The root directory is always 0755.
-pub fn pack(dir: &Path, out: &Path, options: &PackOptions) -> Result<Packed> {
+pub fn pack(dir: &Path, out: &Path, options: &PackOptions) -> Result<PackSummary> {
     let name = reference(&options.reference)?;
     if !fs::metadata(dir).map_err(|e| Error::io("open", dir, e))?.is_dir() {
         return Err(Error::NotAnImage { path: dir.into(), why: "not a directory" });
@@ -89,7 +89,7 @@ pub fn pack(dir: &Path, out: &Path, options: &PackOptions) -> Result<Packed> {
     entry.annotations.insert(REF_NAME.into(), name.clone());
     entry.platform = Some(platform(options));
     add_to_index(out, &name, entry)?;
-    Ok(Packed {
+    Ok(PackSummary {
         reference: name,
         manifest_digest,
         config_digest,

@@ -33,7 +33,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-pub use arriving::Arriving;
+pub use arriving::PartialLayer;
 pub use gc::{GcReport, Pin};
 pub use ingest::Ingest;
 pub(crate) use ingest::IngestDir;
@@ -117,7 +117,7 @@ struct Shared {
     pins: Mutex<gc::Pins>,
     /// Layers that were here when the machine went down uncleanly; rehashed before use.
     suspect: Mutex<BTreeSet<Digest>>,
-    arriving: Mutex<BTreeMap<Digest, Arriving>>,
+    arriving: Mutex<BTreeMap<Digest, PartialLayer>>,
     /// Layers are unpacked as they come in.
     unpacks: AtomicBool,
 }

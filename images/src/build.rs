@@ -39,7 +39,7 @@ pub struct Build {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Built {
+pub struct BuildReport {
     /// `qemu` or `rack`.
     pub set: String,
     /// `uname -r` of the kernel.
@@ -76,7 +76,7 @@ impl Build {
     ///
     /// # Errors
     /// As [`Kernel::fetch`] and [`Initramfs::build`]; [`Error::Pe`]; [`Error::Io`].
-    pub fn run(&self) -> Result<Built> {
+    pub fn run(&self) -> Result<BuildReport> {
         let kernel = self.kernel()?;
         let image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?;
         let read = |path: &Path| std::fs::read(path).map_err(Error::io("read", path));
@@ -118,7 +118,7 @@ impl Build {
         }
         // Strings and a table of strings: serialising them cannot fail.
         put(&self.out.join(MANIFEST), toml::to_string(&manifest).unwrap_or_default().as_bytes())?;
-        Ok(Built {
+        Ok(BuildReport {
             set: manifest.set,
             release: manifest.release,
             cmdline: manifest.cmdline,

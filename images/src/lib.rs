@@ -47,7 +47,7 @@ pub mod vmlinux;
 
 pub use bootdir::BootDir;
 #[cfg(feature = "build")]
-pub use build::{Build, Built};
+pub use build::{Build, BuildReport};
 pub use error::{Error, Result};
 #[cfg(feature = "build")]
 pub use image::{Extra, Initramfs, Product};

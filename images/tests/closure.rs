@@ -105,7 +105,7 @@ fn vmlinux_is_an_elf_with_a_pvh_entry() {
 }
 
 /// A boot directory in a place of its own, with its builder's report.
-fn boot_dir(test: &str, set: Set) -> Option<(PathBuf, images::Built)> {
+fn boot_dir(test: &str, set: Set) -> Option<(PathBuf, images::BuildReport)> {
     kernel(test, set)?;
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{test}-{}", std::process::id()));
     let build = images::Build {

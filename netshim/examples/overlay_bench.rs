@@ -14,7 +14,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use netshim::overlay::Gso;
-use netshim::policy::{Allowed, Rules, Sides};
+use netshim::policy::{AllowList, Rules, Sides};
 use netshim::service::{Backend, Service, Table};
 use nix::sys::resource::{Usage, UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
@@ -63,7 +63,7 @@ fn main() {
     let table = Table { services: [(front, service)].into(), ..Table::default() };
     net.nodes[0].overlay().set_services(table).unwrap();
     // The two speak with each other by a rule of each, as in a flock that is closed.
-    let names = |number| Some(Allowed { apps: [number].into(), ..Allowed::default() }.into());
+    let names = |number| Some(AllowList { apps: [number].into(), ..AllowList::default() }.into());
     let rules = Rules {
         pods: [(a.addr.ip4, 0), (b.addr.ip4, 1)].into(),
         apps: vec![Sides { from: None, to: names(1) }, Sides { from: names(0), to: None }].into(),

@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use crate::addr::Range4;
 use crate::netlink::{attributes, replies};
-use crate::nft::Published;
+use crate::nft::PortMapping;
 use crate::service::Place;
 use crate::sys;
 use crate::wire::PROTOCOL_UDP;
@@ -56,7 +56,7 @@ impl Tuple {
 ///
 /// # Errors
 /// Of netlink. What was not forgotten is over once its client pauses for 30 s, or 120 s if it was answered.
-pub(crate) fn forget(ports: &[Published], range: Range4) -> io::Result<()> {
+pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
     let datagrams = ports.iter().filter(|port| !port.tcp);
     let leads: HashMap<(Option<Ipv4Addr>, u16), Place> =
         datagrams.flat_map(|of| of.ports().map(|(port, to)| ((of.address, port), to))).collect();

@@ -17,7 +17,7 @@ use crate::wire::{
 
 mod follow;
 
-pub use follow::Seen;
+pub use follow::OriginalHeaders;
 
 /// Segments of one large packet; the kernel's smallest MSS makes no more than 1,365.
 pub const SEGMENTS_MAX: usize = 2_048;
@@ -284,7 +284,7 @@ pub fn open_checksum(inner: &Inner, packet: &mut [u8]) -> Option<VnetHdr> {
 
 /// Packets joined to one: headers, and where in the receive buffer the payloads lie.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct CoalescedPacket {
     pub to: End,
     /// The header for the TUN.
     pub header: VnetHdr,
@@ -298,7 +298,7 @@ pub struct Joined {
 
 /// What became of a packet given to [`Rebuild::push`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pushed {
+pub enum PushResult {
     /// It is part of the large packet under construction.
     Taken,
     /// It may begin one, but another must be finished first.
@@ -309,7 +309,7 @@ pub enum Pushed {
 
 /// Joins packets of one receive call.
 pub struct Rebuild {
-    joined: Joined,
+    joined: CoalescedPacket,
     state: Option<Open>,
 }
 
@@ -328,12 +328,12 @@ struct Open {
     /// A short or final segment ends it.
     closed: bool,
     /// The last segment as its peer sent it.
-    seen: Option<Seen>,
+    seen: Option<OriginalHeaders>,
 }
 
 impl Default for Rebuild {
     fn default() -> Self {
-        let joined = Joined {
+        let joined = CoalescedPacket {
             to: End::Host,
             header: VnetHdr::default(),
             head: FixedVec::new(),
@@ -346,16 +346,23 @@ impl Default for Rebuild {
 
 impl Rebuild {
     /// Takes a packet with an open checksum that lies at `at` in the receive buffer.
-    pub fn push(&mut self, to: End, meta: Meta, inner: &Inner, packet: &[u8], at: usize) -> Pushed {
+    pub fn push(
+        &mut self,
+        to: End,
+        meta: Meta,
+        inner: &Inner,
+        packet: &[u8],
+        at: usize,
+    ) -> PushResult {
         let Some(layout) = Layout::of(inner, packet).filter(|l| joinable(l, meta, packet)) else {
-            return Pushed::Never;
+            return PushResult::Never;
         };
         let payload = at + layout.headers..at + packet.len();
         let taken = match &mut self.state {
             Some(open) => {
                 let same_way = self.joined.to == to && !self.joined.payloads.is_full();
                 if !same_way || !open.extend(meta, &layout, packet) {
-                    return Pushed::NotNow;
+                    return PushResult::NotNow;
                 }
                 Some(())
             }
@@ -363,13 +370,13 @@ impl Rebuild {
         };
         match taken {
             // There is room: a new packet has none yet, and a full one was sorted out above.
-            Some(()) if self.joined.payloads.push(payload).is_ok() => Pushed::Taken,
-            _ => Pushed::Never,
+            Some(()) if self.joined.payloads.push(payload).is_ok() => PushResult::Taken,
+            _ => PushResult::Never,
         }
     }
 
     /// Ends what is open.
-    pub fn finish(&mut self) -> Option<&Joined> {
+    pub fn finish(&mut self) -> Option<&CoalescedPacket> {
         let open = self.state.take()?;
         let Open { layout, ipv4, .. } = open;
         let joined = &mut self.joined;

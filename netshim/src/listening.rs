@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use crate::netlink::replies;
-use crate::nft::Published;
+use crate::nft::PortMapping;
 use crate::sys;
 
 const ESTABLISHED: u8 = 1;
@@ -141,16 +141,16 @@ pub struct InUse {
 
 /// Which of these ports programs of this machine have.
 #[must_use]
-pub fn in_use(ports: &[Published]) -> Vec<InUse> {
+pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
     let mut found: Vec<(InUse, u64)> = Vec::new();
     for (tcp, state) in [(true, LISTEN), (false, UNCONNECTED)] {
-        let wanted: Vec<&Published> = ports.iter().filter(|port| port.tcp == tcp).collect();
+        let wanted: Vec<&PortMapping> = ports.iter().filter(|port| port.tcp == tcp).collect();
         if wanted.is_empty() {
             continue;
         }
         for socket in sockets(tcp, 1 << state) {
             let (ip, port) = socket.local;
-            let clashes = |wanted: &&&Published| {
+            let clashes = |wanted: &&&PortMapping| {
                 let apart = match (ip, wanted.address) {
                     // What listens on one IPv6 address is in nobody's way.
                     (None, _) => true,
@@ -180,20 +180,20 @@ pub fn in_use(ports: &[Published]) -> Vec<InUse> {
 
 /// The ports of programs at 127.0.0.0/8 that are published for all addresses of this machine: there they lead to themselves.
 #[must_use]
-pub(crate) fn on_loopback(ports: &[Published]) -> Vec<Published> {
+pub(crate) fn on_loopback(ports: &[PortMapping]) -> Vec<PortMapping> {
     let mut found = Vec::new();
     for (tcp, state) in [(true, LISTEN), (false, UNCONNECTED)] {
-        let all = |port: &&Published| port.tcp == tcp && port.address.is_none();
-        let wanted: Vec<&Published> = ports.iter().filter(all).collect();
+        let all = |port: &&PortMapping| port.tcp == tcp && port.address.is_none();
+        let wanted: Vec<&PortMapping> = ports.iter().filter(all).collect();
         if wanted.is_empty() {
             continue;
         }
         for socket in sockets(tcp, 1 << state) {
             let (Some(ip), port) = socket.local else { continue };
-            let has = |wanted: &&Published| (wanted.port..=wanted.end_port).contains(&port);
+            let has = |wanted: &&PortMapping| (wanted.port..=wanted.end_port).contains(&port);
             if ip.is_loopback() && wanted.iter().any(has) {
                 let (address, to) = (Some(ip), (ip, port));
-                found.push(Published { tcp, port, end_port: port, address, to });
+                found.push(PortMapping { tcp, port, end_port: port, address, to });
             }
         }
     }
@@ -304,8 +304,8 @@ mod tests {
 
     use super::*;
 
-    fn published(tcp: bool, port: u16, address: Option<Ipv4Addr>) -> Published {
-        Published { tcp, port, end_port: port, address, to: ([10, 0, 240, 1].into(), port) }
+    fn published(tcp: bool, port: u16, address: Option<Ipv4Addr>) -> PortMapping {
+        PortMapping { tcp, port, end_port: port, address, to: ([10, 0, 240, 1].into(), port) }
     }
 
     #[test]
@@ -317,7 +317,7 @@ mod tests {
         assert!(found.by.ends_with(&format!("(PID {})", std::process::id())), "{found:?}");
         assert_eq!(one(Some([10, 0, 0, 1].into())).len(), 1);
         assert_eq!(in_use(&[published(false, port, None)]), []);
-        let range = Published { port: port - 1, end_port: port, ..published(true, port, None) };
+        let range = PortMapping { port: port - 1, end_port: port, ..published(true, port, None) };
         assert_eq!(in_use(&[range])[0].port, port, "of a range the port that is in use");
         drop(listener);
         let own = TcpListener::bind(("127.0.0.1", port)).unwrap();

@@ -42,7 +42,7 @@ const TRIES_MAX: usize = 4;
 
 /// Ports of this machine that lead to a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Published {
+pub struct PortMapping {
     pub tcp: bool,
     /// The port that the world asks, the first of a range.
     pub port: u16,
@@ -54,7 +54,7 @@ pub struct Published {
     pub to: (Ipv4Addr, u16),
 }
 
-impl Published {
+impl PortMapping {
     /// Each port, and where it leads.
     pub fn ports(self) -> impl Iterator<Item = (u16, (Ipv4Addr, u16))> {
         let (ip, first) = self.to;
@@ -62,7 +62,7 @@ impl Published {
     }
 }
 
-impl Published {
+impl PortMapping {
     /// Whether this port is among them.
     #[must_use]
     pub fn has(&self, one: &InUse) -> bool {
@@ -95,7 +95,7 @@ impl Published {
 ///
 /// # Errors
 /// [`Error::Netlink`]: no privilege, or a kernel without nf_tables. What was there before stays.
-pub fn apply(published: &[Published]) -> Result<(), Error> {
+pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
     table(published).commit().map_err(|errno| failed("write the firewall's table", errno))
 }
 
@@ -144,7 +144,7 @@ pub fn forward() -> Result<bool, Error> {
 ///
 /// # Errors
 /// [`Error::Netlink`].
-pub fn published() -> Result<Vec<Published>, Error> {
+pub fn published() -> Result<Vec<PortMapping>, Error> {
     let mut found = Vec::new();
     for map in [&BY_PORT, &BY_ADDRESS] {
         let read = elements(map, |element| {
@@ -180,7 +180,7 @@ impl Table {
     ///
     /// # Errors
     /// As [`apply`].
-    pub fn write(&mut self, published: &[Published]) -> Result<(), Error> {
+    pub fn write(&mut self, published: &[PortMapping]) -> Result<(), Error> {
         let look = |errno| failed("read the firewall's table", errno);
         self.seen = None;
         for _ in 0..TRIES_MAX {
@@ -291,7 +291,7 @@ const BY_PORT: Map = Map { name: "published", id: 1, key_type: PROTOCOL_AND_PORT
 const BY_ADDRESS: Map =
     Map { name: "published_at", id: 2, key_type: 7 << 12 | PROTOCOL_AND_PORT, key_len: 12 };
 
-fn table(published: &[Published]) -> Batch {
+fn table(published: &[PortMapping]) -> Batch {
     use Step::{
         Accept, ClampSegments, Drop, Family, FromThisMachine, IcmpType, InterfaceIn, InterfaceOut,
         Masquerade, Protocol, Refuse, Reply, Reset, State, Syn, ToNoLoopback, ToThisMachine,
@@ -305,7 +305,7 @@ fn table(published: &[Published]) -> Batch {
     batch.message(NEW_TABLE, CREATE, &[own()]);
     for map in [&BY_PORT, &BY_ADDRESS] {
         add_map(&mut batch, map);
-        let here = |port: &&Published| port.address.is_some() == (map.id == BY_ADDRESS.id);
+        let here = |port: &&PortMapping| port.address.is_some() == (map.id == BY_ADDRESS.id);
         add_elements(&mut batch, map, published.iter().filter(here));
     }
     for chain in CHAINS {
@@ -374,8 +374,8 @@ fn add_map(batch: &mut Batch, map: &Map) {
     batch.message(NEW_SET, CREATE, &attributes);
 }
 
-fn add_elements<'a>(batch: &mut Batch, map: &Map, ports: impl Iterator<Item = &'a Published>) {
-    let element = |published: &'a Published| {
+fn add_elements<'a>(batch: &mut Batch, map: &Map, ports: impl Iterator<Item = &'a PortMapping>) {
+    let element = |published: &'a PortMapping| {
         let protocol = if published.tcp { TCP } else { UDP };
         published.ports().map(move |(port, to)| {
             let key = rule::key(published.address, protocol, port);

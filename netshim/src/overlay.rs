@@ -81,7 +81,7 @@ pub struct Peer {
 
 /// A peer that [`Overlay::set_peers`] left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct RejectedPeer {
     pub name: String,
     pub why: &'static str,
 }
@@ -193,7 +193,7 @@ impl Overlay {
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_peers(&self, peers: Vec<Peer>) -> Result<Vec<Refused>, Error> {
+    pub fn set_peers(&self, peers: Vec<Peer>) -> Result<Vec<RejectedPeer>, Error> {
         let mut list = self.list();
         let (peers, refused) = admit(peers, &list);
         list.peers = peers;
@@ -448,7 +448,7 @@ fn has_aes() -> bool {
 }
 
 /// Sorts out the peers that cannot be.
-fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<Refused>) {
+fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<RejectedPeer>) {
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     let mut refused = Vec::new();
     let mut kept: Vec<Peer> = Vec::new();
@@ -471,7 +471,7 @@ fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<Refused>) {
             None
         };
         if let Some(why) = why {
-            refused.push(Refused { name: peer.name, why });
+            refused.push(RejectedPeer { name: peer.name, why });
             continue;
         }
         keys.insert(peer.public_key);
@@ -481,7 +481,7 @@ fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<Refused>) {
         if let Some(prefix4) = peer.prefix4
             && (Some(prefix4) == own.prefix4 || !fours.insert(prefix4))
         {
-            refused.push(Refused {
+            refused.push(RejectedPeer {
                 name: peer.name.clone(),
                 why: "its IPv4 prefix is another node's",
             });

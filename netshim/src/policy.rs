@@ -22,15 +22,15 @@ const ACK: u8 = 0x10;
 
 /// Apps and addresses that one side names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allowed {
+pub struct AllowList {
     pub apps: BTreeSet<u32>,
     /// Addresses outside of the flock.
     pub ranges: Vec<Prefix4>,
     /// And these, on the receiver's ports that stand before them.
-    pub on_ports: Vec<(Vec<u16>, Allowed)>,
+    pub on_ports: Vec<(Vec<u16>, AllowList)>,
 }
 
-impl Allowed {
+impl AllowList {
     /// Whether it names somebody for this port; without one, for any.
     fn names(&self, party: Party, number: Option<u32>, port: Option<u16>) -> bool {
         let named = match (party, number) {
@@ -51,9 +51,9 @@ impl Allowed {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sides {
     /// Who may begin to speak with it.
-    pub from: Option<Arc<Allowed>>,
+    pub from: Option<Arc<AllowList>>,
     /// With whom it may begin to.
-    pub to: Option<Arc<Allowed>>,
+    pub to: Option<Arc<AllowList>>,
 }
 
 /// The rules of the flock.
@@ -67,7 +67,7 @@ pub struct Rules {
 
 /// Why a packet is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Denied {
+pub enum PolicyDenial {
     /// The sender's app may not speak with the receiver.
     Sender,
     /// The receiver's app does not hear the sender.
@@ -92,7 +92,7 @@ impl Rules {
     ///
     /// # Errors
     /// Who is against it.
-    pub fn judge(&self, from: Party, to: Party, port: Option<u16>) -> Result<(), Denied> {
+    pub fn judge(&self, from: Party, to: Party, port: Option<u16>) -> Result<(), PolicyDenial> {
         let number = |party| match party {
             Party::Pod(ip) => self.pods.get(&ip).copied(),
             _ => None,
@@ -102,16 +102,16 @@ impl Rules {
             return Ok(());
         }
         let sides = |number: Option<u32>| self.apps.get(usize::try_from(number?).ok()?);
-        let names = |side: &Allowed, party, number: Option<u32>, why| match (party, number) {
+        let names = |side: &AllowList, party, number: Option<u32>, why| match (party, number) {
             _ if side.names(party, number, port) => Ok(()),
             (Party::Outside(_), _) | (_, Some(_)) => Err(why),
-            (_, None) => Err(Denied::Unknown),
+            (_, None) => Err(PolicyDenial::Unknown),
         };
         if let Some(side) = sides(sender).and_then(|app| app.to.as_ref()) {
-            names(side, to, receiver, Denied::Sender)?;
+            names(side, to, receiver, PolicyDenial::Sender)?;
         }
         match sides(receiver).and_then(|app| app.from.as_ref()) {
-            Some(side) => names(side, from, sender, Denied::Receiver),
+            Some(side) => names(side, from, sender, PolicyDenial::Receiver),
             None => Ok(()),
         }
     }
@@ -162,7 +162,7 @@ impl Policy {
         inner: &Inner,
         packet: &[u8],
         party: impl Fn(IpAddr) -> Party,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), PolicyDenial> {
         let byte = |at: usize| packet.get(inner.header_len + at).copied().unwrap_or_default();
         let begins = match inner.protocol {
             // Nothing without its first fragment.
@@ -185,7 +185,7 @@ impl Policy {
         now_us: u64,
         inner: &Inner,
         party: impl Fn(IpAddr) -> Party,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), PolicyDenial> {
         let (source, destination) = inner.ports.unwrap_or_default();
         let (from, to) = ((inner.source, source), (inner.destination, destination));
         let (sender, receiver) = (party(inner.source), party(inner.destination));
@@ -237,7 +237,7 @@ mod tests {
     /// The database hears the web app alone, which reaches 192.0.2.0/24 and the database.
     fn rules() -> Rules {
         let range = Prefix4::new(Ipv4Addr::new(192, 0, 2, 0), 24).unwrap();
-        let named = |app, ranges| Allowed { apps: [app].into(), ranges, on_ports: vec![] }.into();
+        let named = |app, ranges| AllowList { apps: [app].into(), ranges, on_ports: vec![] }.into();
         let db = Sides { from: Some(named(0, vec![])), to: None };
         let web = Sides { from: None, to: Some(named(1, vec![range])) };
         let apps = vec![web, db, Sides::default()].into();
@@ -252,23 +252,23 @@ mod tests {
         }
     }
 
-    fn judge(from: Ipv4Addr, to: Ipv4Addr) -> Result<(), Denied> {
+    fn judge(from: Ipv4Addr, to: Ipv4Addr) -> Result<(), PolicyDenial> {
         rules().judge(party(from.into()), party(to.into()), Some(80))
     }
 
     #[test]
     fn an_entry_may_be_for_some_ports() {
         let mut rules = rules();
-        let others = Allowed { apps: [2].into(), ..Allowed::default() };
+        let others = AllowList { apps: [2].into(), ..AllowList::default() };
         let apps = Arc::make_mut(&mut rules.apps);
         let from = Arc::make_mut(apps[1].from.as_mut().unwrap());
         from.on_ports = vec![(vec![5432, 5433], others)];
         let judge = |from: Ipv4Addr, port| rules.judge(party(from.into()), party(DB.into()), port);
         assert_eq!(judge(OTHER, Some(5433)), Ok(()));
-        assert_eq!(judge(OTHER, Some(80)), Err(Denied::Receiver));
+        assert_eq!(judge(OTHER, Some(80)), Err(PolicyDenial::Receiver));
         assert_eq!(judge(OTHER, None), Ok(()), "a ping");
         assert_eq!(judge(WEB, Some(80)), Ok(()), "on all");
-        assert_eq!(judge(WORLD, Some(5433)), Err(Denied::Receiver));
+        assert_eq!(judge(WORLD, Some(5433)), Err(PolicyDenial::Receiver));
     }
 
     #[test]
@@ -276,11 +276,11 @@ mod tests {
         assert_eq!(judge(WEB, DB), Ok(()));
         assert_eq!(judge(WEB, WORLD), Ok(()));
         assert_eq!(judge(OTHER, WEB), Ok(()), "no rule of either");
-        assert_eq!(judge(OTHER, DB), Err(Denied::Receiver));
-        assert_eq!(judge(WORLD, DB), Err(Denied::Receiver));
-        assert_eq!(judge(WEB, OTHER), Err(Denied::Sender));
-        assert_eq!(judge(WEB, Ipv4Addr::new(192, 0, 3, 1)), Err(Denied::Sender));
-        assert_eq!(judge(NEW, DB), Err(Denied::Unknown));
+        assert_eq!(judge(OTHER, DB), Err(PolicyDenial::Receiver));
+        assert_eq!(judge(WORLD, DB), Err(PolicyDenial::Receiver));
+        assert_eq!(judge(WEB, OTHER), Err(PolicyDenial::Sender));
+        assert_eq!(judge(WEB, Ipv4Addr::new(192, 0, 3, 1)), Err(PolicyDenial::Sender));
+        assert_eq!(judge(NEW, DB), Err(PolicyDenial::Unknown));
         assert_eq!(judge(DB, DB), Ok(()), "replicas of one app");
     }
 
@@ -308,15 +308,19 @@ mod tests {
             policy.pass(now_us, &inner, &bytes, party)
         };
         let (web, other, db) = ((WEB, 4000), (OTHER, 4000), (DB, 53));
-        assert_eq!(pass(0, PROTOCOL_TCP, other, db, SYN), Err(Denied::Receiver));
+        assert_eq!(pass(0, PROTOCOL_TCP, other, db, SYN), Err(PolicyDenial::Receiver));
         assert_eq!(pass(0, PROTOCOL_TCP, web, db, SYN), Ok(()));
         assert_eq!(pass(0, PROTOCOL_TCP, db, web, SYN | ACK), Ok(()));
         // The web app may not speak with the other one, but answers it.
-        assert_eq!(pass(0, PROTOCOL_UDP, web, other, 0), Err(Denied::Sender));
+        assert_eq!(pass(0, PROTOCOL_UDP, web, other, 0), Err(PolicyDenial::Sender));
         assert_eq!(pass(0, PROTOCOL_UDP, other, web, 0), Ok(()));
         assert_eq!(pass(1, PROTOCOL_UDP, web, other, 0), Ok(()));
-        assert_eq!(pass(1, PROTOCOL_UDP, web, (OTHER, 4001), 0), Err(Denied::Sender));
-        assert_eq!(pass(ANSWER_US, PROTOCOL_UDP, web, other, 0), Err(Denied::Sender), "too late");
+        assert_eq!(pass(1, PROTOCOL_UDP, web, (OTHER, 4001), 0), Err(PolicyDenial::Sender));
+        assert_eq!(
+            pass(ANSWER_US, PROTOCOL_UDP, web, other, 0),
+            Err(PolicyDenial::Sender),
+            "too late"
+        );
     }
 
     #[test]
@@ -334,7 +338,7 @@ mod tests {
         ended.pods.remove(&OTHER);
         policy.set(ended);
         policy.set(rules());
-        assert_eq!(udp(&mut policy, WEB, OTHER), Err(Denied::Sender));
+        assert_eq!(udp(&mut policy, WEB, OTHER), Err(PolicyDenial::Sender));
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(crate) mod fuzz;
 mod kept;
 
 use flows::{ENDED, Flow, Flows, Key, Kind};
-pub use kept::{Kept, kept};
+pub use kept::{ConnectionEntry, kept};
 
 /// Connections of one node, as client's node and as replica's node together.
 pub const FLOWS_MAX: usize = 65_536;

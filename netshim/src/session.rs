@@ -88,7 +88,7 @@ pub enum Output {
 
 /// What was in a datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Opened {
+pub enum DatagramContent {
     /// An inner packet, in place.
     Packet {
         /// Who sent it, authenticated.
@@ -278,7 +278,7 @@ impl Sessions {
         datagram: &mut [u8],
         rng: &mut R,
         out: &mut Vec<Output>,
-    ) -> Result<Opened, DropReason> {
+    ) -> Result<DatagramContent, DropReason> {
         match Kind::of(datagram).ok_or(DropReason::OuterMalformed)? {
             Kind::Data => self.on_data(now_us, from, datagram, out),
             Kind::Initiation => self.on_initiation(now_us, from, datagram, rng, out),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use netshim::Overlay;
 use netshim::addr::{OVERLAY4, Prefix6};
 use netshim::keys::Psk;
-use netshim::nft::{self, Published};
+use netshim::nft::{self, PortMapping};
 use netshim::overlay::{Config, Gso};
 use netshim::podnet::{self, HostConfig, HostNetwork, Look, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
@@ -268,17 +268,17 @@ fn thousands_of_published_ports_are_one_transaction() {
     let watched = Watched::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     let (underlay, pod) = (watched.node().underlay, watched.pod_ip);
-    let port = |port: u16, address| Published {
+    let port = |port: u16, address| PortMapping {
         tcp: true,
         port,
         end_port: port,
         address,
         to: (pod, 8080),
     };
-    let mut ports: Vec<Published> =
+    let mut ports: Vec<PortMapping> =
         (0..1_000).map(|n| port(10_000 + n, (n % 2 == 0).then_some(underlay))).collect();
     let range =
-        Published { tcp: true, port: 20_000, end_port: 29_999, address: None, to: (pod, 8000) };
+        PortMapping { tcp: true, port: 20_000, end_port: 29_999, address: None, to: (pod, 8000) };
     ports.push(range);
     let (host, given) = (watched.host.clone(), ports.clone());
     let taken = watched.node().space.run(|| TcpListener::bind("0.0.0.0:20007").unwrap());
@@ -322,7 +322,7 @@ fn a_port_at_127_0_0_1_leads_there_from_this_machine_alone() {
     let (underlay, pod, host) = (node.underlay, watched.pod_ip, watched.host.clone());
     let port = |port, address| {
         let (tcp, end_port) = (true, port);
-        Published { tcp, port, end_port, address, to: (pod, 8080) }
+        PortMapping { tcp, port, end_port, address, to: (pod, 8080) }
     };
     let given = [port(8_000, Some(Ipv4Addr::LOCALHOST)), port(8_001, None), port(8_002, None)];
     assert_eq!(node.space.run(move || host.publish(&given).unwrap()), []);
@@ -381,7 +381,7 @@ fn a_client_that_goes_on_sending_reaches_a_port_as_it_is_published_now() {
     let client = watched.net.switch.run(|| UdpSocket::bind("10.99.0.200:4000").unwrap());
     let send = || client.send_to(b"x", (underlay, 5_300)).unwrap();
     let publish = |to: Option<u16>| {
-        let port = |to| Published {
+        let port = |to| PortMapping {
             tcp: false,
             port: 5_300,
             end_port: 5_300,
@@ -412,7 +412,7 @@ fn a_node_that_leaves_takes_its_rules_along() {
     }
     let watched = Watched::new();
     let to = (watched.pod_ip, 8080);
-    let port = Published { tcp: true, port: 80, end_port: 80, address: None, to };
+    let port = PortMapping { tcp: true, port: 80, end_port: 80, address: None, to };
     let (left, left_again) = watched.net.switch.run(move || {
         nft::apply(&[port]).unwrap();
         assert_eq!(nft::published().unwrap(), [port]);

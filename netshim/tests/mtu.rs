@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use netshim::nft::Published;
+use netshim::nft::PortMapping;
 use netshim::service::{Backend, Service, Table};
 use netshim::{Count, DropReason};
 
@@ -17,20 +17,20 @@ use support::*;
 /// What crosses between two pods over a path of this MTU; the datagrams' bytes for each of the pods'.
 fn cost(mtu: u16, ipv6: bool) -> f64 {
     const BYTES: usize = 10_000_000;
-    let mut net = Routed::new(&[Options::default(); 2], mtu, ipv6);
+    let mut net = RoutedNetwork::new(&[Options::default(); 2], mtu, ipv6);
     let (a, b) = (net.0.nodes[0].pod(), net.0.nodes[1].pod());
     let to = both(b.addr);
     // What pods' packets need of an underlay.
     let needs = MTU + if ipv6 { 84 } else { 64 };
     let narrow = if mtu < needs { vec![Some(mtu)] } else { vec![] };
-    let known = |net: &Routed, n: usize| {
+    let known = |net: &RoutedNetwork, n: usize| {
         let paths = net.0.nodes[n].overlay().narrow_paths();
         paths.into_iter().map(|(_, mtu)| mtu).collect::<Vec<_>>()
     };
     let first_s = transfer(&a.netns, &b.netns, to[0], BYTES);
     // The search may take longer than the bytes.
     eventually("the path is known", || (0..2).all(|n| known(&net, n) == narrow));
-    let sent = |net: &Routed| net.0.nodes[0].overlay().stats().count(Count::UdpTxBytes);
+    let sent = |net: &RoutedNetwork| net.0.nodes[0].overlay().stats().count(Count::UdpTxBytes);
     let (before, start) = (sent(&net), Instant::now());
     transfer(&a.netns, &b.netns, to[0], BYTES);
     let (cost, second_s) =
@@ -76,7 +76,7 @@ fn a_path_below_the_least_mtu_of_ipv6_is_told() {
     if skip("a_path_below_the_least_mtu_of_ipv6_is_told") {
         return;
     }
-    let mut net = Routed::new(&[Options::default(); 2], 1_200, false);
+    let mut net = RoutedNetwork::new(&[Options::default(); 2], 1_200, false);
     let (a, b) = (net.0.nodes[0].pod(), net.0.nodes[1].pod());
     let (server, thread) = udp_echo(&b.netns, b.addr.ip4);
     let source = a.addr.ip4;
@@ -102,7 +102,7 @@ fn a_connection_goes_on_while_its_path_shrinks_and_grows() {
     if skip("a_connection_goes_on_while_its_path_shrinks_and_grows") {
         return;
     }
-    let mut net = Routed::new(&[Options::default(); 2], 1_500, false);
+    let mut net = RoutedNetwork::new(&[Options::default(); 2], 1_500, false);
     let (a, b) = (net.0.nodes[0].pod(), net.0.nodes[1].pod());
     let address = b.addr.ip4;
     let listener = inside(&b.netns, move || TcpListener::bind((address, 0)).unwrap());
@@ -166,7 +166,7 @@ fn the_world_and_pods_keep_to_the_way_out_of_their_node() {
     if skip("the_world_and_pods_keep_to_the_way_out_of_their_node") {
         return;
     }
-    let mut net = Routed::new(&[Options::default(); 1], 1_280, false);
+    let mut net = RoutedNetwork::new(&[Options::default(); 1], 1_280, false);
     let pod = net.0.nodes[0].pod();
     let outside = Space::new();
     let router = &net.0.switch;
@@ -182,7 +182,7 @@ fn the_world_and_pods_keep_to_the_way_out_of_their_node() {
     node.space.ip("link set u0 mtu 1280");
     let service = Ipv4Addr::new(100, 124, 0, 7);
     let published =
-        Published { tcp: true, port: 8_080, end_port: 8_080, address: None, to: (service, 80) };
+        PortMapping { tcp: true, port: 8_080, end_port: 8_080, address: None, to: (service, 80) };
     node.space.run(move || {
         netshim::nft::forward().unwrap();
         netshim::nft::apply(&[published]).unwrap();

@@ -12,7 +12,7 @@ use netshim::addr::{OVERLAY4, Prefix6};
 use netshim::ipam;
 use netshim::overlay::Gso;
 use netshim::podnet::{self, HostConfig};
-use netshim::policy::{Allowed, Rules, Sides};
+use netshim::policy::{AllowList, Rules, Sides};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 mod support;
@@ -705,7 +705,7 @@ fn the_receivers_node_keeps_its_rules_whatever_the_senders_does() {
     }
     let mut net = Net::new(&[Options::default(); 2]);
     let (web, db) = (net.nodes[0].pod(), net.nodes[1].pod());
-    let closed = Sides { from: Some(Allowed::default().into()), to: None };
+    let closed = Sides { from: Some(AllowList::default().into()), to: None };
     let pods = [(web.addr.ip4, 0), (db.addr.ip4, 1)].into();
     let rules = Rules { pods, apps: vec![Sides::default(), closed].into() };
     net.nodes[1].overlay().set_rules(rules).unwrap();

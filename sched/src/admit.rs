@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::api::{Observed, Output};
+use crate::api::{Output, PodObservation};
 use crate::app::App;
 use crate::msg::{Free, Offer, Refusal};
 use crate::place::fits;
@@ -227,7 +227,7 @@ impl Admit {
         turn: &mut Turn<'_>,
         id: &str,
         mut record: ClaimRecord,
-        observed: Observed,
+        observed: PodObservation,
     ) {
         let me = turn.me().to_owned();
         if let Some(known) = turn.view.claim(id).map(|c| &c.record) {

@@ -124,13 +124,13 @@ pub enum Input<'a> {
         bytes: &'a [u8],
     },
     /// What the agent sees of a claim that was started here.
-    Pod { claim: &'a str, observed: Observed },
+    Pod { claim: &'a str, observed: PodObservation },
     /// At the agent's start, once for each pod whose shim still lives: this claim is still here.
     Adopt {
         claim: &'a str,
         /// As [`Claim::record`] was given with its start, or newer.
         record: ClaimRecord,
-        observed: Observed,
+        observed: PodObservation,
     },
     /// At the agent's start, after all records read from disk and all [`Input::Adopt`]: claims of this
     /// node that were not adopted are gone. Offers are refused until then.
@@ -150,7 +150,7 @@ pub enum Input<'a> {
 
 /// What the agent sees of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Observed {
+pub enum PodObservation {
     /// Its image is on its way.
     Pulling,
     /// Its network and containers are being made.
@@ -240,9 +240,9 @@ pub enum Output {
         name: String,
     },
     /// Start a pod; report by [`Input::Pod`]. May come again for the same claim after
-    /// [`Observed::Failed`].
+    /// [`PodObservation::Failed`].
     Start(Claim),
-    /// Stop a pod; report [`Observed::Gone`]. Comes again until then.
+    /// Stop a pod; report [`PodObservation::Gone`]. Comes again until then.
     Stop {
         claim: String,
         /// Until `KILL`, milliseconds.

@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::msg::{MESSAGE_MAX, Message};
 use crate::record::{self, BODY_MAX, ClaimRecord, NodeRecord, RolloutRecord};
-use crate::{Claim, Config, Input, MemberState, Observed, Output, Sched, Spec};
+use crate::{Claim, Config, Input, MemberState, Output, PodObservation, Sched, Spec};
 
 /// Bytes of one diagnostic, its line of the text included.
 const DIAGNOSTIC_MAX: usize = 64 * 1024;
@@ -262,22 +262,22 @@ impl Flock {
     fn observe(&mut self, node: usize, pod: usize, what: usize) {
         let Some(claim) = self.pods[node].keys().nth(pod % PODS as usize).cloned() else { return };
         let observed = match what % 7 {
-            0 => Observed::Pulling,
-            1 => Observed::Starting { ip: "100.64.0.9".into() },
-            2 => Observed::Running { ip: "100.64.0.9".into(), ready: true },
-            3 => Observed::Exited {
+            0 => PodObservation::Pulling,
+            1 => PodObservation::Starting { ip: "100.64.0.9".into() },
+            2 => PodObservation::Running { ip: "100.64.0.9".into(), ready: true },
+            3 => PodObservation::Exited {
                 code: Some(1),
                 signal: None,
                 oom: false,
                 restarts: 1,
                 reason: "x".into(),
             },
-            4 => Observed::Failed { reason: "y".into(), retryable: what.is_multiple_of(4) },
-            5 => Observed::Gone,
-            _ => Observed::Noted { note: "z".into() },
+            4 => PodObservation::Failed { reason: "y".into(), retryable: what.is_multiple_of(4) },
+            5 => PodObservation::Gone,
+            _ => PodObservation::Noted { note: "z".into() },
         };
         // What failed was cleaned up, what is gone is gone.
-        if matches!(observed, Observed::Failed { .. } | Observed::Gone) {
+        if matches!(observed, PodObservation::Failed { .. } | PodObservation::Gone) {
             self.pods[node].remove(&claim);
         }
         self.step(node, Input::Pod { claim: &claim, observed });

@@ -67,7 +67,7 @@ mod view;
 pub mod why;
 
 pub use api::{
-    Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Observed, Output, SMALL_FLOCK,
+    Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
 pub use plan::Plan;

@@ -68,14 +68,14 @@ pub struct SlotWhy {
     /// Of these, that would take it.
     pub feasible: u32,
     /// What rejected the others, most first: each node counts once, for its first reason.
-    pub rejected: Vec<Rejected>,
+    pub rejected: Vec<Rejection>,
     /// What would place it; empty when nothing single would.
     pub fix: String,
 }
 
 /// Nodes rejected for one reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rejected {
+pub struct Rejection {
     /// `memory`, `cpu`, `rack skew`, `unique host`, `require arch == amd64`, ...
     pub reason: String,
     pub nodes: u32,
@@ -277,9 +277,9 @@ impl Sched {
         let question =
             Question { view: &self.view, key, spec, slot, tally, avoid: &avoid, moves: false };
         let (feasible, rejected) = question.filter();
-        let mut list: Vec<Rejected> = rejected
+        let mut list: Vec<Rejection> = rejected
             .iter()
-            .map(|(reject, nodes)| Rejected {
+            .map(|(reject, nodes)| Rejection {
                 reason: reject_word(reject, spec),
                 nodes: nodes.len() as u32,
                 detail: self.detail(reject, nodes, spec, tally),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use records::sealed::{Bind, Circle, Reader, Sealed, SealingSecret, seal};
+use records::sealed::{Bind, Circle, Reader, SealedValue, SealingSecret, seal};
 
 sched::tagged! {
     /// A certificate and its history.
@@ -101,7 +101,7 @@ impl Entry {
         }
         let certificate = Certificate::decode(&body.certificate).ok();
         let certificate = certificate.filter(|certificate| !certificate.chain.is_empty())?;
-        let sealed = Sealed::decode(&body.sealed_key).ok()?;
+        let sealed = SealedValue::decode(&body.sealed_key).ok()?;
         let key = sealed.open(&[], me, &bind(&body.host, &certificate)).ok();
         let key = key.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned());
         let key = key.filter(|key| {

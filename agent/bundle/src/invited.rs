@@ -10,7 +10,7 @@ use records::{Key, KeyRecord};
 use super::{Bundle, key_of, key_record};
 
 /// What an invited machine is given.
-pub struct Invited {
+pub struct InviteBundle {
     /// What nodes open.
     pub ticket: String,
     /// The half of the node's key that no node sees.
@@ -29,7 +29,7 @@ impl Bundle {
         name: &str,
         labels: BTreeMap<String, String>,
         valid_ms: u64,
-    ) -> Result<Invited, Error> {
+    ) -> Result<InviteBundle, Error> {
         if !name_is_valid(name) {
             return Err(Error::Name { name: name.into() });
         }
@@ -43,6 +43,6 @@ impl Bundle {
             self.certify(Key::NodeKey(name), Some(&KeyRecord { labels, ..key_record(&key) }))?;
         let expires_ms = gossip::driver::wall_ms().saturating_add(valid_ms);
         let ticket = Invite::new(expires_ms, other, cert, &record).seal(&keys)?;
-        Ok(Invited { ticket, half, expires_ms })
+        Ok(InviteBundle { ticket, half, expires_ms })
     }
 }

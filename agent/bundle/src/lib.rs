@@ -25,7 +25,7 @@ use rcgen::{
 use records::sealed::{SealingSecret, ed25519_seed};
 use records::{AUTHORITY, Key, KeyRecord};
 
-pub use invited::Invited;
+pub use invited::InviteBundle;
 
 /// The bundle that an operator keeps: everything that a flock's trust rests on.
 pub struct Bundle {

@@ -235,8 +235,8 @@ impl Endpoint {
 
     /// For who asks again and again: one connection, opened at the first question.
     #[must_use]
-    pub fn kept(&self) -> Kept {
-        Kept { endpoint: self.clone(), sender: None }
+    pub fn kept(&self) -> PersistentClient {
+        PersistentClient { endpoint: self.clone(), sender: None }
     }
 
     /// `GET` with a JSON answer.
@@ -332,12 +332,12 @@ impl Watch {
 
 /// A connection that is kept between requests; see [`Endpoint::kept`].
 #[derive(Debug)]
-pub struct Kept {
+pub struct PersistentClient {
     endpoint: Endpoint,
     sender: Option<SendRequest<Body>>,
 }
 
-impl Kept {
+impl PersistentClient {
     /// `GET` with a JSON answer. Where the node has closed the connection meanwhile, it is opened again.
     ///
     /// # Errors

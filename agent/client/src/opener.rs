@@ -8,7 +8,7 @@ use std::time::Duration;
 use gossip::Record;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Method;
-use records::sealed::{Bind as Sealing, SealError, Sealed, SealingSecret, WrappedKeys};
+use records::sealed::{Bind as Sealing, SealError, SealedValue, SealingSecret, WrappedKeys};
 use records::{ConfigObject, Key, Keyring};
 use rustls::ClientConfig;
 use zeroize::Zeroizing;
@@ -55,7 +55,8 @@ impl Opener {
             let object = ConfigObject::from_body(body).map_err(|e| format!("{}: {e}", record.key));
             return object.map(|object| Zeroizing::new(object.bytes));
         };
-        let sealed = Sealed::decode(body).map_err(|e| format!("secret {namespace}/{name}: {e}"))?;
+        let sealed =
+            SealedValue::decode(body).map_err(|e| format!("secret {namespace}/{name}: {e}"))?;
         let bind = Sealing { namespace, name, generation: record.rev };
         let mut pages = wrapped(pages);
         let opened = match sealed.open(&pages, &self.secret, &bind) {
@@ -116,7 +117,7 @@ impl Opener {
             return Err(format!("{} is no secret", record.key));
         };
         let body = record.body.as_deref().unwrap_or_default();
-        let sealed = Sealed::decode(body).map_err(|e| e.to_string())?;
+        let sealed = SealedValue::decode(body).map_err(|e| e.to_string())?;
         let bind = Sealing { namespace, name, generation: record.rev };
         let key = sealed.data_key(&wrapped(pages), &self.secret, &bind);
         let wrapped = key.and_then(|key| sealed.wrap_for(&key, with, &self.trust, &bind));

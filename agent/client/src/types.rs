@@ -110,7 +110,7 @@ pub struct AdoptAnswer {
 
 /// The answer to `POST /v1/node/upgrade`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Upgrading {
+pub struct UpgradeResponse {
     /// By what the node says later that it runs this image.
     pub image: String,
     /// Its boot counter now.
@@ -220,7 +220,7 @@ pub struct AppDetail {
 
 /// `POST /v1/records`: the answer. The request's body is a signed record of the map: what an operator decides.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Accepted {
+pub struct SubmitResponse {
     /// The revision that is now in the map.
     pub rev: u64,
     /// The node that took it.
@@ -264,7 +264,7 @@ pub struct Change {
 /// `POST /v1/images/restore` with an image record: whether the node has all of the image.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Restored {
+pub struct RestoreResponse {
     /// Blobs that it lacks: where each is sent by `PUT`. Ask again then.
     pub missing: Vec<String>,
 }
@@ -282,7 +282,7 @@ pub struct Why {
 /// What a node found as it read its copy of an image again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Verified {
+pub struct VerifyResponse {
     pub node: String,
     /// What is not as its digest says; none: all is.
     pub damaged: Vec<String>,
@@ -349,13 +349,13 @@ pub struct Status {
     /// Packet counters of the overlay.
     pub overlay: BTreeMap<String, u64>,
     /// What the world reaches by this node.
-    pub published: Vec<Published>,
+    pub published: Vec<PublishedPort>,
 }
 
 /// A port of a node that leads to an app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Published {
+pub struct PublishedPort {
     /// `80/tcp`.
     pub port: String,
     /// The one address of the node that has it; empty for each.
@@ -529,7 +529,7 @@ pub struct Exec {
 /// `GET /v1/ended/NAMESPACE/POD`, of one node: a replica that is gone and whose logs are kept there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ended {
+pub struct TerminatedPod {
     /// The id of its claim.
     pub claim: String,
     /// When it ended, milliseconds since 1970.
@@ -610,12 +610,12 @@ pub struct Volume {
     pub since_ms: u64,
     /// The last copy of each of its volumes that was made from here; all of them together by an empty name.
     #[serde(default)]
-    pub copied: std::collections::BTreeMap<String, Copied>,
+    pub copied: std::collections::BTreeMap<String, VolumeCopy>,
 }
 
 /// A copy of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copied {
+pub struct VolumeCopy {
     /// When it was made, milliseconds since 1970.
     pub at_ms: u64,
     /// A node, or a directory of the host.
@@ -720,7 +720,7 @@ pub struct NetPeer {
 
 /// How far a blob is: the answer with status 202.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Coming {
+pub struct BlobProgress {
     /// Bytes that have come from the registry.
     pub come_bytes: u64,
     /// Another node that is to be asked instead: who asked before, and has it or gets it.

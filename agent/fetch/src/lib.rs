@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::paths;
-use client::types::{Coming, Link};
+use client::types::{BlobProgress, Link};
 use client::{Endpoint, empty};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -26,7 +26,7 @@ use rustls::ClientConfig;
 use storage::reserve;
 
 use crate::pull::{Failure, Progress, Puller, rank};
-use crate::registry::known::Known;
+use crate::registry::known::RegistryAccess;
 
 /// A peer that sends nothing for this long is given up.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -54,12 +54,12 @@ pub struct Order {
     /// Living nodes that may ask its registry; this one has no address. Empty for an image without one.
     pub pullers: Vec<(String, Option<SocketAddr>)>,
     /// What the flock knows of its registry.
-    pub known: Known,
+    pub known: RegistryAccess,
 }
 
 /// What became of an order.
 #[derive(Clone, Debug)]
-pub struct Fetched {
+pub struct FetchResult {
     /// The image's manifest digest.
     pub digest: String,
     /// Its bytes were received from others; 0 if all of it was here.
@@ -91,7 +91,7 @@ impl Fetcher {
     }
 
     /// Gets one image; returns when all of it is here and linked, or nobody could give it.
-    pub fn run(&self, order: &Order) -> Fetched {
+    pub fn run(&self, order: &Order) -> FetchResult {
         let digest = order.record.manifest_digest.to_string();
         let missing = self.store.missing(&order.record);
         // What is all here takes no more room.
@@ -102,13 +102,13 @@ impl Fetcher {
             )
         {
             let result = Err(format!("image {}: {lacks}", order.record.reference));
-            return Fetched { digest, received_bytes: 0, lacks_bytes: lacks.bytes(), result };
+            return FetchResult { digest, received_bytes: 0, lacks_bytes: lacks.bytes(), result };
         }
         let received = AtomicU64::new(0);
         let result = self.fetch(order, &received);
         // What connections and their keys took is not held until the next image comes.
         imagefs::give_memory_back();
-        Fetched { digest, received_bytes: received.into_inner(), lacks_bytes: 0, result }
+        FetchResult { digest, received_bytes: received.into_inner(), lacks_bytes: 0, result }
     }
 
     fn fetch(&self, order: &Order, received: &AtomicU64) -> Result<String, String> {
@@ -347,7 +347,7 @@ impl Fetcher {
 }
 
 /// What a node says that does not send a blob now.
-async fn coming(response: Response<Incoming>) -> Result<Coming, String> {
+async fn coming(response: Response<Incoming>) -> Result<BlobProgress, String> {
     let bytes = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_default())
 }

@@ -21,7 +21,7 @@ use imagefs::{BlobKind, BlobRef, Digest, ImageRecord, Remote, Store};
 use tokio::sync::watch;
 
 use crate::refusals::{Refusals, Versions};
-use crate::registry::known::Known;
+use crate::registry::known::RegistryAccess;
 use crate::registry::{Blob, Client, Fault, Settings};
 
 /// Blobs that one node gets at once; more wait.
@@ -70,7 +70,7 @@ pub fn rank<T>(blob: &Digest, mut nodes: Vec<(String, T)>) -> Vec<(String, T)> {
 struct Job {
     record: ImageRecord,
     blob: BlobRef,
-    known: Known,
+    known: RegistryAccess,
     progress: watch::Sender<Progress>,
 }
 
@@ -119,7 +119,7 @@ impl Puller {
     }
 
     /// A client for what the flock knows now.
-    fn way(&self, known: &Known) -> Arc<Way> {
+    fn way(&self, known: &RegistryAccess) -> Arc<Way> {
         let versions = known.versions();
         let last = self.lock().client.clone();
         if let Some(last) = last.filter(|last| last.versions == versions) {
@@ -137,7 +137,7 @@ impl Puller {
         self: &Arc<Self>,
         record: &ImageRecord,
         blob: BlobRef,
-        known: &Known,
+        known: &RegistryAccess,
     ) -> watch::Receiver<Progress> {
         let mut state = self.lock();
         if let Some(flight) = state.flights.get(&blob.digest)

@@ -42,7 +42,7 @@ pub use files::{make_private_dir, read, read_text, write_public, write_secret};
 
 /// The clock of all that is signed.
 pub use gossip::driver::wall_ms;
-pub use operator::{OperatorKey, Signed};
+pub use operator::{OperatorKey, SignedOrder};
 
 /// The DNS suffix of node certificates.
 pub const NODE_SUFFIX: &str = ".node.quelea";

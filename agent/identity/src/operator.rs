@@ -19,7 +19,7 @@ const VERSION: u8 = 1;
 
 /// Bytes signed by an operator for one purpose: an order to one machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Signed {
+pub struct SignedOrder {
     payload: Vec<u8>,
     key: [u8; 32],
     signature: Vec<u8>,
@@ -115,13 +115,13 @@ impl OperatorKey {
     }
 
     /// Signs bytes for one purpose; `domain` keeps the purposes apart.
-    pub fn sign_for(&self, domain: &[u8], payload: Vec<u8>) -> Signed {
+    pub fn sign_for(&self, domain: &[u8], payload: Vec<u8>) -> SignedOrder {
         let signature = self.pair.sign(&[domain, &payload].concat()).as_ref().to_vec();
-        Signed { payload, key: self.public_key(), signature }
+        SignedOrder { payload, key: self.public_key(), signature }
     }
 }
 
-impl Signed {
+impl SignedOrder {
     /// The bytes that one of the flock's operators signed for this purpose, and that operator's name.
     pub fn open_for<'a>(
         &self,
@@ -150,7 +150,7 @@ impl Signed {
         Ok(bytes)
     }
 
-    /// Reads what [`Signed::to_bytes`] wrote; nothing in it is verified yet.
+    /// Reads what [`SignedOrder::to_bytes`] wrote; nothing in it is verified yet.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
         let malformed = |reason: String| Error::Malformed { what: "order", reason };
         match bytes.split_first() {

@@ -13,7 +13,7 @@ use containers::sys::{self, Strings};
 use ingress::control::{self, Control};
 use ingress::wire::Setup;
 use netshim::listening::in_use;
-use netshim::nft::Published;
+use netshim::nft::PortMapping;
 
 /// Its name in `ps`, and its role.
 const WORDS: [&str; 2] = ["quelea-ingress", "ingress"];
@@ -135,8 +135,13 @@ fn open_cgroup(path: &Path) -> io::Result<File> {
 }
 
 fn why_closed(port: u16, error: &io::Error) -> String {
-    let asked =
-        Published { tcp: true, port, end_port: port, address: None, to: ([0, 0, 0, 0].into(), 0) };
+    let asked = PortMapping {
+        tcp: true,
+        port,
+        end_port: port,
+        address: None,
+        to: ([0, 0, 0, 0].into(), 0),
+    };
     match in_use(&[asked]).first() {
         Some(one) if error.kind() == io::ErrorKind::AddrInUse => {
             format!("{port}/tcp is used by {} of this machine", one.by)

@@ -20,7 +20,7 @@ const BYTES_MAX: u64 = 64 << 20;
 
 /// A pod that has ended and whose logs are here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct TerminatedPod {
     pub claim: String,
     /// `NAMESPACE/APP.SLOT`.
     pub name: String,
@@ -77,9 +77,9 @@ pub fn tidy(run: &Path, logs: &Path) {
 
 /// All that are kept, the last to end first.
 #[must_use]
-pub fn list(run: &Path, logs: &Path) -> Vec<Ended> {
+pub fn list(run: &Path, logs: &Path) -> Vec<TerminatedPod> {
     let own = directories(logs).filter(|own| !is_live(run, own));
-    let mut all: Vec<Ended> =
+    let mut all: Vec<TerminatedPod> =
         own.chain(directories(&in_run(run))).filter_map(|own| read(&own)).collect();
     all.sort_by(|a, b| (b.ended_ms, &b.claim).cmp(&(a.ended_ms, &a.claim)));
     all
@@ -96,7 +96,7 @@ pub(crate) fn is_live(run: &Path, own: &Path) -> bool {
     std::fs::symlink_metadata(run.join("pods").join(claim).join("logs")).is_ok()
 }
 
-fn read(own: &Path) -> Option<Ended> {
+fn read(own: &Path) -> Option<TerminatedPod> {
     let kept = own.join(CHECKPOINT_NAME);
     let PodCheckpoint { record, containers, .. } =
         serde_json::from_slice(&std::fs::read(&kept).ok()?).ok()?;
@@ -107,7 +107,7 @@ fn read(own: &Path) -> Option<Ended> {
     let times = files.map(|file| file.metadata()).chain([std::fs::metadata(own)]);
     let last = times.filter_map(|seen| seen.ok()?.modified().ok()).max().unwrap_or(UNIX_EPOCH);
     let since = SystemTime::duration_since(&last, UNIX_EPOCH).unwrap_or_default();
-    (bytes > 0).then_some(Ended {
+    (bytes > 0).then_some(TerminatedPod {
         claim: own.file_name()?.to_str()?.to_owned(),
         name: format!("{}/{}", record.namespace, record.pod_name()),
         containers,
@@ -123,7 +123,7 @@ fn bytes_of(dir: &Path) -> u64 {
 }
 
 /// What goes: all that is beyond the bounds, the newest being looked at first.
-fn surplus(all: &[Ended]) -> Vec<&Ended> {
+fn surplus(all: &[TerminatedPod]) -> Vec<&TerminatedPod> {
     let mut slots: BTreeMap<&str, usize> = BTreeMap::new();
     let (mut bytes, mut pods) = (0_u64, 0);
     let mut gone = Vec::new();
@@ -145,10 +145,10 @@ fn surplus(all: &[Ended]) -> Vec<&Ended> {
 pub(crate) mod tests {
     use super::*;
 
-    fn ended(name: &str, ended_ms: u64, bytes: u64) -> Ended {
+    fn ended(name: &str, ended_ms: u64, bytes: u64) -> TerminatedPod {
         let claim = format!("{name}-{ended_ms}");
         let (containers, logs) = (Vec::new(), PathBuf::new());
-        Ended { claim, name: name.into(), containers, ended_ms, bytes, logs }
+        TerminatedPod { claim, name: name.into(), containers, ended_ms, bytes, logs }
     }
 
     /// What is kept of a pod of the namespace `shop`.
@@ -189,7 +189,7 @@ pub(crate) mod tests {
         ];
         let gone: Vec<u64> = surplus(&all).iter().map(|e| e.ended_ms).collect();
         assert_eq!(gone, [7, 4]);
-        let many: Vec<Ended> =
+        let many: Vec<TerminatedPod> =
             (0..PODS_MAX as u64 + 5).map(|n| ended(&n.to_string(), n, 1)).collect();
         assert_eq!(surplus(&many).len(), 5);
     }

@@ -41,7 +41,7 @@ pub struct GrantsFile {
 
 /// What is granted, what the node tells of it, and what of it is not there.
 #[derive(Debug, Default)]
-pub struct Opened {
+pub struct HostGrants {
     /// For the pods' plans.
     pub grants: Grants,
     /// For the node's record.
@@ -77,8 +77,8 @@ impl GrantsFile {
 
     /// Looks at the machine and compiles the filters.
     #[must_use]
-    pub fn open(&self, cgroups: Option<&Cgroups>) -> Opened {
-        let mut opened = Opened::default();
+    pub fn open(&self, cgroups: Option<&Cgroups>) -> HostGrants {
+        let mut opened = HostGrants::default();
         for controller in cgroups.iter().flat_map(|c| &c.controllers) {
             opened.features.insert(format!("cgroup.{controller}"), 1);
         }
@@ -101,7 +101,7 @@ impl GrantsFile {
         opened
     }
 
-    fn host_paths(&self, opened: &mut Opened) {
+    fn host_paths(&self, opened: &mut HostGrants) {
         for path in &self.host_paths {
             if path.is_dir() {
                 let text = path.display().to_string();
@@ -115,7 +115,7 @@ impl GrantsFile {
         }
     }
 
-    fn devices(&self, opened: &mut Opened) {
+    fn devices(&self, opened: &mut HostGrants) {
         for (name, paths) in &self.devices {
             if let Some(missing) = paths.iter().find(|p| !p.exists()) {
                 let missing = missing.display();
@@ -137,7 +137,7 @@ impl GrantsFile {
         }
     }
 
-    fn host_tools(&self, opened: &mut Opened) {
+    fn host_tools(&self, opened: &mut HostGrants) {
         let mut there = Vec::new();
         for path in &self.host_tools {
             let Ok(metadata) = std::fs::metadata(path) else {
@@ -159,7 +159,7 @@ impl GrantsFile {
         }
     }
 
-    fn filters(&self, opened: &mut Opened) {
+    fn filters(&self, opened: &mut HostGrants) {
         for (name, path) in &self.seccomp {
             let compiled = std::fs::read_to_string(path)
                 .map_err(|e| e.to_string())

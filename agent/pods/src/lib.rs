@@ -23,7 +23,7 @@ pub mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sched::Observed;
+use sched::PodObservation;
 
 /// A shim that has not stopped its pod this long after its grace is torn down by force, in microseconds.
 pub const STOP_LATE_US: u64 = 5_000_000;
@@ -158,7 +158,7 @@ pub enum Action {
     },
     Observe {
         claim: String,
-        observed: Observed,
+        observed: PodObservation,
     },
 }
 
@@ -267,7 +267,7 @@ impl Pods {
             Input::Running { claim, ready } => {
                 if let Some(pod) = self.up(&claim) {
                     pod.ran = true;
-                    let observed = Observed::Running { ip: pod.ip.clone(), ready };
+                    let observed = PodObservation::Running { ip: pod.ip.clone(), ready };
                     out.push(Action::Observe { claim, observed });
                 }
             }
@@ -276,7 +276,7 @@ impl Pods {
                     pod.restarts = pod.restarts.saturating_add(restarts.into());
                     pod.last_end.clone_from(&reason);
                     let restarts = pod.restarts;
-                    let observed = Observed::Exited { code, signal, oom, restarts, reason };
+                    let observed = PodObservation::Exited { code, signal, oom, restarts, reason };
                     out.push(Action::Observe { claim, observed });
                 }
             }
@@ -321,8 +321,8 @@ impl Pods {
             }
         }
         let observed = match phase {
-            Phase::Fetching => Observed::Pulling,
-            _ => Observed::Starting { ip: ip.clone() },
+            Phase::Fetching => PodObservation::Pulling,
+            _ => PodObservation::Starting { ip: ip.clone() },
         };
         out.push(Action::Observe { claim: claim.clone(), observed });
         if matches!(phase, Phase::Preparing) {
@@ -345,7 +345,7 @@ impl Pods {
         pod.restarts = restarts;
         pod.ran = true;
         self.pods.insert(claim.clone(), pod);
-        out.push(Action::Observe { claim, observed: Observed::Running { ip, ready } });
+        out.push(Action::Observe { claim, observed: PodObservation::Running { ip, ready } });
     }
 
     fn fetched(&mut self, digest: &str, result: Result<(), String>, out: &mut Vec<Action>) {
@@ -371,7 +371,7 @@ impl Pods {
                 }
                 Ok(()) if pod.images.iter().all(|image| self.here.contains(image)) => {
                     pod.phase = Phase::Preparing;
-                    let observed = Observed::Starting { ip: pod.ip.clone() };
+                    let observed = PodObservation::Starting { ip: pod.ip.clone() };
                     out.push(Action::Observe { claim: claim.clone(), observed });
                     out.push(Action::Prepare { claim: claim.clone() });
                 }
@@ -414,7 +414,7 @@ impl Pods {
         out: &mut Vec<Action>,
     ) {
         let Some(pod) = self.pods.get_mut(&claim) else {
-            out.push(Action::Observe { claim, observed: Observed::Gone });
+            out.push(Action::Observe { claim, observed: PodObservation::Gone });
             return;
         };
         match pod.phase {
@@ -464,13 +464,13 @@ impl Pods {
         let observed = match &pod.failure {
             Some(failure) if pod.stop.is_none() => {
                 let Failure { reason, retryable } = failure.clone();
-                Observed::Failed { reason, retryable }
+                PodObservation::Failed { reason, retryable }
             }
             _ => match pod.over {
                 Some(ok) if pod.stop.is_none() => {
-                    Observed::Over { ok, reason: pod.last_end.clone() }
+                    PodObservation::Over { ok, reason: pod.last_end.clone() }
                 }
-                _ => Observed::Gone,
+                _ => PodObservation::Gone,
             },
         };
         self.pods.remove(&claim);

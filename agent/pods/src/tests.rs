@@ -25,7 +25,7 @@ fn prepared() -> Input {
     Input::Prepared { claim: CLAIM.into(), result: Ok(()) }
 }
 
-fn observed(actions: &[Action]) -> Vec<&Observed> {
+fn observed(actions: &[Action]) -> Vec<&PodObservation> {
     let observed = actions.iter().filter_map(|action| match action {
         Action::Observe { observed, .. } => Some(observed),
         _ => None,
@@ -56,7 +56,7 @@ fn a_stop_while_preparing_is_kept_until_the_shim_can_hear_it() {
     let actions = step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
     assert_eq!(actions, [Action::Teardown { claim: CLAIM.into() }]);
     let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
-    assert_eq!(observed(&actions), [&Observed::Gone]);
+    assert_eq!(observed(&actions), [&PodObservation::Gone]);
     assert_eq!(pods.claims().count(), 0);
 }
 
@@ -71,14 +71,14 @@ fn a_container_that_cannot_run_is_torn_down_and_reported() {
     step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
     let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
     let reason = "no such program".to_owned();
-    assert_eq!(observed(&actions), [&Observed::Failed { reason, retryable: false }]);
+    assert_eq!(observed(&actions), [&PodObservation::Failed { reason, retryable: false }]);
 }
 
 #[test]
 fn a_pod_that_ended_for_good_says_so_unless_it_was_told_to() {
     for (told, expected) in [
-        (false, Observed::Over { ok: false, reason: "exited with code 3".into() }),
-        (true, Observed::Gone),
+        (false, PodObservation::Over { ok: false, reason: "exited with code 3".into() }),
+        (true, PodObservation::Gone),
     ] {
         let mut pods = Pods::new();
         step(&mut pods, start(&[]));
@@ -87,7 +87,7 @@ fn a_pod_that_ended_for_good_says_so_unless_it_was_told_to() {
         let (claim, restarts, code) = (CLAIM.into(), false, Some(3));
         let exited = Input::Exited { claim, restarts, code, signal: None, oom: false, reason };
         let actions = step(&mut pods, exited);
-        let Observed::Exited { restarts, .. } = observed(&actions)[0] else {
+        let PodObservation::Exited { restarts, .. } = observed(&actions)[0] else {
             panic!("{actions:?}")
         };
         assert_eq!(*restarts, 0, "it ran once");
@@ -162,8 +162,8 @@ fn a_pod_that_ran_and_ended_is_not_born_again() {
         observed(&actions)[0].clone()
     };
     let reason = "the pod ended: container c exited with code 0".to_owned();
-    assert_eq!(ended(true), Observed::Failed { reason: reason.clone(), retryable: false });
-    assert_eq!(ended(false), Observed::Failed { reason, retryable: true });
+    assert_eq!(ended(true), PodObservation::Failed { reason: reason.clone(), retryable: false });
+    assert_eq!(ended(false), PodObservation::Failed { reason, retryable: true });
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn remains_are_torn_down_once_and_say_why() {
     assert_eq!(step(&mut pods, Input::Remains { claim: CLAIM.into(), failure: None }), []);
     let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
     let reason = "cut off".to_owned();
-    assert_eq!(observed(&actions), [&Observed::Failed { reason, retryable: true }]);
+    assert_eq!(observed(&actions), [&PodObservation::Failed { reason, retryable: true }]);
 }
 
 #[test]
@@ -195,13 +195,13 @@ fn a_teardown_that_finds_no_room_is_tried_until_it_does() {
         assert_eq!(out, [Action::Teardown { claim: CLAIM.into() }]);
     }
     let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
-    assert!(matches!(observed(&actions)[..], [Observed::Failed { .. }]));
+    assert!(matches!(observed(&actions)[..], [PodObservation::Failed { .. }]));
 }
 
 #[test]
 fn a_stop_of_what_is_not_there_is_answered() {
     let actions = step(&mut Pods::new(), stop());
-    assert_eq!(observed(&actions), [&Observed::Gone]);
+    assert_eq!(observed(&actions), [&PodObservation::Gone]);
 }
 
 fn inputs() -> impl Strategy<Value = Input> {
@@ -278,6 +278,6 @@ proptest! {
             }
         }
         prop_assert_eq!(pods.claims().count(), 0);
-        prop_assert_eq!(ended.last(), Some(&Observed::Gone));
+        prop_assert_eq!(ended.last(), Some(&PodObservation::Gone));
     }
 }

@@ -35,7 +35,7 @@ const VARIABLE_BYTES_MAX: usize = (128 << 10) - 2;
 #[derive(Clone, Debug)]
 pub struct Value {
     pub container: String,
-    pub given: spec::Given,
+    pub given: spec::ValueMount,
     /// `x/` or `c/`.
     pub record: Record,
     /// Wrapped keys beyond the record's room.
@@ -192,7 +192,7 @@ pub fn remove(pod: &Path) -> std::io::Result<()> {
 }
 
 /// Writes a file beside its target and renames it over.
-fn put(path: &Path, given: &spec::Given, owner: u32, bytes: &[u8]) -> std::io::Result<()> {
+fn put(path: &Path, given: &spec::ValueMount, owner: u32, bytes: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;
     let new = dir.join(format!(".{}.new", given.name));
@@ -213,7 +213,8 @@ mod tests {
     fn value(container: &str, key: &str, path: Option<&str>) -> Value {
         let name = key.rsplit('/').next().unwrap().to_owned();
         let path = path.map(str::to_owned);
-        let given = spec::Given { name, path, env: None, mode: 0o444, owner: (0, 0), reload: None };
+        let given =
+            spec::ValueMount { name, path, env: None, mode: 0o444, owner: (0, 0), reload: None };
         let record = Record::new(key, 1, 1, "alice".into(), 0, Some(b"x".as_slice().into()));
         Value { container: container.into(), given, record, pages: vec![], holders: vec![] }
     }
@@ -248,7 +249,7 @@ mod tests {
         assert_eq!(old.metadata().unwrap().len(), 18, "who reads the old one has all of it");
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing beside it");
         // Of a pod that sees files as they are on the machine.
-        let given = spec::Given { owner: (70, 80), ..given };
+        let given = spec::ValueMount { owner: (70, 80), ..given };
         put(&dir.join("nginx"), &given, 1 << 16, b"new\n").unwrap();
         let there = fs::metadata(dir.join("nginx")).unwrap();
         assert_eq!((there.uid(), there.gid()), (65_606, 65_616));

@@ -1,6 +1,6 @@
 //! The worker thread: what takes milliseconds and would hold up gossip: mounts, namespaces, shims, small files.
 //!
-//! Jobs run one after the other in the order given; each answers with a [`Done`].
+//! Jobs run one after the other in the order given; each answers with a [`JobResult`].
 
 use std::fs;
 use std::os::fd::AsFd as _;
@@ -17,7 +17,7 @@ use imagefs::{Digest, Image, ImageRecord, Mounts, Store, Upper};
 use netshim::listening::InUse;
 use netshim::podnet::{self, HostNetwork, PodConfig};
 use netshim::{Overlay, nft};
-use storage::disk::{self, Bounding};
+use storage::disk::{self, QuotaMode};
 use storage::reserve;
 use storage::volumes::{self, Owner};
 
@@ -57,11 +57,11 @@ pub enum Job {
         /// Where its packets went, and its address there.
         network: Option<(Arc<Overlay>, std::net::Ipv4Addr)>,
     },
-    /// Write new versions of a pod's secrets and configs; answer with [`Done::Given`].
+    /// Write new versions of a pod's secrets and configs; answer with [`JobResult::Given`].
     Give { claim: String, dir: PathBuf, values: Vec<Value> },
-    /// Look through the images; answer with [`Done::Surveyed`].
+    /// Look through the images; answer with [`JobResult::Surveyed`].
     Survey,
-    /// Remove images; answer with [`Done::Collected`].
+    /// Remove images; answer with [`JobResult::Collected`].
     Collect {
         /// Manifest digests of what goes.
         digests: Vec<String>,
@@ -70,18 +70,18 @@ pub enum Job {
     },
     /// Note that images are used until now.
     Used { digests: Vec<String> },
-    /// Replace what pods are told of their peers; answer with [`Done::Told`].
+    /// Replace what pods are told of their peers; answer with [`JobResult::Told`].
     Tell {
         /// Claims, the files and their new texts.
         files: Vec<(String, PathBuf, Text)>,
     },
     /// Have the host's firewall lead these ports to apps, and no others, but for those that programs of the machine have; answer with
-    /// [`Done::Published`].
-    Publish(Vec<nft::Published>),
+    /// [`JobResult::Published`].
+    Publish(Vec<nft::PortMapping>),
 }
 
 /// What became of a job.
-pub enum Done {
+pub enum JobResult {
     /// [`Job::Prepare`].
     Prepared {
         claim: String,
@@ -107,7 +107,7 @@ pub enum Done {
     /// [`Job::Collect`]: bytes given back.
     Collected(Result<u64, String>),
     /// What the containers' layers hold; the answer to no job, as it comes from a thread of its own.
-    Measured(storage::disk::Seen),
+    Measured(storage::disk::UsageScan),
     /// [`Job::Tell`].
     Told {
         /// Claims whose files could not be written.
@@ -135,7 +135,7 @@ pub struct Worker {
     mounts: Mounts,
     cgroup: Option<NodeCgroup>,
     upper: PathBuf,
-    bounding: Bounding,
+    bounding: QuotaMode,
     zygote: Zygote,
     opener: Arc<Opener>,
     host: Arc<HostNetwork>,
@@ -157,31 +157,31 @@ impl Worker {
     }
 
     /// How containers' layers are bounded here.
-    pub fn bounding(&self) -> &Bounding {
+    pub fn bounding(&self) -> &QuotaMode {
         &self.bounding
     }
 
     /// Does one job; `None` where nobody waits for the answer.
-    pub fn run(&mut self, job: Job) -> Option<Done> {
+    pub fn run(&mut self, job: Job) -> Option<JobResult> {
         match job {
             Job::Prepare { plan, overlay, peers } => {
                 let claim = plan.claim.id.clone();
                 let mut conditions = Vec::new();
                 let result = self.prepare((&plan, &peers), &overlay, &mut conditions);
-                Some(Done::Prepared { claim, result, conditions })
+                Some(JobResult::Prepared { claim, result, conditions })
             }
             Job::Teardown { claim, dir, network } => {
                 let left = self.teardown(&claim, &dir, network);
-                Some(Done::Torn { claim, left })
+                Some(JobResult::Torn { claim, left })
             }
             Job::Give { claim, dir, values } => {
                 let signals = self.give(&dir, &values);
-                Some(Done::Given { claim, signals })
+                Some(JobResult::Given { claim, signals })
             }
-            Job::Survey => Some(Done::Surveyed(self.survey().map_err(|e| e.to_string()))),
+            Job::Survey => Some(JobResult::Surveyed(self.survey().map_err(|e| e.to_string()))),
             Job::Collect { digests, keep } => {
                 let result = self.collect(&digests, &keep);
-                Some(Done::Collected(result.map_err(|e| e.to_string())))
+                Some(JobResult::Collected(result.map_err(|e| e.to_string())))
             }
             Job::Used { digests } => {
                 for digest in digests.iter().filter_map(|d| Digest::from_str(d).ok()) {
@@ -191,10 +191,10 @@ impl Worker {
                 }
                 None
             }
-            Job::Tell { files } => Some(Done::Told { failed: tell(&files) }),
-            Job::Publish(ports) => {
-                Some(Done::Published(self.host.publish(&ports).map_err(|error| error.to_string())))
-            }
+            Job::Tell { files } => Some(JobResult::Told { failed: tell(&files) }),
+            Job::Publish(ports) => Some(JobResult::Published(
+                self.host.publish(&ports).map_err(|error| error.to_string()),
+            )),
         }
     }
 
@@ -309,7 +309,7 @@ impl Worker {
         reserve::check(&self.upper, 0)
             .map_err(|lacks| format!("container {}: no room to write: {lacks}", container.name))?;
         let dir = self.upper.join(&plan.claim.id).join(&container.name);
-        let bounded = self.bounding == Bounding::Quota;
+        let bounded = self.bounding == QuotaMode::Quota;
         let quota = bounded.then(|| disk::layer_quota(plan.slot, at, size_bytes));
         Ok(Upper::Disk { dir, quota })
     }

@@ -199,7 +199,7 @@ impl fmt::Display for Circle {
 }
 
 sched::tagged! {
-    /// A value's data key, wrapped for some of its readers: a part of [`Sealed`], a page of its own, or what a holder sends to a newcomer.
+    /// A value's data key, wrapped for some of its readers: a part of [`SealedValue`], a page of its own, or what a holder sends to a newcomer.
     pub struct WrappedKeys("wrapped keys", max crate::chunks::BODY_MAX_BYTES) {
         /// X25519 public key, made for these readers.
         1 => ephemeral: Vec<u8>,
@@ -277,7 +277,7 @@ impl Envelope {
 
 sched::tagged! {
     /// A sealed value as the map holds it. Who signed the record stands beside it.
-    pub struct Sealed("sealed value", max crate::chunks::BODY_MAX_BYTES) {
+    pub struct SealedValue("sealed value", max crate::chunks::BODY_MAX_BYTES) {
         /// Of the first form: which nodes may read it.
         1 => circle: Circle,
         /// Of the first form: the data key for the readers that have room here.
@@ -303,9 +303,9 @@ impl DataKey {
 }
 
 /// An opened value. Wiped when dropped, and nothing prints it.
-pub struct Opened(Zeroizing<Vec<u8>>);
+pub struct Plaintext(Zeroizing<Vec<u8>>);
 
-impl Opened {
+impl Plaintext {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -322,7 +322,7 @@ pub fn seal(
     circle: Circle,
     readers: &[Reader],
     bind: &Bind<'_>,
-) -> Result<(Sealed, Vec<WrappedKeys>), SealError> {
+) -> Result<(SealedValue, Vec<WrappedKeys>), SealError> {
     if value.len() > VALUE_BYTES_MAX {
         return Err(SealError::TooLong { bytes: value.len() });
     }
@@ -333,7 +333,7 @@ pub fn seal(
     let (mut sealed, pages) = if value.len() > PLAIN_BYTES_MAX {
         let keys = WrappedKeys::new(&key, &readers, bind)?;
         let envelope = Envelope::new(&circle, &keys).encode();
-        (Sealed { envelope, ..Sealed::default() }, vec![])
+        (SealedValue { envelope, ..SealedValue::default() }, vec![])
     } else {
         plain(value, circle, &readers, &key, bind)?
     };
@@ -357,8 +357,8 @@ fn plain(
     readers: &[Reader],
     key: &DataKey,
     bind: &Bind<'_>,
-) -> Result<(Sealed, Vec<WrappedKeys>), SealError> {
-    let mut sealed = Sealed { circle, ..Sealed::default() };
+) -> Result<(SealedValue, Vec<WrappedKeys>), SealError> {
+    let mut sealed = SealedValue { circle, ..SealedValue::default() };
     let used = sealed.encode().len() + value.len() + hpke::TAG_BYTES + FRAME_BYTES;
     let room = gossip::BODY_MAX_BYTES
         .checked_sub(used)
@@ -373,7 +373,7 @@ fn plain(
     Ok((sealed, pages))
 }
 
-impl Sealed {
+impl SealedValue {
     /// All that is authenticated with the value.
     fn bound(&self, bind: &Bind<'_>) -> Vec<u8> {
         let bound = if self.envelope.is_empty() {
@@ -412,7 +412,7 @@ impl Sealed {
         pages: &[WrappedKeys],
         me: &SealingSecret,
         bind: &Bind<'_>,
-    ) -> Result<Opened, SealError> {
+    ) -> Result<Plaintext, SealError> {
         self.open_with(&self.data_key(pages, me, bind)?, bind)
     }
 
@@ -438,17 +438,17 @@ impl Sealed {
     ///
     /// # Errors
     /// [`SealError::Altered`].
-    pub fn open_with(&self, key: &DataKey, bind: &Bind<'_>) -> Result<Opened, SealError> {
+    pub fn open_with(&self, key: &DataKey, bind: &Bind<'_>) -> Result<Plaintext, SealError> {
         let (cipher, nonce) = key.cipher();
         let mut bytes = Zeroizing::new(self.ciphertext.clone());
         let opened = cipher.open_in_place(nonce, Aad::from(self.bound(bind)), &mut bytes);
         let len = opened.map_err(|_| SealError::Altered { what: bind.to_string() })?.len();
         bytes.truncate(len);
-        Ok(Opened(bytes))
+        Ok(Plaintext(bytes))
     }
 
     /// Wraps the data key for a node that joined after the value was sealed, if it has a key record and the signed circle admits it. What comes out may travel over any
-    /// channel; [`Sealed::open`] takes it as a page.
+    /// channel; [`SealedValue::open`] takes it as a page.
     ///
     /// # Errors
     /// [`SealError::NoKey`], [`SealError::NotAdmitted`], [`SealError::BadKey`], [`SealError::Random`].

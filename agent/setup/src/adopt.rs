@@ -19,14 +19,14 @@ const KEPT: &str = "adopted";
 
 /// Where an adoption was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Adopted {
+pub struct AdoptionTarget {
     /// Beside `node.toml`, for this boot.
     pub dir: PathBuf,
     /// On the state disk, for later ones.
     pub disk: Option<PathBuf>,
 }
 
-impl Adopted {
+impl AdoptionTarget {
     /// Where that is and how long it lasts, for people. `in_memory`: the machine keeps nothing over a boot.
     #[must_use]
     pub fn words(&self, in_memory: bool) -> String {
@@ -51,7 +51,7 @@ pub fn adopt(
     file_path: &Path,
     flock: Option<&str>,
     disk: bool,
-) -> Result<Adopted, Error> {
+) -> Result<AdoptionTarget, Error> {
     let bad = |reason: String| Error::Malformed { what: "adoption", reason };
     let mut labels = file.labels.clone();
     labels.extend(given.labels.clone());
@@ -87,7 +87,7 @@ pub fn adopt(
     write_to(&file.credentials, file_path, &given.files, &text)?;
     forget_former(&file.state)?;
     let dir = file_path.parent().unwrap_or(Path::new("/")).to_owned();
-    Ok(Adopted { dir, disk: kept })
+    Ok(AdoptionTarget { dir, disk: kept })
 }
 
 /// Puts an adoption that is kept on the state disk over what the boot image brought. Whether there was one.

@@ -11,7 +11,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use identity::Error;
-use identity::{OperatorKey, Signed};
+use identity::{OperatorKey, SignedOrder};
 use initd::machine::cmdline::TRIAL_S;
 use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -99,7 +99,7 @@ impl Order {
         node: &str,
         operators: &'a [([u8; 32], String)],
     ) -> Result<(Self, &'a str), Error> {
-        let signed = Signed::from_bytes(signed)?;
+        let signed = SignedOrder::from_bytes(signed)?;
         let (payload, name) = signed.open_for(DOMAIN, operators)?;
         let order: Self = postcard::from_bytes(payload).map_err(|e| bad(e.to_string()))?;
         order.check()?;
@@ -136,7 +136,7 @@ enum State {
 }
 
 /// Takes the stream of a request in, in pieces of any size.
-pub struct Staging {
+pub struct UpgradeReceiver {
     dir: PathBuf,
     node: String,
     operators: Vec<([u8; 32], String)>,
@@ -170,7 +170,7 @@ impl Drop for Place {
 const INITRD: &str = "initrd";
 const NAMES: [&str; 2] = ["kernel", INITRD];
 
-impl Staging {
+impl UpgradeReceiver {
     /// Stages below `dir`, which is emptied. `running` is the kernel command line of now, `own` the directory of the files that
     /// make this machine the node that it is.
     pub fn new(
@@ -330,10 +330,10 @@ mod tests {
             Self { key, dir, operators }
         }
 
-        fn staging(&self) -> Staging {
+        fn staging(&self) -> UpgradeReceiver {
             let running = "console=ttyS0 quelea.image=old quelea.trial=9 initrd=x";
             let (dir, own) = (self.dir.join("kexec"), self.dir.join("own"));
-            Staging::new(&dir, "n1", &self.operators, running, &own)
+            UpgradeReceiver::new(&dir, "n1", &self.operators, running, &own)
         }
     }
 

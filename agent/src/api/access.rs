@@ -12,7 +12,7 @@ use identity::tls::{Caller, Peer};
 use records::{Grants, KeyRecord, Keyring, Verb};
 use setup::host;
 
-use super::server::{Refused, Shared};
+use super::server::{Refused, ServerState};
 
 /// What a call did, for the audit log; the extension of an answer whose call is not told by its path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Deed {
 
 /// Refuses certificates whose key counts no more: evicted nodes, removed operators, and whoever had the name before.
 pub(super) async fn known_keys(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -52,7 +52,7 @@ pub(super) async fn known_keys(
 
 /// Lets operators do what they are granted, and writes down what they changed.
 pub(super) async fn operators(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     mut request: Request,
     next: Next,
 ) -> Response {

@@ -12,12 +12,12 @@ use identity::tls::Caller;
 use serde::Deserialize;
 use setup::host;
 use storage::volumes::mark::{self, Real};
-use storage::volumes::retention::{History, Taken};
+use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 use storage::{disk, reserve};
 use tokio::sync::mpsc;
 
-use super::server::{Answer, Refused, Shared, small_body};
+use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::{ExpectFiles, TakeFiles};
 
 /// Pieces on their way between the network and the thread that writes.
@@ -25,7 +25,7 @@ const PIECES_MAX: usize = 8;
 /// Copies of one slot that another node may leave here.
 const KEEP_MAX: u32 = 100;
 
-pub(super) fn routes() -> axum::Router<Shared> {
+pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
         .route("/v1/files/{namespace}/{app}/{slot}/expect", post(expect))
         .route("/v1/files/{namespace}/{app}/{slot}/pass", put(pass))
@@ -73,7 +73,7 @@ fn failed(error: impl std::fmt::Display) -> Refused {
 
 /// A node that has the files of a slot wants to hand them over. Their history comes along; earlier builds send none.
 async fn expect(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(sent): Query<Sent>,
@@ -104,7 +104,7 @@ async fn expect(
 }
 
 async fn pass(
-    shared: State<Shared>,
+    shared: State<ServerState>,
     caller: Extension<Caller>,
     slot: Slot,
     sent: Query<Sent>,
@@ -115,7 +115,7 @@ async fn pass(
 
 /// After it all files are here, and on the disk.
 async fn last(
-    shared: State<Shared>,
+    shared: State<ServerState>,
     caller: Extension<Caller>,
     slot: Slot,
     sent: Query<Sent>,
@@ -125,7 +125,7 @@ async fn last(
 }
 
 async fn take_in(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(sent): Query<Sent>,
@@ -189,7 +189,7 @@ impl Read for Pieces {
 
 /// The files that came are this node's own from here on.
 async fn take(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(sent): Query<Sent>,
@@ -213,7 +213,7 @@ async fn take(
 
 /// The files that came are kept as a copy.
 async fn keep(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(sent): Query<Sent>,
@@ -224,7 +224,7 @@ async fn keep(
     let kept = tokio::task::spawn_blocking(move || {
         let keep = sent.keep.unwrap_or(mark::COPIES).clamp(1, KEEP_MAX) as usize;
         let Sent { volume, by_hand, bytes, .. } = sent;
-        let taken = Taken { volume, by_hand, bytes };
+        let taken = CopySource { volume, by_hand, bytes };
         mark::keep_copy(&Real, &places, sent.epoch, &from, host::wall_ms(), (taken, keep))?;
         volumes::sweep(&state)
     });

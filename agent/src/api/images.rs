@@ -8,18 +8,18 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Json, Response};
-use client::types::{Coming, Link};
+use client::types::{BlobProgress, Link};
 use fetch::chain::WORTH_BYTES;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use identity::tls::Caller;
-use imagefs::{Arriving, BlobKind, BlobRef};
+use imagefs::{BlobKind, BlobRef, PartialLayer};
 use records::Grants;
 use serde::Deserialize;
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::Node;
 use crate::node::command::{Imported, MakeRoom};
 
@@ -39,7 +39,7 @@ const BLOB_CHUNK_BYTES: usize = 256 * 1024;
 const NO_MORE_YET: Duration = Duration::from_millis(10);
 
 pub(super) async fn list(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<client::types::Image>> {
     let mut images = shared.core.list(Node::named_images_page).await?;
@@ -62,7 +62,7 @@ pub(super) struct Reference {
 }
 
 pub(super) async fn resolve(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(query): Query<Reference>,
 ) -> Answer<client::types::Image> {
@@ -81,9 +81,9 @@ pub(super) async fn resolve(
 
 /// Reads this node's copy of an image again.
 pub(super) async fn verify(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Query(query): Query<Reference>,
-) -> Answer<client::types::Verified> {
+) -> Answer<client::types::VerifyResponse> {
     let reference = query.reference.unwrap_or_default();
     let found = shared.core.read(move |node| node.resolve_image(&reference)).await?;
     let image = found.map_err(|(status, message)| Refused(status, message))?;
@@ -99,7 +99,7 @@ pub(super) async fn verify(
     let read = read.await.map_err(|error| Refused(500, format!("the reader ended: {error}")))?;
     let damaged = read.map_err(|error| Refused(404, error.to_string()))?;
     let damaged = damaged.iter().map(|blob| format!("{} {}", blob.kind, blob.digest)).collect();
-    Ok(Json(client::types::Verified { node: shared.name.to_string(), damaged }))
+    Ok(Json(client::types::VerifyResponse { node: shared.name.to_string(), damaged }))
 }
 
 #[derive(Deserialize)]
@@ -112,7 +112,7 @@ pub(super) struct Sent {
 
 /// Takes an OCI layout or a `docker save`, as a tar, into the store. The answer holds what an operator signs to give it a name.
 pub(super) async fn import(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Query(query): Query<Sent>,
     mut body: Body,
 ) -> Answer<client::types::Image> {
@@ -173,7 +173,7 @@ pub(super) async fn import(
 }
 
 /// Waits for room, which what nobody needs gives up meanwhile. Refuses what the disk has none for.
-pub(super) async fn room(shared: &Shared, wanted_bytes: u64) -> Result<(), Refused> {
+pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), Refused> {
     let check = || reserve::check(shared.store.root(), wanted_bytes);
     let Err(mut lacks) = check() else { return Ok(()) };
     shared.core.command(MakeRoom { bytes: lacks.bytes() }).await?;
@@ -217,7 +217,7 @@ pub(super) fn blob_ref(kind: &str, digest: &str, size_bytes: u64) -> Result<Blob
 }
 
 pub(super) async fn blob(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((kind, digest, size)): Path<(String, String, u64)>,
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
@@ -230,7 +230,7 @@ pub(super) async fn blob(
 
 /// Refuses what is part of no image that the caller may read.
 pub(super) async fn check_blob(
-    shared: &Shared,
+    shared: &ServerState,
     blob: &BlobRef,
     grants: Grants,
 ) -> Result<(), Refused> {
@@ -250,7 +250,7 @@ pub(super) struct Next {
 
 /// Sends a blob, or names the node that asked for it before: see [`fetch::chain`].
 pub(super) async fn hand_on(
-    shared: &Shared,
+    shared: &ServerState,
     blob: &BlobRef,
     caller: &Caller,
     next: &Next,
@@ -266,9 +266,8 @@ pub(super) async fn hand_on(
             let ask = chains.join(&blob.digest, link, Instant::now());
             drop(chains);
             if ask.is_some() {
-                return Ok(
-                    (StatusCode::ACCEPTED, Json(Coming { come_bytes: 0, ask })).into_response()
-                );
+                return Ok((StatusCode::ACCEPTED, Json(BlobProgress { come_bytes: 0, ask }))
+                    .into_response());
             }
         }
     }
@@ -276,7 +275,7 @@ pub(super) async fn hand_on(
 }
 
 /// Streams a blob of this node's store.
-pub(super) async fn send_blob(shared: &Shared, blob: &BlobRef) -> Result<Response, Refused> {
+pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Response, Refused> {
     let slot = shared.slots.clone().acquire_owned().await;
     let slot = slot.map_err(|_| Refused(503, "the agent is stopping".into()))?;
     let (mut file, length) = match shared.store.open_blob(blob) {
@@ -324,7 +323,7 @@ pub(super) async fn send_blob(shared: &Shared, blob: &BlobRef) -> Result<Respons
 }
 
 /// Sends a layer as it comes.
-fn send_arriving(arriving: &Arriving, sender: &mpsc::Sender<std::io::Result<Bytes>>) {
+fn send_arriving(arriving: &PartialLayer, sender: &mpsc::Sender<std::io::Result<Bytes>>) {
     let mut at = 0;
     while !sender.is_closed() {
         let mut chunk = vec![0; BLOB_CHUNK_BYTES];

@@ -14,7 +14,7 @@ use identity::tls::curl_pin;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::command::Admit;
 
 /// What a new machine runs: it gets `quelead` where that is not installed, and joins.
@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// A key record that is not on disk by then lets nobody in.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn router(shared: Shared) -> Router {
+pub(super) fn router(shared: ServerState) -> Router {
     Router::new()
         .route("/join/{ticket}", get(script).post(admit))
         .route("/join/{ticket}/quelead", get(quelead))
@@ -34,7 +34,7 @@ pub(super) fn router(shared: Shared) -> Router {
         .with_state(shared)
 }
 
-async fn check(shared: &Shared, ticket: String) -> Result<(), Refused> {
+async fn check(shared: &ServerState, ticket: String) -> Result<(), Refused> {
     let invited = shared.core.read(move |node| node.invited(&ticket).map(drop)).await?;
     invited.map_err(|(status, message)| Refused(status, message))
 }
@@ -50,7 +50,7 @@ fn refusal(message: &str) -> String {
 }
 
 async fn script(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path(ticket): Path<String>,
     headers: HeaderMap,
 ) -> Response {
@@ -83,7 +83,7 @@ async fn script(
 
 /// The program that this node runs.
 async fn quelead(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path(ticket): Path<String>,
 ) -> Result<Response, Refused> {
     check(&shared, ticket).await?;
@@ -111,7 +111,7 @@ async fn quelead(
     Ok(([(header::CONTENT_LENGTH, length.to_string())], streamed(receiver)).into_response())
 }
 
-async fn admit(State(shared): State<Shared>, Path(ticket): Path<String>) -> Answer<Admission> {
+async fn admit(State(shared): State<ServerState>, Path(ticket): Path<String>) -> Answer<Admission> {
     let admitted = shared.core.command(Admit { ticket }).await?;
     let (admission, durable) = admitted.map_err(|(status, message)| Refused(status, message))?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {

@@ -6,22 +6,22 @@ use axum::routing::get;
 use axum::{Json, body::Body};
 use identity::rotation::{Stand, Step};
 
-use super::server::{Answer, Refused, Shared, small_body};
+use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::TakeKeys;
 
 /// One step at a time: it is planned on the core thread, written by this one, and taken over on the core thread.
 static STEP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The calls, for operators.
-pub(super) fn routes() -> Router<Shared> {
+pub(super) fn routes() -> Router<ServerState> {
     Router::new().route("/v1/keys", get(stand).post(step))
 }
 
-async fn stand(State(shared): State<Shared>) -> Answer<Stand> {
+async fn stand(State(shared): State<ServerState>) -> Answer<Stand> {
     shared.core.read(|node| node.keys_view()).await.map(Json)
 }
 
-async fn step(State(shared): State<Shared>, body: Body) -> Answer<Stand> {
+async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
     let bytes = small_body(body).await?;
     // The error would show what was sent, and that holds a key.
     let step: Step = serde_json::from_slice(&bytes)

@@ -11,7 +11,7 @@ use netshim::names::lookup::{query, source};
 use serde::Deserialize;
 
 use super::pods::PodPath;
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::Node;
 
 #[derive(Deserialize)]
@@ -20,7 +20,7 @@ pub(super) struct Name {
 }
 
 pub(super) async fn lookup(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     Query(Name { name }): Query<Name>,
 ) -> Answer<Lookup> {

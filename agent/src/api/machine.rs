@@ -15,11 +15,11 @@ use client::types;
 use http_body_util::BodyExt as _;
 use records::Grants;
 use serde::de::DeserializeOwned;
-use setup::upgrade::Staging;
+use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
 use super::access::Deed;
-use super::server::{Answer, Refused, Shared, small_body};
+use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::Node;
 use crate::node::command::{AdoptMachine, EndMachine, Retry, SetAvailability, StartUpgrade};
 
@@ -32,7 +32,7 @@ const REFUSAL: Duration = Duration::from_millis(700);
 /// An upload that sends nothing for this long is given up.
 const SILENCE: Duration = Duration::from_secs(20);
 
-pub(super) fn routes() -> Router<Shared> {
+pub(super) fn routes() -> Router<ServerState> {
     Router::new()
         .route("/v1/nodes/{name}", get(node))
         .route("/v1/node/wish", put(wish))
@@ -53,7 +53,7 @@ fn refused((status, message): (u16, String)) -> Refused {
 }
 
 async fn node(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Path(name): Path<String>,
 ) -> Answer<types::Node> {
@@ -67,7 +67,7 @@ fn no_such_node(name: &str) -> Refused {
 }
 
 async fn wish(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<Deed>, Json<types::Wish>), Refused> {
     let wanted: types::Wish = read(body).await?;
@@ -77,7 +77,7 @@ async fn wish(
 }
 
 async fn power(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<Deed>, Json<types::PowerOrder>), Refused> {
     let order: types::PowerOrder = read(body).await?;
@@ -95,7 +95,7 @@ async fn unrefused(refusal: oneshot::Receiver<String>) -> Result<(), Refused> {
     }
 }
 
-async fn retry(State(shared): State<Shared>) -> Answer<types::Wish> {
+async fn retry(State(shared): State<ServerState>) -> Answer<types::Wish> {
     shared.core.command(Retry {}).await?.map_err(refused)?;
     Ok(Json(types::Wish { wish: String::new() }))
 }
@@ -159,19 +159,22 @@ impl Ring {
     }
 }
 
-async fn adopt(State(shared): State<Shared>, body: Body) -> Answer<types::AdoptAnswer> {
+async fn adopt(State(shared): State<ServerState>, body: Body) -> Answer<types::AdoptAnswer> {
     let given: types::Adopt = read(body).await?;
     let kept = shared.core.command(AdoptMachine { given }).await?.map_err(refused)?;
     Ok(Json(types::AdoptAnswer { kept }))
 }
 
-async fn upgrade(State(shared): State<Shared>, mut body: Body) -> Answer<types::Upgrading> {
+async fn upgrade(
+    State(shared): State<ServerState>,
+    mut body: Body,
+) -> Answer<types::UpgradeResponse> {
     let bad = |error: identity::Error| match error {
         identity::Error::Untrusted { .. } => Refused(403, error.to_string()),
         identity::Error::Io { .. } => Refused(507, error.to_string()),
         _ => Refused(400, error.to_string()),
     };
-    let mut staging: Staging = shared.core.read(Node::staging).await?.map_err(refused)?;
+    let mut staging: UpgradeReceiver = shared.core.read(Node::staging).await?.map_err(refused)?;
     loop {
         let frame = tokio::time::timeout(SILENCE, body.frame())
             .await
@@ -187,7 +190,7 @@ async fn upgrade(State(shared): State<Shared>, mut body: Body) -> Answer<types::
     let told = shared.core.command(StartUpgrade { dir, order, by }).await?;
     let (boot, refusal) = told.map_err(refused)?;
     unrefused(refusal).await?;
-    Ok(Json(types::Upgrading { image, boot }))
+    Ok(Json(types::UpgradeResponse { image, boot }))
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ use setup::host;
 use telemetry::exposition::{CONTENT_TYPE, Exposition};
 use telemetry::ring::Ring;
 
-use super::server::{self, Answer, Refused, Shared};
+use super::server::{self, Answer, Refused, ServerState};
 use crate::monitor;
 use crate::node::Node;
 use crate::node::metrics::{self, PodState};
 
-pub(super) fn routes() -> axum::Router<Shared> {
+pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
         .route("/v1/metrics", get(scrape))
         .route("/v1/metrics/targets", get(targets))
@@ -27,7 +27,7 @@ pub(super) fn routes() -> axum::Router<Shared> {
 }
 
 async fn scrape(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Result<Response, Refused> {
     let Json(mut coordinated) =
@@ -47,7 +47,7 @@ async fn scrape(
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())
 }
 
-fn machine(out: &mut Exposition, shared: &Shared) {
+fn machine(out: &mut Exposition, shared: &ServerState) {
     let usage = super::usage::machine();
     let net = usage.net.unwrap_or_default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
@@ -142,7 +142,7 @@ fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
 }
 
 /// Prometheus's HTTP service discovery. Dead nodes stay, so that their `up` is 0.
-async fn targets(shared: State<Shared>, grants: Extension<Grants>) -> Answer<Value> {
+async fn targets(shared: State<ServerState>, grants: Extension<Grants>) -> Answer<Value> {
     let nodes = server::nodes(shared, grants)
         .await?
         .0
@@ -157,7 +157,7 @@ async fn targets(shared: State<Shared>, grants: Extension<Grants>) -> Answer<Val
 }
 
 async fn history(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(range): Query<Range>,
 ) -> Answer<Vec<Series>> {
@@ -174,7 +174,7 @@ async fn history(
 }
 
 async fn events(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Path(namespace): Path<String>,
 ) -> Answer<Vec<Event>> {

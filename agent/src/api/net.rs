@@ -9,14 +9,14 @@ use axum::response::Json;
 use axum::routing::get;
 use client::types::{Flow, IngressRoute, NetPeer, Trace};
 use netshim::names::Directory;
-use netshim::service::{self, Kept, Place};
+use netshim::service::{self, ConnectionEntry, Place};
 use records::Grants;
 use serde::Deserialize;
 
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::Node;
 
-pub(super) fn routes() -> axum::Router<Shared> {
+pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
         .route("/v1/net/peers", get(peers))
         .route("/v1/net/flows", get(flows))
@@ -25,7 +25,7 @@ pub(super) fn routes() -> axum::Router<Shared> {
         .route("/v1/net/ingress/authority", get(authority))
 }
 
-async fn peers(State(shared): State<Shared>) -> Answer<Vec<NetPeer>> {
+async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
     let read = |node: &Node| (node.overlay_peers(), node.narrow_paths());
     let (peers, narrow) = shared.core.read(read).await?;
     let narrow: BTreeMap<String, Option<u16>> = narrow.into_iter().collect();
@@ -41,20 +41,20 @@ async fn peers(State(shared): State<Shared>) -> Answer<Vec<NetPeer>> {
 
 /// The flock's host names, with this node's state of each.
 async fn ingress(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<IngressRoute>> {
     Ok(Json(shared.core.read(move |node| node.web_routes(&grants)).await?))
 }
 
 /// Whom browsers have to trust for names with `tls = "internal"`.
-async fn authority(State(shared): State<Shared>) -> Answer<String> {
+async fn authority(State(shared): State<ServerState>) -> Answer<String> {
     let certificate = shared.core.read(Node::web_authority).await?;
     Ok(Json(certificate.map_err(|reason| Refused(500, reason))?))
 }
 
 async fn flows(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Flow>> {
     let asked = |node: &Node| (node.config.run.join("flows"), node.directory_now());
@@ -63,14 +63,14 @@ async fn flows(
     // Some MiB at most, in memory.
     let read = std::fs::read(&path);
     let read = read.map_err(|error| Refused(500, format!("{}: {error}", path.display())))?;
-    let view = |flow: Kept| Flow {
+    let view = |flow: ConnectionEntry| Flow {
         protocol: if flow.tcp { "tcp" } else { "udp" }.into(),
         client: named(flow.client),
         asked: flow.asked.map(named).unwrap_or_default(),
         replica: named(flow.replica),
         state: match flow {
-            Kept { ending: true, .. } => "ending",
-            Kept { answered: true, .. } => "open",
+            ConnectionEntry { ending: true, .. } => "ending",
+            ConnectionEntry { answered: true, .. } => "open",
             _ => "asking",
         }
         .into(),
@@ -104,7 +104,7 @@ struct Between {
 }
 
 async fn trace(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(Between { from, to }): Query<Between>,
 ) -> Answer<Trace> {

@@ -27,7 +27,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::relay::upgraded;
-use super::server::{Refused, Shared};
+use super::server::{Refused, ServerState};
 use crate::node::command::NoteMachine;
 
 /// An operator who is silent for so long is gone.
@@ -60,7 +60,7 @@ impl NetbootSession {
     }
 }
 
-pub(super) fn routes() -> Router<Shared> {
+pub(super) fn routes() -> Router<ServerState> {
     Router::new().route(PATH, post(open)).route("/v1/node/netboot/{number}", post(take))
 }
 
@@ -73,7 +73,7 @@ struct Wanted {
 }
 
 async fn open(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Query(wanted): Query<Wanted>,
     caller: Extension<Caller>,
     mut request: Request,
@@ -108,7 +108,7 @@ async fn open(
 }
 
 async fn take(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path(number): Path<u32>,
     mut request: Request,
 ) -> Result<Response, Refused> {

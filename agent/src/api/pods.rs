@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
-use client::types::{Ended, PodDetail};
+use client::types::{PodDetail, TerminatedPod};
 use containers::log::Tail;
 use hyper::body::Bytes;
 use pods::ended;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::command::LookAt;
 
 /// Pause between two looks at a followed log.
@@ -26,7 +26,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) type PodPath = Path<(String, String)>;
 
 pub(super) async fn detail(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
 ) -> Answer<PodDetail> {
     let look = LookAt { namespace: namespace.clone(), pod: pod.clone() };
@@ -53,24 +53,27 @@ pub(super) struct LogQuery {
 
 /// The replicas of a name that are gone from this node, the last one first: their logs are kept.
 pub(super) async fn ended(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
-) -> Answer<Vec<Ended>> {
+) -> Answer<Vec<TerminatedPod>> {
     let name = format!("{namespace}/{pod}");
     let all = ended_here(&shared).await?.into_iter().filter(|ended| ended.name == name);
-    let view =
-        |e: ended::Ended| Ended { claim: e.claim, ended_ms: e.ended_ms, containers: e.containers };
+    let view = |e: ended::TerminatedPod| TerminatedPod {
+        claim: e.claim,
+        ended_ms: e.ended_ms,
+        containers: e.containers,
+    };
     Ok(Json(all.map(view).collect()))
 }
 
-async fn ended_here(shared: &Shared) -> Result<Vec<ended::Ended>, Refused> {
+async fn ended_here(shared: &ServerState) -> Result<Vec<ended::TerminatedPod>, Refused> {
     let run = shared.core.read(|node| node.run_dir()).await?;
     Ok(ended::list(&run, &pods::logs::dir(&shared.state)))
 }
 
 /// Where the logs of a replica are that is gone: of that claim, else of the last one of the name.
 async fn logs_left(
-    shared: &Shared,
+    shared: &ServerState,
     name: &str,
     claim: Option<&str>,
 ) -> Result<Option<(std::path::PathBuf, Vec<String>)>, Refused> {
@@ -80,7 +83,7 @@ async fn logs_left(
 }
 
 pub(super) async fn logs(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     Query(query): Query<LogQuery>,
 ) -> Result<Response, Refused> {

@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::pods::PodPath;
 use super::relay::upgraded;
-use super::server::{Refused, Shared, small_body};
+use super::server::{Refused, ServerState, small_body};
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
-use crate::node::{Attached, ExecNews, ExecRequest, Running};
+use crate::node::{AttachSession, ExecNews, ExecRequest, ExecSession};
 
 /// A caller who has read the last frame closes the connection; so long is it waited for. One that is closed here while something of the caller's
 /// is on its way breaks off for both, and the exit code may be lost with it.
@@ -37,7 +37,7 @@ struct Streams {
 }
 
 pub(super) async fn exec_in(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     mut request: Request,
 ) -> Result<Response, Refused> {
@@ -76,7 +76,7 @@ pub(super) async fn exec_in(
         workdir: exec.workdir,
     };
     let started = shared.core.command(Exec { request }).await?;
-    let Running { claim, exec: id, news } = started.map_err(|message| Refused(404, message))?;
+    let ExecSession { claim, exec: id, news } = started.map_err(|message| Refused(404, message))?;
     tokio::spawn(async move {
         let carried = match upgrade.await {
             Ok(upgraded) => carry_exec(TokioIo::new(upgraded), ours, news).await,
@@ -123,7 +123,7 @@ pub(super) struct AttachQuery {
 }
 
 pub(super) async fn attach(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     Query(query): Query<AttachQuery>,
     mut request: Request,
@@ -135,7 +135,7 @@ pub(super) async fn attach(
         shared.core.command(asked).await?.map_err(|message| Refused(404, message))?;
     let gone = || Refused(409, "the pod is gone".into());
     let attached = streams.await.map_err(|_| gone())?.map_err(|message| Refused(409, message))?;
-    let Attached { input, output, errors, terminal } = attached;
+    let AttachSession { input, output, errors, terminal } = attached;
     let yes = HeaderValue::from_static("1");
     if terminal {
         answer.headers_mut().insert(TERMINAL_HEADER, yes.clone());
@@ -163,7 +163,7 @@ pub(super) async fn attach(
 }
 
 pub(super) async fn forward(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, pod, port)): Path<(String, String, u16)>,
     mut request: Request,
 ) -> Result<Response, Refused> {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
-use client::types::Coming;
+use client::types::BlobProgress;
 use fetch::pull::{Failure, Progress};
 use identity::tls::Caller;
 use imagefs::BlobRef;
 use records::Grants;
 
 use super::images::{Next, blob_ref, check_blob, hand_on};
-use super::server::{Refused, Shared};
+use super::server::{Refused, ServerState};
 use crate::node::command::ImageForOthers;
 
 /// A caller hears after this long how far it is, and asks again.
@@ -21,7 +21,7 @@ const TELL: Duration = Duration::from_secs(2);
 /// Hands on a blob once it is here. 202: it comes, ask again. 404: no signed spec or name that this node has heard of has it. 424: the
 /// registry refuses. 502: this node cannot get it, another may.
 pub(super) async fn pull(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((manifest, kind, digest)): Path<(String, String, String)>,
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
@@ -51,9 +51,8 @@ pub(super) async fn pull(
             Progress::Here => {}
             Progress::Coming(1..) if shared.store.arriving(&blob.digest).is_some() => {}
             Progress::Coming(come_bytes) => {
-                return Ok(
-                    (StatusCode::ACCEPTED, Json(Coming { come_bytes, ask: None })).into_response()
-                );
+                return Ok((StatusCode::ACCEPTED, Json(BlobProgress { come_bytes, ask: None }))
+                    .into_response());
             }
             Progress::Failed(Failure::Refused(words)) => return Err(Refused(424, words)),
             Progress::Failed(Failure::Here(words)) => return Err(Refused(502, words)),

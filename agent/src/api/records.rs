@@ -14,7 +14,7 @@ use serde::Deserialize;
 use storage::{audit, history};
 
 use super::access::check_grant;
-use super::server::{Answer, Refused, Shared, small_body};
+use super::server::{Answer, Refused, ServerState, small_body};
 use crate::events;
 use crate::node::Node;
 use crate::node::command::{Plan, Submit};
@@ -28,7 +28,7 @@ const RECORDS_BYTES_MAX: usize = 1 << 20;
 
 /// Says what a submission would change; nothing is changed.
 pub(super) async fn plan(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
     body: Body,
@@ -45,7 +45,10 @@ pub(super) async fn plan(
 }
 
 /// Takes a signed record.
-pub(super) async fn submit(State(shared): State<Shared>, body: Body) -> Result<Response, Refused> {
+pub(super) async fn submit(
+    State(shared): State<ServerState>,
+    body: Body,
+) -> Result<Response, Refused> {
     let bytes = small_body(body).await?;
     let record = gossip::Record::decode(&bytes)
         .ok_or_else(|| Refused(400, "the request's body is no record of the map".into()))?;
@@ -80,7 +83,7 @@ pub(super) struct Prefix {
 
 /// What operators signed, and the key records.
 pub(super) async fn list(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(Prefix { prefix, after }): Query<Prefix>,
 ) -> Answer<Records> {
@@ -129,7 +132,7 @@ fn shows(grants: &Grants, key: &str) -> bool {
 
 /// The versions of an app that this node has seen and still has, the oldest first.
 pub(super) async fn history(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<Records> {
     let key = Key::App(&namespace, &app).to_string();
@@ -151,7 +154,7 @@ pub(super) struct After {
 
 /// What operators changed through this node.
 pub(super) async fn audit(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(After { after }): Query<After>,
 ) -> Answer<Vec<Change>> {

@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 
 /// Relays at once through one node; more are refused.
 pub const RELAYS_MAX: usize = 64;
@@ -35,7 +35,7 @@ pub fn slots() -> Arc<Semaphore> {
 }
 
 pub(super) async fn relay(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path(node): Path<String>,
     mut request: Request,
 ) -> Result<Response, Refused> {
@@ -46,7 +46,7 @@ pub(super) async fn relay(
 }
 
 /// Who is there that no flock knows, on the links of this node.
-pub(super) async fn strangers(State(shared): State<Shared>) -> Answer<Vec<Card>> {
+pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<Card>> {
     let failed = |e: std::io::Error| Refused(500, format!("cannot search: {e}"));
     let found = strangers::search().await.map_err(failed)?;
     let now = Instant::now();
@@ -59,7 +59,7 @@ pub(super) async fn strangers(State(shared): State<Shared>) -> Answer<Vec<Card>>
 
 /// The way to one of them.
 pub(super) async fn stranger(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path(address): Path<IpAddr>,
     mut request: Request,
 ) -> Result<Response, Refused> {
@@ -76,7 +76,7 @@ pub(super) async fn stranger(
 }
 
 async fn carry(
-    shared: &Shared,
+    shared: &ServerState,
     whom: &str,
     addr: SocketAddr,
     request: &mut Request,

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Json, Response};
 use client::paths;
-use client::types::Restored;
+use client::types::RestoreResponse;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use imagefs::{BlobRef, ImageRecord};
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::access::Deed;
 use super::images::{blob_ref, room};
-use super::server::{Answer, Refused, Shared, small_body};
+use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::Imported;
 
 /// An upload that sends nothing for so long is given up.
@@ -31,13 +31,16 @@ fn upload_path(blob: &BlobRef) -> String {
 }
 
 /// Takes an image as its record says, if all of it is here; else says what is missing.
-pub(super) async fn image(State(shared): State<Shared>, body: Body) -> Result<Response, Refused> {
+pub(super) async fn image(
+    State(shared): State<ServerState>,
+    body: Body,
+) -> Result<Response, Refused> {
     let bytes = small_body(body).await?;
     let record = ImageRecord::decode(&bytes).map_err(|error| Refused(400, error.to_string()))?;
     let missing = shared.store.missing(&record);
     if !missing.is_empty() {
         let missing = missing.iter().map(upload_path).collect();
-        return Ok(Json(Restored { missing }).into_response());
+        return Ok(Json(RestoreResponse { missing }).into_response());
     }
     let (store, name) = (shared.store.clone(), record.reference.clone());
     let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
@@ -46,15 +49,15 @@ pub(super) async fn image(State(shared): State<Shared>, body: Body) -> Result<Re
     let told = shared.core.command(Imported { image: image.record }).await?;
     told.map_err(|(status, message)| Refused(status, message))?;
     let deed = Deed { verb: "restore".into(), what: format!("image/{name}"), ..Deed::default() };
-    Ok((Extension(deed), Json(Restored::default())).into_response())
+    Ok((Extension(deed), Json(RestoreResponse::default())).into_response())
 }
 
 /// Takes one blob, if it hashes to its name.
 pub(super) async fn blob(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((kind, digest, size)): Path<(String, String, u64)>,
     mut body: Body,
-) -> Answer<Restored> {
+) -> Answer<RestoreResponse> {
     let (blob, name) = (blob_ref(&kind, &digest, size)?, digest);
     room(&shared, reserve::image_bytes(shared.store.stored_bytes(size))).await?;
     let (store, (sender, chunks)) = (shared.store.clone(), mpsc::channel::<Bytes>(CHUNKS_MAX));
@@ -76,7 +79,7 @@ pub(super) async fn blob(
     drop(sender);
     let taken = taken.await.map_err(|_| Refused(500, "the import was interrupted".into()))?;
     taken.map_err(|error| Refused(422, format!("blob {name}: {error}")))?;
-    Ok(Json(Restored::default()))
+    Ok(Json(RestoreResponse::default()))
 }
 
 fn ingest(

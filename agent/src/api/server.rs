@@ -72,7 +72,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the server needs.
 #[derive(Clone)]
-pub struct Shared {
+pub struct ServerState {
     pub core: Core,
     pub store: Arc<Store>,
     /// The node's state directory.
@@ -115,7 +115,7 @@ pub(crate) type Answer<T> = Result<Json<T>, Refused>;
 /// # Errors
 /// A socket that cannot be bound: which, and why.
 pub async fn serve(
-    shared: Shared,
+    shared: ServerState,
     socket: PathBuf,
     tcp: SocketAddr,
     tls: Arc<ServerConfig>,
@@ -358,7 +358,7 @@ pub(crate) async fn connection(
         .await;
 }
 
-pub(crate) fn router(shared: Shared) -> Router {
+pub(crate) fn router(shared: ServerState) -> Router {
     // Other nodes may fetch blobs and look at the status; everything else is for operators.
     let for_nodes = Router::new()
         .route("/v1/blobs/{kind}/{digest}/{size}", get(images::blob))
@@ -412,7 +412,7 @@ pub(crate) fn router(shared: Shared) -> Router {
 }
 
 async fn status(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Status> {
     let mut status = shared.core.read(move |node| node.status_for(&grants)).await?;
@@ -421,7 +421,7 @@ async fn status(
 }
 
 pub(super) async fn nodes(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Nodes> {
     let answered_by = shared.name.to_string();
@@ -432,7 +432,7 @@ pub(super) async fn nodes(
 }
 
 async fn all_pods(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
 ) -> Answer<Vec<client::types::Pod>> {
@@ -451,7 +451,7 @@ fn slot(pod: &str) -> u32 {
 }
 
 pub(super) async fn apps(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
 ) -> Answer<Vec<client::types::App>> {
@@ -461,7 +461,7 @@ pub(super) async fn apps(
 }
 
 /// The addresses of all services, so that a new app gets another one.
-async fn addresses(State(shared): State<Shared>) -> Answer<Vec<String>> {
+async fn addresses(State(shared): State<ServerState>) -> Answer<Vec<String>> {
     let taken = |node: &Node| {
         let addresses = node.specs.values().map(|stored| &stored.submission.address);
         addresses.filter(|address| !address.is_empty()).cloned().collect()
@@ -474,7 +474,7 @@ fn no_such_app(namespace: &str, app: &str) -> Refused {
 }
 
 async fn app(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<client::types::AppDetail> {
     let asked = (namespace.clone(), app.clone());
@@ -483,7 +483,7 @@ async fn app(
 }
 
 async fn why(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<client::types::Why> {
     let asked = (namespace.clone(), app.clone());
@@ -510,7 +510,7 @@ struct Since {
 const EVENT_WAIT: Duration = Duration::from_secs(15);
 
 async fn events(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(query): Query<Since>,
 ) -> Answer<Vec<client::types::Event>> {

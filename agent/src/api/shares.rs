@@ -3,11 +3,11 @@
 use axum::extract::{Extension, Path, State};
 use identity::tls::Caller;
 
-use super::server::{Refused, Shared};
+use super::server::{Refused, ServerState};
 
 /// The key of a secret, wrapped for the node that asks.
 pub(super) async fn share(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Vec<u8>, Refused> {

@@ -13,7 +13,7 @@ use records::Grants;
 use setup::host;
 use tokio::sync::oneshot;
 
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 
 /// Pids looked at below one pod's cgroup until one tells of the pod's network.
 const PIDS_MAX: usize = 64;
@@ -26,7 +26,7 @@ const INNER: [&str; 2] = ["lo", netshim::podnet::HOST_INTERFACE];
 pub(crate) type Asked = (PodUsage, Option<PathBuf>);
 
 pub(super) async fn usage(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Usage> {
     let (name, mut pods, at_us) = shared

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use axum::routing::{get, post};
-use client::types::{self, Copied, FilesOf, RestoreFiles, Volume};
+use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
 use containers::beneath;
 use pods::grants;
 use records::Grants;
@@ -19,11 +19,11 @@ use storage::volumes::{self, Data, mark, retention};
 
 use super::files::{Slot, owner};
 use super::machine::read;
-use super::server::{Answer, Refused, Shared};
+use super::server::{Answer, Refused, ServerState};
 use crate::node::Node;
 use crate::node::command::{CopyFiles, GiveUpFiles, MoveFiles, TakeFiles};
 
-pub(super) fn routes() -> axum::Router<Shared> {
+pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
         .route("/v1/volumes", get(list))
         .route("/v1/volumes/{namespace}/{app}/{slot}", get(files_of).delete(remove))
@@ -63,13 +63,15 @@ fn note(state: &mark::State) -> String {
     }
 }
 
-fn copied(copied: BTreeMap<String, retention::Copied>) -> BTreeMap<String, Copied> {
+fn copied(copied: BTreeMap<String, retention::LastCopy>) -> BTreeMap<String, VolumeCopy> {
     let copied = copied.into_iter();
-    copied.map(|(name, retention::Copied { at_ms, to, .. })| (name, Copied { at_ms, to })).collect()
+    copied
+        .map(|(name, retention::LastCopy { at_ms, to, .. })| (name, VolumeCopy { at_ms, to }))
+        .collect()
 }
 
 async fn list(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Volume>> {
     let (moving, failed) = shared.core.read(Node::move_words).await?;
@@ -106,14 +108,18 @@ async fn list(
     Ok(Json(found))
 }
 
-async fn move_on(State(shared): State<Shared>, slot: Slot, body: Body) -> Answer<types::MoveFiles> {
+async fn move_on(
+    State(shared): State<ServerState>,
+    slot: Slot,
+    body: Body,
+) -> Answer<types::MoveFiles> {
     let types::MoveFiles { to } = read(body).await?;
     let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to }).await?;
     let to = ordered.map_err(|reason| Refused(409, reason))?;
     Ok(Json(types::MoveFiles { to: Some(to) }))
 }
 
-async fn copy(State(shared): State<Shared>, slot: Slot, body: Body) -> Answer<()> {
+async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
     let types::CopyFiles { to, volume, whole } = read(body).await?;
     let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
     let copy = crate::moves::Copy { to, volume, run, whole, keep, by_hand };
@@ -121,17 +127,24 @@ async fn copy(State(shared): State<Shared>, slot: Slot, body: Body) -> Answer<()
     ordered.map(Json).map_err(|reason| Refused(409, reason))
 }
 
-async fn files_of(State(shared): State<Shared>, slot: Slot) -> Answer<FilesOf> {
+async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
     let owner = owner(slot)?;
     shared.core.read(move |node| node.files_of(&owner)).await.map(Json)
 }
 
 /// What would be lost with a node.
-async fn only_on(State(shared): State<Shared>, Path(name): Path<String>) -> Answer<Vec<FilesOf>> {
+async fn only_on(
+    State(shared): State<ServerState>,
+    Path(name): Path<String>,
+) -> Answer<Vec<FilesOf>> {
     shared.core.read(move |node| node.files_only_on(&name)).await.map(Json)
 }
 
-async fn restore(State(shared): State<Shared>, slot: Slot, body: Body) -> Answer<RestoreFiles> {
+async fn restore(
+    State(shared): State<ServerState>,
+    slot: Slot,
+    body: Body,
+) -> Answer<RestoreFiles> {
     let wanted: RestoreFiles = read(body).await?;
     let owner = owner(slot)?;
     let named = owner.clone();
@@ -178,7 +191,7 @@ struct Removal {
 }
 
 async fn remove(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     slot: Slot,
     Query(Removal { now }): Query<Removal>,
 ) -> Answer<()> {

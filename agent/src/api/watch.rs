@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Refused, Shared};
+use super::server::{Refused, ServerState};
 use crate::node::command::Watch;
 
 /// Changes of one moment are told together.
@@ -28,7 +28,7 @@ pub(super) struct Since {
 type Sent = mpsc::Sender<std::io::Result<Bytes>>;
 
 pub(super) async fn watch(
-    State(shared): State<Shared>,
+    State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
     Query(Since { since }): Query<Since>,
@@ -60,7 +60,7 @@ pub(super) async fn watch(
 
 /// Tells what has changed since then; up to where that is.
 async fn tell(
-    shared: &Shared,
+    shared: &ServerState,
     (only, grants): (&Only, &Grants),
     since: Option<u64>,
     sender: &Sent,

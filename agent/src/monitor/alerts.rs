@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use telemetry::alerts::{Alerts, DiskTrend, Id, Notification};
 
 use super::{Health, TICK};
-use crate::api::server::{Refused, Shared};
+use crate::api::server::{Refused, ServerState};
 use crate::node::{Node, metrics};
 
 const APP: &str = "AppDegraded";
 const CERTIFICATE_DAYS: u64 = 7;
 
-pub(super) async fn run(shared: &Shared, wire: &Wire) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused> {
     let (mut alerts, mut trend, start) = (Alerts::default(), DiskTrend::default(), Instant::now());
     let mut health = Health::of("sending alerts");
     loop {
@@ -94,7 +94,7 @@ fn certificate(route: &IngressRoute) -> Option<String> {
     Some(format!("the certificate of {} {state}\n{}", route.host, route.errors.join("\n")))
 }
 
-async fn body(shared: &Shared, due: &Notification) -> Result<Value, Refused> {
+async fn body(shared: &ServerState, due: &Notification) -> Result<Value, Refused> {
     let app = Some(due.id.subject.clone()).filter(|_| due.id.name == APP && due.is_firing);
     let read = move |node: &Node| {
         let why = app.and_then(|app| {

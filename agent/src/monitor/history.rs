@@ -9,10 +9,10 @@ use setup::host;
 use telemetry::ring::{Ring, STEP_S};
 
 use super::Health;
-use crate::api::server::{Refused, Shared};
+use crate::api::server::{Refused, ServerState};
 use crate::node::metrics;
 
-pub(super) async fn run(shared: &Shared) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
     let (mut ring, mut health) = (None, Health::of("recording the history"));
     let mut last: Option<(Instant, Totals)> = None;
     loop {
@@ -36,7 +36,7 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Refused> {
 /// Running totals by series, with the claim that they are of.
 type Totals = BTreeMap<String, (String, Point)>;
 
-async fn totals(shared: &Shared) -> Result<Totals, Refused> {
+async fn totals(shared: &ServerState) -> Result<Totals, Refused> {
     let (pods, routes) =
         shared.core.read(|node| (metrics::pods(node), node.web_routes(&Grants::default()))).await?;
     let (machine, mut totals) = (crate::api::usage::machine(), Totals::new());

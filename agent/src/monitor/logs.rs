@@ -7,12 +7,12 @@ use fetch::registry::Wire;
 use telemetry::forwarder::{Forwarder, Source};
 
 use super::{Health, TICK};
-use crate::api::server::{Refused, Shared};
+use crate::api::server::{Refused, ServerState};
 use crate::node::metrics;
 
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(shared: &Shared, wire: &Wire) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused> {
     let mut health = Health::of("forwarding logs");
     loop {
         let settings = shared.core.read(metrics::settings).await?;
@@ -43,7 +43,7 @@ async fn forward(
 }
 
 /// Of running pods, and of ended ones whose logs are kept.
-async fn sources(shared: &Shared) -> Result<Vec<Source>, Refused> {
+async fn sources(shared: &ServerState) -> Result<Vec<Source>, Refused> {
     let (mut sources, run) =
         shared.core.read(|node| (metrics::log_sources(node), node.run_dir())).await?;
     for ended in pods::ended::list(&run, &pods::logs::dir(&shared.state)) {

@@ -9,20 +9,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::invited::Admission;
-use client::types::{Accepted, Adopt, Image};
+use client::types::{Adopt, Image, SubmitResponse};
 use containers::shim::ExecId;
-use fetch::registry::known::Known;
+use fetch::registry::known::RegistryAccess;
 use identity::rotation::{Ring, Stand};
 use imagefs::ImageRecord;
 use setup::upgrade::Order;
 use storage::volumes::Owner;
 use storage::volumes::mark::{Mark, Places};
-use storage::volumes::retention::Copied;
+use storage::volumes::retention::LastCopy;
 use tokio::sync::{oneshot, watch};
 
 use super::sessions::Answer;
 use super::submit::Refusal;
-use super::{Attached, Begun, ExecRequest, Node, Running};
+use super::{AttachSession, Begun, ExecRequest, ExecSession, Node};
 use crate::api::access::Deed;
 use crate::moves::Copy;
 
@@ -59,7 +59,7 @@ macro_rules! commands {
     };
 }
 
-type Taken = Result<(Accepted, oneshot::Receiver<()>), Refusal>;
+type Taken = Result<(SubmitResponse, oneshot::Receiver<()>), Refusal>;
 
 commands! { node:
     /// Takes what an operator has signed into the map; with what that changes, for the audit log.
@@ -75,7 +75,7 @@ commands! { node:
     /// The disk lacks so much for something that was refused.
     MakeRoom { bytes: u64 } -> () = node.make_room(bytes);
     /// Another node wants an image through this one.
-    ImageForOthers { digest: String } -> Option<(ImageRecord, Known)> = node.image_for_others(&digest);
+    ImageForOthers { digest: String } -> Option<(ImageRecord, RegistryAccess)> = node.image_for_others(&digest);
 
     /// Takes over gossip keys that are on the disk.
     TakeKeys { ring: Ring } -> Result<Stand, Refusal> = node.keys_apply(ring);
@@ -96,10 +96,10 @@ commands! { node:
     Watch {} -> (String, watch::Receiver<u64>) = node.watch();
 
     /// Runs a program in a container.
-    Exec { request: ExecRequest } -> Result<Running, String> = node.exec(request);
+    Exec { request: ExecRequest } -> Result<ExecSession, String> = node.exec(request);
     ExecKill { claim: String, exec: ExecId } -> () = node.exec_kill(&claim, exec);
     /// Asks for the streams of a container.
-    Attach { namespace: String, pod: String, container: Option<String> } -> Result<(String, String, Answer<Attached>), String>
+    Attach { namespace: String, pod: String, container: Option<String> } -> Result<(String, String, Answer<AttachSession>), String>
         = node.attach(&namespace, &pod, container.as_deref());
     CloseStdin { claim: String, container: String } -> () = node.close_stdin(&claim, &container);
     /// Asks for a connection to a port of a pod.
@@ -134,9 +134,9 @@ commands! { node:
     /// Old copies of these slots' files are kept here.
     FoundOld { owners: Vec<Owner> } -> () = node.found_old(owners);
     /// Runs the program that makes a volume ready to be copied.
-    RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] } -> Result<Running, String>
+    RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] } -> Result<ExecSession, String>
         = node.run_before_copy(&owner, &volume, argv, stdio);
-    EndCopy { owner: Owner, volume: String, copied: Result<Copied, String>, result: Result<String, String> } -> () = {
+    EndCopy { owner: Owner, volume: String, copied: Result<LastCopy, String>, result: Result<String, String> } -> () = {
         node.copied(&owner, &volume, copied);
         node.end_move(&owner, result);
     };

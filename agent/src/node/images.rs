@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fetch::registry::known::Known;
+use fetch::registry::known::RegistryAccess;
 use imagefs::ImageRecord;
 use pods::worker::{Job, Survey};
 use records::{Grants, Key};
@@ -56,7 +56,10 @@ impl Node {
     }
 
     /// The record of an image that operators signed, and what is known of its registry, for a node that is to get it through this one.
-    pub(crate) fn image_for_others(&mut self, digest: &str) -> Option<(ImageRecord, Known)> {
+    pub(crate) fn image_for_others(
+        &mut self,
+        digest: &str,
+    ) -> Option<(ImageRecord, RegistryAccess)> {
         let record = self.images.get(digest).cloned()?;
         self.collector.relayed |= !self.copies.contains(digest);
         let known = self.known_of(&record);

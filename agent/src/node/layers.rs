@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use pods::{Failure, Input};
 use sched::spec::VolumeKind;
-use storage::disk::{self, Layer, Seen};
+use storage::disk::{self, Layer, UsageScan};
 use storage::volumes::{self, Owner, slots};
 
 use super::Node;
@@ -44,7 +44,7 @@ impl Node {
             }));
         }
         if layers.is_empty() {
-            self.looks.due_us = now_us.saturating_add(Seen::default().rest_us());
+            self.looks.due_us = now_us.saturating_add(UsageScan::default().rest_us());
             return;
         }
         self.looks.busy = true;
@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// What a look found.
-    pub(super) fn layers_seen(&mut self, seen: Seen) {
+    pub(super) fn layers_seen(&mut self, seen: UsageScan) {
         self.looks.due_us = self.clock.now_us().saturating_add(seen.rest_us());
         self.looks.busy = false;
         for (claim, bytes) in seen.open {
@@ -119,6 +119,9 @@ impl Node {
         if !text.is_empty() {
             self.event(pod, text);
         }
-        self.sched_step(sched::Input::Pod { claim, observed: sched::Observed::Noted { note } });
+        self.sched_step(sched::Input::Pod {
+            claim,
+            observed: sched::PodObservation::Noted { note },
+        });
     }
 }

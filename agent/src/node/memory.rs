@@ -68,7 +68,7 @@ impl Node {
     pub(super) fn memory_seen(&mut self, uses: Uses) {
         for (claim, used) in uses.into_iter().filter(|(_, used)| !used.is_empty()) {
             if self.local.contains_key(&claim) {
-                let observed = sched::Observed::Memory { used };
+                let observed = sched::PodObservation::Memory { used };
                 self.sched_step(sched::Input::Pod { claim: &claim, observed });
             }
         }

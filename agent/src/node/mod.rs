@@ -46,11 +46,11 @@ use std::sync::Arc;
 use ::pods::Pods;
 use ::pods::peers::PeerFiles;
 use ::pods::plan::PodCheckpoint;
-use ::pods::worker::{Done, Job};
+use ::pods::worker::{Job, JobResult};
 use ::records::{Key, NodeLabels, Submission};
 use containers::cgroup::{Cgroups, NodeCgroup};
 use crossbeam_channel::Sender;
-use fetch::{Fetched, Order};
+use fetch::{FetchResult, Order};
 use gossip::driver::Driver;
 use identity::Credentials;
 use imagefs::{ImageRecord, Store};
@@ -67,7 +67,7 @@ use storage::journal::Journal;
 use tokio::sync::oneshot;
 
 pub(crate) use pages::Page;
-pub use sessions::{Attached, ExecNews, ExecRequest, Running};
+pub use sessions::{AttachSession, ExecNews, ExecRequest, ExecSession};
 
 use crate::events::{About, Events};
 
@@ -164,7 +164,7 @@ pub struct Node {
     /// Who waits until a key's newest version is on disk.
     durable: BTreeMap<String, Vec<oneshot::Sender<()>>>,
     /// The slots whose files are on this node's disk, as the scheduler names them.
-    files: BTreeMap<u64, moves::Held>,
+    files: BTreeMap<u64, moves::LocalVolume>,
     moves: moves::Moves,
     /// The flock's gossip keys.
     keys: identity::rotation::Ring,
@@ -184,7 +184,7 @@ pub struct Parts {
     pub channels: Channels,
     pub registry: mio::Registry,
     /// Pods of an earlier agent whose shims live.
-    pub adopted: Vec<pods::Adopted>,
+    pub adopted: Vec<pods::SurvivingPod>,
     /// Directories of pods whose shims are gone: claim ids.
     pub remains: Vec<String>,
     /// What the machine lacks.
@@ -192,14 +192,14 @@ pub struct Parts {
     /// What the machine is, and what PID 1 says.
     pub machine: Machine,
     /// What the node's owner lets pods have.
-    pub granted: ::pods::grants::Opened,
+    pub granted: ::pods::grants::HostGrants,
     /// How containers' layers are bounded, in words.
     pub layering: String,
 }
 
 pub use machine::{Exit, Machine};
 pub(crate) use moves::{Begun, Copying};
-pub use pods::{Adopted, find_pods};
+pub use pods::{SurvivingPod, find_pods};
 
 /// Begins a condition that ends with [`gossip::Event::LogRestored`].
 const LOG_FAILED: &str = "gossip log:";
@@ -315,7 +315,7 @@ impl Node {
     }
 
     /// Feeds the cores what is known from before, in the order they ask for.
-    fn recover(&mut self, adopted: Vec<Adopted>, remains: Vec<String>) -> anyhow::Result<()> {
+    fn recover(&mut self, adopted: Vec<SurvivingPod>, remains: Vec<String>) -> anyhow::Result<()> {
         if !self.machine.in_maintenance() {
             for record in self.store.list()? {
                 let digest = record.manifest_digest.to_string();
@@ -374,23 +374,23 @@ impl Node {
     }
 
     /// A job is done.
-    fn job_done(&mut self, done: Done) {
+    fn job_done(&mut self, done: JobResult) {
         match done {
-            Done::Prepared { claim, result, conditions } => {
+            JobResult::Prepared { claim, result, conditions } => {
                 self.prepared(claim, result, conditions);
             }
-            Done::Torn { claim, left } => self.torn(&claim, &left),
-            Done::Surveyed(survey) => self.surveyed(survey),
-            Done::Collected(result) => self.collected(result),
-            Done::Measured(seen) => self.layers_seen(seen),
-            Done::Told { failed } => self.peers.written(&failed),
-            Done::Published(result) => self.ports_published(result),
-            Done::Given { claim, signals } => self.given(&claim, signals),
+            JobResult::Torn { claim, left } => self.torn(&claim, &left),
+            JobResult::Surveyed(survey) => self.surveyed(survey),
+            JobResult::Collected(result) => self.collected(result),
+            JobResult::Measured(seen) => self.layers_seen(seen),
+            JobResult::Told { failed } => self.peers.written(&failed),
+            JobResult::Published(result) => self.ports_published(result),
+            JobResult::Given { claim, signals } => self.given(&claim, signals),
         }
     }
 
     /// An order is done.
-    fn order_done(&mut self, fetched: Fetched) {
+    fn order_done(&mut self, fetched: FetchResult) {
         let at_ms = self.clock.wall_ms();
         let about = format!("image/{}", fetched.digest);
         let result = match fetched.result {

@@ -10,20 +10,20 @@ use gossip::Gossip;
 use sched::Sched;
 use sched::spec::Demand;
 use storage::volumes::mark::{Mark, Places};
-use storage::volumes::retention::Copied;
+use storage::volumes::retention::LastCopy;
 use storage::volumes::slots::{self, Due, Files, Slots, View};
 use storage::volumes::{self, Owner};
 use storage::{disk, reserve};
 use tokio::sync::oneshot;
 
 use super::pods::Local;
-use super::{ExecRequest, Node, Running};
+use super::{ExecRequest, ExecSession, Node};
 use crate::moves::{Copy, MOVES_MAX, Order, What};
 
 /// What the machine's alert of a full disk is about.
 const DISK: &str = "disk";
 
-pub(super) use storage::volumes::slots::Held;
+pub(super) use storage::volumes::slots::LocalVolume;
 
 /// A move that has begun.
 #[derive(Debug)]
@@ -212,7 +212,7 @@ impl Node {
         volume: &str,
         argv: Vec<String>,
         stdio: [OwnedFd; 3],
-    ) -> Result<Running, String> {
+    ) -> Result<ExecSession, String> {
         let spec = self.sched.spec_of(&owner.namespace, &owner.app).ok_or("its app is gone")?;
         let has = |c: &&sched::spec::Container| c.mounts.iter().any(|m| m.volume == volume);
         let container = spec.containers.iter().find(has).map(|c| c.name.clone());
@@ -230,7 +230,7 @@ impl Node {
     }
 
     /// A volume was copied, or could not be: its pod says so until a copy succeeds.
-    pub(crate) fn copied(&mut self, owner: &Owner, volume: &str, result: Result<Copied, String>) {
+    pub(crate) fn copied(&mut self, owner: &Owner, volume: &str, result: Result<LastCopy, String>) {
         let now_us = self.clock.now_us();
         let text = self.slots().0.copied(owner, volume, result, now_us);
         if let Some(claim) = self.claim_of(owner) {
@@ -300,7 +300,7 @@ impl Node {
         let Some((said, claim)) = ended else { return };
         self.event(format!("volume/{owner}"), said);
         if let Some(claim) = claim.filter(|claim| !self.local.contains_key(claim)) {
-            let observed = sched::Observed::Gone;
+            let observed = sched::PodObservation::Gone;
             self.sched_step(sched::Input::Pod { claim: &claim, observed });
         }
     }

@@ -11,7 +11,7 @@ use containers::cgroup::NodeCgroup;
 use containers::shim::{ConnectId, Event as ShimEvent, ExecId, PodPhase, PodStatus, Shim};
 use containers::userns::IdMap;
 use crossbeam_channel::TrySendError;
-use fetch::registry::known::Known;
+use fetch::registry::known::RegistryAccess;
 use fetch::{ORDERS_MAX, Order};
 use imagefs::ImageRecord;
 use imagefs::oci::Platform;
@@ -20,10 +20,10 @@ use mio::{Interest, Token};
 use pods::plan::{Place, Plan, PodCheckpoint};
 use pods::worker::{CHECKPOINT_NAME, JOBS_MAX, Job};
 use pods::{Action, Failure, Input};
-use sched::{ClaimState, Observed};
+use sched::{ClaimState, PodObservation};
 
 use super::Node;
-use super::sessions::{Attached, ExecNews, Waiting};
+use super::sessions::{AttachSession, ExecNews, Waiting};
 use super::shims::{Seen, status_seen};
 use crate::events::About;
 
@@ -59,7 +59,7 @@ pub(super) struct Connection {
     pub(super) token: usize,
     pub(super) execs: BTreeMap<ExecId, tokio::sync::mpsc::Sender<ExecNews>>,
     /// Who waits for a container's streams, by the container; answered in their order.
-    pub(super) attaching: Vec<(String, Waiting<Attached>)>,
+    pub(super) attaching: Vec<(String, Waiting<AttachSession>)>,
     /// Who waits for a connection.
     pub(super) connecting: BTreeMap<ConnectId, Waiting<OwnedFd>>,
     /// Who waits for a snapshot.
@@ -67,7 +67,7 @@ pub(super) struct Connection {
 }
 
 /// A pod found at the agent's start whose shim lives.
-pub struct Adopted {
+pub struct SurvivingPod {
     pub claim: String,
     /// What was checkpoint with it.
     pub checkpoint: PodCheckpoint,
@@ -79,7 +79,7 @@ pub struct Adopted {
 
 /// Looks through the pods' directories of an earlier agent: those whose shims answer, and the claims of those that are gone.
 /// What has a cgroup and no directory is among the latter: nobody can speak with it any more.
-pub fn find_pods(pods_dir: &Path, cgroup: Option<&NodeCgroup>) -> (Vec<Adopted>, Vec<String>) {
+pub fn find_pods(pods_dir: &Path, cgroup: Option<&NodeCgroup>) -> (Vec<SurvivingPod>, Vec<String>) {
     let mut adopted = Vec::new();
     let mut remains = Vec::new();
     for entry in std::fs::read_dir(pods_dir).into_iter().flatten().flatten() {
@@ -99,7 +99,7 @@ pub fn find_pods(pods_dir: &Path, cgroup: Option<&NodeCgroup>) -> (Vec<Adopted>,
     (adopted, remains)
 }
 
-fn attach(dir: &Path, claim: &str) -> Option<Adopted> {
+fn attach(dir: &Path, claim: &str) -> Option<SurvivingPod> {
     let checkpoint =
         serde_json::from_slice(&std::fs::read(dir.join(CHECKPOINT_NAME)).ok()?).ok()?;
     let mut shim = Shim::attach(dir).ok()?;
@@ -114,7 +114,7 @@ fn attach(dir: &Path, claim: &str) -> Option<Adopted> {
             _ => {}
         }
     }
-    Some(Adopted { claim: claim.to_owned(), checkpoint, status: status?, tun, shim })
+    Some(SurvivingPod { claim: claim.to_owned(), checkpoint, status: status?, tun, shim })
 }
 
 impl Node {
@@ -132,7 +132,7 @@ impl Node {
         let values = match self.values(&claim.spec) {
             Ok(values) => values,
             Err(reason) => {
-                let observed = Observed::Failed { reason, retryable: true };
+                let observed = PodObservation::Failed { reason, retryable: true };
                 return self.sched_step(sched::Input::Pod { claim: &id, observed });
             }
         };
@@ -144,7 +144,7 @@ impl Node {
         let addr = match addr {
             Ok(addr) => addr,
             Err(reason) => {
-                let observed = Observed::Failed { reason, retryable: true };
+                let observed = PodObservation::Failed { reason, retryable: true };
                 self.sched_step(sched::Input::Pod { claim: &id, observed });
                 return;
             }
@@ -153,7 +153,7 @@ impl Node {
             Ok(epoch) => epoch,
             Err(reason) => {
                 self.release_address(addr);
-                let observed = Observed::Failed { reason, retryable: true };
+                let observed = PodObservation::Failed { reason, retryable: true };
                 return self.sched_step(sched::Input::Pod { claim: &id, observed });
             }
         };
@@ -228,8 +228,8 @@ impl Node {
         }
     }
 
-    pub(super) fn adopt(&mut self, pod: Adopted) {
-        let Adopted { claim, checkpoint, status, tun, shim } = pod;
+    pub(super) fn adopt(&mut self, pod: SurvivingPod) {
+        let SurvivingPod { claim, checkpoint, status, tun, shim } = pod;
         let restarts = status.containers.iter().map(|c| c.restarts).sum();
         let about = About::within(&checkpoint.record.namespace, format!("pod/{claim}"));
         let added = tun.map(|tun| {
@@ -247,7 +247,7 @@ impl Node {
             let _ = containers::cgroup::freeze(&cgroup.pod(&claim), false);
         }
         let ip = checkpoint.addr.ip4.to_string();
-        let observed = Observed::Running { ip: ip.clone(), ready: status.ready };
+        let observed = PodObservation::Running { ip: ip.clone(), ready: status.ready };
         let record = checkpoint.record.clone();
         // One that has stopped says nothing more, and nobody was there to hear how it ended.
         let stopped = status.phase == PodPhase::Stopped;
@@ -290,7 +290,7 @@ impl Node {
         for (claim, record, reason) in lost {
             let about = About::pod(&record);
             self.event(about, reason.clone());
-            let observed = Observed::Starting { ip: record.ip.clone() };
+            let observed = PodObservation::Starting { ip: record.ip.clone() };
             self.sched_step(sched::Input::Adopt { claim: &claim, record, observed });
             let failure = Some(Failure { reason, retryable: true });
             self.pods_step(Input::Remains { claim, failure });
@@ -383,13 +383,15 @@ impl Node {
             Action::Observe { claim, observed } => {
                 let ended = matches!(
                     observed,
-                    Observed::Gone | Observed::Failed { .. } | Observed::Over { .. }
+                    PodObservation::Gone
+                        | PodObservation::Failed { .. }
+                        | PodObservation::Over { .. }
                 );
                 if ended && self.ended_for_move(&claim) {
                     // Its slot is not free before its files are where it goes on.
                     return;
                 }
-                let fell = matches!(observed, Observed::Exited { .. });
+                let fell = matches!(observed, PodObservation::Exited { .. });
                 self.sched_step(sched::Input::Pod { claim: &claim, observed });
                 if fell {
                     self.renew_values(&claim, None);
@@ -468,7 +470,11 @@ impl Node {
     }
 
     /// Living nodes that may ask an image's registry, and can read its login where it has one; this one has no address.
-    fn pullers(&self, image: &ImageRecord, known: &Known) -> Vec<(String, Option<SocketAddr>)> {
+    fn pullers(
+        &self,
+        image: &ImageRecord,
+        known: &RegistryAccess,
+    ) -> Vec<(String, Option<SocketAddr>)> {
         if image.origin.is_empty() {
             return vec![];
         }

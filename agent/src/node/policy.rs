@@ -7,9 +7,9 @@ use std::sync::Arc;
 use client::types::{Step, Trace};
 use netshim::addr::Prefix4;
 use netshim::names::Directory;
-use netshim::policy::{Allowed, Denied, Party, Rules, Sides};
+use netshim::policy::{AllowList, Party, PolicyDenial, Rules, Sides};
 use records::{Grants, Key};
-use sched::spec::{Allow, Named};
+use sched::spec::{Allow, PeerSelector};
 
 use super::Node;
 
@@ -112,8 +112,8 @@ impl Node {
             return Made { numbers, served, ..Made::default() };
         }
         // Apps of a namespace often have the same rules: each list is made once.
-        let mut lists: HashMap<(String, String), Arc<Allowed>> = HashMap::new();
-        let mut side = |namespace: &'_ str, named: &Option<Vec<Named>>, web: Option<u32>| {
+        let mut lists: HashMap<(String, String), Arc<AllowList>> = HashMap::new();
+        let mut side = |namespace: &'_ str, named: &Option<Vec<PeerSelector>>, web: Option<u32>| {
             let named = named.as_ref()?;
             let mut text: Vec<String> = named.iter().map(ToString::to_string).collect();
             text.extend(web.map(|_| "ingress".to_owned()));
@@ -217,7 +217,10 @@ impl Node {
             self.names.rules.judge(party(from_ip, &sender), party(to_ip, &receiver), port);
         let mut steps = Vec::new();
         let same = sender.as_ref().map(|(_, app)| app) == receiver.as_ref().map(|(_, app)| app);
-        let sides = [(&sender, &to, 1, Denied::Sender), (&receiver, &from, 0, Denied::Receiver)];
+        let sides = [
+            (&sender, &to, 1, PolicyDenial::Sender),
+            (&receiver, &from, 0, PolicyDenial::Receiver),
+        ];
         for (side, other, at, against) in sides {
             let Some((node, app)) = side else { continue };
             let (namespace, name) = app;
@@ -253,13 +256,13 @@ impl Node {
 }
 
 /// Whom a list names, for the data thread.
-fn allowed(index: &Index<'_>, home: &str, named: &[Named]) -> Allowed {
-    let mut allowed = Allowed::default();
+fn allowed(index: &Index<'_>, home: &str, named: &[PeerSelector]) -> AllowList {
+    let mut allowed = AllowList::default();
     for named in named {
         match named {
-            Named::Apps(_) => allowed.apps.extend(index.named(home, named).0),
-            Named::Range(ip, len) => allowed.ranges.extend(Prefix4::new(*ip, *len)),
-            Named::On(who, ports) => {
+            PeerSelector::Apps(_) => allowed.apps.extend(index.named(home, named).0),
+            PeerSelector::Range(ip, len) => allowed.ranges.extend(Prefix4::new(*ip, *len)),
+            PeerSelector::On(who, ports) => {
                 let who = self::allowed(index, home, std::slice::from_ref(who));
                 allowed.on_ports.push((ports.clone(), who));
             }

@@ -7,7 +7,7 @@ mod web;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use client::types::Published;
+use client::types::PublishedPort;
 use netshim::listening::InUse;
 use netshim::nft;
 use pods::worker::Job;
@@ -21,7 +21,7 @@ use super::submit::Refusal;
 type App = (String, String);
 
 /// Ports and the app that each leads to.
-type Given = Vec<(nft::Published, App)>;
+type Given = Vec<(nft::PortMapping, App)>;
 
 /// From a look at the programs of this machine to the next, while they have ports that apps claim, in microseconds.
 const LOOK_AGAIN_US: u64 = 5_000_000;
@@ -58,9 +58,9 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub(super) fn published(&self) -> Vec<Published> {
+    pub(super) fn published(&self) -> Vec<PublishedPort> {
         let protocol = |tcp| if tcp { "tcp" } else { "udp" };
-        let shown = |(port, (namespace, app)): &(nft::Published, App)| Published {
+        let shown = |(port, (namespace, app)): &(nft::PortMapping, App)| PublishedPort {
             port: match port.end_port {
                 end if end == port.port => format!("{end}/{}", protocol(port.tcp)),
                 end => format!("{}-{end}/{}", port.port, protocol(port.tcp)),
@@ -71,7 +71,7 @@ impl Ports {
         };
         // The firewall has them all the same: an address may come later.
         let here = |ip: Ipv4Addr| ip.is_loopback() || self.addresses.all.contains(&ip);
-        let open = |port: &nft::Published| {
+        let open = |port: &nft::PortMapping| {
             port.address.is_none_or(here) && !port.without(&self.in_use).is_empty()
         };
         let open = self.given.iter().filter(|(port, _)| open(port));
@@ -89,7 +89,7 @@ impl Ports {
     }
 
     /// Takes what apps claim. `Some`: the worker is to give it to the firewall.
-    fn claim(&mut self, now_us: u64, wanted: Given) -> Option<Vec<nft::Published>> {
+    fn claim(&mut self, now_us: u64, wanted: Given) -> Option<Vec<nft::PortMapping>> {
         let due = self.again_us.is_some_and(|at| at <= now_us);
         if self.asked.as_ref() == Some(&wanted) && !due {
             return None;
@@ -229,7 +229,7 @@ fn settle<'a>(claims: &'a mut [Claim<'a>]) -> Settled<'a> {
         let address = publish.address;
         settled
             .given
-            .push((nft::Published { tcp, port, end_port, address, to }, claim.app.clone()));
+            .push((nft::PortMapping { tcp, port, end_port, address, to }, claim.app.clone()));
     }
     settled
 }

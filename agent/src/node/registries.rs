@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fetch::registry::covers;
-use fetch::registry::known::{Known, SealedLogin, prefix_of};
+use fetch::registry::known::{RegistryAccess, SealedLogin, prefix_of};
 use imagefs::ImageRecord;
-use records::sealed::Sealed;
+use records::sealed::SealedValue;
 use records::{Key, registry};
 
 use super::{Node, Stored};
@@ -15,9 +15,9 @@ const EVERYBODY: &str = "default";
 
 impl Node {
     /// How the registry of an image is asked: by the routes of its name, and by the logins of the namespaces whose apps need it.
-    pub(super) fn known_of(&self, image: &ImageRecord) -> Known {
+    pub(super) fn known_of(&self, image: &ImageRecord) -> RegistryAccess {
         if image.origin.is_empty() {
-            return Known::default();
+            return RegistryAccess::default();
         }
         let digest = image.manifest_digest.to_string();
         let mut routes = self.signed_records("m/", "", usize::MAX);
@@ -30,7 +30,10 @@ impl Node {
             .filter(|n| *n != EVERYBODY)
             .collect();
         let namespaces = std::iter::once(EVERYBODY).chain(users);
-        Known { routes, logins: namespaces.flat_map(|namespace| self.logins(namespace)).collect() }
+        RegistryAccess {
+            routes,
+            logins: namespaces.flat_map(|namespace| self.logins(namespace)).collect(),
+        }
     }
 
     fn logins(&self, namespace: &str) -> Vec<SealedLogin> {
@@ -58,14 +61,15 @@ impl Node {
         &self,
         nodes: Vec<(String, T)>,
         image: &ImageRecord,
-        known: &Known,
+        known: &RegistryAccess,
     ) -> Vec<(String, T)> {
         let fitting = known.logins.iter().filter_map(|login| {
             let prefix = prefix_of(&login.record)?;
             covers(&prefix, &image.origin).then_some((prefix.len(), login))
         });
         let Some((_, login)) = fitting.max_by_key(|(length, _)| *length) else { return nodes };
-        let Ok(sealed) = Sealed::decode(login.record.body.as_deref().unwrap_or_default()) else {
+        let Ok(sealed) = SealedValue::decode(login.record.body.as_deref().unwrap_or_default())
+        else {
             return nodes;
         };
         let reads = |name: &str| {

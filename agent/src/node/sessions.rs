@@ -32,7 +32,7 @@ pub struct ExecRequest {
 }
 
 /// A program that was asked for.
-pub struct Running {
+pub struct ExecSession {
     pub claim: String,
     /// Its name on the shim's connection.
     pub exec: ExecId,
@@ -56,7 +56,7 @@ pub enum ExecNews {
 
 /// A running container's streams.
 #[derive(Debug)]
-pub struct Attached {
+pub struct AttachSession {
     /// Where its input goes, if its spec gives it one.
     pub input: Option<OwnedFd>,
     /// What it writes from now on.
@@ -98,7 +98,7 @@ impl Node {
     ///
     /// # Errors
     /// Words for people: no such pod here, or it is not running.
-    pub(crate) fn exec(&mut self, request: ExecRequest) -> Result<Running, String> {
+    pub(crate) fn exec(&mut self, request: ExecRequest) -> Result<ExecSession, String> {
         let (claim, container) =
             self.find_container(&request.namespace, &request.pod, request.container.as_deref())?;
         let connection = self.local.get_mut(&claim).and_then(|local| local.shim.as_mut());
@@ -125,7 +125,7 @@ impl Node {
         let exec = started.map_err(|e| format!("{}: its shim refused: {e}", request.pod))?;
         let (sender, news) = mpsc::channel(NEWS_MAX);
         connection.execs.insert(exec, sender);
-        Ok(Running { claim, exec, news })
+        Ok(ExecSession { claim, exec, news })
     }
 
     /// Ends a program whose caller went away.
@@ -146,7 +146,7 @@ impl Node {
         namespace: &str,
         pod: &str,
         container: Option<&str>,
-    ) -> Result<(String, String, Answer<Attached>), String> {
+    ) -> Result<(String, String, Answer<AttachSession>), String> {
         let (claim, container) = self.find_container(namespace, pod, container)?;
         let connection = self.local.get_mut(&claim).and_then(|local| local.shim.as_mut());
         let connection =
@@ -165,7 +165,7 @@ impl Node {
         &mut self,
         claim: &str,
         container: &str,
-        result: Result<Attached, String>,
+        result: Result<AttachSession, String>,
     ) {
         let connection = self.local.get_mut(claim).and_then(|local| local.shim.as_mut());
         let Some(connection) = connection else { return };

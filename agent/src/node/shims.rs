@@ -12,7 +12,7 @@ use super::exit_messages::{
     exit_words, failure_words, ignored_stop_words, not_started_code, step_words,
 };
 use super::pods::Local;
-use super::sessions::{Attached, ExecNews};
+use super::sessions::{AttachSession, ExecNews};
 use crate::events::About;
 
 /// One container, as its shim told it.
@@ -95,7 +95,7 @@ impl Node {
                 self.note(&claim, format!("probe {container}"), text);
             }
             ShimEvent::Primary(primary) => {
-                let observed = sched::Observed::Primary(primary);
+                let observed = sched::PodObservation::Primary(primary);
                 self.sched_step(sched::Input::Pod { claim: &claim, observed });
             }
             ShimEvent::Exited { container, exit, restart_in_ms } => {
@@ -134,7 +134,7 @@ impl Node {
                 self.exec_said(&claim, exec, ExecNews::Failed { reason, code });
             }
             ShimEvent::Attached { container, input, output, errors, terminal } => {
-                let attached = Attached { input, output, errors, terminal };
+                let attached = AttachSession { input, output, errors, terminal };
                 self.attached(&claim, &container, Ok(attached));
             }
             ShimEvent::AttachFailed { container, errno, text } => {

@@ -1,6 +1,6 @@
 //! What operators decide: records that they have signed, handed in at this node.
 
-use client::types::{Accepted, Image};
+use client::types::{Image, SubmitResponse};
 use imagefs::ImageRecord;
 use records::{Key, Submission, Writer, chunks, is_marked};
 use sched::Spec;
@@ -24,7 +24,7 @@ impl Node {
     pub(crate) fn submit(
         &mut self,
         record: gossip::Record,
-    ) -> Result<(Accepted, oneshot::Receiver<()>), Refusal> {
+    ) -> Result<(SubmitResponse, oneshot::Receiver<()>), Refusal> {
         let now_ms = self.clock.wall_ms();
         if record.at_ms > now_ms + AHEAD_MS_MAX {
             return Err((
@@ -41,7 +41,7 @@ impl Node {
         let key = record.key.to_string();
         self.check_submitted(&key, &record)?;
         let (sender, receiver) = oneshot::channel();
-        let accepted = Accepted { rev: record.rev, node: self.config.name.clone() };
+        let accepted = SubmitResponse { rev: record.rev, node: self.config.name.clone() };
         if self.driver.gossip().versions(&key).next() == Some(&record) {
             // Who did not hear the answer asks again.
             let _ = sender.send(());

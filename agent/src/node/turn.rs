@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use fetch::Fetched;
+use fetch::FetchResult;
 use mio::Token;
-use pods::worker::Done;
+use pods::worker::JobResult;
 
 use super::{Exit, Node};
 use crate::turns::{Core, GOSSIP};
@@ -35,11 +35,11 @@ impl Core for Node {
         self.quit();
     }
 
-    fn job_done(&mut self, done: Done) {
+    fn job_done(&mut self, done: JobResult) {
         self.job_done(done);
     }
 
-    fn order_done(&mut self, fetched: Fetched) {
+    fn order_done(&mut self, fetched: FetchResult) {
         self.order_done(fetched);
     }
 

@@ -8,7 +8,7 @@ use pods::worker::Job;
 use pods::{Failure, Input};
 use records::{Key, chunks};
 use sched::Spec;
-use sched::spec::{Container, Given};
+use sched::spec::{Container, ValueMount};
 
 use super::Node;
 use crate::events::About;
@@ -85,7 +85,7 @@ impl Node {
             changed == Some(name) || signed().is_some_and(|record| record.at_ms > since_ms)
         };
         let of = |c: &'_ Container| {
-            let at_start = |given: &&Given| given.is_read_at_start();
+            let at_start = |given: &&ValueMount| given.is_read_at_start();
             let secrets = c.secrets.iter().filter(at_start);
             let secrets = secrets.map(|g| (Key::Sealed(namespace, &g.name), g.name.as_str()));
             let configs = c.configs.iter().filter(at_start);

@@ -5,9 +5,9 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use containers::shim::fake::{FakeShim, Reply, Request};
 use containers::shim::{ContainerState, ContainerStatus, Exit, PodPhase, PodStatus, Shim};
-use fetch::Fetched;
+use fetch::FetchResult;
 use imagefs::ImageRecord;
-use pods::worker::{CHECKPOINT_NAME, Done, Job, Survey};
+use pods::worker::{CHECKPOINT_NAME, Job, JobResult, Survey};
 
 /// It does as the node says, at once, unless the test wants otherwise.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(crate) struct FakeMachine {
     /// How often it was asked to.
     pub(crate) publishes: u32,
     /// Ports that the host leads to apps.
-    pub(crate) published: Vec<netshim::nft::Published>,
+    pub(crate) published: Vec<netshim::nft::PortMapping>,
     /// What pods were told of their peers last, by claim.
     pub(crate) told: BTreeMap<String, String>,
     /// Secrets and configs that pods were given anew: claim, container, name.
@@ -51,7 +51,7 @@ pub(crate) struct FakePod {
 }
 
 impl FakeMachine {
-    pub(super) fn work(&mut self, job: Job) -> Option<Done> {
+    pub(super) fn work(&mut self, job: Job) -> Option<JobResult> {
         match job {
             Job::Prepare { plan, peers, .. } => {
                 let claim = plan.claim.id.clone();
@@ -72,48 +72,51 @@ impl FakeMachine {
                 } else {
                     Err(self.refuses.remove(0))
                 };
-                Some(Done::Prepared { claim, result, conditions: Vec::new() })
+                Some(JobResult::Prepared { claim, result, conditions: Vec::new() })
             }
             Job::Teardown { claim, dir, .. } => {
                 self.pods.remove(&claim);
                 pods::ended::keep(&dir).unwrap();
                 let _ = std::fs::remove_dir_all(dir);
-                Some(Done::Torn { claim, left: Vec::new() })
+                Some(JobResult::Torn { claim, left: Vec::new() })
             }
             Job::Give { claim, values, .. } => {
                 let given = values.iter().map(|v| (v.container.clone(), v.given.name.clone()));
                 self.given.extend(given.map(|(container, name)| (claim.clone(), container, name)));
-                Some(Done::Given { claim, signals: Ok(vec![("main".into(), nix::libc::SIGHUP)]) })
+                Some(JobResult::Given {
+                    claim,
+                    signals: Ok(vec![("main".into(), nix::libc::SIGHUP)]),
+                })
             }
             Job::Survey => {
                 let images = self.images.clone();
-                Some(Done::Surveyed(Ok(Survey { images, disk_bytes: 1 << 40 })))
+                Some(JobResult::Surveyed(Ok(Survey { images, disk_bytes: 1 << 40 })))
             }
             Job::Collect { digests, .. } => {
                 self.images.retain(|(i, _)| !digests.contains(&i.manifest_digest.to_string()));
                 self.collected.extend(digests);
-                Some(Done::Collected(Ok(1)))
+                Some(JobResult::Collected(Ok(1)))
             }
             Job::Used { .. } => None,
             Job::Tell { files } => {
                 let texts = files.into_iter().map(|(claim, _, text)| (claim, text.to_vec()));
                 let texts = texts.map(|(claim, text)| (claim, String::from_utf8(text).unwrap()));
                 self.told.extend(texts);
-                Some(Done::Told { failed: Vec::new() })
+                Some(JobResult::Told { failed: Vec::new() })
             }
             Job::Publish(ports) => {
                 self.publishes += 1;
                 if let Some(error) = self.refuses_ports.clone() {
-                    return Some(Done::Published(Err(error)));
+                    return Some(JobResult::Published(Err(error)));
                 }
                 let in_use = netshim::listening::in_use(&ports);
                 self.published = ports.iter().flat_map(|port| port.without(&in_use)).collect();
-                Some(Done::Published(Ok(in_use)))
+                Some(JobResult::Published(Ok(in_use)))
             }
         }
     }
 
-    pub(super) fn fetch(&mut self, order: &fetch::Order) -> Fetched {
+    pub(super) fn fetch(&mut self, order: &fetch::Order) -> FetchResult {
         let digest = order.record.manifest_digest.to_string();
         self.orders.push(order.clone());
         let lacks_bytes = std::mem::take(&mut self.lacks_bytes);
@@ -122,7 +125,7 @@ impl FakeMachine {
             None if lacks_bytes > 0 => Err("the disk is full".into()),
             None => Ok("a registry".into()),
         };
-        Fetched { digest, received_bytes: 1, lacks_bytes, result }
+        FetchResult { digest, received_bytes: 1, lacks_bytes, result }
     }
 
     /// The shims answer; whether any did something.

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use wiring::Shell as _;
 
 use crate::api::core::{CALLS_MAX, Call, Core};
-use crate::api::server::{Shared, UPLOADS_MAX, router};
+use crate::api::server::{ServerState, UPLOADS_MAX, router};
 use crate::moves;
 use crate::node::{Channels, Machine, Node, Parts, find_pods};
 use crate::turns::{Core as _, GOSSIP, INIT, WAKER, thread_cpu};
@@ -49,7 +49,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) struct Rig {
     pub(crate) node: Node,
     pub(crate) operator: OperatorKey,
-    pub(crate) shared: Shared,
+    pub(crate) shared: ServerState,
     /// Files and disk looks that nobody does unless the test does.
     pub(crate) moves: Receiver<moves::Order>,
     pub(crate) layers: Receiver<Vec<Layer>>,
@@ -235,7 +235,7 @@ impl Rig {
             granted: config.grants.open(None),
             layering: String::new(),
         };
-        let shared = Shared {
+        let shared = ServerState {
             core: Core::new(call_sender, waker),
             store: store.clone(),
             state: config.state.clone(),

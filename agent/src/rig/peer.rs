@@ -10,7 +10,7 @@ use identity::Credentials;
 use netshim::ipam;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use sched::{NodeRecord, Observed, Sched};
+use sched::{NodeRecord, PodObservation, Sched};
 use setup::host::Clock;
 use wiring::shutdown::{Purpose, Shutdown};
 use wiring::{App, Shell};
@@ -132,13 +132,13 @@ impl Shell for FakePeer {
         self.last_ip = Ipv4Addr::from(u32::from(self.last_ip) + 1);
         let ip = self.last_ip.to_string();
         self.pods.insert(id.clone(), claim);
-        let observed = Observed::Running { ip, ready: true };
+        let observed = PodObservation::Running { ip, ready: true };
         self.tell_sched(sched::Input::Pod { claim: &id, observed });
     }
 
     fn stop(&mut self, claim: String, _: u64) {
         self.pods.remove(&claim);
-        self.tell_sched(sched::Input::Pod { claim: &claim, observed: Observed::Gone });
+        self.tell_sched(sched::Input::Pod { claim: &claim, observed: PodObservation::Gone });
     }
 
     fn decided(&mut self, _: sched::Event) {}

@@ -81,7 +81,7 @@ pub fn half_of_memory() -> u64 {
 
 /// How layers are bounded on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bounding {
+pub enum QuotaMode {
     /// Each is a file system in memory, of its own size.
     Memory,
     /// The disk refuses a write that is too much.
@@ -90,7 +90,7 @@ pub enum Bounding {
     Looks(String),
 }
 
-impl fmt::Display for Bounding {
+impl fmt::Display for QuotaMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Memory => f.write_str("in memory, each with its own size"),
@@ -112,10 +112,10 @@ const PROJECT_PROBE: u32 = PROJECT_BASE - 1;
 const PROBE_BYTES: u64 = 4 << 20;
 
 /// Finds out by trying, in a directory that is made below `layers` and removed.
-pub fn bounding(layers: &Path) -> Bounding {
-    let tried = || -> Result<Bounding> {
+pub fn bounding(layers: &Path) -> QuotaMode {
+    let tried = || -> Result<QuotaMode> {
         if file_system(layers)?.in_memory {
-            return Ok(Bounding::Memory);
+            return Ok(QuotaMode::Memory);
         }
         let dir = layers.join("quota-probe");
         match rustix::fs::mkdir(&dir, Mode::from_raw_mode(0o700)) {
@@ -129,12 +129,12 @@ pub fn bounding(layers: &Path) -> Bounding {
         let _ = std::fs::remove_dir(&dir);
         set?;
         Ok(if seen?.bytes == PROBE_BYTES {
-            Bounding::Quota
+            QuotaMode::Quota
         } else {
-            Bounding::Looks("its project quotas count and do not refuse".into())
+            QuotaMode::Looks("its project quotas count and do not refuse".into())
         })
     };
-    tried().unwrap_or_else(|error| Bounding::Looks(format!("it has no project quotas ({error})")))
+    tried().unwrap_or_else(|error| QuotaMode::Looks(format!("it has no project quotas ({error})")))
 }
 
 /// The quota of a pod's container: `slot` is unique among the pods of a node, `at` its place in the spec.
@@ -216,7 +216,7 @@ impl fmt::Display for Over {
 
 /// What a layer holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct LayerUsage {
     /// Bytes on disk; a file with several names counts once.
     pub bytes: u64,
     /// Files and directories, at most [`ENTRIES_MAX`] and one.
@@ -225,7 +225,7 @@ pub struct Held {
     pub deep: bool,
 }
 
-impl Held {
+impl LayerUsage {
     /// Why the container may not go on, if so.
     #[must_use]
     pub fn over(self, allowed: u64) -> Option<Over> {
@@ -241,7 +241,7 @@ impl Held {
 
 /// A look at all layers.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct UsageScan {
     /// Claims and containers that hold too much.
     pub over: Vec<(String, String, Over)>,
     /// Claims and containers, and what is to be known of each: empty where that is nothing.
@@ -252,7 +252,7 @@ pub struct Seen {
     pub took_us: u64,
 }
 
-impl Seen {
+impl UsageScan {
     /// How long until the next one, in microseconds: big layers are looked at less often.
     #[must_use]
     pub fn rest_us(&self) -> u64 {
@@ -277,13 +277,13 @@ struct Walked {
     left: u64,
     /// Volumes that hold more than they may, by claim; a disk without quotas refuses nothing.
     volumes: Vec<(String, String)>,
-    /// See [`Seen::open`].
+    /// See [`UsageScan::open`].
     open: Vec<(String, u64)>,
 }
 
 impl Looks {
     /// Looks at layers, one after the other. One that is gone, or is none on a disk, holds nothing.
-    pub fn look(&mut self, layers: &[Layer]) -> Seen {
+    pub fn look(&mut self, layers: &[Layer]) -> UsageScan {
         let started = Instant::now();
         let over = if self.is_due(layers) { self.walk(layers) } else { Vec::new() };
         open::deal_out(layers.iter().flat_map(|layer| &layer.volumes));
@@ -300,7 +300,7 @@ impl Looks {
         let notes = notes.collect();
         let open = self.0.as_ref().map(|walked| walked.open.clone()).unwrap_or_default();
         let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        Seen { over, notes, open, took_us }
+        UsageScan { over, notes, open, took_us }
     }
 
     fn is_due(&self, layers: &[Layer]) -> bool {
@@ -409,8 +409,8 @@ fn crowded(layer: &Layer) -> Option<String> {
 ///
 /// # Errors
 /// The directory, or one in it, cannot be read.
-pub fn measure(dir: &Path) -> Result<Held> {
-    let mut held = Held::default();
+pub fn measure(dir: &Path) -> Result<LayerUsage> {
+    let mut held = LayerUsage::default();
     let mut above = vec![Dir::new(rustix::fs::open(dir, DIRECTORY, Mode::empty())?)?];
     loop {
         let depth = above.len();
@@ -503,7 +503,7 @@ mod tests {
 
     #[test]
     fn what_is_over_is_told_in_numbers() {
-        let held = |bytes, entries, deep| Held { bytes, entries, deep };
+        let held = |bytes, entries, deep| LayerUsage { bytes, entries, deep };
         assert_eq!(held(1 << 20, ENTRIES_MAX, false).over(1 << 20), None);
         let over = held(1_288_490_188, 3, false).over(1 << 30).unwrap();
         assert_eq!(over.to_string(), "its layer holds 1.2Gi of 1Gi allowed (`disk`)");
@@ -514,7 +514,7 @@ mod tests {
 
     #[test]
     fn big_layers_rest_longer() {
-        let rest = |took_us| Seen { took_us, ..Seen::default() }.rest_us();
+        let rest = |took_us| UsageScan { took_us, ..UsageScan::default() }.rest_us();
         assert_eq!((rest(0), rest(1_000_000)), (EVERY_US, 20_000_000));
     }
 

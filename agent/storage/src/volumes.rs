@@ -14,7 +14,7 @@ use sched::spec::{self, Spec, VolumeKind};
 
 use self::mark::{Mark, Places, Real, State};
 use self::retention::History;
-use crate::disk::{self, Bounding};
+use crate::disk::{self, QuotaMode};
 
 mod directory;
 mod fill;
@@ -222,7 +222,7 @@ pub fn expect(
     places: &Places,
     (epoch, from, mut history): (u64, &str, History),
     spec: &Spec,
-    bounding: &Bounding,
+    bounding: &QuotaMode,
 ) -> Result<(), String> {
     let has = |name: &String| spec.volumes.iter().any(|volume| volume.name == *name);
     history.copied.retain(|name, _| name.is_empty() || has(name));
@@ -246,8 +246,8 @@ fn promised(spec: &Spec) -> Mark {
 }
 
 /// Has the disk hold a volume to its size, or to what is free; false where it cannot.
-fn bound(path: &Path, volume: &spec::Volume, bounding: &Bounding) -> Result<bool, String> {
-    if *bounding != Bounding::Quota {
+fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<bool, String> {
+    if *bounding != QuotaMode::Quota {
         return Ok(volume.bound().is_none());
     }
     let set = match volume.bound() {
@@ -330,7 +330,7 @@ pub fn make(
     spec: &Spec,
     roots: &[Option<PathBuf>],
     ids: IdMap,
-    bounding: &Bounding,
+    bounding: &QuotaMode,
 ) -> Result<Option<String>, String> {
     let (roots, mut condition) = (Roots { paths: roots, ids }, None);
     for volume in spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local) {
@@ -376,7 +376,7 @@ mod tests {
         chown(root.join("srv"), Some(65_536 + 999), Some(65_536 + 70)).unwrap();
         let map = IdMap::slot(1).unwrap();
         let dir = slot_dir(&state, "shop", "db", 2);
-        let looks = Bounding::Looks("a test".into());
+        let looks = QuotaMode::Looks("a test".into());
         for _ in 0..2 {
             let condition = make(&dir, &spec, &[Some(root.clone())], map, &looks).unwrap();
             assert!(condition.unwrap().contains("a test"));

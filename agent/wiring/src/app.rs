@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imagefs::ImageRecord;
 use records::Submission;
 use sched::Spec;
-use sched::spec::{Chosen, Expr};
+use sched::spec::{EpochOverride, Expr};
 
 /// An app as an operator submitted it.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ fn understand(
     let chosen = submission
         .files
         .iter()
-        .map(|(slot, (epoch, node))| (*slot, Chosen { epoch: *epoch, node: node.clone() }));
+        .map(|(slot, (epoch, node))| (*slot, EpochOverride { epoch: *epoch, node: node.clone() }));
     spec.files = chosen.collect();
     if let Some(schedule) = &mut spec.schedule {
         schedule.extra = submission.run;

@@ -19,7 +19,7 @@ use held::Held;
 use sched::NodeRecord;
 use sched::image_set::ImageSet;
 
-pub use choose::{Bounds, Cause, Held as Found, Hold};
+pub use choose::{Bounds, Cause, Hold, LocalImage as Found};
 pub use superseded::superseded;
 
 /// Copies of a named image that the flock keeps though nobody needs it: there may be no registry to get it back from.

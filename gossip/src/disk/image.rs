@@ -1,7 +1,7 @@
 //! A log as bytes, for who simulates a disk and what a power cut leaves of a write: the real entries, the real reader.
 
 use crate::api::Persist;
-use crate::core::Restored;
+use crate::core::PersistedState;
 use crate::disk::log::{Entry, load_bytes};
 use crate::error::Error;
 
@@ -17,7 +17,7 @@ pub struct LogImage {
 impl LogImage {
     /// The log of a node of this name that was told that `durable` is on its disk and is writing `tail` in one go, as
     /// [`crate::driver`] writes: the end of what is durable is marked first.
-    pub fn new(name: &str, durable: &Restored, tail: &[Persist]) -> LogImage {
+    pub fn new(name: &str, durable: &PersistedState, tail: &[Persist]) -> LogImage {
         let (mut bytes, wall_ms) = (Vec::new(), durable.saved_ms);
         Entry::Header { name, wall_ms }.write(&mut bytes);
         durable.records.iter().for_each(|record| Entry::Record(record).write(&mut bytes));
@@ -37,7 +37,7 @@ impl LogImage {
     ///
     /// # Errors
     /// [`Error::Corrupt`].
-    pub fn load(name: &str, bytes: &[u8]) -> Result<Restored, Error> {
+    pub fn load(name: &str, bytes: &[u8]) -> Result<PersistedState, Error> {
         load_bytes(bytes, name)
     }
 }

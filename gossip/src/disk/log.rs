@@ -14,7 +14,7 @@
 use std::path::Path;
 
 use crate::api::Persist;
-use crate::core::Restored;
+use crate::core::PersistedState;
 use crate::error::Error;
 use crate::map::Record;
 use crate::member::MemberInfo;
@@ -131,7 +131,7 @@ fn entry(bytes: &[u8]) -> Option<(&[u8], usize)> {
 
 /// What a log says.
 pub(super) struct Loaded {
-    pub(super) restored: Restored,
+    pub(super) restored: PersistedState,
     /// How much of it is good.
     pub(super) keep: usize,
     /// How much of that was on the disk for certain when the last mark was written.
@@ -171,7 +171,7 @@ pub(super) fn load(bytes: &[u8], name: &str, path: &Path) -> Result<Loaded, Erro
 }
 
 /// For the fuzzer: [`load`] without a file.
-pub(crate) fn load_bytes(bytes: &[u8], name: &str) -> Result<Restored, Error> {
+pub(crate) fn load_bytes(bytes: &[u8], name: &str) -> Result<PersistedState, Error> {
     load(bytes, name, Path::new("log")).map(|loaded| loaded.restored)
 }
 
@@ -254,8 +254,8 @@ impl Replay {
         }
     }
 
-    fn finish(self) -> Restored {
-        Restored {
+    fn finish(self) -> PersistedState {
+        PersistedState {
             records: self.records.into_values().collect(),
             roster: self.roster.into_values().collect(),
             saved_ms: self.saved_ms,

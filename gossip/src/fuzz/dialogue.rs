@@ -10,7 +10,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::{ME, addr};
 use crate::api::{Input, Output, Persist};
 use crate::config::{BODY_MAX_BYTES, Config, Profile};
-use crate::core::{Gossip, Restored};
+use crate::core::{Gossip, PersistedState};
 use crate::disk::LogImage;
 use crate::frame::{Binding, KeyRing, SecretKey};
 use crate::map::Record;
@@ -412,7 +412,7 @@ impl Talk {
     fn restart(self) {
         let held = |g: &Gossip| g.records().cloned().collect::<Vec<_>>();
         let names = |g: &Gossip| g.members().map(|m| m.name.to_string()).collect::<Vec<_>>();
-        let restored = Restored {
+        let restored = PersistedState {
             records: self.told.records.into_values().collect(),
             roster: self.told.roster.into_values().collect(),
             saved_ms: 1,

@@ -179,7 +179,7 @@ impl World {
     }
 
     /// A new boot that remembers.
-    pub fn restart_with(&mut self, node: usize, restored: gossip::Restored) {
+    pub fn restart_with(&mut self, node: usize, restored: gossip::PersistedState) {
         self.renew_trust(node);
         let (now, wall) = (self.now, self.wall_ms(node));
         let n = &mut self.nodes[node];

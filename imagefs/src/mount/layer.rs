@@ -7,20 +7,20 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use rustix::mount::MountAttrFlags;
 
-use super::Backing;
+use super::LayerBackend;
 use super::fs::Context;
 use crate::error::{Error, Result};
 use crate::store::LayerFiles;
 use crate::sys::attach_loop;
 
 /// Mounts a layer at `at`, read-only, and says how.
-pub(super) fn mount(files: &LayerFiles, at: &Path, loops: bool) -> Result<Backing> {
+pub(super) fn mount(files: &LayerFiles, at: &Path, loops: bool) -> Result<LayerBackend> {
     if loops {
         return mount_loop(files, at);
     }
     if direct_io_aligns(&files.tar) {
         match mount_files(files, at, true) {
-            Ok(()) => return Ok(Backing::FileDirect),
+            Ok(()) => return Ok(LayerBackend::FileDirect),
             // Kernels before 6.12 do not know the option.
             Err(Error::Mount { errno: Errno::INVAL, .. }) => {}
             Err(Error::Mount { errno: Errno::NOTBLK, .. }) => return mount_loop(files, at),
@@ -28,7 +28,7 @@ pub(super) fn mount(files: &LayerFiles, at: &Path, loops: bool) -> Result<Backin
         }
     }
     match mount_files(files, at, false) {
-        Ok(()) => Ok(Backing::File),
+        Ok(()) => Ok(LayerBackend::File),
         // Files on tmpfs cannot back EROFS (no read_folio).
         Err(Error::Mount { errno: Errno::NOTBLK, .. }) => mount_loop(files, at),
         Err(e) => Err(e),
@@ -55,7 +55,7 @@ fn mount_files(files: &LayerFiles, at: &Path, direct: bool) -> Result<()> {
     finish(fs, at)
 }
 
-fn mount_loop(files: &LayerFiles, at: &Path) -> Result<Backing> {
+fn mount_loop(files: &LayerFiles, at: &Path) -> Result<LayerBackend> {
     let attach = |path: &Path| {
         let file = File::open(path).map_err(|e| Error::io("open", path, e))?;
         attach_loop(&file).map_err(|e| Error::io("attach loop device", path, e))
@@ -67,7 +67,7 @@ fn mount_loop(files: &LayerFiles, at: &Path) -> Result<Backing> {
     fs.path("source", &index)?;
     fs.path("device", &tar)?;
     finish(fs, at)?;
-    Ok(Backing::Loop)
+    Ok(LayerBackend::Loop)
 }
 
 fn finish(fs: Context, at: &Path) -> Result<()> {

@@ -17,7 +17,7 @@ const FAILED: u8 = 2;
 
 /// A layer that is being received. Nothing of it is verified before its end: each receiver compares the whole with its digest.
 #[derive(Clone, Debug)]
-pub struct Arriving(Arc<Flow>);
+pub struct PartialLayer(Arc<Flow>);
 
 #[derive(Debug)]
 struct Flow {
@@ -26,7 +26,7 @@ struct Flow {
     state: AtomicU8,
 }
 
-impl Arriving {
+impl PartialLayer {
     /// Reads what has come at this place. 0: the end. None: no more has come yet.
     ///
     /// # Errors
@@ -49,14 +49,14 @@ impl Arriving {
 pub(super) struct Shown {
     store: Store,
     diff_id: Digest,
-    arriving: Arriving,
+    arriving: PartialLayer,
 }
 
 impl Shown {
     pub(super) fn new(store: &Store, diff_id: Digest, tar: &Path) -> Result<Shown> {
         let tar = File::open(tar).map_err(|e| Error::io("open", tar, e))?;
         let flow = Flow { tar, come: AtomicU64::new(0), state: AtomicU8::new(COMING) };
-        let arriving = Arriving(Arc::new(flow));
+        let arriving = PartialLayer(Arc::new(flow));
         // Of two that write the same layer the first is shown.
         lock(&store.shared.arriving).entry(diff_id).or_insert_with(|| arriving.clone());
         Ok(Shown { store: store.clone(), diff_id, arriving })
@@ -88,7 +88,7 @@ impl Drop for Shown {
 impl Store {
     /// A layer that is being received now.
     #[must_use]
-    pub fn arriving(&self, diff_id: &Digest) -> Option<Arriving> {
+    pub fn arriving(&self, diff_id: &Digest) -> Option<PartialLayer> {
         lock(&self.shared.arriving).get(diff_id).cloned()
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use imagefs::{Backing, Error, Mounts, Store, Upper};
+use imagefs::{Error, LayerBackend, Mounts, Store, Upper};
 
 use crate::kit::{M, Scratch, fetch, private_mounts, store_with, tar};
 
@@ -21,13 +21,13 @@ fn unpacks() -> bool {
 fn mounts_in(run: &Path, store: &Store) -> Mounts {
     let mut mounts = Mounts::new(run).unwrap();
     if unpacks() {
-        assert_eq!(mounts.choose(store, true).unwrap(), Backing::Unpacked);
+        assert_eq!(mounts.choose(store, true).unwrap(), LayerBackend::Unpacked);
     }
     mounts
 }
 
-fn by(backing: Backing) -> Option<Backing> {
-    Some(if unpacks() { Backing::Unpacked } else { backing })
+fn by(backing: LayerBackend) -> Option<LayerBackend> {
+    Some(if unpacks() { LayerBackend::Unpacked } else { backing })
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -367,7 +367,7 @@ fn a_store_in_memory_uses_loop_devices() {
     let (store, image) = store_with(&s, &[tar(&[M::File("a", &data)])]);
     let mut mounts = mounts_in(&s.join("run"), &store);
     let root = mounts.assemble(&store, &image, &s.join("c"), MIB, None).unwrap().path;
-    assert_eq!(mounts.backing(), by(Backing::Loop));
+    assert_eq!(mounts.backing(), by(LayerBackend::Loop));
     assert!(fs::read(root.join("a")).unwrap() == data);
     mounts.release(&s.join("c")).unwrap();
     assert_eq!(mounted(s.path()), 0);
@@ -397,7 +397,7 @@ fn a_kernel_that_mounts_no_files_has_the_same_root_by_loop_devices() {
     mounts.use_loops();
     for name in ["one", "two"] {
         let root = mounts.assemble(&store, &image, &s.join(name), MIB, None).unwrap().path;
-        assert_eq!(mounts.backing(), by(Backing::Loop));
+        assert_eq!(mounts.backing(), by(LayerBackend::Loop));
         assert_eq!(fs::read(root.join("a")).unwrap(), b"new");
         assert!(!root.join("gone").exists() && fs::read(root.join("d/big")).unwrap() == data);
         fs::write(root.join("d/big"), b"mine").unwrap();
@@ -648,7 +648,7 @@ fn a_node_goes_on_with_its_images_after_its_kernel_changed() {
     for (round, unpack) in [unpacks(), !unpacks(), unpacks()].into_iter().enumerate() {
         let mut mounts = Mounts::new(s.join("run")).unwrap();
         let chosen = mounts.choose(&store, unpack).unwrap();
-        assert_eq!(chosen == Backing::Unpacked, unpack);
+        assert_eq!(chosen == LayerBackend::Unpacked, unpack);
         let root = mounts.assemble(&store, &image, &s.join("c"), MIB, None).unwrap().path;
         assert_eq!(mounts.backing(), Some(chosen));
         assert_eq!(fs::read(root.join("a")).unwrap(), b"1");

@@ -32,7 +32,7 @@ const BROADCAST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
 
 /// What is done with a machine that `rack.toml` does not name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnlistedPolicy {
     /// It boots, without credentials, and waits.
     Maintenance,
     /// It is not answered.
@@ -50,7 +50,7 @@ pub struct Config {
     /// Port of our web server.
     pub http_port: u16,
     /// Who is not in `rack.toml`.
-    pub unknown: Unknown,
+    pub unknown: UnlistedPolicy,
     /// The name of who is not in `rack.toml`: `{mac}`, `{mac6}`, `{mac4}` are replaced.
     pub names: String,
     /// Whether configurations hold a node's keys.
@@ -80,14 +80,14 @@ pub enum Answer {
     File(&'static str),
     Text(String),
     /// A machine's own archive, or the image with it inside.
-    Node(Box<Given>),
+    Node(Box<ConfigHandout>),
     /// No, with an HTTP status and why.
     Refuse(u16, String),
 }
 
 /// A configuration that is given away.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct ConfigHandout {
     pub mac: Mac,
     pub machine: Machine,
     /// Its `node.toml`.
@@ -414,7 +414,7 @@ impl Core {
         } else {
             Vec::new()
         };
-        let given = Given { mac, machine, node_toml, credentials: guarded, uki };
+        let given = ConfigHandout { mac, machine, node_toml, credentials: guarded, uki };
         (Answer::Node(Box::new(given)), events)
     }
 
@@ -422,9 +422,9 @@ impl Core {
     fn machine(&self, mac: Mac) -> Option<Machine> {
         self.rack.find(mac).or_else(|| {
             let reason = match self.config.unknown {
-                Unknown::Ignore => return None,
-                Unknown::Maintenance => Some("MAC not in rack.toml"),
-                Unknown::Auto => None,
+                UnlistedPolicy::Ignore => return None,
+                UnlistedPolicy::Maintenance => Some("MAC not in rack.toml"),
+                UnlistedPolicy::Auto => None,
             };
             self.rack.unnamed(&self.config.names, mac, reason).ok()
         })

@@ -42,7 +42,7 @@ impl World {
             server: ip(1),
             prefix: 24,
             http_port: 7403,
-            unknown: Unknown::Maintenance,
+            unknown: UnlistedPolicy::Maintenance,
             names: "m-{mac6}".into(),
             credentials: true,
             window: s(120),
@@ -201,7 +201,7 @@ fn without_credentials_the_link_does_not_matter() {
 
 #[test]
 fn machines_that_nobody_named() {
-    let mut ignore = World::new(|config| config.unknown = Unknown::Ignore);
+    let mut ignore = World::new(|config| config.unknown = UnlistedPolicy::Ignore);
     assert_eq!(ignore.ipxe(s(0), 9), None);
     assert_eq!(ignore.events[0].event, "unknown");
     let mut wait = World::new(|_| {});
@@ -210,7 +210,7 @@ fn machines_that_nobody_named() {
     assert!(!given.credentials, "a stranger is given no keys");
     assert!(given.node_toml.contains("maintenance = true"), "{}", given.node_toml);
     assert!(given.node_toml.contains("MAC not in rack.toml"), "{}", given.node_toml);
-    let mut auto = World::new(|config| config.unknown = Unknown::Auto);
+    let mut auto = World::new(|config| config.unknown = UnlistedPolicy::Auto);
     let node = auto.script(s(0), 9);
     let Answer::Node(given) = auto.get(s(1), 9, Some(9), &node) else { panic!() };
     assert!(given.credentials && given.machine.name == "m-000009");
@@ -268,7 +268,7 @@ fn a_flood_of_strangers_ends() {
 proptest::proptest! {
     #[test]
     fn whatever_is_asked_keys_go_to_their_machine(steps in proptest::collection::vec((0u8..4, 1u8..4, 1u8..4, 0u64..60), 1..60)) {
-        let mut world = World::new(|config| config.unknown = Unknown::Auto);
+        let mut world = World::new(|config| config.unknown = UnlistedPolicy::Auto);
         let mut now = Duration::ZERO;
         let mut urls: Vec<String> = Vec::new();
         for (what, mac, other, later) in steps {

@@ -29,7 +29,7 @@ pub mod rack;
 pub mod tftp;
 mod web;
 
-pub use self::core::{Config, Unknown};
+pub use self::core::{Config, UnlistedPolicy};
 pub use dhcp::Mac;
 pub use event::Event;
 pub use net::Interface;

@@ -113,7 +113,7 @@ impl Running {
                     server: interface.address,
                     prefix: interface.prefix,
                     http_port: 7403,
-                    unknown: Unknown::Ignore,
+                    unknown: UnlistedPolicy::Ignore,
                     names: "m-{mac6}".into(),
                     credentials: true,
                     window: Duration::from_secs(60),

@@ -96,7 +96,7 @@ pub(super) fn answer<B>(
 }
 
 /// A machine's own archive, or the image with it inside.
-fn node(shared: &Shared, given: &super::core::Given) -> Result<Vec<Bytes>, String> {
+fn node(shared: &Shared, given: &super::core::ConfigHandout) -> Result<Vec<Bytes>, String> {
     let mut files = vec![
         ("node.toml".to_owned(), given.node_toml.clone().into_bytes()),
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),

@@ -10,7 +10,7 @@ use common::{Bed, LONG, eventually, finish, probe, root_or_skip};
 use containers::cgroup::{Cgroups, Usage, usage};
 use containers::pod::{ContainerSpec, Device, HugePages, IoLimit, Kind, PodSpec, Resources};
 use containers::shim::{Condition, Event};
-use skip::Listed;
+use skip::KnownGap;
 
 /// A bed, on a machine with these controllers; otherwise says what is missing.
 fn bed(name: &str, controllers: &[&str]) -> Option<Bed> {
@@ -21,7 +21,7 @@ fn bed(name: &str, controllers: &[&str]) -> Option<Bed> {
     let missing: Vec<_> = controllers.iter().filter(|c| !there.iter().any(|t| t == **c)).collect();
     let bed = Bed::new(name);
     if !missing.is_empty() {
-        skip::listed(name, Listed::Controllers, format_args!("the machine lacks {missing:?}"));
+        skip::listed(name, KnownGap::Controllers, format_args!("the machine lacks {missing:?}"));
         return None;
     }
     if bed.node.is_none() {
@@ -229,7 +229,7 @@ fn huge_pages_are_counted() {
     let Some(bed) = bed("huge", &["hugetlb"]) else { return };
     let pool = std::fs::read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages");
     if pool.ok().and_then(|n| n.trim().parse::<u32>().ok()).is_none_or(|n| n < 4) {
-        skip::listed("huge", Listed::HugePages, "fewer than 4 free pages of 2 MiB");
+        skip::listed("huge", KnownGap::HugePages, "fewer than 4 free pages of 2 MiB");
         return;
     }
     let pages = |max_bytes| Resources {
@@ -249,7 +249,7 @@ fn a_disk_is_read_and_written_no_faster_than_allowed() {
     const KIB: u64 = 1024;
     let Some(bed) = bed("disk", &["io"]) else { return };
     let Some(disk) = std::env::var_os("QUELEA_TEST_DISK").map(PathBuf::from) else {
-        skip::listed("disk", Listed::SpareDisk, "QUELEA_TEST_DISK names none");
+        skip::listed("disk", KnownGap::SpareDisk, "QUELEA_TEST_DISK names none");
         return;
     };
     let run = |words: &[&str], io: Vec<IoLimit>| {
@@ -297,7 +297,7 @@ fn a_disk_is_read_and_written_no_faster_than_allowed() {
 fn what_a_container_reads_and_writes_is_counted() {
     let Some(bed) = bed("iostat", &["io"]) else { return };
     let Some(disk) = std::env::var_os("QUELEA_TEST_DISK").map(PathBuf::from) else {
-        skip::listed("iostat", Listed::SpareDisk, "QUELEA_TEST_DISK names none");
+        skip::listed("iostat", KnownGap::SpareDisk, "QUELEA_TEST_DISK names none");
         return;
     };
     let device = Device { name: "disk".into(), source: disk, read_only: false };

@@ -1,11 +1,11 @@
 //! Tests that cannot run on this machine: they say so and pass; where `QUELEA_NO_SKIP` is set, as in CI, they fail instead,
-//! unless what the machine lacks is on the list of [`Listed`].
+//! unless what the machine lacks is on the list of [`KnownGap`].
 
 use std::fmt::Display;
 
 /// All that a machine of CI may lack. Each is proven by a scenario of `qemu-tests` instead, on a kernel that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listed {
+pub enum KnownGap {
     /// The controllers of cgroup v2, which a host with cgroup v1 keeps there.
     Controllers,
     /// Free pages of 2 MiB: the kernel argument `hugepages=` of a machine that nobody else uses.
@@ -16,7 +16,7 @@ pub enum Listed {
     Growing,
 }
 
-impl Listed {
+impl KnownGap {
     pub const ALL: [Self; 4] = [Self::Controllers, Self::HugePages, Self::SpareDisk, Self::Growing];
 
     /// The scenario that runs what is skipped.
@@ -39,7 +39,7 @@ pub fn because(test: &str, why: impl Display) {
 }
 
 /// Says that a test, or a part of one, is not run for want of something that is on the list.
-pub fn listed(test: &str, lacks: Listed, why: impl Display) {
+pub fn listed(test: &str, lacks: KnownGap, why: impl Display) {
     say(strict(), test, &why, Some(lacks));
 }
 
@@ -59,7 +59,7 @@ fn strict() -> bool {
     std::env::var_os("QUELEA_NO_SKIP").is_some_and(|value| !value.is_empty())
 }
 
-fn say(strict: bool, test: &str, why: &dyn Display, lacks: Option<Listed>) {
+fn say(strict: bool, test: &str, why: &dyn Display, lacks: Option<KnownGap>) {
     match lacks {
         // Whoever refuses skips looks for the first word.
         Some(lacks) => println!("SKIP {test}: {why} (proven by {})", lacks.proof()),
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn what_is_listed_may_be_skipped_anywhere_and_all_else_where_nobody_is_strict() {
-        for lacks in Listed::ALL {
+        for lacks in KnownGap::ALL {
             say(true, "a test", &"lacks it", Some(lacks));
             say(false, "a test", &"lacks it", Some(lacks));
         }

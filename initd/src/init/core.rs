@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 
-use super::keeper::{Form, Keeper, Order, Wanted};
+use super::keeper::{Form, Keeper, Order, SupervisorConfig};
 use super::link::{ToAgent, ToInit};
 use crate::machine::Power;
 use crate::machine::phase::{Action, Event, Machine, Phase};
@@ -24,7 +24,7 @@ pub enum Input {
     /// A deadline has passed; also the beginning.
     Timer,
     /// The configuration asks for this.
-    Looked(Wanted),
+    Looked(SupervisorConfig),
     /// The agent runs with this PID.
     Spawned(u32),
     /// It could not be started, and why.

@@ -40,7 +40,7 @@ pub enum Form {
 
 /// What the node's configuration asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum SupervisorConfig {
     /// There is none: nothing to start the agent with.
     Nothing,
     /// There is none, and somebody may bring one over the network.
@@ -217,33 +217,33 @@ impl Keeper {
     }
 
     /// The configuration asks for this.
-    pub fn looked(&mut self, now_ms: u64, wanted: Wanted) -> Option<Order> {
+    pub fn looked(&mut self, now_ms: u64, wanted: SupervisorConfig) -> Option<Order> {
         if self.closed {
             self.state = State::Waiting { at_ms: now_ms };
             return None;
         }
         match wanted {
-            Wanted::Nothing => {
+            SupervisorConfig::Nothing => {
                 self.form = Form::Maintenance;
                 self.reason = "no configuration of a node".into();
                 self.state = State::Waiting { at_ms: now_ms + RETRY_MS };
                 return None;
             }
-            Wanted::Stranger => {
+            SupervisorConfig::Stranger => {
                 self.form = Form::Stranger;
                 self.reason = "no configuration of a node".into();
                 self.retry_at_ms = None;
             }
-            Wanted::Maintenance => {
+            SupervisorConfig::Maintenance => {
                 self.form = Form::Maintenance;
                 self.reason = "the configuration asks for maintenance".into();
                 self.retry_at_ms = None;
             }
-            Wanted::Full if self.form != Form::Full && self.retry_at_ms.is_none() => {
+            SupervisorConfig::Full if self.form != Form::Full && self.retry_at_ms.is_none() => {
                 self.form = Form::Full;
                 self.reason.clear();
             }
-            Wanted::Full => {}
+            SupervisorConfig::Full => {}
         }
         self.state = State::Starting;
         Some(Order::Spawn(self.form))
@@ -349,7 +349,9 @@ mod tests {
 
     fn up(keeper: &mut Keeper, now: u64, pid: u32) -> Form {
         assert_eq!(keeper.timer(now), Some(Order::Look));
-        let Some(Order::Spawn(form)) = keeper.looked(now, Wanted::Full) else { panic!("no spawn") };
+        let Some(Order::Spawn(form)) = keeper.looked(now, SupervisorConfig::Full) else {
+            panic!("no spawn")
+        };
         keeper.spawned(now, pid);
         form
     }
@@ -454,13 +456,16 @@ mod tests {
     fn no_configuration_starts_nothing_and_one_that_comes_does() {
         let mut k = Keeper::new(None);
         assert_eq!(k.timer(0), Some(Order::Look));
-        assert_eq!(k.looked(0, Wanted::Nothing), None);
+        assert_eq!(k.looked(0, SupervisorConfig::Nothing), None);
         assert_eq!((k.form(), k.is_down()), (Form::Maintenance, true));
         assert_eq!(k.deadline(), Some(RETRY_MS));
         assert_eq!(up(&mut k, RETRY_MS, 7), Form::Full);
         let mut k = Keeper::new(None);
         assert_eq!(k.timer(0), Some(Order::Look));
-        assert_eq!(k.looked(0, Wanted::Maintenance), Some(Order::Spawn(Form::Maintenance)));
+        assert_eq!(
+            k.looked(0, SupervisorConfig::Maintenance),
+            Some(Order::Spawn(Form::Maintenance))
+        );
         k.spawned(0, 8);
         assert_eq!(k.deadline(), None, "it stays until told");
         assert_eq!(k.retry(5), Some(Order::Signal(8, libc::SIGTERM)));
@@ -470,12 +475,12 @@ mod tests {
     fn a_stranger_that_was_adopted_becomes_the_full_agent() {
         let mut k = Keeper::new(None);
         assert_eq!(k.timer(0), Some(Order::Look));
-        assert_eq!(k.looked(0, Wanted::Stranger), Some(Order::Spawn(Form::Stranger)));
+        assert_eq!(k.looked(0, SupervisorConfig::Stranger), Some(Order::Spawn(Form::Stranger)));
         k.spawned(0, 8);
         // Its own falls change nothing but the wait.
         k.ended(1, "ended: code 1");
         assert_eq!(k.timer(101), Some(Order::Look));
-        assert_eq!(k.looked(101, Wanted::Stranger), Some(Order::Spawn(Form::Stranger)));
+        assert_eq!(k.looked(101, SupervisorConfig::Stranger), Some(Order::Spawn(Form::Stranger)));
         k.spawned(101, 9);
         assert_eq!(k.retry(500), Some(Order::Signal(9, libc::SIGTERM)));
         k.ended(510, "ended: code 0");

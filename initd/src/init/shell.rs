@@ -12,11 +12,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::core::{Core, Input, Output, Settings};
-use super::keeper::{Form, Wanted};
+use super::keeper::{Form, SupervisorConfig};
 use super::link::{self, InitEnd, ToAgent};
 use super::{Config, Mode, say};
 use crate::machine::phase::{DRAIN_US, Event, Machine, Phase};
-use crate::machine::{self, Booted, Power};
+use crate::machine::{self, BootState, Power};
 use crate::sys;
 
 /// Children reaped before anything else is looked at again.
@@ -37,7 +37,7 @@ pub(super) struct Shell<'a> {
     signals: OwnedFd,
     link: Option<InitEnd>,
     /// A machine's; `None` in a namespace.
-    booted: Option<Booted>,
+    booted: Option<BootState>,
     /// Sync and unmount, while they run.
     unmounting: Option<std::thread::JoinHandle<()>>,
     /// When the program is let go of, after the last thing that was done.
@@ -48,7 +48,7 @@ impl<'a> Shell<'a> {
     pub(super) fn new(
         config: &'a Config,
         settings: Settings,
-        booted: Option<Booted>,
+        booted: Option<BootState>,
     ) -> rustix::io::Result<Self> {
         // SIGKILL and SIGSTOP do not reach PID 1 from inside; what has no handler does not either.
         let signals =
@@ -211,17 +211,21 @@ impl<'a> Shell<'a> {
         }
     }
 
-    fn look(&self) -> Wanted {
-        let Some(path) = &self.config.node_config else { return Wanted::Full };
+    fn look(&self) -> SupervisorConfig {
+        let Some(path) = &self.config.node_config else { return SupervisorConfig::Full };
         match wanted(path) {
             Ok(wanted) => wanted,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 self.say(format_args!("no {}: waiting for an operator", path.display()));
                 // A namespace's owner is the one who would bring it.
-                if self.booted.is_some() { Wanted::Stranger } else { Wanted::Nothing }
+                if self.booted.is_some() {
+                    SupervisorConfig::Stranger
+                } else {
+                    SupervisorConfig::Nothing
+                }
             }
             // The agent says better what is wrong with it.
-            Err(_) => Wanted::Full,
+            Err(_) => SupervisorConfig::Full,
         }
     }
 
@@ -322,10 +326,14 @@ fn start(agent: &[OsString], form: Form, reason: &str) -> crate::Result<(u32, In
 }
 
 /// What the file asks for: the agent's own parser reads it again, all of it.
-fn wanted(path: &Path) -> std::io::Result<Wanted> {
+fn wanted(path: &Path) -> std::io::Result<SupervisorConfig> {
     let mut text = String::new();
     File::open(path)?.take(CONFIG_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(if asks_for_maintenance(&text) { Wanted::Maintenance } else { Wanted::Full })
+    Ok(if asks_for_maintenance(&text) {
+        SupervisorConfig::Maintenance
+    } else {
+        SupervisorConfig::Full
+    })
 }
 
 /// `maintenance = true` before the first table.

@@ -7,7 +7,7 @@ use super::helpers::Helper;
 use super::phase::{self, Action, Event, Machine, Phase};
 use super::watchdog::Watchdog;
 use super::{
-    BOOT_FILE, Booted, NODE_CONFIG, coldplug, identity, monotonic_ms, mounts, netd, netlink,
+    BOOT_FILE, BootState, NODE_CONFIG, coldplug, identity, monotonic_ms, mounts, netd, netlink,
     pstore, read, state, uevent, uptime_us,
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -27,9 +27,9 @@ const PET_SLICE: Duration = Duration::from_secs(1);
 /// Brings the machine up. For PID 1 of a real machine, first thing, before any thread and any child.
 ///
 /// Takes as long as the network takes, at most `quelea.net.wait`; a machine without network is returned
-/// all the same, with the fault in [`Booted::machine`].
+/// all the same, with the fault in [`BootState::machine`].
 #[must_use]
-pub fn boot() -> Booted {
+pub fn boot() -> BootState {
     let mut boot = Boot {
         cmdline: Cmdline::default(),
         netd: Helper::new(netd::NETD),
@@ -58,7 +58,7 @@ pub fn boot() -> Booted {
         }
     }
     boot.write_facts();
-    Booted::new(machine, boot.cmdline, boot.faults, (boot.netd, boot.plugd), boot.watchdog)
+    BootState::new(machine, boot.cmdline, boot.faults, (boot.netd, boot.plugd), boot.watchdog)
 }
 
 struct Boot {

@@ -13,7 +13,7 @@ use std::{collections::VecDeque, path::Path};
 
 /// A machine that is up.
 #[derive(Debug)]
-pub struct Booted {
+pub struct BootState {
     /// Where it stands; further events are its owner's to feed.
     pub machine: Machine,
     /// What the command line says.
@@ -32,7 +32,7 @@ pub struct Booted {
 /// How often an address that is late is looked for.
 const ADDRESS_EVERY_MS: u64 = 1_000;
 
-impl Booted {
+impl BootState {
     pub(super) fn new(
         machine: Machine,
         cmdline: Cmdline,

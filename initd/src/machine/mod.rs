@@ -51,7 +51,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::{ffi::OsStr, path::Path, time::Duration};
 
 pub use boot::boot;
-pub use booted::Booted;
+pub use booted::BootState;
 pub use phase::Power;
 pub use power::halt;
 pub(crate) use power::{kill_cgroups, let_file_systems_go};

@@ -7,14 +7,14 @@ const SEEN_BYTES: usize = 80;
 
 /// The headers of a segment as its peer sent them, before anybody changed an address.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen {
+pub struct OriginalHeaders {
     from: PeerId,
     bytes: [u8; SEEN_BYTES],
     /// Zero where the next segment may differ.
     mask: [u8; SEEN_BYTES],
 }
 
-impl Seen {
+impl OriginalHeaders {
     /// What the next segment is compared with. `None` if this is none of a large packet, or too short to tell.
     pub fn of(from: PeerId, meta: Meta, packet: &[u8]) -> Option<Self> {
         if meta.part == Part::Whole {
@@ -51,7 +51,7 @@ impl Seen {
 
 impl Rebuild {
     /// Remembers how the segment that was taken last had come.
-    pub fn remember(&mut self, seen: Option<Seen>) {
+    pub fn remember(&mut self, seen: Option<OriginalHeaders>) {
         if let Some(open) = &mut self.state {
             open.seen = seen.and_then(|seen| seen.masked(&open.layout, open.ipv4));
         }

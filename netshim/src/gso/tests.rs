@@ -67,7 +67,7 @@ fn meta(part: Part, index: usize) -> Meta {
     Meta { part, partial_checksum: true, frame: 7, index: index as u16 }
 }
 
-fn flat(joined: &Joined, buffer: &[u8]) -> Vec<u8> {
+fn flat(joined: &CoalescedPacket, buffer: &[u8]) -> Vec<u8> {
     let mut out = joined.head.to_vec();
     joined.payloads.iter().for_each(|r| out.extend_from_slice(&buffer[r.clone()]));
     assert_eq!(out.len(), joined.len);
@@ -81,16 +81,16 @@ fn push(
     index: usize,
     bytes: &[u8],
     at: usize,
-    done: &mut Vec<Joined>,
+    done: &mut Vec<CoalescedPacket>,
 ) {
     let inner = Inner::parse(bytes).expect("a segment is a valid packet");
-    if rebuild.push(TO, meta(part, index), &inner, bytes, at) == Pushed::NotNow {
+    if rebuild.push(TO, meta(part, index), &inner, bytes, at) == PushResult::NotNow {
         done.extend(rebuild.finish().cloned());
-        assert_eq!(rebuild.push(TO, meta(part, index), &inner, bytes, at), Pushed::Taken);
+        assert_eq!(rebuild.push(TO, meta(part, index), &inner, bytes, at), PushResult::Taken);
     }
 }
 
-fn join(buffer: &[u8], ranges: &[Range<usize>], part: Part) -> Vec<Joined> {
+fn join(buffer: &[u8], ranges: &[Range<usize>], part: Part) -> Vec<CoalescedPacket> {
     let mut rebuild = Rebuild::default();
     let mut done = Vec::new();
     for (index, range) in ranges.iter().enumerate() {
@@ -133,10 +133,10 @@ fn strangers_are_not_joined() {
         fill_ipv4_checksum(&mut next, 20);
         let inner2 = Inner::parse(&next).unwrap();
         let mut rebuild = Rebuild::default();
-        assert_eq!(rebuild.push(TO, meta(Part::Tcp, 0), &inner, &first, 0), Pushed::Taken);
+        assert_eq!(rebuild.push(TO, meta(Part::Tcp, 0), &inner, &first, 0), PushResult::Taken);
         rebuild.push(TO, meta(Part::Tcp, 1), &inner2, &next, 2_000)
     };
-    assert_eq!(base(&|_| {}), Pushed::Taken, "the control joins");
+    assert_eq!(base(&|_| {}), PushResult::Taken, "the control joins");
     let differs: [Change; 7] = [
         &|p| p[21] ^= 1,
         &|p| p[27] ^= 1,
@@ -147,10 +147,10 @@ fn strangers_are_not_joined() {
         &|p| p[45] ^= 1,
     ];
     for (n, change) in differs.iter().enumerate() {
-        assert_eq!(base(change), Pushed::NotNow, "change {n}");
+        assert_eq!(base(change), PushResult::NotNow, "change {n}");
     }
     for flag in [TCP_SYN, TCP_RST, TCP_URG, TCP_CWR] {
-        assert_eq!(base(&|p| p[33] |= flag), Pushed::Never, "flag {flag:#x}");
+        assert_eq!(base(&|p| p[33] |= flag), PushResult::Never, "flag {flag:#x}");
     }
 }
 
@@ -250,12 +250,12 @@ proptest! {
                 rebuild.remember(None);
                 let Some(inner) = Inner::parse(bytes) else { continue };
                 let mut pushed = rebuild.push(TO, meta, &inner, bytes, at);
-                if pushed == Pushed::NotNow {
+                if pushed == PushResult::NotNow {
                     done.extend(rebuild.finish().cloned());
                     pushed = rebuild.push(TO, meta, &inner, bytes, at);
                 }
-                if pushed == Pushed::Taken {
-                    rebuild.remember(Seen::of(PeerId(3), meta, bytes));
+                if pushed == PushResult::Taken {
+                    rebuild.remember(OriginalHeaders::of(PeerId(3), meta, bytes));
                 } else {
                     done.extend(rebuild.finish().cloned());
                 }
@@ -297,7 +297,7 @@ proptest! {
     ) {
         let mut rebuild = Rebuild::default();
         let mut total = 0;
-        let check = |joined: Option<&Joined>, total: usize| assert!(joined.is_none_or(|j| j.len <= total));
+        let check = |joined: Option<&CoalescedPacket>, total: usize| assert!(joined.is_none_or(|j| j.len <= total));
         for (frame, bytes, index, part) in packets {
             let mut bytes = bytes;
             if bytes.len() >= 20 {
@@ -313,7 +313,7 @@ proptest! {
             let Some(inner) = Inner::parse(&bytes) else { continue };
             let part = [Part::Whole, Part::Tcp, Part::Udp][usize::from(part)];
             let meta = Meta { part, partial_checksum: true, frame, index };
-            if rebuild.push(TO, meta, &inner, &bytes, total) != Pushed::Taken {
+            if rebuild.push(TO, meta, &inner, &bytes, total) != PushResult::Taken {
                 check(rebuild.finish(), total);
             }
             let vnet = VnetHdr { gso_type, gso_size, ..header(true, inner.protocol == 6, 1) };

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::Published;
+use super::PortMapping;
 use super::message::{attribute, nested, number, text, value};
 use crate::podnet::HOST_INTERFACE;
 
@@ -62,11 +62,11 @@ pub(super) fn target((ip, port): (Ipv4Addr, u16)) -> Vec<u8> {
 }
 
 /// Reads both back.
-pub(super) fn read(key: &[u8], to: &[u8]) -> Option<Published> {
+pub(super) fn read(key: &[u8], to: &[u8]) -> Option<PortMapping> {
     let (address, words) = key.split_at_checked(key.len().checked_sub(8)?)?;
     let port = |at: &[u8]| at.first_chunk::<2>().map(|port| u16::from_be_bytes(*port));
     let (asked, ip) = (port(words.get(4..)?)?, Ipv4Addr::from(*to.first_chunk::<4>()?));
-    Some(Published {
+    Some(PortMapping {
         tcp: *words.first()? == TCP,
         port: asked,
         end_port: asked,

@@ -9,11 +9,11 @@ use rand::Rng;
 
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, Path, RESOLVER, Verdict, icmp};
-use crate::gso::{Large, Pushed, Rebuild, Seen, open_checksum};
+use crate::gso::{Large, OriginalHeaders, PushResult, Rebuild, open_checksum};
 use crate::pmtu::Paths;
-use crate::policy::{Denied, Policy};
+use crate::policy::{Policy, PolicyDenial};
 use crate::service::Services;
-use crate::session::{Bucket, NotSealed, Opened, Output, PeerId, Sessions};
+use crate::session::{Bucket, DatagramContent, NotSealed, Output, PeerId, Sessions};
 use crate::wire::{
     self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, Part,
     TAG_LEN, VnetHdr,
@@ -218,7 +218,7 @@ impl<R: Rng> Engine<R> {
         match self.policy.pass(now_us, inner, packet, |addr| path.party(addr)) {
             Ok(()) => verdict,
             // Its pod may be so new that this node has not heard of it: the next try finds out.
-            Err(Denied::Unknown) => Verdict::Drop(DropReason::Policy),
+            Err(PolicyDenial::Unknown) => Verdict::Drop(DropReason::Policy),
             Err(_) => Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited),
         }
     }
@@ -376,7 +376,7 @@ impl<R: Rng> Engine<R> {
             let end = (at + segment).min(buffer.len());
             let Some(datagram) = buffer.get_mut(at..end) else { break };
             match self.sessions.handle(now_us, from, datagram, &mut self.rng, &mut self.outputs) {
-                Ok(Opened::Packet { peer, meta, inner }) => {
+                Ok(DatagramContent::Packet { peer, meta, inner }) => {
                     let range = at + inner.start..at + inner.end;
                     let packet = buffer.get(range.clone()).unwrap_or_default();
                     match self.rebuild.follow(peer, meta, packet, range.start) {
@@ -402,7 +402,7 @@ impl<R: Rng> Engine<R> {
                         }
                     }
                 }
-                Ok(Opened::Empty | Opened::Handshake) => {}
+                Ok(DatagramContent::Empty | DatagramContent::Handshake) => {}
                 Err(why) => self.counters.dropped(why),
             }
             at = end;
@@ -426,7 +426,7 @@ impl<R: Rng> Engine<R> {
             return self.counters.dropped(DropReason::Malformed);
         };
         let from = End::Peer(peer);
-        let seen = Seen::of(peer, meta, packet);
+        let seen = OriginalHeaders::of(peer, meta, packet);
         // Until this one is taken nothing follows: it may change what was decided.
         self.rebuild.remember(None);
         self.following = None;
@@ -461,16 +461,16 @@ impl<R: Rng> Engine<R> {
         let Some(header) = open_checksum(&inner, packet) else {
             return self.counters.dropped(DropReason::BadOffload);
         };
-        let mut pushed = Pushed::Never;
+        let mut pushed = PushResult::Never;
         if ports.offload(to) {
             pushed = self.rebuild.push(to, meta, &inner, packet, range.start);
-            if pushed == Pushed::NotNow {
+            if pushed == PushResult::NotNow {
                 self.finish_joined(buffer, ports);
                 let Some(packet) = buffer.get(range.clone()) else { return };
                 pushed = self.rebuild.push(to, meta, &inner, packet, range.start);
             }
         }
-        if pushed == Pushed::Taken {
+        if pushed == PushResult::Taken {
             self.rebuild.remember(seen);
         } else {
             self.finish_joined(buffer, ports);

@@ -19,7 +19,7 @@ use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
 use super::{HostConfig, close_host, host, mend_host, update_host};
 use crate::listening::{self, InUse};
-use crate::nft::{self, Published};
+use crate::nft::{self, PortMapping};
 use crate::{Error, Overlay, conntrack};
 
 /// From one look to the next where the kernel says nothing.
@@ -56,9 +56,9 @@ impl Default for HostNetwork {
 struct State {
     /// None until the node has addresses.
     wanted: Option<(HostConfig, Weak<Overlay>)>,
-    ports: Vec<Published>,
+    ports: Vec<PortMapping>,
     /// Those of programs of this machine that nobody else reaches: [`listening::on_loopback`].
-    own: Vec<Published>,
+    own: Vec<PortMapping>,
     /// Whether some of them were for datagrams at any time.
     datagrams: bool,
     table: nft::Table,
@@ -105,7 +105,7 @@ impl HostNetwork {
     ///
     /// # Errors
     /// [`Error::Netlink`]: the kernel refuses, and those of before stay.
-    pub fn publish(&self, ports: &[Published]) -> Result<Vec<InUse>, Error> {
+    pub fn publish(&self, ports: &[PortMapping]) -> Result<Vec<InUse>, Error> {
         let in_use = listening::in_use(ports);
         let mut state = self.state();
         // A program that came later does not take a port from its app.

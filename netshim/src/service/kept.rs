@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 /// A connection to a service as people are shown it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kept {
+pub struct ConnectionEntry {
     pub tcp: bool,
     pub client: Place,
     /// Whom: the service, or a machine's published port. None where a client outside of the flock came by another node.
@@ -21,9 +21,9 @@ pub struct Kept {
 }
 
 /// The connections in a file of [`crate::Overlay::keep_flows`].
-pub fn kept(file: &[u8]) -> Vec<Kept> {
+pub fn kept(file: &[u8]) -> Vec<ConnectionEntry> {
     let flows = records(file).filter_map(|record| Flow::parse(record, 0));
-    let shown = |flow: Flow| Kept {
+    let shown = |flow: Flow| ConnectionEntry {
         tcp: flow.protocol == PROTOCOL_TCP,
         client: flow.client,
         asked: match flow.kind {

@@ -7,7 +7,7 @@ use rand::{Rng, RngExt as _};
 use super::handshake::{self, INITIATION_LEN, Local, Mac, RESPONSE_LEN, Stamp};
 use super::transport::{Agreed, Cipher, Session};
 use super::{
-    Attempt, COOKIE_BELOW, COOKIE_VALID_US, Opened, Output, PEER_INITIATION_US, PeerId,
+    Attempt, COOKIE_BELOW, COOKIE_VALID_US, DatagramContent, Output, PEER_INITIATION_US, PeerId,
     REJECT_AFTER_US, RETRY_FIRST_US, RETRY_MAX_US, Sessions,
 };
 use crate::counters::DropReason;
@@ -64,7 +64,7 @@ impl Sessions {
         message: &[u8],
         rng: &mut R,
         out: &mut Vec<Output>,
-    ) -> Result<Opened, DropReason> {
+    ) -> Result<DatagramContent, DropReason> {
         if message.len() != INITIATION_LEN {
             return Err(DropReason::OuterMalformed);
         }
@@ -80,7 +80,7 @@ impl Sessions {
             Ok(bytes) => {
                 out.push(Output::Send { to: from, bytes });
                 self.arm_next(now_us, id);
-                Ok(Opened::Handshake)
+                Ok(DatagramContent::Handshake)
             }
             Err(why) => {
                 self.indexes.free(index);
@@ -152,7 +152,7 @@ impl Sessions {
         now_us: u64,
         message: &[u8],
         out: &mut Vec<Output>,
-    ) -> Result<Opened, DropReason> {
+    ) -> Result<DatagramContent, DropReason> {
         if message.len() != RESPONSE_LEN {
             return Err(DropReason::OuterMalformed);
         }
@@ -192,10 +192,14 @@ impl Sessions {
             self.send_keepalive(now_us, id, out);
         }
         self.arm_next(now_us, id);
-        Ok(Opened::Handshake)
+        Ok(DatagramContent::Handshake)
     }
 
-    pub(super) fn on_cookie(&mut self, now_us: u64, message: &[u8]) -> Result<Opened, DropReason> {
+    pub(super) fn on_cookie(
+        &mut self,
+        now_us: u64,
+        message: &[u8],
+    ) -> Result<DatagramContent, DropReason> {
         let index = handshake::initiation_sender(message).ok_or(DropReason::OuterMalformed)?;
         let id = self.indexes.peer(index).ok_or(DropReason::UnknownSession)?;
         let peer = self.peer_mut(id).ok_or(DropReason::UnknownSession)?;
@@ -204,6 +208,6 @@ impl Sessions {
         let cookie =
             peer.macs.open_cookie(message, &attempt.mac1).ok_or(DropReason::BadHandshake)?;
         peer.cookie = Some((cookie, now_us));
-        Ok(Opened::Handshake)
+        Ok(DatagramContent::Handshake)
     }
 }

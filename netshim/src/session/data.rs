@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::transport::{Fault, Session};
-use super::{KEEPALIVE_US, NUDGE_US, Opened, Output, PeerId, REJECT_AFTER_US, Sessions};
+use super::{DatagramContent, KEEPALIVE_US, NUDGE_US, Output, PeerId, REJECT_AFTER_US, Sessions};
 use crate::counters::DropReason;
 use crate::wire::{DATA_HEADER_LEN, DataHeader, META_LEN, Meta, Part, TAG_LEN};
 
@@ -14,7 +14,7 @@ impl Sessions {
         from: SocketAddr,
         datagram: &mut [u8],
         out: &mut Vec<Output>,
-    ) -> Result<Opened, DropReason> {
+    ) -> Result<DatagramContent, DropReason> {
         // A keepalive has no meta bytes either way: the shortest packet holds them.
         let header = DataHeader::parse(datagram).ok_or(DropReason::OuterMalformed)?;
         let Some(id) = self.indexes.peer(header.receiver) else {
@@ -57,10 +57,10 @@ impl Sessions {
         let meta = datagram.get(DATA_HEADER_LEN..).and_then(|m| m.first_chunk::<META_LEN>());
         let meta = meta.and_then(|m| Meta::parse(*m));
         if inner.is_empty() && meta.is_none_or(|meta| meta.part != Part::Answer) {
-            return Ok(Opened::Empty);
+            return Ok(DatagramContent::Empty);
         }
         let meta = meta.ok_or(DropReason::BadOffload)?;
-        Ok(Opened::Packet { peer: id, meta, inner })
+        Ok(DatagramContent::Packet { peer: id, meta, inner })
     }
 
     /// The initiator has used the session that we answered: from now on so do we.

@@ -99,7 +99,9 @@ impl Pair {
         let got =
             self.nodes[to].handle(self.now_us, addr(1 - to), &mut bytes, &mut self.rng, &mut out);
         match got {
-            Ok(Opened::Packet { inner, .. }) => self.received[to].push(bytes[inner].to_vec()),
+            Ok(DatagramContent::Packet { inner, .. }) => {
+                self.received[to].push(bytes[inner].to_vec())
+            }
             Ok(_) => {}
             Err(why) => self.drops[to].push(why),
         }

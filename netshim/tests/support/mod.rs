@@ -177,9 +177,9 @@ impl Net {
 }
 
 /// Nodes with a router between them that drops what is too large for the next link and says nothing, as firewalls have it.
-pub struct Routed(pub Net);
+pub struct RoutedNetwork(pub Net);
 
-impl Routed {
+impl RoutedNetwork {
     pub fn new(options: &[Options], mtu: u16, ipv6: bool) -> Self {
         let mut net = Net::new(options);
         net.switch.run(|| {

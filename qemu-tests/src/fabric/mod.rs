@@ -13,7 +13,7 @@ mod time;
 pub use dhcp::{Dhcp, Grant, Loader, Mood, SECOND};
 pub use router::Router;
 pub use switch::{Counters, Rule, Switch};
-pub use time::{Telling, TimeServer};
+pub use time::{ServerBehaviour, TimeServer};
 
 use anyhow::{Context as _, Result};
 use pcap::Pcap;
@@ -143,7 +143,7 @@ impl Fabric {
     }
 
     /// A time server at that address from now on, where somebody answers ARP for it (the DHCP server's own).
-    pub fn time(&self, address: std::net::Ipv4Addr, telling: Telling) {
+    pub fn time(&self, address: std::net::Ipv4Addr, telling: ServerBehaviour) {
         self.state().time = Some(TimeServer { address, telling, heard: 0 });
     }
 

@@ -11,7 +11,7 @@ const NTP_EPOCH_S: u64 = 2_208_988_800;
 
 /// How the server behaves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Telling {
+pub enum ServerBehaviour {
     /// The time of this machine.
     #[default]
     Truth,
@@ -27,7 +27,7 @@ pub enum Telling {
 pub struct TimeServer {
     /// Its address; whoever has it in the switch answers ARP for it.
     pub address: Ipv4Addr,
-    pub telling: Telling,
+    pub telling: ServerBehaviour,
     pub heard: u64,
 }
 
@@ -40,7 +40,7 @@ impl TimeServer {
         }
         self.heard += 1;
         let now = match self.telling {
-            Telling::LastCentury => Duration::from_secs(946_684_799),
+            ServerBehaviour::LastCentury => Duration::from_secs(946_684_799),
             _ => SystemTime::now().duration_since(UNIX_EPOCH).ok()?,
         };
         let fraction = (u64::from(now.subsec_nanos()) << 32) / 1_000_000_000;
@@ -48,10 +48,10 @@ impl TimeServer {
         let mut packet = [0; 48];
         packet[0] = 4 << 3 | 4;
         packet[1] = 2;
-        if self.telling == Telling::Unsynchronised {
+        if self.telling == ServerBehaviour::Unsynchronised {
             packet[0] |= 3 << 6;
         }
-        if self.telling != Telling::WithoutEcho {
+        if self.telling != ServerBehaviour::WithoutEcho {
             packet[24..32].copy_from_slice(&asked[40..48]);
         }
         packet[32..40].copy_from_slice(&stamp);

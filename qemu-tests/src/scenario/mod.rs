@@ -337,7 +337,7 @@ mod tests {
     /// What tests may skip elsewhere is run here, and whole.
     #[test]
     fn all_that_may_be_skipped_is_proven_by_a_scenario() {
-        for lacks in skip::Listed::ALL {
+        for lacks in skip::KnownGap::ALL {
             let proof = ALL.iter().find(|scenario| scenario.name == lacks.proof());
             assert!(proof.is_some(), "{lacks:?}: no scenario {}", lacks.proof());
         }

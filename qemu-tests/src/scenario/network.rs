@@ -4,7 +4,7 @@ use super::{Outcome, operator::*, passed};
 use crate::{
     Cluster, Env,
     ctl::Ctl,
-    fabric::{Mood, SECOND, Telling},
+    fabric::{Mood, SECOND, ServerBehaviour},
     figures::Figure,
     vm::Vm,
 };
@@ -184,7 +184,7 @@ fn clock_error(ctl: &mut Ctl) -> Result<f64> {
 }
 
 /// A machine whose clock stands an hour late.
-fn an_hour_late(env: &Env, name: &str, telling: Telling) -> Result<Cluster> {
+fn an_hour_late(env: &Env, name: &str, telling: ServerBehaviour) -> Result<Cluster> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() - 3600;
     let base = format!("base={}", date(seconds));
     let cluster = Cluster::builder(env, name).qemu(&["-rtc", &base]).start()?;
@@ -207,7 +207,7 @@ fn date(unix_s: u64) -> String {
 }
 
 pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
-    let mut cluster = an_hour_late(env, name, Telling::Truth)?;
+    let mut cluster = an_hour_late(env, name, ServerBehaviour::Truth)?;
     let vm = &mut cluster.vms[0];
     vm.line(READY, SECONDS_30)?;
     let stepped = place(vm, "clock: stepped by 3")?;
@@ -225,20 +225,20 @@ pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
     drop(ctl);
     passed(env, cluster, Vec::new());
 
-    let mut cluster = an_hour_late(env, name, Telling::LastCentury)?;
+    let mut cluster = an_hour_late(env, name, ServerBehaviour::LastCentury)?;
     let vm = &mut cluster.vms[0];
     vm.line("clock: answer of 10.77.0.1:123 not believed: a time before this image", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
-    cluster.fabric.time(SERVER, Telling::WithoutEcho);
+    cluster.fabric.time(SERVER, ServerBehaviour::WithoutEcho);
     crate::pace::eventually(SECONDS_30, "a question", || {
         ensure!(cluster.fabric.time_heard() > 0, "none yet");
         Ok(())
     })?;
     ensure!(!vm.said("clock: stepped"), "{}", vm.tail());
-    cluster.fabric.time(SERVER, Telling::Unsynchronised);
+    cluster.fabric.time(SERVER, ServerBehaviour::Unsynchronised);
     vm.line("not believed: it has no time itself", Duration::from_secs(90))?;
     // Now that the machine runs, one answer is not enough.
-    cluster.fabric.time(SERVER, Telling::Truth);
+    cluster.fabric.time(SERVER, ServerBehaviour::Truth);
     vm.line("asking once more before it is set", Duration::from_secs(90))?;
     vm.line("clock: stepped by 3", SECONDS_30)?;
     let off = clock_error(&mut vm.ctl()?)?;

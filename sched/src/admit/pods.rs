@@ -1,7 +1,7 @@
 //! What the agent sees of this node's pods, and what of it is shown.
 
 use super::{Admit, Phase};
-use crate::api::{Event, LOCAL_TRIES_MAX, Observed, Output};
+use crate::api::{Event, LOCAL_TRIES_MAX, Output, PodObservation};
 use crate::msg::shorten;
 use crate::record::{ClaimRecord, ClaimState};
 use crate::turn::{Turn, backoff_ms};
@@ -14,22 +14,22 @@ const REASON_MAX: usize = 1_000;
 
 impl Admit {
     /// What the agent sees.
-    pub(crate) fn observed(&mut self, turn: &mut Turn<'_>, id: &str, observed: Observed) {
+    pub(crate) fn observed(&mut self, turn: &mut Turn<'_>, id: &str, observed: PodObservation) {
         let Some(mine) = self.mine.get_mut(id) else {
-            if observed != Observed::Gone {
+            if observed != PodObservation::Gone {
                 turn.out.push(Output::Stop { claim: id.to_owned(), grace_ms: 0 });
             }
             return;
         };
         let observed = match observed {
-            Observed::Primary(primary) => {
+            PodObservation::Primary(primary) => {
                 if std::mem::replace(&mut mine.record.primary, primary) != primary {
                     self.publish(turn, id);
                 }
                 return;
             }
-            Observed::Memory { used } => return self.uses(turn, id, &used),
-            Observed::Noted { mut note } => {
+            PodObservation::Memory { used } => return self.uses(turn, id, &used),
+            PodObservation::Noted { mut note } => {
                 shorten(&mut note, REASON_MAX);
                 if mine.record.note != note {
                     mine.record.note = note;
@@ -40,22 +40,24 @@ impl Admit {
             other => other,
         };
         if matches!(mine.phase, Phase::Stopping(_)) {
-            if matches!(observed, Observed::Gone | Observed::Failed { .. } | Observed::Over { .. })
-            {
+            if matches!(
+                observed,
+                PodObservation::Gone | PodObservation::Failed { .. } | PodObservation::Over { .. }
+            ) {
                 self.remove(turn, id);
             }
             return;
         }
         let before = mine.record.clone();
-        mine.ready = matches!(observed, Observed::Running { ready: true, .. });
+        mine.ready = matches!(observed, PodObservation::Running { ready: true, .. });
         let shown = mine.ready && self.fence_at.is_none();
         let r = &mut mine.record;
         match observed {
-            Observed::Gone => return self.remove(turn, id),
-            Observed::Failed { reason, retryable } => {
+            PodObservation::Gone => return self.remove(turn, id),
+            PodObservation::Failed { reason, retryable } => {
                 return self.failed(turn, id, reason, retryable);
             }
-            Observed::Over { ok, reason } => {
+            PodObservation::Over { ok, reason } => {
                 (r.state, r.ready) =
                     (if ok { ClaimState::Completed } else { ClaimState::Broken }, false);
                 r.reason = reason;
@@ -64,23 +66,25 @@ impl Admit {
                 mine.phase = Phase::Over;
                 return self.publish(turn, id);
             }
-            Observed::Pulling => (r.state, r.ready) = (ClaimState::Pulling, false),
-            Observed::Starting { ip } => {
+            PodObservation::Pulling => (r.state, r.ready) = (ClaimState::Pulling, false),
+            PodObservation::Starting { ip } => {
                 (r.state, r.ready, r.ip) = (ClaimState::Starting, false, ip);
             }
-            Observed::Running { ip, ready: _ } => {
+            PodObservation::Running { ip, ready: _ } => {
                 if r.state != ClaimState::Running {
                     r.started_ms = turn.wall_ms;
                 }
                 (r.state, r.ready, r.ip) = (ClaimState::Running, shown, ip);
                 r.fenced = self.fence_at.is_some();
             }
-            Observed::Exited { code, signal, oom, restarts, reason } => {
+            PodObservation::Exited { code, signal, oom, restarts, reason } => {
                 (r.state, r.ready, r.restarts) = (ClaimState::Exited, false, restarts);
                 r.reason = exit_text(code, signal, oom, &reason);
             }
             // Above.
-            Observed::Noted { .. } | Observed::Primary(_) | Observed::Memory { .. } => {}
+            PodObservation::Noted { .. }
+            | PodObservation::Primary(_)
+            | PodObservation::Memory { .. } => {}
         }
         shorten(&mut r.ip, 64);
         shorten(&mut r.reason, REASON_MAX);

@@ -96,10 +96,10 @@ pub struct Container {
     pub mounts: Vec<Mount>,
     /// Secrets that it is given.
     #[serde(default)]
-    pub secrets: Vec<Given>,
+    pub secrets: Vec<ValueMount>,
     /// Config objects that it is given.
     #[serde(default)]
-    pub configs: Vec<Given>,
+    pub configs: Vec<ValueMount>,
     /// Names by which nodes grant devices.
     #[serde(default)]
     pub devices: Vec<String>,
@@ -304,7 +304,7 @@ pub struct Mount {
 
 /// A secret or a config object in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Given {
+pub struct ValueMount {
     /// Its name in the app's namespace.
     pub name: String,
     /// A file of its own, absolute, that keeps what the container started with. `None`: beside the others, where a new version
@@ -320,7 +320,7 @@ pub struct Given {
     pub reload: Option<String>,
 }
 
-impl Given {
+impl ValueMount {
     /// Whether a container keeps the version that it started with.
     #[must_use]
     pub fn is_read_at_start(&self) -> bool {

@@ -137,14 +137,14 @@ pub mod template;
 pub mod units;
 
 pub use container::{
-    Backoff, Check, Container, Copies, DEFAULT_CAPS, Given, Io, Log, MEMORY_AT_FIRST, Mount, Probe,
-    Profile, READY_AFTER_MS, RLIMITS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, Volume,
-    VolumeKind,
+    Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount, Probe,
+    Profile, READY_AFTER_MS, RLIMITS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount,
+    Volume, VolumeKind,
 };
 pub use demand::{Demand, Features};
 pub use diag::Diagnostic;
 pub use expr::Expr;
-pub use network::{Allow, Named, PUBLISH_MAX, Publish, Serve, Tls, Web};
+pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
 pub use schedule::{Overlap, Schedule};
 
 /// Replicas of one app.
@@ -217,7 +217,7 @@ pub struct Spec {
     pub serve: Serve,
     /// Which files of a slot count. No key of the spec: an operator says so beside it.
     #[serde(default)]
-    pub files: BTreeMap<u32, Chosen>,
+    pub files: BTreeMap<u32, EpochOverride>,
     /// When an operator last had all pods replaced, milliseconds since 1970; 0 for never. No key of the spec, as above.
     #[serde(default)]
     pub restarted_ms: u64,
@@ -228,7 +228,7 @@ pub struct Spec {
 
 /// An operator's word on the files of one slot: older ones than these are given up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chosen {
+pub struct EpochOverride {
     /// Their epoch: see [`Files`](crate::record::Files).
     pub epoch: u64,
     /// The node that has them; empty where the slot begins without any.

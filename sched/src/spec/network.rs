@@ -80,7 +80,7 @@ impl Publish {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serve {
     /// The replicas of these apps.
-    pub apps: Vec<Named>,
+    pub apps: Vec<PeerSelector>,
     /// Addresses outside of the flock, and their port if it is not the one that is asked.
     pub external: Vec<(Ipv4Addr, Option<u16>)>,
     /// Only those that say that they are the primary.
@@ -102,20 +102,20 @@ impl Serve {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allow {
     /// Who may begin to speak with them.
-    pub from: Option<Vec<Named>>,
+    pub from: Option<Vec<PeerSelector>>,
     /// With whom they may begin to.
-    pub to: Option<Vec<Named>>,
+    pub to: Option<Vec<PeerSelector>>,
 }
 
 /// Whom an entry of [`Allow`] names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Named {
+pub enum PeerSelector {
     /// Apps whose labels satisfy all; those of the namespace, unless one asks for another.
     Apps(Vec<Expr>),
     /// Addresses outside of the flock: the first, and how many bits are fixed.
     Range(Ipv4Addr, u8),
     /// One of the two, on these ports alone.
-    On(Box<Named>, Vec<u16>),
+    On(Box<PeerSelector>, Vec<u16>),
 }
 
 impl Allow {
@@ -139,7 +139,7 @@ impl Allow {
     }
 }
 
-impl Named {
+impl PeerSelector {
     /// Reads `app == web`, `tier == front and namespace == shop` or `192.0.2.0/24`; each may end with ` on 80,443`.
     ///
     /// # Errors
@@ -182,7 +182,7 @@ impl Named {
     }
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for PeerSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Range(address, len) => write!(f, "{address}/{len}"),

@@ -13,7 +13,7 @@ use crate::routes::Routes;
 use crate::service::{self, Scope};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
-use crate::{App, Build, Converted, Error, Files, Given, Request};
+use crate::{App, Build, Conversion, Error, Files, Request, ValueObject};
 
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
@@ -39,7 +39,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) retries: Option<u64>,
     parts: Parts,
     pub(crate) routes: Routes,
-    pub(crate) values: Vec<Given>,
+    pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
     builds: Vec<Build>,
@@ -50,7 +50,7 @@ pub(crate) fn translate(
     files: &dyn Files,
     request: &Request,
     project: Project,
-) -> Result<Converted, Error> {
+) -> Result<Conversion, Error> {
     let services = project.services();
     if services.len() > SERVICES_MAX {
         return Err(Error::new(format!(
@@ -94,7 +94,7 @@ pub(crate) fn translate(
     if !refused.is_empty() {
         return Err(refusal(&refused));
     }
-    Ok(Converted { namespace: project.name.clone(), apps, values, builds, notes })
+    Ok(Conversion { namespace: project.name.clone(), apps, values, builds, notes })
 }
 
 pub(crate) fn refusal(refused: &[crate::Note]) -> Error {

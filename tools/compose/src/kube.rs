@@ -13,7 +13,7 @@ use crate::load::says;
 use crate::note::{Notes, Weight};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node, Value};
-use crate::{App, Converted, Error, Given, Request, Source, values};
+use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 
 /// Objects of one translation.
 const OBJECTS_MAX: usize = 2000;
@@ -67,7 +67,7 @@ impl Object<'_> {
 
 pub(crate) struct Cx<'a> {
     notes: Notes,
-    values: Vec<Given>,
+    values: Vec<ValueObject>,
     /// ConfigMaps and Secrets by kind, namespace and name.
     maps: BTreeMap<(bool, String, String), &'a Node>,
     /// Sizes of claims.
@@ -91,7 +91,7 @@ fn flat<'a>(node: &'a Node, found: &mut Vec<&'a Node>) {
     }
 }
 
-pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Converted, Error> {
+pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Conversion, Error> {
     let mut nodes = Vec::new();
     documents.iter().for_each(|document| flat(document, &mut nodes));
     if nodes.len() > OBJECTS_MAX {
@@ -145,7 +145,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convert
     if !refused.is_empty() {
         return Err(app::refusal(&refused));
     }
-    Ok(Converted { namespace, apps: done, values: cx.values, builds: Vec::new(), notes })
+    Ok(Conversion { namespace, apps: done, values: cx.values, builds: Vec::new(), notes })
 }
 
 impl<'a> Cx<'a> {
@@ -364,12 +364,18 @@ impl<'a> Cx<'a> {
     fn given(&mut self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<String> {
         let bytes = self.value(is_secret, namespace, map, key)?;
         let name = values::value_name(&format!("{map}.{key}"));
-        let known = |other: &Given| {
+        let known = |other: &ValueObject| {
             other.is_secret == is_secret && other.name == name && other.namespace == namespace
         };
         if !self.values.iter().any(known) {
             let (namespace, source) = (namespace.to_owned(), Source::Inline);
-            self.values.push(Given { is_secret, namespace, name: name.clone(), bytes, source });
+            self.values.push(ValueObject {
+                is_secret,
+                namespace,
+                name: name.clone(),
+                bytes,
+                source,
+            });
         }
         Some(name)
     }

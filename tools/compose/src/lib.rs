@@ -87,10 +87,10 @@ pub struct Request {
 
 /// The translation.
 #[derive(Clone, Debug, Default)]
-pub struct Converted {
+pub struct Conversion {
     pub namespace: String,
     pub apps: Vec<App>,
-    pub values: Vec<Given>,
+    pub values: Vec<ValueObject>,
     pub builds: Vec<Build>,
     /// The most important first.
     pub notes: Vec<Note>,
@@ -107,7 +107,7 @@ pub struct App {
 
 /// A secret or a config object that specs name.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct ValueObject {
     pub is_secret: bool,
     pub namespace: String,
     pub name: String,
@@ -124,7 +124,7 @@ pub enum Source {
     Inline,
 }
 
-impl fmt::Debug for Given {
+impl fmt::Debug for ValueObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} from {:?}", self.name, self.source)
     }
@@ -189,7 +189,7 @@ pub fn is_foreign(text: &str) -> bool {
 ///
 /// # Errors
 /// They are none, or have a mistake; or the meaning would change, and [`Request::force`] does not name it.
-pub fn convert(files: &dyn Files, request: &Request) -> Result<Converted, Error> {
+pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
     if let Some(documents) = load::objects(files, request)? {
         return kube::translate(request, &documents);
     }

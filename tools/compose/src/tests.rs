@@ -53,13 +53,13 @@ fn request(files: &[&str]) -> Request {
     Request { files, vars: vars.into(), ..Request::default() }
 }
 
-fn converted(files: &[(&str, &str)]) -> Converted {
+fn converted(files: &[(&str, &str)]) -> Conversion {
     let done = convert(&Memory::new(files), &request(&[files[0].0]));
     done.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// One file of services alone.
-fn of(services: &str) -> Converted {
+fn of(services: &str) -> Conversion {
     converted(&[("compose.yaml", &format!("services:\n{services}"))])
 }
 
@@ -70,7 +70,7 @@ fn refused(services: &str) -> String {
         .to_string()
 }
 
-impl Converted {
+impl Conversion {
     fn spec(&self, app: &str) -> Spec {
         let app = self.apps.iter().find(|other| other.name == app);
         let app = app.unwrap_or_else(|| panic!("{:?}", self.apps));
@@ -329,7 +329,7 @@ configs: { motd: { content: "hi ${SET}" } }
     ];
     assert_eq!(kinds, expected, "what is there stays where it is; what is not begins as a volume");
     let container = &spec.containers[0];
-    let given = |given: &[sched::spec::Given]| -> Vec<String> {
+    let given = |given: &[sched::spec::ValueMount]| -> Vec<String> {
         given.iter().map(|g| format!("{} {}", g.name, g.path.clone().unwrap_or_default())).collect()
     };
     assert_eq!(

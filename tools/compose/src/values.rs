@@ -8,7 +8,7 @@ use crate::mounts::VALUE_BYTES_MAX;
 use crate::note::Weight;
 use crate::write::Table;
 use crate::yaml::{At, Node, Value};
-use crate::{Entry, Error, Given, Source};
+use crate::{Entry, Error, Source, ValueObject};
 
 impl Cx<'_> {
     /// A file of the machine as a value, mounted at a path.
@@ -42,7 +42,7 @@ impl Cx<'_> {
                 let value = self.free_name(path);
                 let source = Source::File(path.to_owned());
                 let namespace = self.project.name.clone();
-                self.values.push(Given {
+                self.values.push(ValueObject {
                     is_secret,
                     namespace,
                     name: value.clone(),
@@ -171,7 +171,7 @@ impl Cx<'_> {
             ));
         };
         let namespace = self.project.name.clone();
-        self.values.push(Given { is_secret, namespace, name: value.clone(), bytes, source });
+        self.values.push(ValueObject { is_secret, namespace, name: value.clone(), bytes, source });
         Ok(value)
     }
 }

@@ -41,7 +41,7 @@ pub fn writer(name: &str, key: &str, delete: bool) -> Result<(), String> {
 }
 
 /// One machine as the final check sees it.
-pub struct Seen<'a> {
+pub struct NodeSnapshot<'a> {
     pub name: &'a str,
     pub node: &'a Node,
     pub kernel: &'a Kernel,
@@ -51,7 +51,7 @@ pub struct Seen<'a> {
 ///
 /// # Errors
 /// The first thing that is not as it should be.
-pub fn whole(flock: &[Seen<'_>], acked: &BTreeMap<String, u64>) -> Result<(), String> {
+pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Result<(), String> {
     let Some(first) = flock.first() else { return Ok(()) };
     let (view, root) = (first.node.gossip.view(), first.node.gossip.root());
     for seen in flock {
@@ -80,7 +80,7 @@ pub fn whole(flock: &[Seen<'_>], acked: &BTreeMap<String, u64>) -> Result<(), St
         let app = whole.body.as_deref().map(|body| wiring::read(namespace, name, body));
         let app = app.transpose()?.filter(|app| !app.submission.stopped);
         // What its update was undone to, where one failed.
-        let undone = |seen: &Seen<'_>| {
+        let undone = |seen: &NodeSnapshot<'_>| {
             seen.node.sched.status(namespace, name).is_some_and(|status| status.undone)
         };
         if flock.iter().any(|seen| undone(seen) != undone(first)) {
@@ -111,7 +111,7 @@ pub fn whole(flock: &[Seen<'_>], acked: &BTreeMap<String, u64>) -> Result<(), St
 }
 
 /// Nothing is left in the map of nodes that are gone.
-fn forgotten(flock: &[Seen<'_>]) -> Result<(), String> {
+fn forgotten(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
     let Some(first) = flock.first() else { return Ok(()) };
     for record in first.node.gossip.range("") {
         if let Some(Writer::Node(owner)) = Key::parse(&record.key).map(|key| key.writer())
@@ -124,7 +124,7 @@ fn forgotten(flock: &[Seen<'_>]) -> Result<(), String> {
 }
 
 /// No two pods of the flock have one address.
-fn addresses(flock: &[Seen<'_>]) -> Result<(), String> {
+fn addresses(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
     let mut taken = BTreeMap::new();
     for seen in flock {
         for pod in seen.kernel.pods.values() {
@@ -138,7 +138,7 @@ fn addresses(flock: &[Seen<'_>]) -> Result<(), String> {
 }
 
 /// Every slot of an app has exactly one ready pod of its template, and nothing else of it runs.
-fn pods(flock: &[Seen<'_>], app: &str, spec: Option<&Spec>) -> Result<(), String> {
+fn pods(flock: &[NodeSnapshot<'_>], app: &str, spec: Option<&Spec>) -> Result<(), String> {
     let mut want: BTreeSet<String> = BTreeSet::new();
     let mut template = 0;
     if let Some(spec) = spec {
@@ -174,7 +174,7 @@ fn pods(flock: &[Seen<'_>], app: &str, spec: Option<&Spec>) -> Result<(), String
 
 /// Replicas for which a hard spread with one pod a node leaves no room: once nodes are forgotten, racks differ in size, and none may have
 /// more than `max_skew` pods above what the smallest can take.
-fn without_place(flock: &[Seen<'_>], spec: &Spec) -> usize {
+fn without_place(flock: &[NodeSnapshot<'_>], spec: &Spec) -> usize {
     let Some(spread) = spec.place.spread.iter().find(|spread| spread.hard) else { return 0 };
     if !spec.place.unique_host {
         return 0;
@@ -193,7 +193,7 @@ fn without_place(flock: &[Seen<'_>], spec: &Spec) -> usize {
 }
 
 /// The map holds one claim for each pod and no other.
-fn claims(flock: &[Seen<'_>]) -> Result<(), String> {
+fn claims(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
     let Some(first) = flock.first() else { return Ok(()) };
     let mut claims: BTreeMap<(String, String), ClaimRecord> = BTreeMap::new();
     for record in first.node.gossip.range("a/") {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip::rig::LogImage;
-use gossip::{MemberInfo, Persist, Record, Restored};
+use gossip::{MemberInfo, Persist, PersistedState, Record};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use records::chunks;
@@ -13,7 +13,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// What a torn write took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Torn {
+pub struct TornWrite {
     /// Entries of which less than all was on the disk, and those behind them.
     pub lost: usize,
     /// Some bytes of the first of them were.
@@ -75,7 +75,7 @@ impl Disk {
     ///
     /// # Errors
     /// The reader lost something durable, or found what was never whole on the disk.
-    pub fn tear(&mut self, name: &str, rng: &mut Xoshiro256PlusPlus) -> Result<Torn, String> {
+    pub fn tear(&mut self, name: &str, rng: &mut Xoshiro256PlusPlus) -> Result<TornWrite, String> {
         let tail = std::mem::take(&mut self.pending);
         let image = LogImage::new(name, &self.restored(), &tail);
         let left = damaged(&image, rng);
@@ -92,7 +92,7 @@ impl Disk {
         tail: Vec<Persist>,
         image: &LogImage,
         left: &[u8],
-    ) -> Result<Torn, String> {
+    ) -> Result<TornWrite, String> {
         let good = image.bytes.iter().zip(left).take_while(|(a, b)| a == b).count();
         let whole = image.ends.iter().skip(1).filter(|end| **end <= good).count();
         let found =
@@ -111,7 +111,7 @@ impl Disk {
             ));
         }
         let end = image.ends.get(whole).copied().unwrap_or_default();
-        Ok(Torn { lost, partial: lost > 0 && good > end })
+        Ok(TornWrite { lost, partial: lost > 0 && good > end })
     }
 
     pub fn wipe(&mut self) {
@@ -128,8 +128,8 @@ impl Disk {
 
     /// What a boot finds.
     #[must_use]
-    pub fn restored(&self) -> Restored {
-        Restored {
+    pub fn restored(&self) -> PersistedState {
+        PersistedState {
             records: self.records.values().cloned().collect(),
             roster: self.roster.values().cloned().collect(),
             saved_ms: self.saved_ms,

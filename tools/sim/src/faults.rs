@@ -1,7 +1,7 @@
 //! Injecting faults.
 
 use rand::{Rng, RngExt};
-use sched::Observed;
+use sched::PodObservation;
 use wiring::shutdown;
 
 use crate::options::Fault;
@@ -222,7 +222,7 @@ impl World {
         let (claim, start) = running[self.rng.random_range(0..running.len())].clone();
         if self.rng.random_bool(0.3) {
             self.machines[node].kernel.pods.remove(&claim);
-            return self.tell(node, claim, Observed::Gone);
+            return self.tell(node, claim, PodObservation::Gone);
         }
         let (signal, oom) = (self.rng.random_bool(0.5).then_some(9), self.rng.random_bool(0.5));
         let restarts = self.rng.next_u32() % 10;
@@ -230,7 +230,7 @@ impl World {
         if let Some(pod) = self.machines[node].kernel.pods.get_mut(&claim) {
             pod.running = false;
         }
-        let observed = Observed::Exited { code: Some(1), signal, oom, restarts, reason };
+        let observed = PodObservation::Exited { code: Some(1), signal, oom, restarts, reason };
         self.tell(node, claim.clone(), observed);
         let boot = self.machines[node].boots;
         let after = self.between(100, 3_000);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use netshim::ipam::PodAddr;
 use rand::Rng;
 use rand::rngs::Xoshiro256PlusPlus;
-use sched::Observed;
+use sched::PodObservation;
 
 use crate::node::Survivor;
 
@@ -58,11 +58,11 @@ impl Kernel {
         let observed = |p: &Pod| {
             let ip = p.addr.ip4.to_string();
             if p.running {
-                Observed::Running { ip, ready: true }
+                PodObservation::Running { ip, ready: true }
             } else if p.falls {
                 fallen()
             } else {
-                Observed::Starting { ip }
+                PodObservation::Starting { ip }
             }
         };
         let survivor = |(id, p): (&String, &Pod)| Survivor {
@@ -76,9 +76,9 @@ impl Kernel {
 }
 
 /// What is seen of a pod that ends again and again.
-pub fn fallen() -> Observed {
+pub fn fallen() -> PodObservation {
     let reason = "it is a bad version".to_owned();
-    Observed::Exited { code: Some(1), signal: None, oom: false, restarts: 3, reason }
+    PodObservation::Exited { code: Some(1), signal: None, oom: false, restarts: 3, reason }
 }
 
 /// 50 to 300 ms, in microseconds.

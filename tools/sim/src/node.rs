@@ -7,7 +7,7 @@ mod thief;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use gossip::{Expect, Gossip, Identity, Persist, Restored};
+use gossip::{Expect, Gossip, Identity, Persist, PersistedState};
 use imagefs::{Digest, ImageRecord, Says};
 use netshim::ipam::{self, Ipam, PodAddr, PodAddresses, Prefix4, Range4};
 use rand::SeedableRng;
@@ -15,7 +15,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use records::chunks;
 use records::{Key, Submission};
 use sched::record::spec_key;
-use sched::{ClaimRecord, NodeRecord, Observed, Sched, Spec};
+use sched::{ClaimRecord, NodeRecord, PodObservation, Sched, Spec};
 use wiring::Shell;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
@@ -65,7 +65,7 @@ const ALONE_US: u64 = 5_000_000;
 
 /// Something that a node's code does wrong, to see that the checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum InjectedBug {
     /// It does not hear which prefixes others have.
     Addresses,
     /// It does not see its pods when its machine ends.
@@ -100,7 +100,7 @@ pub struct Survivor {
     /// As given with its start.
     pub record: ClaimRecord,
     pub addr: PodAddr,
-    pub observed: Observed,
+    pub observed: PodObservation,
 }
 
 /// What a node starts from.
@@ -108,7 +108,7 @@ pub struct Boot {
     pub identity: Identity,
     pub gossip: gossip::Config,
     /// What its disk holds.
-    pub restored: Option<Restored>,
+    pub restored: Option<PersistedState>,
     pub survivors: Vec<Survivor>,
     pub record: NodeRecord,
     /// What it had for its pods before.
@@ -118,7 +118,7 @@ pub struct Boot {
     /// Images on its disk, in a run that has any.
     pub images: Option<Vec<String>>,
     /// What is wrong with its code, in tests of the checks.
-    pub broken: Option<Broken>,
+    pub broken: Option<InjectedBug>,
     /// Seed of its random source.
     pub seed: u64,
 }
@@ -136,7 +136,7 @@ pub struct Node {
     /// A node that nobody answers claims its prefix by then.
     alone_us: Option<u64>,
     shutdown: Shutdown,
-    broken: Option<Broken>,
+    broken: Option<InjectedBug>,
     rng: Xoshiro256PlusPlus,
     /// Somebody has stolen it.
     lies: bool,
@@ -266,12 +266,14 @@ impl Node {
         now_us: u64,
         wall_ms: u64,
         claim: &str,
-        observed: Observed,
+        observed: PodObservation,
         effects: &mut Vec<Effect>,
     ) {
-        if matches!(observed, Observed::Gone | Observed::Failed { .. } | Observed::Over { .. })
-            && let (Some((addr, _)), Some(addresses)) =
-                (self.leased.remove(claim), &mut self.addresses)
+        if matches!(
+            observed,
+            PodObservation::Gone | PodObservation::Failed { .. } | PodObservation::Over { .. }
+        ) && let (Some((addr, _)), Some(addresses)) =
+            (self.leased.remove(claim), &mut self.addresses)
         {
             addresses.release(now_us, addr);
         }
@@ -329,7 +331,7 @@ impl Node {
         &mut self,
         now_us: u64,
         wall_ms: u64,
-        submitted: &Submitted,
+        submitted: &AppVersion,
         effects: &mut Vec<Effect>,
     ) -> u64 {
         let key = spec_key(&submitted.namespace, &submitted.app);
@@ -507,7 +509,7 @@ impl Shell for Turn<'_> {
 
     fn tell_ipam(&mut self, input: ipam::Input<'_>) {
         if let ipam::Input::Record { key, .. } = input
-            && self.node.broken == Some(Broken::Addresses)
+            && self.node.broken == Some(InjectedBug::Addresses)
             && key != ipam::key(&self.node.gossip.me().name)
         {
             return;
@@ -542,7 +544,7 @@ impl Shell for Turn<'_> {
     }
 
     fn pods(&self) -> (usize, usize) {
-        if self.node.broken == Some(Broken::Shutdown) {
+        if self.node.broken == Some(InjectedBug::Shutdown) {
             return (0, 0);
         }
         let movable = self.node.leased.values().filter(|(_, daemon)| !daemon).count();
@@ -572,7 +574,7 @@ impl Shell for Turn<'_> {
                 self.effects.push(Effect::Start(Box::new(claim), addr));
             }
             Err(reason) => {
-                let observed = Observed::Failed { reason, retryable: true };
+                let observed = PodObservation::Failed { reason, retryable: true };
                 self.tell_sched(sched::Input::Pod { claim: &claim.id, observed });
             }
         }
@@ -589,7 +591,7 @@ impl Shell for Turn<'_> {
 
 /// What a simulated operator submits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Submitted {
+pub struct AppVersion {
     pub namespace: String,
     pub app: String,
     pub stopped: bool,
@@ -604,7 +606,7 @@ const LONG_ONE_OF: u64 = 4;
 /// What is added to such a spec: as much as most people's longest ones.
 const COMMENT_BYTES: usize = 20_000;
 
-impl Submitted {
+impl AppVersion {
     fn lengthen(&self, text: &str) -> String {
         let long = sched::hash::stable(&[self.app.as_bytes()]).is_multiple_of(LONG_ONE_OF);
         let comment = if long { "#".repeat(COMMENT_BYTES) } else { String::new() };

@@ -4,7 +4,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use crate::marks::Marks;
-use crate::node::Submitted;
+use crate::node::AppVersion;
 
 /// Apps alive at once; beyond it operators only change what is there.
 const APPS_MAX: usize = 6;
@@ -52,7 +52,7 @@ impl Operator {
         nodes: usize,
         rng: &mut Xoshiro256PlusPlus,
         marks: &mut Marks,
-    ) -> Submitted {
+    ) -> AppVersion {
         let alive: Vec<usize> = (0..self.apps.len()).filter(|i| !self.apps[*i].deleted).collect();
         if alive.is_empty() || (alive.len() < APPS_MAX && rng.random_bool(0.35)) {
             let app = new_app(self.apps.len(), nodes, rng);
@@ -112,7 +112,7 @@ fn new_app(number: usize, nodes: usize, rng: &mut Xoshiro256PlusPlus) -> App {
     }
 }
 
-fn submitted(app: &mut App, bad: bool) -> Submitted {
+fn submitted(app: &mut App, bad: bool) -> AppVersion {
     let App { name, image, surge, unavailable, .. } = &*app;
     let kind = if bad { BAD } else { "img" };
     let mut text = format!("app = \"sim/{name}\"\n");
@@ -140,7 +140,7 @@ fn submitted(app: &mut App, bad: bool) -> Submitted {
     if !bad {
         app.text.clone_from(&text);
     }
-    Submitted {
+    AppVersion {
         before,
         namespace: "sim".into(),
         app: app.name.clone(),

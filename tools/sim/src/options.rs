@@ -30,7 +30,7 @@ pub struct Options {
     pub verbose: bool,
     /// What every node does wrong, to see that the checks find it.
     #[serde(skip)]
-    pub broken: Option<crate::node::Broken>,
+    pub broken: Option<crate::node::InjectedBug>,
 }
 
 impl Options {
@@ -64,7 +64,7 @@ impl Options {
 
 /// What the seed drew.
 #[derive(Clone, Debug, Serialize)]
-pub struct Drawn {
+pub struct SeedParameters {
     pub nodes: usize,
     pub racks: usize,
     /// Mean time between faults, milliseconds.
@@ -170,7 +170,7 @@ const ALL: [Fault; 24] = [
     Fault::Blackout,
 ];
 
-impl Drawn {
+impl SeedParameters {
     /// Draws a run's options from its seed.
     #[must_use]
     pub fn draw(options: &Options) -> Self {

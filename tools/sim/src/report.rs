@@ -3,14 +3,14 @@
 use serde::Serialize;
 
 use crate::marks::{Marks, SEEDS_MIN};
-use crate::options::{Drawn, Options};
+use crate::options::{Options, SeedParameters};
 
 #[derive(Clone, Debug)]
 pub struct Report {
     /// What was asked for.
     pub options: Options,
     /// What the seed drew.
-    pub drawn: Drawn,
+    pub drawn: SeedParameters,
     /// Invariants that did not hold; empty is good. At most [`VIOLATIONS_MAX`].
     pub violations: Vec<String>,
     /// Equal for equal seeds.

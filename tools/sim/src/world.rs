@@ -22,16 +22,16 @@ use std::net::SocketAddr;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt, SeedableRng};
-use sched::Observed;
+use sched::PodObservation;
 use sched::hash::stable;
 
-use crate::check::{self, Seen};
+use crate::check::{self, NodeSnapshot};
 use crate::clock::Clock;
 use crate::marks::Marks;
 use crate::net::Net;
 use crate::node::Effect;
 use crate::operator::Operator;
-use crate::options::{Drawn, Fault, Options};
+use crate::options::{Fault, Options, SeedParameters};
 use crate::queue::Queue;
 use crate::report::{Report, VIOLATIONS_MAX};
 use machine::{Machine, machine};
@@ -89,7 +89,7 @@ pub(crate) enum Heal {
 
 pub struct World {
     pub(crate) options: Options,
-    pub(crate) drawn: Drawn,
+    pub(crate) drawn: SeedParameters,
     pub(crate) now: u64,
     pub(crate) rng: Xoshiro256PlusPlus,
     pub(crate) queue: Queue<Ev>,
@@ -125,7 +125,7 @@ impl World {
     /// A world of machines that are not booted yet.
     #[must_use]
     pub fn new(options: Options) -> Self {
-        let drawn = Drawn::draw(&options);
+        let drawn = SeedParameters::draw(&options);
         let rng = Xoshiro256PlusPlus::seed_from_u64(options.seed);
         let n = drawn.nodes;
         let net = Net {
@@ -246,7 +246,7 @@ impl World {
         for m in self.machines.iter().filter(|m| !m.gone) {
             let node = m.node.as_ref().filter(|n| !m.paused && !n.ends());
             let node = node.ok_or_else(|| format!("{} is down", m.name))?;
-            flock.push(Seen { name: &m.name, node, kernel: &m.kernel });
+            flock.push(NodeSnapshot { name: &m.name, node, kernel: &m.kernel });
         }
         self.keys_are_whole()?;
         self.images_are_whole()?;
@@ -279,14 +279,14 @@ impl World {
             Ev::PodDown { node, boot, claim, start } => {
                 if self.pod_is(node, boot, &claim, start) {
                     self.machines[node].kernel.pods.remove(&claim);
-                    self.tell(node, claim, Observed::Gone);
+                    self.tell(node, claim, PodObservation::Gone);
                 }
             }
             Ev::PodBroken { node, boot, claim, start } => {
                 if self.pod_is(node, boot, &claim, start) {
                     self.machines[node].kernel.pods.remove(&claim);
                     let reason = "its address is another node's".to_owned();
-                    self.tell(node, claim, Observed::Failed { reason, retryable: true });
+                    self.tell(node, claim, PodObservation::Failed { reason, retryable: true });
                 }
             }
             Ev::PodExit { node, boot, claim, start } => {
@@ -362,7 +362,7 @@ impl World {
 }
 
 /// The machines' clocks: right, or as good as clocks of machines are in a run that knows of drift.
-fn clocks(options: &Options, drawn: &Drawn) -> Vec<Clock> {
+fn clocks(options: &Options, drawn: &SeedParameters) -> Vec<Clock> {
     let seed = stable(&[&options.seed.to_be_bytes(), &[CLOCKS]]);
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let drifts = drawn.faults.contains(&Fault::ClockDrift);

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use records::Key;
 use sched::msg::Message;
 use sched::record::{claim_id, claim_key, node_key};
-use sched::{ClaimRecord, ClaimState, MemberState, NodeRecord, Observed, Sched, Spec};
+use sched::{ClaimRecord, ClaimState, MemberState, NodeRecord, PodObservation, Sched, Spec};
 use serde::Serialize;
 
 use crate::keys;
@@ -45,7 +45,7 @@ const REST_US: u64 = 8_000_000;
 
 /// What is left after a tenth of the time, and at its end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Held {
+pub struct Footprint {
     /// Records of one node's map, deletions too.
     pub records: usize,
     /// Their bytes as they travel.
@@ -67,9 +67,9 @@ pub struct Report {
     /// Writes that a map refused.
     pub refused: u64,
     /// After a tenth of the time.
-    pub tenth: Held,
+    pub tenth: Footprint,
     /// The most that was held from then on.
-    pub most: Held,
+    pub most: Footprint,
     /// Whether the three maps are equal at the end.
     pub equal: bool,
     /// Replicas that run at the end, of those wanted.
@@ -127,7 +127,7 @@ pub fn run(seed: u64, days: u64) -> Report {
     year.submit();
     let a_day = PODS_A_DAY + JOBS_A_DAY * NODES as u64;
     let (mut ended, mut ended_real) = (0, 0);
-    let (mut tenth, mut most) = (Held::default(), Held::default());
+    let (mut tenth, mut most) = (Footprint::default(), Footprint::default());
     for minute in 0..days * 1440 {
         year.now_us = MINUTE_US * (minute + 1);
         // As many a day as there are, spread over its minutes.
@@ -331,12 +331,12 @@ impl Year {
                 }
                 Todo::Start(node, claim) => {
                     self.real[node].pods.insert(claim.clone());
-                    let observed = Observed::Running { ip: "100.64.0.2".into(), ready: true };
+                    let observed = PodObservation::Running { ip: "100.64.0.2".into(), ready: true };
                     self.decide(node, sched::Input::Pod { claim: &claim, observed });
                 }
                 Todo::Gone(node, claim) => {
                     self.real[node].pods.remove(&claim);
-                    let observed = Observed::Gone;
+                    let observed = PodObservation::Gone;
                     self.decide(node, sched::Input::Pod { claim: &claim, observed });
                 }
             }
@@ -441,10 +441,10 @@ impl Year {
         }
     }
 
-    fn held(&self) -> Held {
+    fn held(&self) -> Footprint {
         let real = &self.real[0];
         let records = real.gossip.records();
-        Held {
+        Footprint {
             records: records.count(),
             bytes: real.gossip.records().map(|record| record.size_bytes()).sum(),
             claims: real.sched.claims().count(),

@@ -12,8 +12,8 @@ use sim::check;
 use sim::disk::Disk;
 use sim::kernel::Kernel;
 use sim::marks::{Marks, REQUIRED};
-use sim::node::Broken;
-use sim::options::{Drawn, Fault, KINDS};
+use sim::node::InjectedBug;
+use sim::options::{Fault, KINDS, SeedParameters};
 use sim::{Options, Summary};
 
 fn short(seed: u64) -> Options {
@@ -103,7 +103,7 @@ fn a_missing_mark_fails_a_large_set() {
 
 #[test]
 fn a_draw_of_fewer_kinds_is_the_draw_of_then() {
-    let draw = |seed, kinds| Drawn::draw(&Options { kinds, ..Options::new(seed) });
+    let draw = |seed, kinds| SeedParameters::draw(&Options { kinds, ..Options::new(seed) });
     let later = [
         Fault::SwizzleClog,
         Fault::SlowDisk,
@@ -222,12 +222,12 @@ fn broken_code_is_found() {
         assert!(found.contains(expected), "{:?}: {found:?}", options.broken);
     };
     let broken = |broken| Options { broken: Some(broken), ..Options::new(0) };
-    let many = Options { nodes_min: 20, safety_s: 5, ..broken(Broken::Addresses) };
+    let many = Options { nodes_min: 20, safety_s: 5, ..broken(InjectedBug::Addresses) };
     found(many, "have the address");
-    found(Options { nodes_max: 6, ..broken(Broken::Shutdown) }, "ends with");
+    found(Options { nodes_max: 6, ..broken(InjectedBug::Shutdown) }, "ends with");
     found(
-        Options { nodes_max: 5, safety_s: 600, ..broken(Broken::Images) },
+        Options { nodes_max: 5, safety_s: 600, ..broken(InjectedBug::Images) },
         "which has a name and",
     );
-    found(Options { nodes_max: 6, ..broken(Broken::Rotation) }, "does not accept the key");
+    found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
 }

@@ -18,7 +18,7 @@ pub enum Operator {
         out: PathBuf,
         /// What it may do
         #[command(flatten)]
-        granted: Granted,
+        granted: GrantArgs,
     },
     /// Change what an operator may do, in place of what it was granted before; its key stays
     Grant {
@@ -26,7 +26,7 @@ pub enum Operator {
         name: String,
         /// What it may do
         #[command(flatten)]
-        granted: Granted,
+        granted: GrantArgs,
     },
     /// End an operator's key; what it has signed stays, signed anew by you
     Rm {
@@ -260,7 +260,7 @@ pub struct Source {
 
 /// What an operator may do.
 #[derive(Args, Debug)]
-pub struct Granted {
+pub struct GrantArgs {
     /// deploy, image, secret, exec, node: some of them, with commas between; or metrics, for a key that reads nothing else [default: all]
     #[arg(long = "verb", value_delimiter = ',', value_name = "VERB", value_parser = verb)]
     pub verbs: Vec<records::Verb>,
@@ -272,7 +272,7 @@ pub struct Granted {
     pub read_all: bool,
 }
 
-impl Granted {
+impl GrantArgs {
     /// The part of a key record that says so.
     pub fn record(&self) -> records::KeyRecord {
         records::KeyRecord {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use client::types::{Node, Nodes};
 use sched::Spec;
 use sched::spec::expr::Op;
-use sched::spec::{Expr, Kind, Named};
+use sched::spec::{Expr, Kind, PeerSelector};
 
 use crate::context::Context;
 
@@ -57,15 +57,15 @@ pub(super) async fn tell(context: &Context, specs: &[&Spec]) -> Result<()> {
 }
 
 /// The apps that a spec names, each with its conditions.
-fn of_apps(spec: &Spec) -> impl Iterator<Item = (&Named, &[Expr])> {
+fn of_apps(spec: &Spec) -> impl Iterator<Item = (&PeerSelector, &[Expr])> {
     let allowed = [&spec.allow.from, &spec.allow.to].into_iter().flatten().flatten();
     allowed.chain(&spec.serve.apps).filter_map(|named| match named {
-        Named::Apps(all) => Some((named, all.as_slice())),
-        Named::On(who, _) => match &**who {
-            Named::Apps(all) => Some((&**who, all.as_slice())),
+        PeerSelector::Apps(all) => Some((named, all.as_slice())),
+        PeerSelector::On(who, _) => match &**who {
+            PeerSelector::Apps(all) => Some((&**who, all.as_slice())),
             _ => None,
         },
-        Named::Range(..) => None,
+        PeerSelector::Range(..) => None,
     })
 }
 

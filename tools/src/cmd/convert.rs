@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use compose::{Converted, Given, Source};
+use compose::{Conversion, Source, ValueObject};
 use serde_json::json;
 
 use super::deploy::specs::foreign;
@@ -26,7 +26,7 @@ pub(super) fn convert(format: Format, args: &Convert) -> Result<()> {
     Ok(())
 }
 
-fn whole(converted: &Converted) -> serde_json::Value {
+fn whole(converted: &Conversion) -> serde_json::Value {
     let apps = converted.apps.iter().map(|app| json!({ "app": app.name, "spec": app.text }));
     let notes = converted.notes.iter().map(
         |note| json!({ "key": note.key, "of": note.of, "text": note.text, "forced": note.force }),
@@ -39,7 +39,7 @@ fn whole(converted: &Converted) -> serde_json::Value {
 }
 
 /// All specs as one file, with what has to be there before it is run.
-fn text(files: &[PathBuf], converted: &Converted) -> String {
+fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let mut out =
         format!("# From {}. `quelea run` takes this file as one change.\n", names.join(" and "));
@@ -63,7 +63,7 @@ fn text(files: &[PathBuf], converted: &Converted) -> String {
 }
 
 /// The command that gives the flock a value.
-fn command(value: &Given) -> String {
+fn command(value: &ValueObject) -> String {
     let word = if value.is_secret { "secret" } else { "config" };
     let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
     match &value.source {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn what_has_to_be_there_first_stands_above_the_specs() {
-        let value = |is_secret, name: &str, source| Given {
+        let value = |is_secret, name: &str, source| ValueObject {
             is_secret,
             namespace: "shop".into(),
             name: name.into(),
@@ -109,7 +109,7 @@ mod tests {
             at: compose::At::default(),
             text: format!("app = \"shop/{name}\"\n"),
         };
-        let converted = Converted {
+        let converted = Conversion {
             namespace: "shop".into(),
             apps: vec![app("web"), app("db")],
             values: vec![

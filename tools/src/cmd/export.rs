@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::paths;
-use client::types::{Image, Verified};
+use client::types::{Image, VerifyResponse};
 use client::{Endpoint, empty, escape};
 use http_body_util::BodyExt as _;
 use hyper::{Method, header};
@@ -42,7 +42,7 @@ pub(super) async fn verify(context: &Context, format: Format, name: &str) -> Res
     let (mut all, mut code) = (Vec::new(), ExitCode::SUCCESS);
     for node in &nodes {
         let endpoint = context.reach(node).await?;
-        let verified: Verified = endpoint.json(Method::POST, &path, empty()).await?;
+        let verified: VerifyResponse = endpoint.json(Method::POST, &path, empty()).await?;
         if !verified.damaged.is_empty() {
             code = ExitCode::FAILURE;
         }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use client::only;
-use client::types::{App, Event, Node, Nodes, Pod, Published, Status, Why};
+use client::types::{App, Event, Node, Nodes, Pod, PublishedPort, Status, Why};
 use serde::Serialize;
 
 use super::watched::Watched;
@@ -260,7 +260,7 @@ pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     if !status.layers.is_empty() {
         println!("layers      {}", status.layers);
     }
-    for Published { port, address, app, to } in &status.published {
+    for PublishedPort { port, address, app, to } in &status.published {
         let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
         println!("published   {port}{at}: {app}, port {to}");
     }

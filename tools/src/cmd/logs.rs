@@ -8,7 +8,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
-use client::types::{Ended, Nodes, Pod, PodDetail};
+use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
 use client::{Endpoint, empty, escape};
 use http_body_util::BodyExt as _;
 use hyper::Method;
@@ -81,12 +81,12 @@ async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<S
         return Ok(Vec::new());
     }
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
-    let mut last: Option<(Ended, String, Endpoint)> = None;
+    let mut last: Option<(TerminatedPod, String, Endpoint)> = None;
     for node in nodes.nodes.iter().filter(|node| node.state == "alive") {
         let Ok(endpoint) = context.way_to(&nodes.answered_by, &node.name) else { continue };
         // One that cannot be asked, or is older than this, has nothing to add.
         let path = format!("/v1/ended/{namespace}/{name}");
-        let found: Vec<Ended> = endpoint.get(&path).await.unwrap_or_default();
+        let found: Vec<TerminatedPod> = endpoint.get(&path).await.unwrap_or_default();
         let found = found.into_iter().find(|ended| !running.contains(&ended.claim));
         if let Some(ended) = found
             && last.as_ref().is_none_or(|(last, ..)| last.ended_ms < ended.ended_ms)
@@ -165,7 +165,7 @@ async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<
         // It is gone, and what it wrote is kept.
         None if pod.over || pod.state == "failed" => {
             let path = format!("/v1/ended/{}/{}", pod.namespace, pod.name);
-            let left: Vec<Ended> = endpoint.get(&path).await?;
+            let left: Vec<TerminatedPod> = endpoint.get(&path).await?;
             let own = left.into_iter().find(|ended| ended.claim == pod.claim);
             own.map(|ended| ended.containers).unwrap_or_default()
         }

@@ -7,7 +7,7 @@ use records::{Grants, Key, KeyRecord, Verb, Writer};
 use serde::Serialize;
 
 use super::node::said;
-use crate::cli::{Format, Granted, Operator};
+use crate::cli::{Format, GrantArgs, Operator};
 use crate::context::Context;
 use crate::flocks::Hosts;
 use crate::output::{self, Column, column, wide};
@@ -83,7 +83,7 @@ async fn add(
     format: Format,
     name: &str,
     out: &std::path::Path,
-    granted: &Granted,
+    granted: &GrantArgs,
 ) -> Result<()> {
     let (bundle, held) = known(context, name).await?;
     if held.is_some() {
@@ -107,7 +107,7 @@ async fn add(
     said(format, name, &words, &view)
 }
 
-async fn grant(context: &Context, format: Format, name: &str, granted: &Granted) -> Result<()> {
+async fn grant(context: &Context, format: Format, name: &str, granted: &GrantArgs) -> Result<()> {
     let (bundle, held) = known(context, name).await?;
     let held = held.with_context(|| unknown(name))?;
     let new = held.with_rights_of(&granted.record());

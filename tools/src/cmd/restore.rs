@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::full;
-use client::types::{App, Restored};
+use client::types::{App, RestoreResponse};
 use gossip::Record;
 use hyper::Method;
 use imagefs::{BlobRef, ImageRecord};
@@ -200,7 +200,7 @@ pub(super) async fn send_missing(
     for _ in 0..ROUNDS_MAX {
         let record = full(image.encode());
         let path = "/v1/images/restore";
-        let answer: Restored = context.endpoint.json(Method::POST, path, record).await?;
+        let answer: RestoreResponse = context.endpoint.json(Method::POST, path, record).await?;
         if answer.missing.is_empty() {
             return Ok(sent);
         }
@@ -211,7 +211,7 @@ pub(super) async fn send_missing(
             };
             let file = open(&blob)?;
             sent += file.metadata()?.len();
-            context.endpoint.json::<Restored>(Method::PUT, path, upload(file)?).await?;
+            context.endpoint.json::<RestoreResponse>(Method::PUT, path, upload(file)?).await?;
         }
     }
     bail!("{} does not keep what it is sent: is its disk full?", context.endpoint)

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use client::types::App;
-use client::{Kept, only};
+use client::{PersistentClient, only};
 use gossip::Record;
 use imagefs::oci::Platform;
 use imagefs::{ImageRecord, Says};
@@ -112,7 +112,11 @@ fn forgotten(container: &Container, says: &Says) -> Vec<String> {
     lost.chain(unchecked).collect()
 }
 
-pub(super) async fn current(node: &mut Kept, namespace: &str, app: &str) -> Result<Option<App>> {
+pub(super) async fn current(
+    node: &mut PersistentClient,
+    namespace: &str,
+    app: &str,
+) -> Result<Option<App>> {
     let apps: Vec<App> = node.get(&only("/v1/apps", namespace, app)).await?;
     Ok(apps.into_iter().find(|a| a.namespace == namespace && a.app == app))
 }

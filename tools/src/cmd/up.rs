@@ -20,7 +20,7 @@ use client::types::Nodes;
 use identity::range;
 use setup::service::check::{Level, findings};
 use setup::service::facts::Facts;
-use setup::service::plan::{self, Plan, Wanted};
+use setup::service::plan::{self, InstallRequest, Plan};
 use setup::service::{self, FILES, QUELEAD};
 
 use self::ssh::{File, Sockets, Ssh, sha256};
@@ -80,7 +80,8 @@ pub fn run(args: &Up, global: &Global) -> Result<()> {
     let mut machines = look(&sockets, &args.hosts, |facts| {
         let flock = flock.as_ref().map(|flock| &flock.info);
         let (sha256, clock_s) = (&files.sha256, now_s());
-        let wanted = Wanted { flock, nodes: &nodes, sha256, upgrade: args.upgrade, clock_s };
+        let wanted =
+            InstallRequest { flock, nodes: &nodes, sha256, upgrade: args.upgrade, clock_s };
         plan::plan(facts, &wanted)
     })?;
     let mut hosts = Hosts::read(&dir)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use client::full;
-use client::types::{Node, Upgrading};
+use client::types::{Node, UpgradeResponse};
 use hyper::Method;
 use setup::upgrade::{Order, Part};
 
@@ -37,7 +37,8 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &Upgrade) -
     };
     let body = [order.sign(&key)?, kernel, initramfs].concat();
     let endpoint = context.reach(target).await?;
-    let started: Upgrading = endpoint.json(Method::POST, "/v1/node/upgrade", full(body)).await?;
+    let started: UpgradeResponse =
+        endpoint.json(Method::POST, "/v1/node/upgrade", full(body)).await?;
     eprintln!("{}: the boot image {} is verified and started", target, started.image);
     // A node on trial is done when it is healthy, or when it has gone back.
     let trial = args.trial > 0;

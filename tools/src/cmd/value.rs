@@ -7,12 +7,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use gossip::Record;
 use records::registry::{LOGIN, login_prefix};
 use records::sealed::{
-    Bind, Circle, Rule, Sealed, SealingSecret, VALUE_BYTES_MAX, WrappedKeys, seal,
+    Bind, Circle, Rule, SealedValue, SealingSecret, VALUE_BYTES_MAX, WrappedKeys, seal,
 };
 use records::{ConfigObject, Key, Keyring};
 use sched::Spec;
 use sched::spec::bounds::is_value_name;
-use sched::spec::{Allow, Given};
+use sched::spec::{Allow, ValueMount};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -167,7 +167,7 @@ fn view(record: &Record) -> Option<View> {
 
 /// The nodes that the signed circle of a secret admits.
 pub(super) fn readers(record: &Record, ring: &Keyring) -> Vec<String> {
-    let sealed = record.body.as_deref().and_then(|body| Sealed::decode(body).ok());
+    let sealed = record.body.as_deref().and_then(|body| SealedValue::decode(body).ok());
     let circle = sealed.map(|sealed| sealed.circle()).unwrap_or_default();
     let nodes = ring.nodes().into_iter().filter(|(name, key)| circle.admits(name, &key.labels));
     nodes.map(|(name, _)| name.to_string()).collect()
@@ -351,7 +351,7 @@ pub(super) fn open(
     };
     let me: SealingSecret = context.operator()?.sealing_secret()?;
     let pages = pages.iter().filter_map(|page| WrappedKeys::decode(page.body.as_deref()?).ok());
-    let sealed = Sealed::decode(record.body.as_deref().unwrap_or_default())?;
+    let sealed = SealedValue::decode(record.body.as_deref().unwrap_or_default())?;
     let bind = Bind { namespace, name, generation: record.rev };
     let opened = sealed.open(&pages.collect::<Vec<_>>(), &me, &bind)?;
     Ok(Zeroizing::new(opened.as_bytes().to_vec()))
@@ -362,7 +362,7 @@ pub(super) async fn seal_anew(context: &Context, last: &Record) -> Result<Record
     let ring = context.trust().await?;
     let pages = context.records(&format!("{}/", last.key)).await?;
     let value = open(context, last, &pages)?;
-    let circle = Sealed::decode(last.body.as_deref().unwrap_or_default())?.circle();
+    let circle = SealedValue::decode(last.body.as_deref().unwrap_or_default())?.circle();
     sealed(context, &ring, &last.key, Some(last), &value, circle).await
 }
 
@@ -407,7 +407,7 @@ async fn tell_of_restarts(
     word: &str,
     name: &str,
 ) -> Result<()> {
-    let at_start = |given: &Given| given.name == name && given.is_read_at_start();
+    let at_start = |given: &ValueMount| given.name == name && given.is_read_at_start();
     for app in users(context, namespace, word, at_start).await? {
         eprintln!(
             "{app} has it as a variable or at a path of its own: its containers get the new value when they start again. `quelea restart {app}` does that now"
@@ -421,7 +421,7 @@ async fn users(
     context: &Context,
     namespace: &str,
     word: &str,
-    is_meant: impl Fn(&Given) -> bool,
+    is_meant: impl Fn(&ValueMount) -> bool,
 ) -> Result<Vec<String>> {
     let mut users = Vec::new();
     for record in context.records(&format!("s/{namespace}/")).await? {
@@ -451,7 +451,7 @@ pub(super) async fn requirements(context: &Context, spec: &Spec) -> Result<Vec<S
         for given in &container.secrets {
             let key = Key::Sealed(namespace, &given.name).to_string();
             let record = existing(context, "secret", &key).await?;
-            let sealed = Sealed::decode(record.body.as_deref().unwrap_or_default())?;
+            let sealed = SealedValue::decode(record.body.as_deref().unwrap_or_default())?;
             let everywhere = |rule: &Rule| matches!(rule, Rule::Labels(l) if l.is_empty());
             if !sealed.circle().0.iter().any(everywhere) {
                 let nodes = readers(&record, &context.trust().await?);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Endpoint;
-use client::types::{Accepted, Nodes, Records};
+use client::types::{Nodes, Records, SubmitResponse};
 use gossip::{Record, Trust as _};
 use hyper::Method;
 use records::Key;
@@ -110,7 +110,7 @@ impl Context {
     ///
     /// # Errors
     /// The node refuses it: why, and what to do.
-    pub async fn submit(&self, record: &Record) -> Result<Accepted> {
+    pub async fn submit(&self, record: &Record) -> Result<SubmitResponse> {
         Ok(self.hand_in(record).await?.0)
     }
 
@@ -118,7 +118,7 @@ impl Context {
     ///
     /// # Errors
     /// As [`Context::submit`].
-    pub async fn hand_in(&self, record: &Record) -> Result<(Accepted, Record)> {
+    pub async fn hand_in(&self, record: &Record) -> Result<(SubmitResponse, Record)> {
         let bytes = record.body.as_deref().map_or(0, <[u8]>::len);
         ensure!(
             bytes <= chunks::BODY_MAX_BYTES,
@@ -160,7 +160,7 @@ impl Context {
 }
 
 /// Hands signed records in at a node, one after the other; its answer to the last one.
-async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<Accepted> {
+async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse> {
     let (mut node, mut accepted) = (endpoint.kept(), None);
     for record in records {
         accepted = Some(node.json(Method::POST, "/v1/records", record.encode().into()).await?);

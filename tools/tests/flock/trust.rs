@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bundle::Bundle;
-use client::types::{Accepted, Image, Status};
+use client::types::{Image, Status, SubmitResponse};
 use client::{Endpoint, empty, full};
 use gossip::Record;
 use hyper::Method;
@@ -111,7 +111,7 @@ fn a_spec_that_no_operator_signed_changes_nothing() {
     };
     let body = submission.to_body().unwrap();
     let put = |record: &Record| {
-        let sent = node.json::<Accepted>(Method::POST, "/v1/records", full(record.encode()));
+        let sent = node.json::<SubmitResponse>(Method::POST, "/v1/records", full(record.encode()));
         runtime.block_on(sent).map(|a| a.rev).map_err(|error| status_of(&error))
     };
     let key = "s/default/hello";

@@ -23,14 +23,14 @@ pub struct SealedLogin {
 
 /// What the flock knows of the registry of an image.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct RegistryAccess {
     /// Records `m/<prefix>`.
     pub routes: Vec<Record>,
     /// Of two for one prefix the later one counts.
     pub logins: Vec<SealedLogin>,
 }
 
-impl Known {
+impl RegistryAccess {
     /// Which versions it is made of.
     #[must_use]
     pub fn versions(&self) -> Vec<(Arc<str>, u64)> {

@@ -26,7 +26,7 @@ fn row(row: &str) -> Circle {
 }
 
 /// Opens without an error that could be printed: what is opened has no `Debug`.
-fn refusal(result: Result<Opened, SealError>) -> SealError {
+fn refusal(result: Result<Plaintext, SealError>) -> SealError {
     result.err().expect("it opened")
 }
 
@@ -54,7 +54,7 @@ fn ring(nodes: &[(&str, usize, &str)], operators: &[(&str, usize, &[&str])]) -> 
 fn a_value_opens_for_its_readers_and_nobody_else() {
     let (sealed, pages) = seal(b"hunter2", row("3"), &readers(0..3), &BIND).unwrap();
     assert!(pages.is_empty());
-    let sealed = Sealed::decode(&sealed.encode()).unwrap();
+    let sealed = SealedValue::decode(&sealed.encode()).unwrap();
     for number in 0..3 {
         let opened = sealed.open(&[], &secret(number), &BIND).expect("a reader");
         assert_eq!(opened.as_bytes(), b"hunter2");
@@ -84,7 +84,7 @@ fn a_value_opens_only_as_what_it_was_sealed_as() {
         // Also for who has the data key already.
         assert!(matches!(refusal(sealed.open_with(&key, &other)), SealError::Altered { .. }));
     }
-    let wider = Sealed { circle: row("4"), ..sealed.clone() };
+    let wider = SealedValue { circle: row("4"), ..sealed.clone() };
     assert!(matches!(refusal(wider.open(&[], &secret(0), &BIND)), SealError::Altered { .. }));
 }
 
@@ -96,7 +96,7 @@ fn every_flipped_byte_is_refused() {
         for bit in 0..8 {
             let mut bad = bytes.clone();
             bad[at] ^= 1 << bit;
-            let Ok(bad) = Sealed::decode(&bad) else { continue };
+            let Ok(bad) = SealedValue::decode(&bad) else { continue };
             // The second reader's part was altered as well as the first one's: both notice.
             for number in 0..2 {
                 let opened = bad.open(&[], &secret(number), &BIND);
@@ -210,9 +210,9 @@ proptest! {
     ) {
         let bind = Bind { namespace: "n", name: &name, generation };
         let (sealed, _) = seal(&value, row("3"), &readers(0..count), &bind).unwrap();
-        let sealed = Sealed::decode(&sealed.encode()).unwrap();
+        let sealed = SealedValue::decode(&sealed.encode()).unwrap();
         let opened = sealed.open(&[], &secret(count - 1), &bind).ok();
-        prop_assert_eq!(opened.as_ref().map(Opened::as_bytes), Some(&value[..]));
+        prop_assert_eq!(opened.as_ref().map(Plaintext::as_bytes), Some(&value[..]));
     }
 
     #[test]
@@ -221,7 +221,7 @@ proptest! {
         at in any::<proptest::sample::Index>(),
         cut in any::<bool>(),
     ) {
-        if let Ok(sealed) = Sealed::decode(&noise) {
+        if let Ok(sealed) = SealedValue::decode(&noise) {
             prop_assert!(sealed.open(&[], &secret(0), &BIND).is_err());
         }
         let _ = SealingSecret::from_pkcs8(&noise);
@@ -231,7 +231,7 @@ proptest! {
         let end = if cut { bytes.len() } else { (at + noise.len()).min(bytes.len()) };
         bytes.splice(at..end, noise);
         if bytes != sealed.encode()
-            && let Ok(altered) = Sealed::decode(&bytes)
+            && let Ok(altered) = SealedValue::decode(&bytes)
             && altered != sealed
         {
             prop_assert!(altered.open(&[], &secret(0), &BIND).is_err());
@@ -246,7 +246,7 @@ const RELEASED: &str = "010901010103726f770133029201207b70c2d87d80a4523a1ed24d83
 fn a_value_that_the_first_release_sealed_opens() {
     let byte = |at: usize| u8::from_str_radix(&RELEASED[at..at + 2], 16).unwrap();
     let body: Vec<u8> = (0..RELEASED.len()).step_by(2).map(byte).collect();
-    let sealed = Sealed::decode(&body).unwrap();
+    let sealed = SealedValue::decode(&body).unwrap();
     assert_eq!(sealed.encode(), body);
     for number in 0..2 {
         assert_eq!(sealed.open(&[], &secret(number), &BIND).unwrap().as_bytes(), b"hunter2");
@@ -260,7 +260,7 @@ fn a_long_value_opens_also_with_what_a_later_build_says_of_it() {
     let circle = Circle(vec![Rule::Node("n1".into()), row("3").0.remove(0)]);
     let (sealed, pages) = seal(&value, circle.clone(), &everybody, &BIND).unwrap();
     assert!(pages.is_empty());
-    let sealed = Sealed::decode(&sealed.encode()).unwrap();
+    let sealed = SealedValue::decode(&sealed.encode()).unwrap();
     assert_eq!(sealed.circle(), circle);
     for number in [0, 500, 999] {
         assert!(sealed.open(&[], &secret(number), &BIND).unwrap().as_bytes() == value);
@@ -274,7 +274,7 @@ fn a_long_value_opens_also_with_what_a_later_build_says_of_it() {
     let envelope = Envelope { keys: [keys.encode(), vec![9, 1, 5]].concat(), ..envelope };
     let seal_later = |more: &[u8]| {
         let envelope = [envelope.encode(), more.to_vec()].concat();
-        let mut later = Sealed { envelope, ..Sealed::default() };
+        let mut later = SealedValue { envelope, ..SealedValue::default() };
         let (cipher, nonce) = key.cipher();
         later.ciphertext = b"hunter2".to_vec();
         let bound = Aad::from(later.bound(&BIND));
@@ -283,6 +283,6 @@ fn a_long_value_opens_also_with_what_a_later_build_says_of_it() {
     };
     let later = seal_later(&[9, 1, 5]);
     assert_eq!(later.open(&[], &secret(0), &BIND).unwrap().as_bytes(), b"hunter2");
-    let altered = Sealed { envelope: seal_later(&[9, 1, 6]).envelope, ..later.clone() };
+    let altered = SealedValue { envelope: seal_later(&[9, 1, 6]).envelope, ..later.clone() };
     assert!(matches!(refusal(altered.open(&[], &secret(0), &BIND)), SealError::Altered { .. }));
 }

@@ -18,7 +18,7 @@ const SUFFIX_BYTES: usize = 5;
 const NAME_BYTES_MAX: usize = 63;
 
 /// What is installed.
-pub struct Wanted<'a> {
+pub struct InstallRequest<'a> {
     /// The flock; `None` where it is made in this call.
     pub flock: Option<&'a FlockInfo>,
     /// Its nodes: those whose credentials count.
@@ -34,7 +34,7 @@ pub struct Wanted<'a> {
 /// What is to be done on a machine.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Files that are missing there or differ, of [`Wanted::sha256`].
+    /// Files that are missing there or differ, of [`InstallRequest::sha256`].
     pub files: BTreeSet<String>,
     /// It has no credentials of this flock yet, or only some of them.
     pub credentials: bool,
@@ -62,7 +62,7 @@ impl Plan {
 }
 
 /// Whether a machine can be a node and what for is missing. Otherwise every reason, with the way out.
-pub fn plan(facts: &Facts, wanted: &Wanted<'_>) -> Result<Plan, Vec<String>> {
+pub fn plan(facts: &Facts, wanted: &InstallRequest<'_>) -> Result<Plan, Vec<String>> {
     let is_member =
         facts.flock.is_some() && facts.flock.as_ref().map(|f| &f.id) == wanted.flock.map(|f| &f.id);
     // A node that was forgotten needs new ones.
@@ -191,7 +191,8 @@ enabled=not-found
     fn decide(more: &str, upgrade: bool) -> Result<Plan, Vec<String>> {
         let (flock, sha256, nodes) = (info("11"), hashes(), ["db1".to_owned()].into());
         let flock = Some(&flock);
-        let wanted = Wanted { flock, nodes: &nodes, sha256: &sha256, upgrade, clock_s: 1000 };
+        let wanted =
+            InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade, clock_s: 1000 };
         plan(&Facts::parse(&format!("{FRESH}{more}")), &wanted)
     }
 

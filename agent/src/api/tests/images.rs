@@ -1,7 +1,7 @@
 //! Images that are imported, handed on, verified and restored.
 
 use axum::http::Method;
-use client::types::{Image, Restored, Verified};
+use client::types::{Image, RestoreResponse, VerifyResponse};
 use identity::tls::Caller;
 use imagefs::{Digest, ImageRecord};
 
@@ -57,7 +57,7 @@ fn an_image_is_imported_signed_and_verified() {
     let whole = |rig: &mut Rig| -> Vec<String> {
         let (status, said) = post(rig, "/v1/images/verify?reference=motd:1", vec![]);
         assert_eq!(status, 200, "{said}");
-        serde_json::from_str::<Verified>(&said).unwrap().damaged
+        serde_json::from_str::<VerifyResponse>(&said).unwrap().damaged
     };
     assert!(whole(&mut rig).is_empty());
     let layer = &record.layers[0];
@@ -114,7 +114,7 @@ fn blobs_are_handed_to_nodes_and_an_image_comes_back_from_them() {
 
     // Another flock's first node, after a fire.
     let mut rig = Rig::new();
-    let restore = |rig: &mut Rig| -> Restored {
+    let restore = |rig: &mut Rig| -> RestoreResponse {
         let (status, said) = post(rig, "/v1/images/restore", record.encode());
         assert_eq!(status, 200, "{said}");
         serde_json::from_str(&said).unwrap()

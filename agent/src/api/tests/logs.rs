@@ -1,6 +1,6 @@
 //! What containers wrote, while they run and after.
 
-use client::types::{Ended, PodDetail};
+use client::types::{PodDetail, TerminatedPod};
 
 use crate::rig::{Rig, spec};
 
@@ -59,7 +59,7 @@ fn a_followed_log_ends_with_its_pod_and_is_kept() {
         log.try_recv() == Err(crossbeam_channel::TryRecvError::Disconnected)
     });
 
-    let ended: Vec<Ended> = rig.json("/v1/ended/default/web.0");
+    let ended: Vec<TerminatedPod> = rig.json("/v1/ended/default/web.0");
     assert_eq!((ended.len(), &ended[0].claim), (1, &claim));
     for query in [String::new(), format!("?claim={claim}")] {
         let (status, text) = rig.get(&format!("/v1/pods/default/web.0/logs{query}"));

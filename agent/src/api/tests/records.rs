@@ -1,7 +1,7 @@
 //! Signed records: submitted, planned, read back.
 
 use axum::http::Method;
-use client::types::{Accepted, Change, Records};
+use client::types::{Change, Records, SubmitResponse};
 use identity::tls::Caller;
 
 use crate::rig::{Rig, spec};
@@ -26,7 +26,7 @@ fn a_record_is_acknowledged_once_it_is_on_the_disk() {
     let record = sign(&rig, "");
     let (status, said) = post(&mut rig, "/v1/records", record.clone());
     assert_eq!(status, 200, "{said}");
-    let accepted: Accepted = serde_json::from_str(&said).unwrap();
+    let accepted: SubmitResponse = serde_json::from_str(&said).unwrap();
     assert_eq!(accepted.node, "n1");
     // Sent twice, written down once.
     assert_eq!(post(&mut rig, "/v1/records", record).0, 200);
@@ -83,7 +83,7 @@ fn versions_of_an_app_are_kept_and_read_back_as_they_were_signed() {
 
 #[test]
 fn keys_of_secrets_are_handed_to_nodes_that_joined_later() {
-    use records::sealed::{Bind, Circle, Rule, Sealed, WrappedKeys, seal};
+    use records::sealed::{Bind, Circle, Rule, SealedValue, WrappedKeys, seal};
 
     let mut rig = Rig::new();
     let rev = rig.operator.next_rev(None);
@@ -101,7 +101,7 @@ fn keys_of_secrets_are_handed_to_nodes_that_joined_later() {
     let keys = WrappedKeys::decode(&bytes).unwrap();
     let secret =
         identity::Credentials::open(&rig.dir.join("n2")).unwrap().sealing_secret().unwrap();
-    let sealed = Sealed::decode(&sealed.encode()).unwrap();
+    let sealed = SealedValue::decode(&sealed.encode()).unwrap();
     assert!(sealed.open(&[], &secret, &bind).is_err(), "it was sealed before n2 was there");
     assert_eq!(sealed.open(&[keys], &secret, &bind).unwrap().as_bytes(), b"hunter2");
     // Operators have their own keys; nobody else is given any.

@@ -8,7 +8,7 @@ use initd::machine::Power;
 use sched::record::{CORDON, DRAIN};
 use setup::adopt;
 use setup::boot_facts;
-use setup::upgrade::{Order, Staging};
+use setup::upgrade::{Order, UpgradeReceiver};
 use tokio::sync::oneshot;
 use wiring::shutdown;
 
@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// Where an upgrade of this machine is staged.
-    pub(crate) fn staging(&self) -> Result<Staging, Refusal> {
+    pub(crate) fn staging(&self) -> Result<UpgradeReceiver, Refusal> {
         if !self.has_init() {
             return Err(self.no_init());
         }
@@ -138,7 +138,7 @@ impl Node {
         let name = &self.config.name;
         let operators = &self.operators_with(records::Verb::Node);
         let own = self.machine.file_path.parent().unwrap_or("/etc/quelea".as_ref());
-        Ok(Staging::new(&self.config.run.join("kexec"), name, operators, &running, own))
+        Ok(UpgradeReceiver::new(&self.config.run.join("kexec"), name, operators, &running, own))
     }
 
     /// What was staged is started; the boot counter now, and PID 1's refusal.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use sched::spec::Named;
+use sched::spec::PeerSelector;
 use sched::spec::expr::Op;
 
 /// Labels of an app, `app` and `namespace` among them.
@@ -27,11 +27,11 @@ impl<'a> Index<'a> {
     }
 
     /// The apps that an entry names for those of a namespace, and how many were looked at.
-    pub(super) fn named(&self, home: &str, named: &Named) -> (Vec<u32>, usize) {
+    pub(super) fn named(&self, home: &str, named: &PeerSelector) -> (Vec<u32>, usize) {
         let all = match named {
-            Named::Apps(all) => all,
-            Named::On(who, _) => return self.named(home, who),
-            Named::Range(..) => return (Vec::new(), 0),
+            PeerSelector::Apps(all) => all,
+            PeerSelector::On(who, _) => return self.named(home, who),
+            PeerSelector::Range(..) => return (Vec::new(), 0),
         };
         let with = |key, value| self.by_label.get(&(key, value)).map_or(&[][..], Vec::as_slice);
         let equal = all.iter().filter(|expr| expr.op == Op::Eq);
@@ -82,7 +82,7 @@ mod tests {
             "tier == db on 5432",
             "10.0.0.0/8",
         ] {
-            let named = Named::parse(text).unwrap();
+            let named = PeerSelector::parse(text).unwrap();
             for home in ["n7", "n0", "other"] {
                 let each = (0..).zip(&apps).filter(|(_, labels)| named.admits(home, labels));
                 let each: Vec<u32> = each.map(|(number, _)| number).collect();
@@ -97,7 +97,7 @@ mod tests {
         let apps = apps(10_000);
         let index = Index::new(&apps);
         let looks = (0..apps.len()).map(|n| {
-            let named = Named::parse(&format!("app == a{n}")).unwrap();
+            let named = PeerSelector::parse(&format!("app == a{n}")).unwrap();
             let (found, looks) = index.named(&format!("n{}", n % 10), &named);
             assert_eq!(found.len(), 1);
             looks

@@ -13,7 +13,7 @@ use ingress::routes::Route;
 use keeper::{Config, Issuer, Keeper, Plan, Secret, State};
 use records::{ConfigObject, IngressSettings, Key};
 use sched::spec::defaults::level_of;
-use sched::spec::{Named, Publish, Tls};
+use sched::spec::{PeerSelector, Publish, Tls};
 
 use super::super::Node;
 use super::super::submit::Refusal;
@@ -113,10 +113,10 @@ impl Node {
     }
 
     fn route(&self, publish: &Publish, web: &sched::spec::Web, app: &App, ip: Ipv4Addr) -> Route {
-        let range = |named: &Named| match named {
-            Named::Range(ip, len) => Some((*ip, *len)),
-            Named::On(who, ports) if ports.contains(&publish.to) => match **who {
-                Named::Range(ip, len) => Some((ip, len)),
+        let range = |named: &PeerSelector| match named {
+            PeerSelector::Range(ip, len) => Some((*ip, *len)),
+            PeerSelector::On(who, ports) if ports.contains(&publish.to) => match **who {
+                PeerSelector::Range(ip, len) => Some((ip, len)),
                 _ => None,
             },
             _ => None,

@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use records::Submission;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
-use storage::volumes::retention::Copied;
+use storage::volumes::retention::LastCopy;
 use tokio::sync::oneshot;
 
 use crate::moves::{Copy, What};
@@ -191,7 +191,7 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
             let _ = give(rig, RunBeforeCopy { owner, volume, argv, stdio });
         }
         "EndCopy" => {
-            let copied = Copied { at_ms: epoch, to, ..Copied::default() };
+            let copied = LastCopy { at_ms: epoch, to, ..LastCopy::default() };
             let copied = if rng.random() { Ok(copied) } else { Err("no room".into()) };
             give(
                 rig,

@@ -6,7 +6,7 @@ use crate::rig::Rig;
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn invite(rig: &Rig, name: &str, valid_ms: u64) -> bundle::Invited {
+fn invite(rig: &Rig, name: &str, valid_ms: u64) -> bundle::InviteBundle {
     rig.bundle.invite(name, [("rack".to_owned(), "r4".to_owned())].into(), valid_ms).unwrap()
 }
 

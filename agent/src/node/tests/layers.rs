@@ -1,14 +1,14 @@
 //! What containers write, and what becomes of one that writes too much.
 
-use pods::worker::Done;
-use storage::disk::{Over, Seen};
+use pods::worker::JobResult;
+use storage::disk::{Over, UsageScan};
 
 use crate::rig::{Rig, kv, spec};
 
 const MAIN: &str = "main";
 
-fn measured(rig: &mut Rig, seen: Seen) {
-    rig.node.job_done(Done::Measured(seen));
+fn measured(rig: &mut Rig, seen: UsageScan) {
+    rig.node.job_done(JobResult::Measured(seen));
     rig.settle();
 }
 
@@ -20,7 +20,7 @@ fn each_container_that_runs_is_looked_at_one_look_at_a_time() {
     rig.until("both are looked at", |rig| {
         layers = rig.layers.try_iter().last().unwrap_or_default();
         if layers.len() < 2 && !layers.is_empty() {
-            measured(rig, Seen::default());
+            measured(rig, UsageScan::default());
         }
         layers.len() == 2
     });
@@ -29,7 +29,7 @@ fn each_container_that_runs_is_looked_at_one_look_at_a_time() {
     let now_us = rig.node.clock.now_us();
     rig.node.layers_tick(now_us + 3_600_000_000);
     assert!(rig.layers.is_empty(), "the last look is still under way");
-    measured(&mut rig, Seen::default());
+    measured(&mut rig, UsageScan::default());
     rig.node.layers_tick(now_us + 3_600_000_000);
     assert_eq!(rig.layers.len(), 1);
 }
@@ -40,7 +40,8 @@ fn a_container_that_holds_too_much_is_ended_with_the_figures_and_replaced() {
     rig.up(&spec("web", ""), 1);
     let claim = rig.pods()[0].claim.clone();
     let over = Over::Bytes { held: 3 << 30, allowed: 2 << 30 };
-    let seen = || Seen { over: vec![(claim.clone(), MAIN.into(), over)], ..Seen::default() };
+    let seen =
+        || UsageScan { over: vec![(claim.clone(), MAIN.into(), over)], ..UsageScan::default() };
     measured(&mut rig, seen());
     let events = rig.events();
     assert!(events.contains("main was ended: its layer holds 3Gi of 2Gi allowed"), "{events}");
@@ -55,9 +56,9 @@ fn notes_of_a_pod_are_shown_together_until_they_are_taken_back() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let claim = rig.pods()[0].claim.clone();
-    let note = |text: &str| Seen {
+    let note = |text: &str| UsageScan {
         notes: vec![(claim.clone(), MAIN.into(), text.into())],
-        ..Seen::default()
+        ..UsageScan::default()
     };
     measured(&mut rig, note("91 % of its memory is used"));
     rig.node.note(&claim, "copy data".into(), "volume data is not copied".into());
@@ -77,10 +78,10 @@ fn volume_without_a_size_takes_the_room_that_it_uses() {
     let claim = rig.pods()[0].claim.clone();
     let before = rig.node.volume_bytes().unwrap();
     for held in [5 << 20, 3 << 20] {
-        measured(&mut rig, Seen { open: vec![(claim.clone(), held)], ..Seen::default() });
+        measured(&mut rig, UsageScan { open: vec![(claim.clone(), held)], ..UsageScan::default() });
         assert_eq!(rig.node.volume_bytes(), Some(before - held));
     }
     // Its app is stopped, its files are there.
-    measured(&mut rig, Seen::default());
+    measured(&mut rig, UsageScan::default());
     assert_eq!(rig.node.volume_bytes(), Some(before - (3 << 20)));
 }

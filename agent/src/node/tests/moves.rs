@@ -3,7 +3,7 @@
 use sched::record::data_hash;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
-use storage::volumes::retention::{Copied, History};
+use storage::volumes::retention::{History, LastCopy};
 
 use crate::moves::{Copy, Order, What};
 use crate::rig::{Options, Rig, kv};
@@ -213,7 +213,11 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     });
 
     let at_ms = rig.node.clock.wall_ms();
-    rig.node.copied(&owner(), "data", Ok(Copied { at_ms, to: "n2".into(), ..Copied::default() }));
+    rig.node.copied(
+        &owner(),
+        "data",
+        Ok(LastCopy { at_ms, to: "n2".into(), ..LastCopy::default() }),
+    );
     rig.until("the note is taken back", |rig| rig.pods()[0].reason.is_empty());
     let now_us = rig.node.clock.now_us();
     rig.node.moves_tick(now_us + 900_000_000);
@@ -226,7 +230,7 @@ fn files_that_came_from_elsewhere_are_copied_a_full_period_later() {
     let mut rig = flock();
     let copied = "size = \"64Mi\"\ncopy = { every = \"24h\", keep = 2 }";
     let now_ms = rig.node.clock.wall_ms();
-    let last = Copied { at_ms: now_ms - 3_600_000, to: "n2".into(), ..Copied::default() };
+    let last = LastCopy { at_ms: now_ms - 3_600_000, to: "n2".into(), ..LastCopy::default() };
     let moved = History { copied: [("data".to_owned(), last)].into(), ..History::begin(1) };
     for (epoch, history) in [(2, moved.clone()), (3, moved.restore(now_ms))] {
         rig.node.files_taken(&owner(), Mark { epoch, history, ..Mark::default() });

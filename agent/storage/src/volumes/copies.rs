@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::Path;
 
 use super::receive::receive;
-use super::send::{Passed, Sender};
+use super::send::{PassSummary, Sender};
 
 /// What is below a directory, as somebody who compares would see it.
 fn seen(dir: &Path) -> Vec<String> {
@@ -51,7 +51,7 @@ fn seen(dir: &Path) -> Vec<String> {
     all
 }
 
-fn pass(sender: &mut Sender, from: &Path, to: &Path) -> Passed {
+fn pass(sender: &mut Sender, from: &Path, to: &Path) -> PassSummary {
     let mut bytes = Vec::new();
     let mut give = |piece: Vec<u8>| {
         bytes.extend(piece);

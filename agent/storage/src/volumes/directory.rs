@@ -14,7 +14,7 @@ use sched::spec::schedule;
 
 use super::mark::{self, Mark, Places, Real, State};
 use super::receive::receive;
-use super::retention::{History, Taken};
+use super::retention::{CopySource, History};
 use super::send::Sender;
 use super::{DIR, Owner};
 
@@ -29,7 +29,7 @@ pub fn copy_to(
     root: &Path,
     owner: &Owner,
     (from, history): (&Path, History),
-    taken: Taken,
+    taken: CopySource,
     now_ms: u64,
     keep: u32,
 ) -> io::Result<(PathBuf, u64)> {
@@ -49,7 +49,7 @@ pub fn copy_to(
     let partial = beneath::path_of(&made);
     let bytes = copy(from, volume, &partial)?;
     let by_hand = taken.by_hand;
-    let taken = Taken { bytes: Some(bytes), ..taken };
+    let taken = CopySource { bytes: Some(bytes), ..taken };
     let state = State::Copy { from: String::new(), taken };
     mark::write(&Shared, &partial, &Mark { state, since_ms: now_ms, history, ..Mark::default() })?;
     mark::Disk::sync_all(&Real, &partial)?;
@@ -213,7 +213,7 @@ mod tests {
         }
         let root = state.join("backup");
         let copy = |volume, second: u64| {
-            let taken = Taken { volume: Some(String::from(volume)), ..Taken::default() };
+            let taken = CopySource { volume: Some(String::from(volume)), ..CopySource::default() };
             let now_ms = 1_766_396_840_000 + second * 1000;
             let history = mark::read(&Real, &places.home()).unwrap().unwrap().history;
             copy_to(&root, &owner, (&places.home(), history), taken, now_ms, 2).unwrap().0
@@ -226,7 +226,7 @@ mod tests {
         assert!(!last.join("data").exists(), "one volume alone");
         let kept = fs::read_dir(last.parent().unwrap()).unwrap().count();
         assert_eq!(kept, 2, "the newest two");
-        let by_hand = Taken { volume: Some("dump".into()), by_hand: true, bytes: None };
+        let by_hand = CopySource { volume: Some("dump".into()), by_hand: true, bytes: None };
         for second in 4..9 {
             let now_ms = 1_766_396_840_000 + second * 1000;
             let source = (places.home(), History::default());
@@ -260,7 +260,14 @@ mod tests {
         fs::write(home.join("data/file"), "data").unwrap();
         let copy = |second: u64| {
             let source = (home.as_path(), History::default());
-            copy_to(&root, &owner, source, Taken::default(), 1_766_396_840_000 + second * 1000, 1)
+            copy_to(
+                &root,
+                &owner,
+                source,
+                CopySource::default(),
+                1_766_396_840_000 + second * 1000,
+                1,
+            )
         };
         symlink(&beside, root.join("shop")).unwrap();
         let refused = copy(0).unwrap_err().to_string();
@@ -289,7 +296,7 @@ mod tests {
             let (from, to) = (root.join(format!("from{number}")), root.join(format!("to{number}")));
             fs::create_dir_all(from.join("data")).unwrap();
             fs::create_dir_all(&to).unwrap();
-            let taken = Taken { volume: volume.map(str::to_owned), ..Taken::default() };
+            let taken = CopySource { volume: volume.map(str::to_owned), ..CopySource::default() };
             let state = State::Copy { from: "n2".into(), taken };
             mark::write(&Real, &from, &Mark { state, ..Mark::default() }).unwrap();
             copy_whole(&from, &to).unwrap();

@@ -18,7 +18,7 @@ use sched::spec::{Spec, Volume};
 use super::directory::copy_by;
 use super::mark::{Disk as _, Real};
 use super::send::Sender;
-use crate::disk::{self, Bounding};
+use crate::disk::{self, QuotaMode};
 use crate::reserve;
 
 /// Where a volume lies until it is whole. No volume has such a name.
@@ -79,7 +79,7 @@ pub(super) fn make(
     volume: &Volume,
     spec: &Spec,
     roots: Roots<'_>,
-    bounding: &Bounding,
+    bounding: &QuotaMode,
 ) -> Result<(), String> {
     let name = &volume.name;
     let error = |e: io::Error| format!("volume {name}: cannot make it in {}: {e}", home.display());
@@ -151,7 +151,7 @@ mod tests {
 
     fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, String> {
         let home = volumes::slot_dir(state, "default", "site", 0);
-        let looks = Bounding::Looks("a test".into());
+        let looks = QuotaMode::Looks("a test".into());
         let ids = IdMap::slot(1).unwrap();
         volumes::make(&home, spec, &[Some(root.to_owned())], ids, &looks)?;
         Ok(home.join("data"))

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::retention::{Copied, History, Kept, Taken, Unknown, outdated};
+use super::retention::{CopySource, History, LastCopy, RetainedCopy, UnknownFields, outdated};
 
 pub mod model;
 
@@ -56,11 +56,11 @@ pub enum State {
     Copy {
         from: String,
         #[serde(default)]
-        taken: Taken,
+        taken: CopySource,
     },
     /// A state of a later build. Nothing is started from such files, nor in their place, before an operator says so.
     #[serde(untagged)]
-    Unknown(Unknown),
+    Unknown(UnknownFields),
 }
 
 /// What is known of the files of a slot.
@@ -422,7 +422,7 @@ pub fn keep_copy(
     epoch: u64,
     from: &str,
     since_ms: u64,
-    (taken, keep): (Taken, usize),
+    (taken, keep): (CopySource, usize),
 ) -> io::Result<()> {
     let arriving = places.arriving();
     let whole = State::Arrived { from: from.to_owned() };
@@ -450,9 +450,9 @@ pub(super) fn outdated_copies(
 ) -> impl Iterator<Item = &(PathBuf, Mark)> {
     let kept = |(_, mark): &(PathBuf, Mark)| {
         let bytes = if let State::Copy { taken, .. } = &mark.state { taken.bytes } else { None };
-        Kept { began_ms: mark.history.began_ms, bytes }
+        RetainedCopy { began_ms: mark.history.began_ms, bytes }
     };
-    let kept: Vec<Kept> = copies.iter().map(kept).collect();
+    let kept: Vec<RetainedCopy> = copies.iter().map(kept).collect();
     outdated(&kept, keep).into_iter().map(|at| &copies[at])
 }
 
@@ -469,7 +469,7 @@ fn group(disk: &dyn Disk, dir: &Path, mark: &Mark) -> Option<(String, bool)> {
 }
 
 /// Says when a volume was copied.
-pub fn copied(disk: &dyn Disk, places: &Places, volume: &str, copied: Copied) -> io::Result<()> {
+pub fn copied(disk: &dyn Disk, places: &Places, volume: &str, copied: LastCopy) -> io::Result<()> {
     let home = places.home();
     let Some(mut mark) = read(disk, &home)? else { return Ok(()) };
     mark.history.copied.insert(volume.to_owned(), copied);

@@ -14,21 +14,21 @@ const HISTORIES_MAX: usize = 8;
 /// What a later build says in a file of ours: kept as it came.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Unknown(serde_json::Value);
+pub struct UnknownFields(serde_json::Value);
 
-impl Ord for Unknown {
+impl Ord for UnknownFields {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.to_string().cmp(&other.to_string())
     }
 }
 
-impl PartialOrd for Unknown {
+impl PartialOrd for UnknownFields {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl std::fmt::Display for Unknown {
+impl std::fmt::Display for UnknownFields {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
     }
@@ -45,22 +45,22 @@ pub struct History {
     pub rests_ms: u64,
     /// When volumes of theirs were copied last, by the volume; empty for all of them.
     #[serde(default)]
-    pub copied: BTreeMap<String, Copied>,
+    pub copied: BTreeMap<String, LastCopy>,
     /// Fields of a later build.
     #[serde(flatten)]
-    pub unknown: BTreeMap<String, Unknown>,
+    pub unknown: BTreeMap<String, UnknownFields>,
 }
 
 /// The last copy of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Copied {
+pub struct LastCopy {
     /// Milliseconds since 1970.
     pub at_ms: u64,
     /// A node, or a directory of the host.
     pub to: String,
     /// Fields of a later build.
     #[serde(flatten)]
-    pub unknown: BTreeMap<String, Unknown>,
+    pub unknown: BTreeMap<String, UnknownFields>,
 }
 
 impl History {
@@ -94,7 +94,7 @@ impl History {
 
 /// What a copy is of.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Taken {
+pub struct CopySource {
     /// The only volume that was copied, empty for all; `None` where an earlier build took it.
     #[serde(default)]
     pub volume: Option<String>,
@@ -108,7 +108,7 @@ pub struct Taken {
 
 /// A copy among others of the same volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RetainedCopy {
     /// See [`History::began_ms`].
     pub began_ms: u64,
     pub bytes: Option<u64>,
@@ -117,7 +117,7 @@ pub struct Kept {
 /// Which copies go, by their places in `copies`, the oldest first. A copy goes once there are `keep` newer ones of its history, or of
 /// later ones; the newest of a history stays.
 #[must_use]
-pub fn outdated(copies: &[Kept], keep: usize) -> Vec<usize> {
+pub fn outdated(copies: &[RetainedCopy], keep: usize) -> Vec<usize> {
     let mut histories: Vec<Vec<usize>> = Vec::new();
     for (at, copy) in copies.iter().enumerate() {
         let before = at.checked_sub(1).map(|before| copies[before]);
@@ -138,7 +138,7 @@ pub fn outdated(copies: &[Kept], keep: usize) -> Vec<usize> {
     gone
 }
 
-impl Kept {
+impl RetainedCopy {
     /// Whether a later copy shows no accident since this one.
     fn continues(&self, later: &Self) -> bool {
         let shrank = self.bytes.zip(later.bytes).is_some_and(|(before, now)| now < before / 2);
@@ -150,10 +150,10 @@ impl Kept {
 mod tests {
     use super::*;
 
-    fn of(copies: &[(u64, u64)]) -> Vec<Kept> {
+    fn of(copies: &[(u64, u64)]) -> Vec<RetainedCopy> {
         copies
             .iter()
-            .map(|(began_ms, bytes)| Kept { began_ms: *began_ms, bytes: Some(*bytes) })
+            .map(|(began_ms, bytes)| RetainedCopy { began_ms: *began_ms, bytes: Some(*bytes) })
             .collect()
     }
 
@@ -162,7 +162,7 @@ mod tests {
         let copies = of(&[(1, 10), (1, 11), (1, 12), (1, 9)]);
         assert_eq!(outdated(&copies, 2), [0, 1]);
         assert!(outdated(&copies, 4).is_empty() && outdated(&[], 2).is_empty());
-        let unknown = [Kept { began_ms: 0, bytes: None }; 3];
+        let unknown = [RetainedCopy { began_ms: 0, bytes: None }; 3];
         assert_eq!(outdated(&unknown, 1), [0, 1], "as an earlier build left them");
     }
 
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn copies_are_bounded_whatever_happens() {
         for keep in [1, 3, 14] {
-            let mut copies: Vec<Kept> = Vec::new();
+            let mut copies: Vec<RetainedCopy> = Vec::new();
             for n in 0..1000_u64 {
                 copies.extend(of(&[(n / 5, if n % 7 == 0 { 1000 } else { 10 })]));
                 for gone in outdated(&copies, keep).into_iter().rev() {
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn the_next_copy_is_due_a_period_after_the_last_or_a_restore() {
         let copied = |at_ms| {
-            [("d".to_owned(), Copied { at_ms, to: "n2".into(), ..Copied::default() })].into()
+            [("d".to_owned(), LastCopy { at_ms, to: "n2".into(), ..LastCopy::default() })].into()
         };
         let new = History::begin(1_000);
         assert!(new.is_due("d", 500, 1_000), "whether copies work is seen at once");

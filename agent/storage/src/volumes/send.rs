@@ -63,7 +63,7 @@ struct ImageDir {
 
 /// What one pass did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passed {
+pub struct PassSummary {
     /// Bytes of files that were sent.
     pub bytes: u64,
     /// Files and directories there are.
@@ -83,7 +83,7 @@ struct Pass<'a> {
     still: bool,
     out: Vec<u8>,
     give: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
-    done: Passed,
+    done: PassSummary,
 }
 
 impl Sender {
@@ -112,7 +112,7 @@ impl Sender {
         dir: &Path,
         still: bool,
         give: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
-    ) -> io::Result<Passed> {
+    ) -> io::Result<PassSummary> {
         let root = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
         let began = SystemTime::now();
         if !self.hollow && self.image.is_none() {
@@ -129,7 +129,7 @@ impl Sender {
             still,
             out: Vec::with_capacity(BATCH_BYTES + BLOCK_BYTES),
             give,
-            done: Passed::default(),
+            done: PassSummary::default(),
         };
         match &self.image {
             Some(ImageDir { volume, .. }) => {

@@ -9,7 +9,7 @@ use sched::spec::schedule;
 
 use super::Owner;
 use super::mark::{Mark, State};
-use super::retention::{Copied, History};
+use super::retention::{History, LastCopy};
 
 /// Orders that may wait.
 pub const MOVES_MAX: usize = 256;
@@ -95,7 +95,7 @@ pub trait View {
 
 /// What a node has of a slot.
 #[derive(Debug)]
-pub struct Held {
+pub struct LocalVolume {
     owner: Owner,
     /// See [`sched::record::Files`].
     pub epoch: u64,
@@ -111,7 +111,7 @@ pub struct Held {
     copy_again_us: u64,
 }
 
-impl Held {
+impl LocalVolume {
     fn live(owner: Owner, mark: Mark) -> Self {
         let Mark { epoch, bytes, history, .. } = mark;
         let (moved, begun_by, copy_again_us) = (None, None, 0);
@@ -130,7 +130,7 @@ struct Leaving {
 }
 
 /// What a node has, by [`Owner::hash`].
-pub type Files = BTreeMap<u64, Held>;
+pub type Files = BTreeMap<u64, LocalVolume>;
 
 /// Files on their way, and what is due for them.
 #[derive(Debug, Default)]
@@ -165,7 +165,7 @@ pub fn found(files: impl IntoIterator<Item = (Owner, Mark)>) -> Files {
             State::Unknown(_) => Some((String::new(), mark.epoch)),
             _ => return None,
         };
-        Some((owner.hash(), Held { moved, ..Held::live(owner, mark) }))
+        Some((owner.hash(), LocalVolume { moved, ..LocalVolume::live(owner, mark) }))
     });
     held.collect()
 }
@@ -248,7 +248,7 @@ impl Slots<'_> {
         let chosen = claim.spec.files.get(&owner.slot).map_or(0, |chosen| chosen.epoch);
         let (epoch, bytes) = (chosen.max(1), claim.spec.volume_bytes());
         match self.files.get_mut(&hash) {
-            Some(Held { moved: Some((to, there)), .. }) if *there >= epoch => {
+            Some(LocalVolume { moved: Some((to, there)), .. }) if *there >= epoch => {
                 return Err(moved_words(to));
             }
             Some(own) if own.moved.is_none() && own.epoch >= chosen => {
@@ -259,7 +259,7 @@ impl Slots<'_> {
         }
         let begun_by = Some(claim.id.clone());
         let mark = Mark { epoch, bytes, ..Mark::default() };
-        self.files.insert(hash, Held { begun_by, ..Held::live(owner, mark) });
+        self.files.insert(hash, LocalVolume { begun_by, ..LocalVolume::live(owner, mark) });
         Ok(epoch)
     }
 
@@ -441,7 +441,7 @@ impl Slots<'_> {
         if self.files.get(&hash).is_some_and(|held| held.epoch >= mark.epoch) {
             return false;
         }
-        if self.files.insert(hash, Held::live(owner.clone(), mark)).is_some() {
+        if self.files.insert(hash, LocalVolume::live(owner.clone(), mark)).is_some() {
             self.moves.old.insert(hash, (owner.clone(), None));
         }
         true
@@ -452,7 +452,7 @@ impl Slots<'_> {
         &mut self,
         owner: &Owner,
         volume: &str,
-        result: Result<Copied, String>,
+        result: Result<LastCopy, String>,
         now_us: u64,
     ) -> String {
         let Some(held) = self.files.get_mut(&owner.hash()) else { return String::new() };
@@ -644,7 +644,7 @@ fn place(owner: &Owner) -> (&str, &str) {
 }
 
 /// The node that has newer files than these, which look like the slot's own: they are kept, never merged.
-fn newer_than(name: &str, held: &Held, view: &impl View) -> Option<String> {
+fn newer_than(name: &str, held: &LocalVolume, view: &impl View) -> Option<String> {
     let holders = view.sched().holders(place(&held.owner), held.owner.slot);
     let (node, files) = holders.max_by_key(|(_, files)| files.epoch)?;
     (files.epoch > held.epoch && node != name).then(|| node.to_owned())

@@ -31,7 +31,7 @@ pub enum Hold {
 
 /// One image of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct LocalImage {
     pub digest: String,
     /// When a pod here used it last, or when it came; milliseconds since 1970.
     pub used_ms: u64,
@@ -66,7 +66,7 @@ impl Cause {
 }
 
 /// What goes, and why.
-pub(super) fn choose(now_ms: u64, held: &[Held], bounds: Bounds) -> BTreeMap<String, Cause> {
+pub(super) fn choose(now_ms: u64, held: &[LocalImage], bounds: Bounds) -> BTreeMap<String, Cause> {
     let mut gone = BTreeMap::new();
     for image in held {
         // A clock that was set back makes nothing old.
@@ -78,8 +78,8 @@ pub(super) fn choose(now_ms: u64, held: &[Held], bounds: Bounds) -> BTreeMap<Str
         };
         gone.insert(image.digest.clone(), cause);
     }
-    let may_go = |h: &&Held| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
-    let mut rest: Vec<&Held> = held.iter().filter(may_go).collect();
+    let may_go = |h: &&LocalImage| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
+    let mut rest: Vec<&LocalImage> = held.iter().filter(may_go).collect();
     rest.sort_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest));
     let all = size_bytes(held.iter());
     for image in rest {
@@ -97,7 +97,7 @@ pub(super) fn choose(now_ms: u64, held: &[Held], bounds: Bounds) -> BTreeMap<Str
 }
 
 /// Bytes of all their layers, each counted once.
-pub(super) fn size_bytes<'a>(images: impl Iterator<Item = &'a Held>) -> u64 {
+pub(super) fn size_bytes<'a>(images: impl Iterator<Item = &'a LocalImage>) -> u64 {
     let layers: BTreeMap<&str, u64> =
         images.flat_map(|h| h.layers.iter().map(|(name, size)| (name.as_str(), *size))).collect();
     layers.values().sum()
@@ -111,12 +111,12 @@ mod tests {
 
     const BOUNDS: Bounds = Bounds { unused_ms: 1000, bytes_max: 100, lacks_bytes: 0 };
 
-    fn image(digest: &str, used_ms: u64, hold: Hold, layers: &[(&str, u64)]) -> Held {
+    fn image(digest: &str, used_ms: u64, hold: Hold, layers: &[(&str, u64)]) -> LocalImage {
         let layers = layers.iter().map(|(name, size)| ((*name).to_owned(), *size)).collect();
-        Held { digest: digest.into(), used_ms, layers, hold }
+        LocalImage { digest: digest.into(), used_ms, layers, hold }
     }
 
-    fn gone(now_ms: u64, held: &[Held]) -> Vec<(String, Cause)> {
+    fn gone(now_ms: u64, held: &[LocalImage]) -> Vec<(String, Cause)> {
         choose(now_ms, held, BOUNDS).into_iter().collect()
     }
 
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(lacks(u64::MAX).len(), 2, "what is needed stays");
     }
 
-    fn held() -> impl Strategy<Value = Vec<Held>> {
+    fn held() -> impl Strategy<Value = Vec<LocalImage>> {
         let hold = prop_oneof![
             Just(Hold::Needed),
             Just(Hold::Unneeded),
@@ -198,7 +198,7 @@ mod tests {
                 .map(|(n, (used_ms, hold, layers))| {
                     // A layer's size goes with its name.
                     let layers = layers.iter().map(|(l, _)| (l.to_string(), u64::from(*l) * 10));
-                    Held { digest: n.to_string(), used_ms, layers: layers.collect(), hold }
+                    LocalImage { digest: n.to_string(), used_ms, layers: layers.collect(), hold }
                 })
                 .collect()
         })
@@ -210,7 +210,7 @@ mod tests {
         #[test]
         fn whatever_there_is(held in held(), now_ms in 0u64..3000) {
             let gone = choose(now_ms, &held, BOUNDS);
-            let stays = |h: &&Held| !gone.contains_key(&h.digest);
+            let stays = |h: &&LocalImage| !gone.contains_key(&h.digest);
             for image in &held {
                 let cause = gone.get(&image.digest);
                 match image.hold {
@@ -219,12 +219,12 @@ mod tests {
                     Hold::Unneeded | Hold::Superseded => {}
                 }
             }
-            let may_go = |h: &Held| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
+            let may_go = |h: &LocalImage| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
             let unneeded_left = held.iter().filter(stays).any(may_go);
             if size_bytes(held.iter().filter(stays)) > BOUNDS.bytes_max {
                 prop_assert!(!unneeded_left);
             }
-            let for_room: Vec<&Held> =
+            let for_room: Vec<&LocalImage> =
                 held.iter().filter(|h| gone.get(&h.digest) == Some(&Cause::Room)).collect();
             if let Some(last) = for_room.iter().max_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest)) {
                 // Without the last of them it was still too much.

@@ -1,6 +1,6 @@
 //! Programs that end for good: their slots are filled, and nobody starts them again.
 
-use sched::{ClaimState, NodeRecord, Observed};
+use sched::{ClaimState, NodeRecord, PodObservation};
 
 use crate::harness::{Flock, S, app};
 
@@ -11,7 +11,7 @@ pub(crate) fn end(f: &mut Flock, app: &str, ok: bool) {
         let ids = pods.iter().filter(|(_, c)| c.spec.app == app).map(|(id, _)| id.clone());
         for id in ids.collect::<Vec<_>>() {
             f.nodes.get_mut(&name).unwrap().pods.remove(&id);
-            f.observe(&name, &id, Observed::Over { ok, reason: "exited".into() });
+            f.observe(&name, &id, PodObservation::Over { ok, reason: "exited".into() });
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sched::record::{data_hash, node_key};
-use sched::spec::{Chosen, Spec};
+use sched::spec::{EpochOverride, Spec};
 use sched::{Input, NodeRecord};
 
 use crate::harness::{Flock, MS, S, app};
@@ -42,7 +42,7 @@ fn has(f: &mut Flock, node: &str, epoch: Option<u64>, old_copy: bool) {
 
 fn choose(f: &mut Flock, epoch: u64, node: &str) {
     let mut spec = (*db()).clone();
-    spec.files.insert(0, Chosen { epoch, node: node.into() });
+    spec.files.insert(0, EpochOverride { epoch, node: node.into() });
     f.submit(&Arc::new(spec), false);
 }
 
@@ -102,7 +102,7 @@ fn files_that_an_operator_gave_up_start_nothing() {
     f.resume(&first);
     let spec = {
         let mut spec = (*db()).clone();
-        spec.files.insert(0, Chosen { epoch: 2, node: String::new() });
+        spec.files.insert(0, EpochOverride { epoch: 2, node: String::new() });
         Arc::new(spec)
     };
     let (namespace, app) = ("default", "db");

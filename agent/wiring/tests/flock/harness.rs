@@ -10,7 +10,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use sched::msg::Message;
 use sched::{
-    Claim, ClaimRecord, Config, Event, Input, MemberState, NodeRecord, Observed, Sched, Spec,
+    Claim, ClaimRecord, Config, Event, Input, MemberState, NodeRecord, PodObservation, Sched, Spec,
 };
 use wiring::Shell;
 use wiring::shutdown::{Purpose, Shutdown};
@@ -25,7 +25,7 @@ type Submitted = (u64, Option<Arc<Spec>>, Option<Arc<Spec>>, bool);
 #[derive(Clone, Debug)]
 enum Ev {
     Said(gossip::Event),
-    Pod { claim: String, observed: Observed },
+    Pod { claim: String, observed: PodObservation },
     Probed { name: String },
 }
 
@@ -182,7 +182,7 @@ impl Flock {
         };
         self.nodes.insert(name.into(), node);
         for (id, record) in adopted {
-            let observed = Observed::Running { ip: "10.0.0.1".into(), ready: true };
+            let observed = PodObservation::Running { ip: "10.0.0.1".into(), ready: true };
             let record = record.clone();
             self.step(name, Input::Adopt { claim: id, record, observed });
         }
@@ -362,13 +362,14 @@ impl Flock {
         let ready = !self.never_ready.contains(&image);
         if let Some(after) = self.short_lived.get(&image) {
             let (code, signal, oom, restarts) = (Some(1), None, false, 1);
-            let observed = Observed::Exited { code, signal, oom, restarts, reason: String::new() };
+            let observed =
+                PodObservation::Exited { code, signal, oom, restarts, reason: String::new() };
             self.later(100 * MS + after, name, Ev::Pod { claim: id.clone(), observed });
         }
         let observed = if self.broken.contains(&image) {
-            Observed::Failed { reason: format!("image {image}: not found"), retryable: false }
+            PodObservation::Failed { reason: format!("image {image}: not found"), retryable: false }
         } else {
-            Observed::Running { ip: "100.64.0.9".into(), ready }
+            PodObservation::Running { ip: "100.64.0.9".into(), ready }
         };
         self.later(100 * MS, name, Ev::Pod { claim: id, observed });
     }
@@ -452,7 +453,7 @@ impl Flock {
     }
 
     /// An observation of a running pod.
-    pub(crate) fn observe(&mut self, node: &str, claim: &str, observed: Observed) {
+    pub(crate) fn observe(&mut self, node: &str, claim: &str, observed: PodObservation) {
         self.step(node, Input::Pod { claim, observed });
     }
 
@@ -515,7 +516,7 @@ impl Flock {
                 }
             }
             Ev::Pod { claim, observed } => {
-                if matches!(observed, Observed::Gone | Observed::Failed { .. }) {
+                if matches!(observed, PodObservation::Gone | PodObservation::Failed { .. }) {
                     self.nodes.get_mut(to).unwrap().pods.remove(claim);
                 }
                 self.step(to, Input::Pod { claim, observed: observed.clone() });
@@ -635,7 +636,7 @@ impl Shell for Turn<'_> {
     }
 
     fn stop(&mut self, claim: String, _: u64) {
-        self.flock.later(50 * MS, self.node, Ev::Pod { claim, observed: Observed::Gone });
+        self.flock.later(50 * MS, self.node, Ev::Pod { claim, observed: PodObservation::Gone });
     }
 
     fn decided(&mut self, event: Event) {

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use harness::{Flock, MS, S, app, labels};
 use sched::msg::Message;
-use sched::{Event, Input, MemberState, NodeRecord, Observed, SMALL_FLOCK};
+use sched::{Event, Input, MemberState, NodeRecord, PodObservation, SMALL_FLOCK};
 
 #[test]
 fn six_replicas_lie_two_on_each_of_three_racks_at_once() {
@@ -415,7 +415,11 @@ fn a_pod_that_a_node_cannot_run_moves_with_backoff() {
     f.run(2 * S);
     let id = f.nodes["n1"].pods.keys().next().unwrap().clone();
     f.nodes.get_mut("n1").unwrap().pods.remove(&id);
-    f.observe("n1", &id, Observed::Failed { reason: "no loop device".into(), retryable: false });
+    f.observe(
+        "n1",
+        &id,
+        PodObservation::Failed { reason: "no loop device".into(), retryable: false },
+    );
     f.run(5 * S);
     f.whole("hello", 3);
     assert!(!f.on("hello").contains_key("n1"), "n1 is avoided for a while: {:?}", f.on("hello"));
@@ -427,7 +431,7 @@ fn a_retryable_failure_is_tried_again_here_first() {
     f.submit(&app("hello", "replicas = 1", ""), false);
     f.run(S);
     let id = f.nodes["n0"].pods.keys().next().unwrap().clone();
-    f.observe("n0", &id, Observed::Failed { reason: "busy".into(), retryable: true });
+    f.observe("n0", &id, PodObservation::Failed { reason: "busy".into(), retryable: true });
     f.run(2 * S);
     assert_eq!(f.starts.len(), 2);
     assert!(f.nodes["n0"].pods.contains_key(&id), "the same claim");
@@ -441,7 +445,8 @@ fn an_exit_is_the_shims_business() {
     f.run(S);
     let id = f.nodes["n1"].pods.keys().next().unwrap().clone();
     let reason = String::new();
-    let exit = Observed::Exited { code: Some(1), signal: None, oom: false, restarts: 1, reason };
+    let exit =
+        PodObservation::Exited { code: Some(1), signal: None, oom: false, restarts: 1, reason };
     f.observe("n1", &id, exit);
     f.run(20 * S);
     assert_eq!(f.starts.len(), 3, "nothing moves");
@@ -458,7 +463,7 @@ fn a_vanished_pod_is_replaced() {
     f.run(S);
     let id = f.nodes["n1"].pods.keys().next().unwrap().clone();
     f.nodes.get_mut("n1").unwrap().pods.remove(&id);
-    f.observe("n1", &id, Observed::Gone);
+    f.observe("n1", &id, PodObservation::Gone);
     f.run(S);
     f.whole("hello", 3);
 }

@@ -25,7 +25,7 @@ fn running(settings: Settings) -> Core {
     let mut c = Core::new(settings, machine(), Vec::new());
     assert_eq!(play(&mut c, 0, Input::Timer), [Output::Look]);
     assert_eq!(
-        play(&mut c, 0, Input::Looked(Wanted::Full)),
+        play(&mut c, 0, Input::Looked(SupervisorConfig::Full)),
         [Output::Spawn(Form::Full, String::new())]
     );
     let told = ToAgent::Phase { phase: Phase::Running, reason: String::new() };
@@ -109,7 +109,7 @@ fn an_agent_that_cannot_be_asked_is_told_to_end() {
     // On its way.
     let mut c = Core::new(SETTINGS, machine(), Vec::new());
     play(&mut c, 0, Input::Timer);
-    play(&mut c, 0, Input::Looked(Wanted::Full));
+    play(&mut c, 0, Input::Looked(SupervisorConfig::Full));
     assert_eq!(play(&mut c, 1, Input::Stop(Power::Off, "test")).len(), 1);
     assert_eq!(play(&mut c, 2, Input::Spawned(9)), [Output::Signal(9, libc::SIGTERM)]);
 }
@@ -139,7 +139,7 @@ fn falls_show_as_degraded_then_maintenance_and_ready_mends() {
     );
     let at = c.next_deadline().expect("again");
     play(&mut c, at, Input::Timer);
-    play(&mut c, at, Input::Looked(Wanted::Full));
+    play(&mut c, at, Input::Looked(SupervisorConfig::Full));
     play(&mut c, at, Input::Spawned(8));
     assert_eq!(play(&mut c, at + 1, Input::Said(ToInit::Ready)), [report(Phase::Running, "")]);
     let mut out = Vec::new();
@@ -147,7 +147,7 @@ fn falls_show_as_degraded_then_maintenance_and_ready_mends() {
         out = play(&mut c, at + 2, Input::AgentEnded("ended: code 1".into()));
         let again = c.next_deadline().expect("again");
         play(&mut c, again, Input::Timer);
-        let spawn = play(&mut c, again, Input::Looked(Wanted::Full));
+        let spawn = play(&mut c, again, Input::Looked(SupervisorConfig::Full));
         let form = if pid == 12 { Form::Maintenance } else { Form::Full };
         assert!(matches!(spawn.first(), Some(Output::Spawn(f, _)) if *f == form), "{spawn:?}");
         play(&mut c, again, Input::Spawned(pid));
@@ -214,11 +214,11 @@ fn a_kernel_on_trial_is_kept_or_left() {
 fn a_node_without_configuration_waits_for_one() {
     let mut c = Core::new(SETTINGS, machine(), Vec::new());
     play(&mut c, 0, Input::Timer);
-    let out = play(&mut c, 0, Input::Looked(Wanted::Nothing));
+    let out = play(&mut c, 0, Input::Looked(SupervisorConfig::Nothing));
     assert_eq!(out, [report(Phase::Maintenance, "no configuration of a node")]);
     assert_eq!(c.next_deadline(), Some(300_000));
     play(&mut c, 300_000, Input::Timer);
-    let out = play(&mut c, 300_000, Input::Looked(Wanted::Full));
+    let out = play(&mut c, 300_000, Input::Looked(SupervisorConfig::Full));
     assert!(out.contains(&report(Phase::Running, "")), "{out:?}");
 }
 
@@ -250,7 +250,7 @@ proptest! {
         for (which, later) in inputs {
             now += later;
             let input = match which {
-                0 => Input::Looked(Wanted::Full),
+                0 => Input::Looked(SupervisorConfig::Full),
                 1 => Input::Spawned(8),
                 2 => Input::SpawnFailed("no memory".into()),
                 3 => Input::AgentEnded("ended".into()),

@@ -1,6 +1,6 @@
 //! Which disk holds the state: what is wished, what is there, what follows. Pure.
 
-use super::ext4::{Found, LABEL};
+use super::ext4::{LABEL, SuperblockProbe};
 
 /// Smallest disk that can be formatted: the template's size.
 pub const FORMAT_BYTES_MIN: u64 = 128 << 20;
@@ -92,7 +92,7 @@ pub enum Holds {
     /// First and last MiB are zeros, no partition, no backup of a superblock of ours.
     Blank,
     /// An ext file system or what is left of one.
-    Ext(Found),
+    Ext(SuperblockProbe),
     Other(String),
     /// It could not be read: why.
     Unreadable(String),
@@ -121,10 +121,10 @@ impl Candidate {
         }
         match &self.holds {
             Holds::Blank => format!("{} is blank", self.name),
-            Holds::Ext(Found::Other(label)) if label.is_empty() => {
+            Holds::Ext(SuperblockProbe::Other(label)) if label.is_empty() => {
                 format!("{} holds an ext file system without a label", self.name)
             }
-            Holds::Ext(Found::Other(label)) => {
+            Holds::Ext(SuperblockProbe::Other(label)) => {
                 format!("{} holds an ext file system labelled {label:?}", self.name)
             }
             Holds::Ext(_) => format!("{} is a state disk", self.name),
@@ -160,7 +160,9 @@ pub fn choose(wish: &Wish, there: &[Candidate], settled: bool) -> Decision {
     if *wish == Wish::Memory {
         return Decision::Memory;
     }
-    let is_ours = |c: &&Candidate| matches!(c.holds, Holds::Ext(Found::Ours(_) | Found::Broken(_)));
+    let is_ours = |c: &&Candidate| {
+        matches!(c.holds, Holds::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)))
+    };
     let ours: Vec<&Candidate> = there.iter().filter(is_ours).collect();
     match ours.as_slice() {
         [] => {}
@@ -187,7 +189,7 @@ pub fn choose(wish: &Wish, there: &[Candidate], settled: bool) -> Decision {
 fn mount(one: &Candidate) -> Decision {
     let name = &one.name;
     match &one.holds {
-        Holds::Ext(Found::Broken(why)) => Decision::Refuse(format!("{name}: {why}")),
+        Holds::Ext(SuperblockProbe::Broken(why)) => Decision::Refuse(format!("{name}: {why}")),
         _ if one.partitions > 0 => {
             let n = one.partitions;
             Decision::Refuse(format!("{name} is labelled {LABEL} and has {n} partitions as well"))

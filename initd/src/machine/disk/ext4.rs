@@ -50,7 +50,7 @@ pub struct Superblock {
 
 /// What lies where a superblock would be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum SuperblockProbe {
     /// No ext file system, nor what is left of ours.
     None,
     /// Someone's, with this label.
@@ -62,16 +62,16 @@ pub enum Found {
 
 /// Reads it. `block` are the [`BYTES`] at [`OFFSET`]; `device_bytes` is how large its device is.
 #[must_use]
-pub(super) fn parse(block: &[u8], device_bytes: u64) -> Found {
-    let Some(read) = Reader::new(block) else { return Found::None };
+pub(super) fn parse(block: &[u8], device_bytes: u64) -> SuperblockProbe {
+    let Some(read) = Reader::new(block) else { return SuperblockProbe::None };
     let label = read.label();
     let has_magic = read.u16(AT_MAGIC) == MAGIC;
     if label != LABEL {
-        return if has_magic { Found::Other(label) } else { Found::None };
+        return if has_magic { SuperblockProbe::Other(label) } else { SuperblockProbe::None };
     }
     match whole(&read, has_magic, device_bytes) {
-        Ok(superblock) => Found::Ours(superblock),
-        Err(why) => Found::Broken(why),
+        Ok(superblock) => SuperblockProbe::Ours(superblock),
+        Err(why) => SuperblockProbe::Broken(why),
     }
 }
 

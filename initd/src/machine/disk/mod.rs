@@ -17,7 +17,7 @@ mod scan;
 mod template;
 
 pub use choose::{Candidate, Decision, FORMAT_BYTES_MIN, Holds, Selector, Wish, choose};
-pub use ext4::{Found, LABEL, Superblock};
+pub use ext4::{LABEL, Superblock, SuperblockProbe};
 
 use super::console::say;
 use super::{mounts, sys};
@@ -229,8 +229,8 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), String> {
     let bytes = device_bytes(&device).map_err(|e| format!("{name}: {e}"))?;
     // What a format has written, or what has been there.
     let superblock = match scan::holds(&device, bytes) {
-        Holds::Ext(Found::Ours(superblock)) => superblock,
-        Holds::Ext(Found::Broken(why)) => return Err(format!("{name}: {why}")),
+        Holds::Ext(SuperblockProbe::Ours(superblock)) => superblock,
+        Holds::Ext(SuperblockProbe::Broken(why)) => return Err(format!("{name}: {why}")),
         _ => return Err(format!("{name} is no state disk any more")),
     };
     if superblock.replay {

@@ -1,7 +1,7 @@
 //! What block devices there are, and what is on them.
 
 use super::choose::{Candidate, Holds};
-use super::ext4::{self, Found};
+use super::ext4::{self, SuperblockProbe};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -121,18 +121,18 @@ pub(super) fn holds(device: &Path, bytes: u64) -> Holds {
 pub(super) fn what(first: &[u8], last: &[u8], backups: &[[u8; ext4::BYTES]], bytes: u64) -> Holds {
     let block = first.get(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).unwrap_or_default();
     match ext4::parse(block, bytes) {
-        Found::None => {}
+        SuperblockProbe::None => {}
         found => return Holds::Ext(found),
     }
     if let Some(signature) = signature(first, last) {
         return Holds::Other(signature.into());
     }
     let is_ours = |b: &[u8; ext4::BYTES]| {
-        matches!(ext4::parse(b, u64::MAX), Found::Ours(_) | Found::Broken(_))
+        matches!(ext4::parse(b, u64::MAX), SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_))
     };
     if backups.iter().any(is_ours) {
         let why = "its superblock is gone and a backup is there: it needs fsck.ext4 elsewhere";
-        return Holds::Ext(Found::Broken(why.into()));
+        return Holds::Ext(SuperblockProbe::Broken(why.into()));
     }
     if first.iter().chain(last).all(|byte| *byte == 0) {
         Holds::Blank

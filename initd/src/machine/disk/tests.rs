@@ -54,7 +54,7 @@ impl Image {
     fn words(&self) -> String {
         match self.holds() {
             Holds::Other(what) => what,
-            Holds::Ext(Found::Broken(why)) => why,
+            Holds::Ext(SuperblockProbe::Broken(why)) => why,
             other => panic!("{other:?}"),
         }
     }
@@ -113,16 +113,18 @@ fn what_mkfs_and_partitioners_write_is_known_by_name() {
 fn anothers_label_is_anothers() {
     let image = Image::new("other", 16);
     image.run(&["mkfs.ext4", "-q", "-F", "-L", "quelea-stat"]);
-    assert_eq!(image.holds(), Holds::Ext(Found::Other("quelea-stat".into())));
+    assert_eq!(image.holds(), Holds::Ext(SuperblockProbe::Other("quelea-stat".into())));
     let image = Image::new("unlabelled", 16);
     image.run(&["mkfs.ext4", "-q", "-F"]);
-    assert_eq!(image.holds(), Holds::Ext(Found::Other(String::new())));
+    assert_eq!(image.holds(), Holds::Ext(SuperblockProbe::Other(String::new())));
 }
 
 #[test]
 fn ours_is_ours_whole_or_damaged() {
     let image = Image::ours("ours", 256);
-    let Holds::Ext(Found::Ours(superblock)) = image.holds() else { panic!("{:?}", image.holds()) };
+    let Holds::Ext(SuperblockProbe::Ours(superblock)) = image.holds() else {
+        panic!("{:?}", image.holds())
+    };
     assert_eq!((superblock.bytes, superblock.replay), (256 << 20, false));
 
     image.file.set_len(200 << 20).expect("cut");
@@ -153,7 +155,10 @@ fn errors_an_open_journal_and_a_missing_one_are_told_apart() {
     assert!(image.words().contains("the kernel has found errors"), "{}", image.words());
     let image = Image::ours("dirty", 64);
     image.run(&["debugfs", "-w", "-R", "feature needs_recovery"]);
-    assert!(matches!(image.holds(), Holds::Ext(Found::Ours(Superblock { replay: true, .. }))));
+    assert!(matches!(
+        image.holds(),
+        Holds::Ext(SuperblockProbe::Ours(Superblock { replay: true, .. }))
+    ));
     let image = Image::new("no-journal", 64);
     image.run(&["mkfs.ext4", "-q", "-F", "-L", LABEL, "-O", "^has_journal"]);
     assert!(image.words().contains("no journal"), "{}", image.words());
@@ -172,7 +177,9 @@ fn template_is_whole(quota: bool) {
     image.put(2 << 20, &vec![0xa5; 60 << 20]);
     let (uuid, seed) = ([0x11; 16], [0x22; 16]);
     template::write(&image.file, quota, uuid, seed).expect("write");
-    let Holds::Ext(Found::Ours(superblock)) = image.holds() else { panic!("{:?}", image.holds()) };
+    let Holds::Ext(SuperblockProbe::Ours(superblock)) = image.holds() else {
+        panic!("{:?}", image.holds())
+    };
     assert_eq!((superblock.bytes, superblock.replay), (FORMAT_BYTES_MIN, false));
     assert_eq!(superblock.quota, quota);
     image.run(&["e2fsck", "-f", "-n"]);
@@ -306,7 +313,7 @@ fn may_resize() -> bool {
     let line = status.lines().find_map(|l| l.strip_prefix("CapEff:")).expect("CapEff");
     let may = u64::from_str_radix(line.trim(), 16).expect("hex") >> 24 & 1 == 1;
     if !may {
-        skip::listed("the growing", skip::Listed::Growing, "no CAP_SYS_RESOURCE");
+        skip::listed("the growing", skip::KnownGap::Growing, "no CAP_SYS_RESOURCE");
     }
     may
 }
@@ -326,7 +333,9 @@ fn a_disk_that_lost_its_power_is_replayed() {
         drop(root);
         unmount();
         let device = Loop::new(&copy, &[]);
-        let Holds::Ext(Found::Ours(superblock)) = device.candidate().holds else { panic!() };
+        let Holds::Ext(SuperblockProbe::Ours(superblock)) = device.candidate().holds else {
+            panic!()
+        };
         assert!(superblock.replay, "it was mounted");
         let _root = device.mount().expect("mount");
         assert_eq!(std::fs::read(Path::new(STAGE).join("synced")).expect("read"), b"synced");
@@ -352,7 +361,11 @@ fn full_damaged_and_read_only_disks_are_refused_with_their_names() {
 
         // Group descriptors gone, the superblock whole: only the kernel can tell.
         let image = Image::ours("descriptors", 256);
-        let block = if let Holds::Ext(Found::Ours(s)) = image.holds() { s.block_bytes } else { 0 };
+        let block = if let Holds::Ext(SuperblockProbe::Ours(s)) = image.holds() {
+            s.block_bytes
+        } else {
+            0
+        };
         image.put(u64::from(block.max(2048)), &[0; 1024]);
         let device = Loop::new(&image, &[]);
         let why = device.mount().expect_err("damaged");
@@ -386,7 +399,7 @@ fn good() -> Holds {
         quota: false,
         replay: false,
     };
-    Holds::Ext(Found::Ours(superblock))
+    Holds::Ext(SuperblockProbe::Ours(superblock))
 }
 
 fn refused(wish: &Wish, there: &[Candidate]) -> String {
@@ -408,7 +421,7 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     assert_eq!(refused(&Wish::Auto, &[read_only]), "vdb is read-only");
     let parts = Candidate { partitions: 2, ..ours.clone() };
     assert!(refused(&Wish::Auto, &[parts]).contains("2 partitions"));
-    let broken = disk("vda", Holds::Ext(Found::Broken("it is damaged".into())));
+    let broken = disk("vda", Holds::Ext(SuperblockProbe::Broken("it is damaged".into())));
     assert_eq!(refused(&Wish::Auto, std::slice::from_ref(&broken)), "vda: it is damaged");
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
     assert_eq!(two, "vda, vdb are all labelled quelea-state: none is used");
@@ -428,7 +441,7 @@ fn an_expected_disk_is_waited_for_and_an_unexpected_one_is_not() {
 fn only_a_blank_disk_that_was_meant_is_formatted() {
     let format = |text: &str| Wish::parse(text).expect("a wish");
     let gpt = disk("vda", Holds::Other("a GPT".into()));
-    let other = disk("vdc", Holds::Ext(Found::Other("data".into())));
+    let other = disk("vdc", Holds::Ext(SuperblockProbe::Other("data".into())));
     let blank = disk("vdb", Holds::Blank);
     let there = [gpt.clone(), blank.clone(), other.clone()];
     for text in ["format:auto", "format:vdb", "format:serial:S-vdb", "format:min:1G"] {
@@ -518,9 +531,9 @@ proptest! {
             let holds = match kind {
                 0 | 1 => Holds::Blank,
                 2 => good(),
-                3 => Holds::Ext(Found::Other("x".into())),
+                3 => Holds::Ext(SuperblockProbe::Other("x".into())),
                 4 => Holds::Other("a GPT".into()),
-                _ => Holds::Ext(Found::Broken("x".into())),
+                _ => Holds::Ext(SuperblockProbe::Broken("x".into())),
             };
             let name = format!("vd{n}");
             Candidate { read_only: *ro, whole: *whole, partitions: *parts, ..disk(&name, holds) }
@@ -531,12 +544,12 @@ proptest! {
             Decision::Format(name) => {
                 let one = there.iter().find(|c| c.name == name).expect("there");
                 prop_assert!(settled && one.holds == Holds::Blank && one.partitions == 0 && !one.read_only);
-                let labelled = |c: &Candidate| matches!(c.holds, Holds::Ext(Found::Ours(_) | Found::Broken(_)));
+                let labelled = |c: &Candidate| matches!(c.holds, Holds::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)));
                 prop_assert!(!there.iter().any(labelled));
             }
             Decision::Mount(name) => {
                 let one = there.iter().find(|c| c.name == name).expect("there");
-                prop_assert!(matches!(one.holds, Holds::Ext(Found::Ours(_))) && !one.read_only);
+                prop_assert!(matches!(one.holds, Holds::Ext(SuperblockProbe::Ours(_))) && !one.read_only);
             }
             _ => {}
         }

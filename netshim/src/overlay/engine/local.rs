@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Engine, Ports, carry_checksum};
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, icmp};
-use crate::gso::{Joined, Large, open_checksum};
+use crate::gso::{CoalescedPacket, Large, open_checksum};
 use crate::wire::{self, Inner, Meta, VnetHdr};
 
 impl<R: Rng> Engine<R> {
@@ -31,7 +31,7 @@ impl<R: Rng> Engine<R> {
 
     pub(super) fn finish_joined(&mut self, buffer: &[u8], ports: &mut impl Ports) {
         if let Some(joined) = self.rebuild.finish() {
-            let Joined { to, header, head, payloads, len } = joined;
+            let CoalescedPacket { to, header, head, payloads, len } = joined;
             let written = ports.write(*to, header, head, payloads, buffer);
             count_written(&self.counters, written, *len);
         }

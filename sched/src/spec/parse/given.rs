@@ -2,21 +2,21 @@
 
 use super::super::bounds::{Bounds, is_value_name};
 use super::super::fields::{Cx, Table};
-use super::super::{Given, keys};
+use super::super::{ValueMount, keys};
 use super::container::{signal, too_many};
 use super::{name, path, required};
 
-pub(super) fn given(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -> Vec<Given> {
+pub(super) fn given(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -> Vec<ValueMount> {
     let section = if key == "secrets" { &keys::SECRETS } else { &keys::CONFIGS };
     let tables = table.tables(cx, key, section).unwrap_or_default();
     too_many(cx, key, &tables);
-    let mut list: Vec<Given> = Vec::new();
+    let mut list: Vec<ValueMount> = Vec::new();
     for at in &tables {
         let mode = at.read(cx, "mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
             mode.ok_or_else(|| format!("`{text}` is no mode; write `0400` or `0444`"))
         });
-        let given = Given {
+        let given = ValueMount {
             name: match required(cx, at, "name") {
                 Some(named) if name(&named.value) => named.value,
                 Some(named) if cx.level > 0 && is_value_name(&named.value) => named.value,

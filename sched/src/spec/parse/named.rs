@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::super::expr::Op;
 use super::super::fields::{At, Cx};
-use super::super::{Expr, Named};
+use super::super::{Expr, PeerSelector};
 use super::name;
 
 /// Endings by which a bare word is the name of a host. Labels such as `com.example.team` begin with theirs.
@@ -55,17 +55,17 @@ type Meant = (String, String);
 pub(super) fn apps(
     cx: &mut Cx<'_>,
     at: &At<String>,
-    named: &Named,
+    named: &PeerSelector,
     own: &BTreeMap<String, String>,
 ) {
     let meant = match named {
-        Named::On(who, _) => return apps(cx, at, who, own),
-        Named::Range(address, 32) if address.is_unspecified() => Some((
+        PeerSelector::On(who, _) => return apps(cx, at, who, own),
+        PeerSelector::Range(address, 32) if address.is_unspecified() => Some((
             "`0.0.0.0` is one address, and nobody has it".to_owned(),
             "0.0.0.0/0 is everybody outside of the flock".to_owned(),
         )),
-        Named::Range(..) => None,
-        Named::Apps(all) => all.iter().find_map(|expr| match expr.op {
+        PeerSelector::Range(..) => None,
+        PeerSelector::Apps(all) => all.iter().find_map(|expr| match expr.op {
             Op::Has if own.contains_key(&expr.key) => None,
             Op::Has => word(&expr.key).or_else(|| app_of_namespace(&expr.key)),
             Op::Eq | Op::In if matches!(&*expr.key, "app" | "namespace") => {

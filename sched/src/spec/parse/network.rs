@@ -8,7 +8,7 @@ use toml::de::DeValue;
 
 use super::super::fields::{Cx, Table};
 use super::super::network::PUBLISHED_PORTS_MAX;
-use super::super::{Allow, Expr, Kind, Named, PUBLISH_MAX, Publish, Serve, keys};
+use super::super::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, keys};
 use super::named;
 
 mod web;
@@ -142,8 +142,8 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
         cx.error(table.span.clone(), "[service] names nobody");
     }
     for at in apps {
-        match Named::parse(&at.value) {
-            Ok(named @ Named::Apps(_)) => {
+        match PeerSelector::parse(&at.value) {
+            Ok(named @ PeerSelector::Apps(_)) => {
                 named::apps(cx, &at, &named, &BTreeMap::new());
                 serve.apps.push(named);
             }
@@ -199,7 +199,7 @@ pub(super) fn sides(
         let entries = table.strings(cx, key)?;
         let mut list = Vec::new();
         for at in entries {
-            match Named::parse(&at.value) {
+            match PeerSelector::parse(&at.value) {
                 Ok(named) => {
                     named::apps(cx, &at, &named, own);
                     list.push(named);
@@ -221,11 +221,11 @@ pub(super) fn allow(
 ) -> Allow {
     let Some(table) = top.table(cx, "allow", &keys::ALLOW) else { return Allow::default() };
     let allow = sides(cx, &table, own);
-    let outside = |named: &Named| match named {
-        Named::On(who, _) => matches!(**who, Named::Range(..)),
-        who => matches!(who, Named::Range(..)),
+    let outside = |named: &PeerSelector| match named {
+        PeerSelector::On(who, _) => matches!(**who, PeerSelector::Range(..)),
+        who => matches!(who, PeerSelector::Range(..)),
     };
-    let closed = |named: &Vec<Named>| !named.iter().any(outside);
+    let closed = |named: &Vec<PeerSelector>| !named.iter().any(outside);
     if published && allow.from.as_ref().is_some_and(closed) {
         cx.error_help(
             table.span.clone(),

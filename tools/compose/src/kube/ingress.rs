@@ -4,7 +4,7 @@ use super::{Cx, Object, service, texts};
 use crate::routes::Route;
 use crate::write::{Document, Table};
 use crate::yaml::Node;
-use crate::{Given, Source, values};
+use crate::{Source, ValueObject, values};
 
 /// Parts of annotations that neither guard nor rewrite requests.
 const HARMLESS: [&str; 9] = [
@@ -140,7 +140,7 @@ fn tls(cx: &mut Cx<'_>, ingress: &Object<'_>, host: &str) -> String {
     };
     let name = values::value_name(&secret);
     let (tls, bytes) = (format!("secret:{name}"), [certificate, key].join(&b'\n'));
-    let value = Given { is_secret: true, namespace, name, bytes, source: Source::Inline };
+    let value = ValueObject { is_secret: true, namespace, name, bytes, source: Source::Inline };
     if !cx.values.contains(&value) {
         cx.values.push(value);
     }

@@ -3,14 +3,14 @@
 use super::*;
 
 /// An app's `[[publish]]` entries, each on one line.
-fn published(done: &Converted, app: &str) -> Vec<String> {
+fn published(done: &Conversion, app: &str) -> Vec<String> {
     let text = &done.apps.iter().find(|other| other.name == app).unwrap().text;
     let entries = text.split("\n\n").filter_map(|section| section.strip_prefix("[[publish]]\n"));
     entries.map(|entry| entry.replace(['"', ' '], "").replace('\n', " ")).collect()
 }
 
 /// `R.` stands for the prefix of routers.
-fn labelled(labels: &[&str], proxy_port: &str) -> Converted {
+fn labelled(labels: &[&str], proxy_port: &str) -> Conversion {
     let labels = format!("{labels:?}").replace("R.", "traefik.http.routers.");
     of(&format!(
         "  web: {{ image: a, expose: [81], labels: {labels} }}\n  proxy: {{ image: 'traefik:3', ports: ['{proxy_port}'] }}"

@@ -7,7 +7,7 @@ use records::Key;
 use sched::NodeRecord;
 use wiring::images::{Bounds, Flock, Found, Hold, Images};
 
-use super::{Broken, Effect, Node, Turn};
+use super::{Effect, InjectedBug, Node, Turn};
 
 /// What a node knows of the flock's images.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Turn<'_> {
 
     /// The disk has no room: all goes that nobody needs.
     fn let_images_go(&mut self) {
-        let (wall_ms, broken) = (self.wall_ms, self.node.broken == Some(Broken::Images));
+        let (wall_ms, broken) = (self.wall_ms, self.node.broken == Some(InjectedBug::Images));
         let bounds = Bounds { unused_ms: u64::MAX, bytes_max: u64::MAX, lacks_bytes: u64::MAX };
         let gone = self.with_flock(|own, flock| {
             let layers = |digest: &str| vec![(digest.to_owned(), 1)];

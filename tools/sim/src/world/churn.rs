@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use super::{Ev, S, World};
-use crate::node::Submitted;
+use crate::node::AppVersion;
 use crate::options::Options;
 
 /// How long deletions are remembered, milliseconds.
@@ -83,7 +83,7 @@ impl World {
              [update]\nmax_unavailable = \"20%\"\n"
         );
         let (namespace, app) = ("sim".into(), "a".into());
-        let submitted = Submitted { namespace, app, text, ..Submitted::default() };
+        let submitted = AppVersion { namespace, app, text, ..AppVersion::default() };
         let node = version as usize % self.machines.len();
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let mut effects = Vec::new();

@@ -3,7 +3,7 @@
 use wiring::shutdown::Input;
 
 use super::{Ev, S, World};
-use crate::node::Submitted;
+use crate::node::AppVersion;
 use crate::options::Options;
 
 /// Looks at the pods this often, microseconds.
@@ -81,7 +81,7 @@ impl World {
         };
         let (namespace, app) = ("sim".into(), "a".into());
         let (text, before) = (text(image), before.map(text).unwrap_or_default());
-        let submitted = Submitted { namespace, app, text, before, ..Submitted::default() };
+        let submitted = AppVersion { namespace, app, text, before, ..AppVersion::default() };
         let (now, wall) = (self.local_us(0), self.wall_ms(0));
         let mut effects = Vec::new();
         if let Some(node) = &mut self.machines[0].node {

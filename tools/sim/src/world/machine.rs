@@ -8,7 +8,7 @@ use identity::rotation::Ring;
 use netshim::ipam::Prefix4;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use sched::{NodeRecord, Observed};
+use sched::{NodeRecord, PodObservation};
 use wiring::shutdown::Purpose;
 
 use super::rotation::Keys;
@@ -20,7 +20,7 @@ use crate::node::Node;
 
 pub(super) enum Waiting {
     Datagram(SocketAddr, Vec<u8>),
-    Pod(String, Observed),
+    Pod(String, PodObservation),
 }
 
 pub(crate) struct Machine {

@@ -2,7 +2,7 @@
 
 use netshim::ipam::PodAddr;
 use rand::{Rng, RngExt};
-use sched::Observed;
+use sched::PodObservation;
 
 use super::machine::{Machine, Waiting};
 use super::{Ev, KNOWN_US, World};
@@ -75,7 +75,7 @@ impl World {
         let observed = match fail {
             Some(retryable) => {
                 self.machines[node].kernel.pods.remove(claim);
-                Observed::Failed { reason: "it does not start".into(), retryable }
+                PodObservation::Failed { reason: "it does not start".into(), retryable }
             }
             None if pod.claim.spec.containers.iter().any(|c| c.image.contains(BAD)) => {
                 pod.falls = true;
@@ -83,13 +83,13 @@ impl World {
             }
             None => {
                 pod.running = true;
-                Observed::Running { ip, ready: true }
+                PodObservation::Running { ip, ready: true }
             }
         };
         self.tell(node, claim.to_owned(), observed);
     }
 
-    pub(crate) fn tell(&mut self, node: usize, claim: String, observed: Observed) {
+    pub(crate) fn tell(&mut self, node: usize, claim: String, observed: PodObservation) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let m = &mut self.machines[node];
         let Some(n) = &mut m.node else { return };

@@ -7,7 +7,7 @@ use rand::RngExt;
 use serde::Serialize;
 
 use super::{Ev, S, World};
-use crate::node::Submitted;
+use crate::node::AppVersion;
 use crate::options::Options;
 
 const NODES: usize = 5;
@@ -73,7 +73,7 @@ impl World {
             "app = \"sim/{app}\"\nreplicas = 3\n[[container]]\nname = \"main\"\nimage = \"img:{version}\"\n"
         );
         let (namespace, app, deleted) = ("sim".into(), app.to_owned(), version == 0);
-        let submitted = Submitted { namespace, app, text, deleted, ..Submitted::default() };
+        let submitted = AppVersion { namespace, app, text, deleted, ..AppVersion::default() };
         let node = self.rng.random_range(0..AWAY);
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let mut effects = Vec::new();

@@ -6,7 +6,7 @@ use identity::rotation::{Ring, Rotation, Step};
 use rand::RngExt;
 
 use super::{Ev, World};
-use crate::node::Broken;
+use crate::node::InjectedBug;
 
 /// What the operator keeps.
 pub(super) struct Keys {
@@ -80,7 +80,7 @@ impl World {
         self.keys.bundle = rotation.issued(&self.keys.bundle, &nodes)?;
         m.ring = m.ring.after(&step)?;
         if let Step::Accept { epoch, id, .. } = step
-            && self.options.broken == Some(Broken::Rotation)
+            && self.options.broken == Some(InjectedBug::Rotation)
         {
             m.ring = m.ring.after(&Step::Use { epoch, id })?;
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Disk as _, Mark, State};
-use storage::volumes::retention::{Copied, History, Taken};
+use storage::volumes::retention::{CopySource, History, LastCopy};
 use storage::volumes::slots::{Copy, View as _, What};
 
 use super::Broken;
@@ -223,7 +223,7 @@ impl Flock {
         let Some((said, claim)) = ended else { return };
         self.say(|| format!("{}: {said}", name(node)));
         if let Some(claim) = claim.filter(|claim| !self.machines[node].pods.contains_key(claim)) {
-            let observed = sched::Observed::Gone;
+            let observed = sched::PodObservation::Gone;
             self.step(node, sched::Input::Pod { claim: &claim, observed });
         }
     }
@@ -237,10 +237,10 @@ impl Flock {
         }
         let volume = copy.volume.clone().unwrap_or_default();
         let said = result.clone().map(|()| format!("{} has a copy of its files", copy.to));
-        let copied = result.map(|()| Copied {
+        let copied = result.map(|()| LastCopy {
             at_ms: self.now_ms(),
             to: copy.to.clone(),
-            ..Copied::default()
+            ..LastCopy::default()
         });
         let owner = self.owner.clone();
         self.decide(node, |slots, seen| slots.copied(&owner, &volume, copied, seen.now_us()));
@@ -259,7 +259,7 @@ impl Flock {
         let (from, there) = (&self.machines[node].disk, &self.machines[to].disk);
         let now_ms = self.now_ms();
         let bytes = pass((from, &home), (there, &arriving), copy.volume.as_deref());
-        let mut taken = Taken {
+        let mut taken = CopySource {
             volume: copy.volume.clone(),
             by_hand: copy.by_hand,
             bytes: Some(bytes.map_err(failed)?),
@@ -273,7 +273,7 @@ impl Flock {
         mark::arrived(there, &self.places, epoch, &name(node), now_ms).map_err(failed)?;
         let kept = (taken, copy.keep as usize);
         mark::keep_copy(there, &self.places, epoch, &name(node), now_ms, kept).map_err(failed)?;
-        let copied = Copied { at_ms: now_ms, to: copy.to.clone(), ..Copied::default() };
+        let copied = LastCopy { at_ms: now_ms, to: copy.to.clone(), ..LastCopy::default() };
         let volume = copy.volume.as_deref().unwrap_or_default();
         mark::copied(from, &self.places, volume, copied).map_err(failed)?;
         self.report.copies += 1;

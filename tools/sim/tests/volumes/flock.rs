@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use sched::spec::{Chosen, Spec};
-use sched::{Claim, MemberState, NodeRecord, Observed, Sched};
+use sched::spec::{EpochOverride, Spec};
+use sched::{Claim, MemberState, NodeRecord, PodObservation, Sched};
 use storage::volumes::Owner;
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Mark, Places};
@@ -30,7 +30,7 @@ pub(super) enum Ev {
     Message { from: String, bytes: Vec<u8> },
     Member { of: usize },
     Probed { of: usize },
-    Pod { boot: u64, claim: String, observed: Observed },
+    Pod { boot: u64, claim: String, observed: PodObservation },
     Step { boot: u64, step: carry::Step },
     Tick { boot: u64 },
     Boot,
@@ -257,7 +257,7 @@ impl Flock {
     pub(super) fn submit(&mut self, stopped: bool, chosen: Option<(u64, String)>) {
         let mut spec = self.spec.take().map_or_else(spec, |(spec, _)| (*spec).clone());
         if let Some((epoch, node)) = chosen {
-            spec.files.insert(0, Chosen { epoch, node });
+            spec.files.insert(0, EpochOverride { epoch, node });
         }
         self.spec = Some((Arc::new(spec), stopped));
         self.generation += 1;
@@ -353,7 +353,7 @@ impl Flock {
                 }
                 sched::Output::Start(claim) => self.start(node, claim),
                 sched::Output::Stop { claim, .. } => {
-                    self.tell_pod(50 * MS, node, claim, Observed::Gone);
+                    self.tell_pod(50 * MS, node, claim, PodObservation::Gone);
                 }
                 sched::Output::Event(event) => self.say(|| format!("{own}: {event:?}")),
             }
@@ -367,7 +367,7 @@ impl Flock {
         }
     }
 
-    fn tell_pod(&mut self, after_us: u64, node: usize, claim: String, observed: Observed) {
+    fn tell_pod(&mut self, after_us: u64, node: usize, claim: String, observed: PodObservation) {
         let boot = self.machines[node].boots;
         self.later(after_us, node, Ev::Pod { boot, claim, observed });
     }
@@ -378,7 +378,7 @@ impl Flock {
         let epoch = match self.decide(node, |slots, _| slots.files_for(&claim)) {
             Ok(epoch) => epoch,
             Err(reason) => {
-                let observed = Observed::Failed { reason, retryable: true };
+                let observed = PodObservation::Failed { reason, retryable: true };
                 return self.tell_pod(MS, node, id, observed);
             }
         };
@@ -398,14 +398,14 @@ impl Flock {
         }
         if let Ok(Some(to)) = begun {
             let reason = slots::moved_words(&to);
-            return self.tell_pod(MS, node, id, Observed::Failed { reason, retryable: true });
+            return self.tell_pod(MS, node, id, PodObservation::Failed { reason, retryable: true });
         }
         let writers = self.machines.iter().filter(|machine| !machine.pods.is_empty()).count();
         if writers > 0 {
             self.violate(format!("{} starts it while it runs elsewhere", name(node)));
         }
         self.machines[node].pods.insert(id.clone(), (claim, false));
-        let observed = Observed::Running { ip: "100.64.0.9".into(), ready: true };
+        let observed = PodObservation::Running { ip: "100.64.0.9".into(), ready: true };
         self.tell_pod(100 * MS, node, id, observed);
     }
 
@@ -493,12 +493,14 @@ impl Flock {
         }
     }
 
-    fn pod(&mut self, node: usize, claim: &str, observed: Observed) {
+    fn pod(&mut self, node: usize, claim: &str, observed: PodObservation) {
         match &observed {
-            Observed::Running { ready, .. } => match self.machines[node].pods.get_mut(claim) {
-                Some(pod) => pod.1 = *ready,
-                None => return,
-            },
+            PodObservation::Running { ready, .. } => {
+                match self.machines[node].pods.get_mut(claim) {
+                    Some(pod) => pod.1 = *ready,
+                    None => return,
+                }
+            }
             _ => {
                 if let Some((claim, _)) = self.machines[node].pods.remove(claim)
                     && let Some(order) =
@@ -509,7 +511,8 @@ impl Flock {
                 }
             }
         }
-        if observed == Observed::Gone && self.machines[node].moves.pod_ended(claim).is_some() {
+        if observed == PodObservation::Gone && self.machines[node].moves.pod_ended(claim).is_some()
+        {
             // Its slot is not free before its files are where it goes on.
             if let Some(step) = self.machines[node].still.take() {
                 let boot = self.machines[node].boots;

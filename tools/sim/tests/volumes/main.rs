@@ -48,7 +48,7 @@ struct Report {
     copies: u64,
     /// Copies from before an accident that are gone.
     lost: u64,
-    /// Restored files that were changed by anything but their program.
+    /// PersistedState files that were changed by anything but their program.
     changed: u64,
     violations: Vec<String>,
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
-use images::{Built, Set};
+use images::{BuildReport, Set};
 
 use super::{Build, SetName};
 use crate::cli::Format;
@@ -47,7 +47,7 @@ pub(super) fn build(args: &Build, format: Format) -> Result<()> {
     print(&built, args, format)
 }
 
-fn print(built: &Built, args: &Build, format: Format) -> Result<()> {
+fn print(built: &BuildReport, args: &Build, format: Format) -> Result<()> {
     if format == Format::Json {
         return output::json(built);
     }

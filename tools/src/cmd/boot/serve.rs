@@ -10,7 +10,7 @@ use bundle::Bundle;
 use client::printable::printable;
 use images::BootDir;
 use images::serve::{
-    Config, Event, Interface, Keys, Mac, Ports, Rack, Server, Unknown, lease::Pool, rack,
+    Config, Event, Interface, Keys, Mac, Ports, Rack, Server, UnlistedPolicy, lease::Pool, rack,
 };
 use serde::Serialize;
 
@@ -61,9 +61,9 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         prefix: interface.prefix,
         http_port: args.http_port,
         unknown: match args.unknown {
-            UnknownName::Maintenance => Unknown::Maintenance,
-            UnknownName::Ignore => Unknown::Ignore,
-            UnknownName::Auto => Unknown::Auto,
+            UnknownName::Maintenance => UnlistedPolicy::Maintenance,
+            UnknownName::Ignore => UnlistedPolicy::Ignore,
+            UnknownName::Auto => UnlistedPolicy::Auto,
         },
         names: args.names.clone(),
         credentials: keys.is_some(),
@@ -218,9 +218,9 @@ fn banner(
         None => println!("beside the site's own DHCP server, which gives the addresses"),
     }
     let others = match config.unknown {
-        Unknown::Maintenance => "others boot into maintenance",
-        Unknown::Ignore => "others are not answered",
-        Unknown::Auto => "others become nodes, too",
+        UnlistedPolicy::Maintenance => "others boot into maintenance",
+        UnlistedPolicy::Ignore => "others are not answered",
+        UnlistedPolicy::Auto => "others become nodes, too",
     };
     match rack.named() {
         1 => println!("1 machine is named; {others}"),

@@ -45,7 +45,7 @@ impl Source {
 struct Change {
     sources: Vec<Source>,
     /// What Compose files bring along for them.
-    stack: Option<compose::Converted>,
+    stack: Option<compose::Conversion>,
 }
 
 /// Whether a command line names several specs, and is answered with a list.

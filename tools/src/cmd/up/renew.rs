@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::types::{App, Nodes};
 use setup::service;
-use setup::service::plan::{self, Wanted};
+use setup::service::plan::{self, InstallRequest};
 use tokio::runtime::Runtime;
 
 use super::ssh::Sockets;
@@ -61,7 +61,10 @@ pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
     let named: Vec<String> = hosts.nodes.iter().map(|host| host.ssh.clone()).collect();
     let mut machines = look(&sockets, &named, |facts| {
         let (flock, sha256) = (Some(&flock.info), &files.sha256);
-        plan::plan(facts, &Wanted { flock, nodes: &nodes, sha256, upgrade: true, clock_s: now_s() })
+        plan::plan(
+            facts,
+            &InstallRequest { flock, nodes: &nodes, sha256, upgrade: true, clock_s: now_s() },
+        )
     })?;
     for machine in &mut machines {
         let known = hosts.nodes.iter().find(|host| host.ssh == machine.ssh.host);

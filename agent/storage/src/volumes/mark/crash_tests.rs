@@ -140,7 +140,7 @@ fn a_power_cut_while_a_copy_is_kept_harms_neither_it_nor_those_before() {
         disk.make_dirs(&places().arriving())?;
         disk.write(&places().arriving().join("data"), ROWS)?;
         arrived(disk, &places(), 3, "a", since_ms)?;
-        keep_copy(disk, &places(), 3, "a", since_ms, (Taken::default(), 3))
+        keep_copy(disk, &places(), 3, "a", since_ms, (CopySource::default(), 3))
     };
     for cut in 0..40 {
         for written in 0..6 {
@@ -171,7 +171,7 @@ fn a_copy_outlives_its_restore_and_any_power_cut_in_it() {
             disk.make_dirs(&places().arriving()).unwrap();
             disk.write(&places().arriving().join("data"), ROWS).unwrap();
             arrived(&disk, &places(), 3, "a", 5).unwrap();
-            keep_copy(&disk, &places(), 3, "a", 5, (Taken::default(), 3)).unwrap();
+            keep_copy(&disk, &places(), 3, "a", 5, (CopySource::default(), 3)).unwrap();
             disk.cut_at(cut);
             let done = restore(&disk, &places(), Some("0"), 9, 6);
             let disk = disk.reboot(written, None);

@@ -30,7 +30,7 @@ fn fields_of_a_later_build_stay_in_a_mark_that_is_written_again() {
     );
     let new = Mark { epoch: 1, bytes: 99, ..Mark::default() };
     assert_eq!(begin(&disk, &places(), new, 7).unwrap(), None);
-    let last = Copied { at_ms: 6, to: "n3".into(), ..Copied::default() };
+    let last = LastCopy { at_ms: 6, to: "n3".into(), ..LastCopy::default() };
     self::copied(&disk, &places(), "dump", last).unwrap();
     hand_over(&disk, &places(), "n2", 4, 8).unwrap();
     let mark = now(&disk);

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use compose::{Converted, Entry, Files, Request, Weight};
+use compose::{Conversion, Entry, Files, Request, Weight};
 
 use crate::cli::Translation;
 
@@ -65,7 +65,7 @@ pub(in crate::cmd) fn files(path: &Path) -> Vec<PathBuf> {
 ///
 /// # Errors
 /// What is wrong with them, and where.
-pub(in crate::cmd) fn convert(files: &[PathBuf], args: &Translation) -> Result<Converted> {
+pub(in crate::cmd) fn convert(files: &[PathBuf], args: &Translation) -> Result<Conversion> {
     let absolute = |path: &PathBuf| {
         std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
     };
@@ -85,7 +85,7 @@ pub(in crate::cmd) fn convert(files: &[PathBuf], args: &Translation) -> Result<C
 }
 
 /// Says what a translation leaves to do, what works in another way, and what was left out.
-pub(in crate::cmd) fn tell(converted: &Converted) {
+pub(in crate::cmd) fn tell(converted: &Conversion) {
     let mut last = None;
     for note in &converted.notes {
         let heading = match note.weight {

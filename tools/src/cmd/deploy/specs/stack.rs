@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use compose::{Build, Converted, Given};
+use compose::{Build, Conversion, ValueObject};
 use records::{ConfigObject, Key};
 use sched::{Spec, spec};
 
@@ -25,7 +25,7 @@ pub(super) type Names = BTreeSet<(bool, String, String)>;
 ///
 /// # Errors
 /// Nothing here builds images, or one cannot be built.
-pub(super) async fn build(context: &Context, stack: &Converted) -> Result<()> {
+pub(super) async fn build(context: &Context, stack: &Conversion) -> Result<()> {
     for Build { image, context: dir, args } in &stack.builds {
         let there = |program: &str| {
             let asked = Command::new(program).arg("--version").stdin(Stdio::null()).output();
@@ -58,10 +58,10 @@ pub(super) async fn build(context: &Context, stack: &Converted) -> Result<()> {
 ///
 /// # Errors
 /// The flock does not take one.
-pub(super) async fn store(context: &Context, stack: &Converted) -> Result<Names> {
+pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names> {
     let mut changed = Names::new();
     for given in &stack.values {
-        let Given { is_secret, namespace, name, bytes, .. } = given;
+        let ValueObject { is_secret, namespace, name, bytes, .. } = given;
         let key = match is_secret {
             true => Key::Sealed(namespace, name).to_string(),
             false => Key::Config(namespace, name).to_string(),
@@ -100,7 +100,7 @@ pub(super) async fn store(context: &Context, stack: &Converted) -> Result<Names>
 
 /// Whether an app reads one of these values only as it starts: it has to start again, as `docker compose up` has it.
 pub(super) fn reads(spec: &Spec, changed: &Names) -> bool {
-    let is_changed = |(is_secret, given): (bool, &spec::Given)| {
+    let is_changed = |(is_secret, given): (bool, &spec::ValueMount)| {
         let name = (is_secret, spec.namespace.clone(), given.name.clone());
         given.is_read_at_start() && changed.contains(&name)
     };
@@ -112,8 +112,8 @@ pub(super) fn reads(spec: &Spec, changed: &Names) -> bool {
 }
 
 /// Takes values of a stack out of a spec, whose presence would be asked for.
-pub(super) fn leave_out(spec: &mut Spec, stack: &Converted) {
-    let comes = |is_secret: bool, namespace: &str, given: &spec::Given| {
+pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
+    let comes = |is_secret: bool, namespace: &str, given: &spec::ValueMount| {
         stack.values.iter().any(|value| {
             value.is_secret == is_secret && value.namespace == namespace && value.name == given.name
         })
