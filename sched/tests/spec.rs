@@ -105,7 +105,7 @@ fn defaults_are_as_documented() {
     );
     let by: Vec<_> = s.place.spread.iter().map(|s| (s.by.as_str(), s.hard)).collect();
     assert_eq!(by, [("row", false), ("rack", false)]);
-    assert_eq!(s.partition.replace_after_ms, 1500);
+    assert_eq!(s.partition.replace_after_ms, 0);
     let daemon = Spec::parse(&format!("kind = \"daemon\"\n{}", with("")), "a.toml").unwrap();
     assert_eq!(daemon.kind, Kind::Daemon);
 }
@@ -146,13 +146,8 @@ fn fields_of_later_versions_are_refused_by_name() {
             with("[[volume]]\nname = \"d\"\nsize = \"1Mi\"\nkind = \"replicated\""),
             "`kind = \"replicated\"` is not supported yet",
         ),
-        (with("[scale]\nmax = 9"), "`scale` in the spec is not supported yet"),
         (with("[place]\nprefer = []"), "`prefer` in [place] is not supported yet"),
         (with("[partition]\nminority = \"stop\""), "`minority = \"stop\"` is not supported yet"),
-        (
-            format!("kind = \"singleton\"\n{}", with("")),
-            "`kind = \"singleton\"` is not supported yet",
-        ),
         (with("env = { P = \"{{ secret.db }}\" }"), "secrets are not supported yet"),
     ] {
         refused(&text, part);

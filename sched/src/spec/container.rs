@@ -100,7 +100,7 @@ pub struct Container {
     /// Config objects that it is given.
     #[serde(default)]
     pub configs: Vec<ValueMount>,
-    /// Names by which nodes grant devices.
+    /// Names under which nodes grant devices, and `KIND=N` for counted ones; sorted.
     #[serde(default)]
     pub devices: Vec<String>,
     /// Capabilities and system calls, when nothing finer is said.
@@ -126,7 +126,20 @@ pub struct Container {
     pub stdin: Stdin,
 }
 
-fn yes() -> bool {
+impl Container {
+    /// The CDI kinds (`vendor.com/class`) that it asks for, each with its count.
+    pub fn counted_devices(&self) -> impl Iterator<Item = (&str, u32)> {
+        let entries = self.devices.iter().filter_map(|entry| entry.split_once('='));
+        entries.filter_map(|(kind, count)| Some((kind, count.parse().ok()?)))
+    }
+
+    /// The devices that it asks for by a name in a node's `[grants]`.
+    pub fn granted_devices(&self) -> impl Iterator<Item = &str> {
+        self.devices.iter().map(String::as_str).filter(|entry| !entry.contains('='))
+    }
+}
+
+pub(super) fn yes() -> bool {
     true
 }
 

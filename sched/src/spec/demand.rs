@@ -12,6 +12,16 @@ use super::{Container, Spec};
 /// Features of a node: name → how much of it.
 pub type Features = BTreeMap<String, u64>;
 
+/// The level of scheduling features of this build. 1: affinity, priority, autoscaling and counted
+/// devices. An older build would ignore these keys, so it must not run such a spec.
+pub const SCHEDULING_LEVEL: u64 = 1;
+
+/// The features that every node of this build has, whatever its machine and configuration.
+#[must_use]
+pub fn built_in_features() -> Features {
+    Features::from([(Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL)])
+}
+
 /// One thing that a node must have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
@@ -38,6 +48,8 @@ pub enum Demand {
     HostPath(String),
     /// A disk for volumes that the node calls so.
     DiskClass(String),
+    /// A build that knows this level of scheduling features; see [`SCHEDULING_LEVEL`].
+    Scheduling(u64),
 }
 
 impl Demand {
@@ -54,6 +66,7 @@ impl Demand {
             Self::Rlimit(_) => "rlimits".to_owned(),
             Self::HostPath(path) => format!("path.{path}"),
             Self::DiskClass(class) => format!("disk.{class}"),
+            Self::Scheduling(_) => "scheduling".to_owned(),
         }
     }
 
@@ -64,6 +77,7 @@ impl Demand {
         let have = |name: &str| features.get(name).copied().unwrap_or(0);
         match self {
             Self::Cpus(n) => have("cpus") >= *n,
+            Self::Scheduling(level) => have("scheduling") >= *level,
             Self::Hugepages { bytes, .. } => have(&self.feature()) >= *bytes,
             Self::HostTool(path) | Self::HostPath(path) => {
                 let name = self.feature();
@@ -88,6 +102,7 @@ impl Demand {
             Self::Controller(name) => {
                 format!("give the node the {name} controller of cgroup v2, or take the limit out")
             }
+            Self::Scheduling(_) => "upgrade the nodes: `quelea upgrade`".to_owned(),
             Self::Cpus(_) => "name CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
@@ -138,6 +153,9 @@ impl fmt::Display for Demand {
             Self::Rlimit(name) => write!(f, "the right to raise the limit {name} so far"),
             Self::HostPath(path) => write!(f, "the directory {path} of the host for pods"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
+            Self::Scheduling(_) => f.write_str(
+                "a build that knows `with`, `apart`, `priority`, [scale] and counted devices",
+            ),
         }
     }
 }
@@ -156,9 +174,20 @@ impl Spec {
         if self.limits_required {
             list.extend(["cpu", "memory", "pids"].map(Demand::Controller));
         }
+        if self.uses_scheduling_level_1() {
+            list.push(Demand::Scheduling(1));
+        }
         list.sort();
         list.dedup();
         list
+    }
+
+    fn uses_scheduling_level_1(&self) -> bool {
+        !self.place.with.is_empty()
+            || !self.place.apart.is_empty()
+            || self.place.priority != 0
+            || self.scale.is_some()
+            || self.containers.iter().any(|c| c.counted_devices().next().is_some())
     }
 
     /// The first demand that these features do not meet, and its place in [`demands`](Self::demands).
@@ -188,7 +217,7 @@ fn of(c: &Container) -> Vec<Demand> {
         list.push(Demand::Controller("hugetlb"));
         list.push(Demand::Hugepages { page: page.clone(), bytes: *bytes });
     }
-    list.extend(c.devices.iter().cloned().map(Demand::Device));
+    list.extend(c.granted_devices().map(|name| Demand::Device(name.to_owned())));
     let raised = RLIMITS_AT_FIRST
         .iter()
         .filter(|(name, first)| c.rlimits.get(*name).is_some_and(|r| r.hard > *first));

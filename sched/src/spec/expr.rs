@@ -77,7 +77,11 @@ impl Expr {
     /// Whether a node with these labels satisfies it.
     #[must_use]
     pub fn holds(&self, labels: &BTreeMap<String, String>) -> bool {
-        let have = labels.get(&self.key);
+        self.accepts(labels.get(&self.key).map(String::as_str))
+    }
+
+    /// Whether it holds when its label has this value, or is absent.
+    pub(super) fn accepts(&self, have: Option<&str>) -> bool {
         let first = || self.values.first().map_or("", String::as_str);
         let number = |f: fn(i64, i64) -> bool| match (have.map(|h| h.parse()), first().parse()) {
             (Some(Ok(h)), Ok(v)) => f(h, v),
@@ -90,7 +94,7 @@ impl Expr {
             Op::Le => number(|h, v| h <= v),
             Op::Gt => number(|h, v| h > v),
             Op::Lt => number(|h, v| h < v),
-            Op::In => have.is_some_and(|h| self.values.contains(h)),
+            Op::In => have.is_some_and(|h| self.values.iter().any(|value| value == h)),
             Op::Has => have.is_some(),
             Op::HasNot => have.is_none(),
         }

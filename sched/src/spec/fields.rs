@@ -142,7 +142,13 @@ impl<'a, 'i> Table<'a, 'i> {
     }
 
     /// A mistake of type: what was wanted, what is there.
-    fn wrong(&self, cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>, want: &str) {
+    pub(super) fn wrong(
+        &self,
+        cx: &mut Cx<'_>,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+        want: &str,
+    ) {
         let found = kind(value.get_ref());
         let message = format!("`{key}` in {} wants {want}, not {found}", self.name);
         // Whether help is right is found out by a submission that has it.
@@ -176,17 +182,26 @@ impl<'a, 'i> Table<'a, 'i> {
 
     /// A whole number in a range.
     pub(super) fn integer(&self, cx: &mut Cx<'_>, key: &str, min: u64, max: u64) -> Option<u64> {
+        self.number(cx, key, min, max)
+    }
+
+    /// A whole number of any type in a range.
+    pub(super) fn number<T>(&self, cx: &mut Cx<'_>, key: &str, min: T, max: T) -> Option<T>
+    where
+        T: Into<i128> + TryFrom<i128>,
+    {
+        let (min, max): (i128, i128) = (min.into(), max.into());
         let value = self.get(key)?;
         let Some(n) = whole(value.get_ref()) else {
             self.wrong(cx, key, value, "a whole number");
             return None;
         };
-        if n < i128::from(min) || n > i128::from(max) {
+        if n < min || n > max {
             let message = format!("`{key}` in {} must be between {min} and {max}", self.name);
             cx.error(value.span(), message);
             return None;
         }
-        u64::try_from(n).ok()
+        T::try_from(n).ok()
     }
 
     /// A string that `read` understands.

@@ -61,7 +61,11 @@ pub const SPEC: Section = Section {
             "`service`: `replicas` pods, kept running. `daemon`: one on every node. `job`: `completions` pods that do their part and end. `cron`: one such pod at each time of `schedule`. Default: `service`.",
             "kind = \"daemon\"",
         ),
-        key("replicas", "How many pods a service has, 0 to 10000. Default: 1.", "replicas = 3"),
+        key(
+            "replicas",
+            "How many pods a service has, 0 to 10000; with [scale], the count to start with. Default: 1, or `min` of [scale] if that is more.",
+            "replicas = 3",
+        ),
         key(
             "completions",
             "Of a job: how many pods have to end well, 1 to 10000; each finds its number in `$QUELEA_SLOT`. A pod runs at least once: again after a failure, or when its node is lost. Default: 1.",
@@ -172,6 +176,7 @@ pub const SPEC: Section = Section {
             "What runs: see [[container]]. At least one, at most 16; none in an app whose [service] names others.",
             "container = [{ name = \"web\", image = \"nginx:1\" }]",
         ),
+        key("scale", "Autoscaling: see [scale].", "scale = { max = 10 }"),
         key("place", "Where pods go: see [place].", "place = { unique = \"host\" }"),
         key(
             "update",
@@ -184,7 +189,7 @@ pub const SPEC: Section = Section {
             "partition = { replace_after = \"10s\" }",
         ),
     ],
-    later: &["scale", "metrics", "exec"],
+    later: &["metrics", "exec"],
 };
 
 /// `[[container]]`.
@@ -347,8 +352,8 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "devices",
-            "Devices, by the names under which nodes grant them.",
-            "devices = [\"gpu\"]",
+            "Devices, by the names under which nodes grant them, or counted: `VENDOR/CLASS=N` asks for N devices of a CDI kind (default 1; N is a count, not an index), each of which one pod has at a time. A pod has at most 64 counted devices of 4 kinds; a container with `exec` has none.",
+            "devices = [\"kvm\", \"nvidia.com/gpu=1\"]",
         ),
         key(
             "profile",
@@ -798,8 +803,116 @@ pub const PLACE: Section = Section {
             "`host`: at most one pod of the app on a node. Default: `none`.",
             "unique = \"host\"",
         ),
+        key(
+            "with",
+            "Pod affinity: a pod runs only on a node that runs a pod of these apps, for each of up to 8 entries. An entry is an app (`NAME`, `NAMESPACE/NAME`), a selector as in [allow], or a table: see with. Not for daemons.",
+            "with = [\"cache\"]",
+        ),
+        key(
+            "apart",
+            "Pod anti-affinity: a pod runs only on a node that runs no pod of these apps. Written like `with`; an entry may select the app itself. Not for daemons.",
+            "apart = [\"tier == db\"]",
+        ),
+        key(
+            "tolerate",
+            "Taints that the pods tolerate: `KEY` with any value, `KEY=VALUE`, or `*` for all. A taint is a node label `taint/KEY = VALUE`; no other pod is placed on that node.",
+            "tolerate = [\"gpu\", \"dedicated=db\"]",
+        ),
+        key(
+            "priority",
+            "-1000 to 1000. A pod that fits nowhere may preempt pods of a lower priority. Default: 0.",
+            "priority = 100",
+        ),
     ],
-    later: &["prefer", "near", "avoid"],
+    later: &["prefer"],
+};
+
+/// An entry of `with` in `[place]`.
+pub const WITH: Section = Section {
+    name: "`with`",
+    what: "An entry of `with` or `apart` that is about a group of nodes, such as a rack.",
+    place: Place::Table("[place]", ""),
+    keys: &[
+        key(
+            "apps",
+            "An app (`NAME`, `NAMESPACE/NAME`) or a selector as in [allow]. Needed.",
+            "with = [{ apps = \"shop/cache\" }]",
+        ),
+        key(
+            "by",
+            "A node label: nodes with the same value count as one place. Default: `host`, the node itself.",
+            "apart = [{ apps = \"tier == db\", by = \"rack\" }]",
+        ),
+    ],
+    later: &[],
+};
+/// An entry of `apart` in `[place]`.
+pub const APART: Section = Section { name: "`apart`", ..WITH };
+
+/// `[scale]`.
+pub const SCALE: Section = Section {
+    name: "[scale]",
+    what: "Autoscaling of a service without `local` volumes. Of several targets, the one that needs the most replicas decides.",
+    place: Place::Table("[scale]", "max = 10"),
+    keys: &[
+        key(
+            "min",
+            "Fewest replicas. 0 needs a published `host`: a request wakes the app. Default: 1.",
+            "min = 2",
+        ),
+        key("max", "Most replicas, 1 to 10000. Needed.", "max = 10"),
+        key(
+            "cpu",
+            "Target CPU use, as a share of the pod's `cpu`. Default: 70% if no target is named.",
+            "cpu = \"70%\"",
+        ),
+        key(
+            "memory",
+            "Target memory use, as a share of the pod's limit. Its containers then need `memory`.",
+            "memory = \"80%\"",
+        ),
+        key(
+            "requests",
+            "Target requests per second and replica, counted at the ingress. Needs a published `host`.",
+            "requests = 50",
+        ),
+        key(
+            "latency",
+            "Target mean latency, measured at the ingress. Needs a published `host`.",
+            "latency = \"200ms\"",
+        ),
+        key(
+            "metric",
+            "A target for a metric that the pods export: see metric.",
+            "metric = { http = \":9100/metrics\", name = \"queue_length\", target = 30 }",
+        ),
+        key(
+            "down_after",
+            "How long the load must stay low before replicas are removed, 1s to 24h. Default: 5m.",
+            "down_after = \"10m\"",
+        ),
+    ],
+    later: &[],
+};
+
+/// `metric` in `[scale]`.
+pub const METRIC: Section = Section {
+    name: "`metric`",
+    what: "A metric that each pod exports in the Prometheus text format.",
+    place: Place::Table(
+        "[scale]\nmax = 10\n[scale.metric]",
+        "http = \":9100\"\nname = \"queue_length\"\ntarget = 30",
+    ),
+    keys: &[
+        key(
+            "http",
+            "`:PORT/PATH` on the pod; the path defaults to `/metrics`. Needed.",
+            "http = \":9100/metrics\"",
+        ),
+        key("name", "The metric's name, without labels. Needed.", "name = \"queue_length\""),
+        key("target", "The wanted mean over the replicas, from 0.001. Needed.", "target = 30"),
+    ],
+    later: &[],
 };
 
 /// `spread` of `[place]`.
@@ -883,8 +996,13 @@ pub const PARTITION: Section = Section {
     keys: &[
         key(
             "replace_after",
-            "From a node's known death to the replacement of its pods, from 1.5s. Default: 1.5s.",
+            "From a node's known death to the replacement of its pods, up to a day. Default: 0s, as soon as the scheduler can rule out a partition.",
             "replace_after = \"1m\"",
+        ),
+        key(
+            "duplicates",
+            "When the flock is split into equal halves, replicas without `local` volumes may start on both sides until it heals. false: they never do. Default: true.",
+            "duplicates = false",
         ),
         key("minority", "`keep`: pods on the smaller side go on.", "minority = \"keep\""),
         key(
@@ -897,13 +1015,14 @@ pub const PARTITION: Section = Section {
 };
 
 /// All that have an entry of their own in the reference. `live`, `start` and `primary` are explained with `ready`, `configs` with `secrets`.
-pub const SECTIONS: [&Section; 20] = [
+pub const SECTIONS: [&Section; 23] = [
     &SPEC, &CONTAINER, &READY, &STOP, &BACKOFF, &LOG, &IO, &TMPFS, &MOUNTS, &SECRETS, &VOLUME,
-    &COPY, &PUBLISH, &SERVICE, &ALLOW, &PLACE, &SPREAD, &UPDATE, &CANARY, &PARTITION,
+    &COPY, &PUBLISH, &SERVICE, &ALLOW, &PLACE, &SPREAD, &WITH, &SCALE, &METRIC, &UPDATE, &CANARY,
+    &PARTITION,
 ];
 
 /// Keys that people know from Docker, Compose and Kubernetes, and what does the same here.
-const ELSEWHERE: [(&str, &str); 61] = [
+const ELSEWHERE: [(&str, &str); 67] = [
     (
         "volumes",
         "declare [[volume]] with `name` and `kind = \"local\"`, and mount it: mounts = [{ volume = \"data\", path = \"/data\" }]",
@@ -947,7 +1066,13 @@ const ELSEWHERE: [(&str, &str); 61] = [
         "deploy",
         "`replicas` above all tables, `cpu` and `memory` in [[container]], [place] and [update]",
     ),
-    ("scale", "replicas = 3"),
+    ("scale", "replicas = 3, or [scale] with `min` and `max` for autoscaling"),
+    ("gpus", "devices = [\"nvidia.com/gpu=1\"] in [[container]]"),
+    ("podAffinity", "[place] with `with = [\"cache\"]`"),
+    ("podAntiAffinity", "[place] with `apart = [\"tier == db\"]`"),
+    ("avoid", "[place] with `apart = [\"tier == db\"]`"),
+    ("tolerations", "[place] with tolerate = [\"dedicated=db\"]"),
+    ("priorityClassName", "[place] with priority = 100"),
     ("backoffLimit", "retries = 3, with kind = \"job\""),
     ("activeDeadlineSeconds", "deadline = \"1h\", with kind = \"job\""),
     ("podFailurePolicy", "no_retry = [2, 78], with kind = \"job\""),
@@ -978,7 +1103,7 @@ const ELSEWHERE: [(&str, &str); 61] = [
     ("restartPolicy", "restart = \"on-failure\" in [[container]]"),
     ("restart_policy", "restart = \"on-failure\" in [[container]]"),
     ("nodeSelector", "[place] with require = [\"arch == amd64\"]"),
-    ("affinity", "[place] with `require`, `spread` and `unique`"),
+    ("affinity", "[place] with `require`, `spread`, `unique`, `with` and `apart`"),
     ("logging", "log = { size = \"16Mi\", files = 3 }"),
     ("group_add", "groups = [\"video\"]"),
     ("build", "build the image where you build images, then `quelea image import`"),
@@ -1106,6 +1231,12 @@ impl Section {
                     "{top}\n[[container]]\n{container}\n[[volume]]\nname = \"data\"\n{example}\n"
                 )
             }
+            // Its targets need a memory limit and a host name.
+            Place::Table("[scale]", needs) => format!(
+                "{top}\n[[container]]\n{container}\nmemory = \"1Gi\"\n\
+                 [[publish]]\nhost = \"example.com\"\nto = 80\n[scale]\n{}{example}\n",
+                rest(needs)
+            ),
             Place::Table(heading, needs) => {
                 let needs = if own.contains(&"host".to_owned()) { "" } else { needs };
                 format!("{top}\n[[container]]\n{container}\n{heading}\n{}{example}\n", rest(needs))
@@ -1232,10 +1363,13 @@ mod tests {
         assert!(SECTIONS.iter().flat_map(|s| s.names()).all(|name| all.contains(name)));
     }
 
-    /// Print it anew with `quelea spec --help -o wide > docs/spec.md`.
     #[test]
     fn the_page_is_what_the_parser_knows() {
-        let printed = include_str!("../../../docs/spec.md");
-        assert!(printed == page(), "quelea spec --help -o wide > docs/spec.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/spec.md");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, page()).unwrap();
+        }
+        let printed = std::fs::read_to_string(path).unwrap();
+        assert!(printed == page(), "run this test with UPDATE_DOCS=1");
     }
 }

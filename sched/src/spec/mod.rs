@@ -3,112 +3,7 @@
 //! [`Spec::parse`] reads it and reports every mistake at once, each with its line, its column and the nearest known key. A key
 //! of the full design on which this version does not act yet is refused by name: nothing an operator writes is ignored.
 //!
-//! ```toml
-//! app = "shop/web"                # [namespace/]name; the namespace is `default` when left out
-//! kind = "service"                # service (default) | daemon
-//! replicas = 6                    # 0..10000, default 1; not for daemons
-//! labels = { tier = "fe" }
-//! share_pid = false               # its containers are in one PID namespace
-//! hosts = { "db.old" = "10.0.0.5" }       # lines for /etc/hosts
-//! drain = "5s"                    # how long a replica that leaves may go on with its connections before it is told to stop; 0..24h
-//!
-//! [[publish]]                     # at most 16: ports of nodes by which the world reaches the app
-//! port = 80                       # 1..65535
-//! to = 8080                       # the replicas' port; default: the same
-//! protocol = "tcp"                # tcp (default) | udp
-//! nodes = ["ingress"]             # conditions on labels as in `place.require`; default: every node
-//! address = "203.0.113.7"         # default: each address that those nodes have
-//! limits = "preferred"            # preferred (default) | required: only nodes that enforce cpu, memory and pids
-//!
-//! [service]                       # who answers at the app's own address; default: its ready replicas, in turn
-//! role = "primary"                # any (default) | primary: only the one whose probe `primary` passes
-//! near = true                     # those on the client's node first, then those in its rack
-//! sticky = true                   # a client address stays with its replica
-//! apps = ["app == db"]            # replicas of others; or external = ["10.0.0.5:3306"]. Then there is no container
-//!
-//! [allow]                         # whom its pods speak with; a side that is left out: everybody, or what the namespace says
-//! from = ["app == web", "tier == front and namespace == shop"]    # apps by their labels, `app` and `namespace`
-//! to = ["app == db", "192.0.2.0/24"]      # or addresses outside of the flock; [] is nobody
-//!
-//! [[volume]]                      # at most 16
-//! name = "data"                   # a-z, 0-9, -
-//! kind = "empty"                  # empty (default): held in memory, counted to the container that writes, gone with the pod |
-//!                                 # local: files on the node's disk that outlive the pod. The slot then runs where they are, one
-//!                                 # pod at a time; it is never started empty elsewhere because that node is away |
-//!                                 # host: a directory of the node, which has to grant it
-//! size = "64Mi"                   # 4Ki..64Ti; what is over it gets ENOSPC
-//! path = "/srv/media"             # of a host directory
-//! class = "ssd"                   # of a local one: only on nodes that call their disk so
-//! retain = "168h"                 # of a local one: how long its files are kept once they are deleted; 0..8760h
-//! copy = { every = "24h", run = ["pg_dumpall", "-f", "/dump/all.sql"], to = "n3", keep = 3 }      # of a local one
-//!
-//! [[container]]                   # 1 to 16; they share the pod's network, ipc and host name
-//! name = "nginx"                  # a-z, 0-9, -
-//! image = "reg/shop/web:2"
-//! role = "main"                   # main (default) | init: runs to its end before the next starts |
-//!                                 # sidecar: starts before the main ones and stops after them
-//! command = ["/nginx"]            # default: the image's entrypoint
-//! args = ["-g", "daemon off;"]    # default: the image's cmd
-//! env = { POD_IP = "{{ pod.ip }}" }
-//! user = "1000:1000"              # name or number, group too; default: the image's
-//! workdir = "/srv"                # default: the image's
-//! stdin = "none"                  # none (default) | pipe | terminal: what `quelea attach` writes to
-//! init = true                     # a small init reaps and passes signals on; false: the program is PID 1 itself
-//! restart = "always"              # always (default) | on-failure | never; an init container that ended well is done
-//! backoff = { first = "200ms", max = "30s", reset = "60s" }       # these are the defaults; 10ms..1h, ..24h, 0..24h
-//! stop = { signal = "QUIT", grace = "20s" }                       # default TERM (or the image's), 10s; grace 0..24h
-//! ports = { http = 80 }           # 1..65535
-//!
-//! # Probes: one of http, tcp, grpc, exec. every 100ms..24h, timeout 10ms..10m (1s), fail and pass 1..1000.
-//! ready = { http = ":80/healthz", every = "2s", timeout = "1s", fail = 3, pass = 1 }   # no traffic until it passes
-//! live = { grpc = ":9000/my.Service", start_grace = "10s" }       # stopped and started again when it fails
-//! start = { exec = ["/check"], every = "1s", fail = 60 }          # the others wait until it passed once; it has every × fail
-//! primary = { http = ":8008/primary" }                            # it is the one that writes: see [service]
-//!
-//! cpu = 0.5                       # CPUs held and the share under load; 0.001..1024, default 0.1
-//! cpu_max = 2                     # CPUs at most, however idle the node; default none
-//! memory = "256Mi"                # 1Mi..64Ti; beyond it the whole container is killed. Default no limit
-//! memory_high = "200Mi"           # from here on it is slowed down; at most `memory`; default none
-//! pids = 256                      # 1..4194304, default 1024
-//! disk = "1Gi"                    # 1Mi..64Ti: what it may write beside its image, not in volumes; beyond it the pod is ended and
-//!                                 # replaced, its layer gone; without a state disk it gets ENOSPC. Default 10Gi, or a
-//!                                 # quarter of the node's state disk where that is less
-//! io = { read = "50Mi", write = "20Mi", read_ops = 1000, write_ops = 500, weight = 100 }   # a second; weight 1..10000
-//! cpuset = "0-3,8"                # CPUs it may run on
-//! hugepages = { "2Mi" = "64Mi" }  # pages of 2Mi or 1Gi: bytes of them at most
-//! rlimits = { nofile = "1024:65536", core = 0, memlock = "unlimited" }    # soft and hard, as prlimit(1) names them
-//!
-//! read_only = false               # the root file system
-//! tmpfs = [{ path = "/tmp", size = "64Mi", mode = "1777" }]       # these are the defaults; counts as memory
-//! mounts = [{ volume = "data", path = "/data", read_only = false }]
-//! secrets = [{ name = "db", mode = "0400", owner = "999:999", env = "PGPASSWORD" }]      # in /run/secrets/db, replaced at once when
-//!                                 # `quelea secret set` gives a new version; with path = "/etc/pw" at a path of its own, which keeps
-//!                                 # what the container started with. Default mode 0444, owner 0:0, no variable
-//!                                 # nor signal; reload = "HUP" tells the program of a new version
-//! configs = [{ name = "nginx", path = "/etc/nginx/nginx.conf" }]  # the same for `quelea config`, in /run/configs
-//! devices = ["kvm"]               # by the names that nodes grant in node.toml
-//! profile = "strict"              # strict (default): the eight of `DEFAULT_CAPS` | compat: what Docker's images expect
-//! caps = ["NET_BIND_SERVICE"]     # instead of the profile's; from a closed list
-//! seccomp = "default"             # default | compat | a filter that nodes have under this name; default: the profile's
-//! log = { size = "4Mi", files = 3, rate = "1Mi" }     # 64Ki..1Gi, 1..100; what exceeds rate (a second) is counted and
-//!                                                     # dropped; without it the program waits
-//!
-//! [[container]]                   # a program of the host itself, with the same limits
-//! name = "smart"
-//! exec = ["/usr/sbin/smartd", "-n"]       # instead of `image`; only on nodes whose node.toml grants it in `host_tools`
-//!
-//! [place]
-//! require = ["arch == amd64", "disk in [ssd, nvme]", "gen >= 3", "gpu"]
-//! spread = [{ by = "row" }, { by = "rack", max_skew = 1, mode = "hard" }]     # default: row, rack; soft
-//! unique = "host"                 # default: none
-//!
-//! [update]
-//! max_unavailable = "10%"         # or a number; default 10 %, rounded up
-//! max_surge = 2                   # default 10 %, rounded up
-//!
-//! [partition]
-//! replace_after = "3s"            # after a node's death is known; default and floor 1500ms
-//! ```
+//! [`keys`] lists every key with its meaning and an example; `docs/spec.md` is printed from it.
 //!
 //! `io`, `cpuset`, `hugepages`, `devices`, `exec` and own `seccomp` filters are insisted on: a node that lacks them refuses the pod
 //! and `quelea why` says what is lacking. Limits on CPU, memory and processes are insisted on with `limits = "required"`; else a
@@ -131,6 +26,8 @@ pub mod keys;
 mod network;
 mod parse;
 pub use parse::explained;
+mod placement;
+mod scale;
 pub mod schedule;
 mod shape;
 pub mod template;
@@ -141,10 +38,12 @@ pub use container::{
     Profile, READY_AFTER_MS, RLIMITS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount,
     Volume, VolumeKind,
 };
-pub use demand::{Demand, Features};
+pub use demand::{Demand, Features, SCHEDULING_LEVEL, built_in_features};
 pub use diag::Diagnostic;
 pub use expr::Expr;
 pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
+pub use placement::{AFFINITIES_MAX, Affinity, PRIORITY_MAX, Place, Spread, TAINT_PREFIX};
+pub use scale::{Scale, ScaleMetric};
 pub use schedule::{Overlap, Schedule};
 
 /// Replicas of one app.
@@ -157,6 +56,10 @@ pub const ENTRIES_MAX: usize = 128;
 pub const VOLUMES_MAX: usize = 16;
 /// Volumes, tmpfs and devices of one container, each.
 pub const MOUNTS_MAX: usize = 32;
+/// Counted devices of one pod.
+pub const DEVICES_MAX: u32 = 64;
+/// Kinds of counted devices of one pod.
+pub const DEVICE_KINDS_MAX: usize = 4;
 /// System call filters that every node has.
 pub const SECCOMP_BUILT_IN: [&str; 3] = ["default", "compat", "i386"];
 
@@ -215,6 +118,9 @@ pub struct Spec {
     /// Who answers at its own address.
     #[serde(default)]
     pub serve: Serve,
+    /// Autoscaling. With it, `replicas` is only the count to start with.
+    #[serde(default)]
+    pub scale: Option<Scale>,
     /// Which files of a slot count. No key of the spec: an operator says so beside it.
     #[serde(default)]
     pub files: BTreeMap<u32, EpochOverride>,
@@ -267,28 +173,6 @@ impl Kind {
     pub fn is_work(self) -> bool {
         matches!(self, Kind::Job | Kind::Cron)
     }
-}
-
-/// Where pods may and should run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// All must hold on the node's labels.
-    pub require: Vec<Expr>,
-    /// In order; `[row, rack]`, soft, when the spec says nothing.
-    pub spread: Vec<Spread>,
-    /// At most one pod of the app on a node.
-    pub unique_host: bool,
-}
-
-/// One level of spreading.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spread {
-    /// Node label whose values are the domains.
-    pub by: String,
-    /// Difference allowed between the fullest and the emptiest domain, from 1.
-    pub max_skew: u32,
-    /// A hard one leaves a slot pending rather than exceed `max_skew`; a soft one only prefers.
-    pub hard: bool,
 }
 
 /// A number of replicas, or a share of them.
@@ -366,6 +250,9 @@ pub enum OnFailure {
 pub struct Partition {
     /// Milliseconds from a node's known death to the replacement of its pods.
     pub replace_after_ms: u64,
+    /// In an even split, replicas without local volumes may start on both sides.
+    #[serde(default = "container::yes")]
+    pub duplicates: bool,
 }
 
 impl Spec {
@@ -478,6 +365,26 @@ impl Spec {
             those.map(|c| c.stop.grace_ms)
         };
         graces(true).fold(graces(false).max().unwrap_or(0), u64::saturating_add)
+    }
+
+    /// Counted devices of one pod, by CDI kind: the sum over all its containers.
+    #[must_use]
+    pub fn devices(&self) -> BTreeMap<String, u32> {
+        let mut sum = BTreeMap::new();
+        for (kind, count) in self.containers.iter().flat_map(Container::counted_devices) {
+            *sum.entry(kind.to_owned()).or_default() += count;
+        }
+        sum
+    }
+
+    /// The value of one of the app's labels. Every app has `app` and `namespace`.
+    #[must_use]
+    pub fn label(&self, key: &str) -> Option<&str> {
+        match key {
+            "app" => Some(&self.app),
+            "namespace" => Some(&self.namespace),
+            _ => self.labels.get(key).map(String::as_str),
+        }
     }
 
     /// Ports of all containers.

@@ -171,14 +171,19 @@ impl PeerSelector {
     /// Whether it names an app with these labels, among them `app` and `namespace`; `home` is the namespace of who says it.
     #[must_use]
     pub fn admits(&self, home: &str, labels: &BTreeMap<String, String>) -> bool {
-        let all = match self {
-            Self::Apps(all) => all,
-            Self::On(who, _) => return who.admits(home, labels),
+        self.selects(home, |key| labels.get(key).map(String::as_str))
+    }
+
+    /// As [`admits`](Self::admits), with the app's labels behind a lookup.
+    pub(super) fn selects<'a>(&self, home: &str, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        let conditions = match self {
+            Self::Apps(conditions) => conditions,
+            Self::On(peer, _) => return peer.selects(home, label),
             Self::Range(..) => return false,
         };
-        let elsewhere = all.iter().any(|expr| expr.key == "namespace");
-        let at_home = labels.get("namespace").is_some_and(|namespace| namespace == home);
-        (elsewhere || at_home) && all.iter().all(|expr| expr.holds(labels))
+        let names_namespace = conditions.iter().any(|expr| expr.key == "namespace");
+        (names_namespace || label("namespace") == Some(home))
+            && conditions.iter().all(|expr| expr.accepts(label(&expr.key)))
     }
 }
 

@@ -67,6 +67,12 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
 /// `"0.5"`, `"500m"`, `"2"`: thousandths of a CPU; what is finer is cut off.
 #[must_use]
 pub fn cpu_milli(text: &str) -> Option<u64> {
+    milli(text)
+}
+
+/// `"0.5"`, `"500m"`, `"2"`: a quantity in thousandths, rounded down.
+#[must_use]
+pub fn milli(text: &str) -> Option<u64> {
     match text.trim().strip_suffix('m') {
         Some(milli) => scaled(milli, 1),
         None => scaled(text.trim(), 1000),

@@ -196,6 +196,7 @@ impl Year {
                 cpu_milli: 64_000,
                 memory_bytes: 64 << 30,
                 pods: 250,
+                features: sched::spec::built_in_features(),
                 labels: [("real".to_owned(), (node < REAL).to_string())].into(),
                 ..NodeRecord::default()
             };

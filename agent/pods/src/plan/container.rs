@@ -42,7 +42,7 @@ pub(super) fn fill(
     container.seccomp = seccomp(from, grants)?;
     container.tmpfs = from.tmpfs.iter().map(tmpfs).collect();
     container.volumes = from.mounts.iter().map(volume).collect();
-    for name in &from.devices {
+    for name in from.granted_devices() {
         container.devices.extend(grants.devices(name).map_err(|e| e.to_string())?);
     }
     let limits = from.rlimits.iter().map(|(name, limit)| rlimit(name, *limit));

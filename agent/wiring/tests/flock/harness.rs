@@ -152,6 +152,7 @@ impl Flock {
                 memory_bytes: 4 << 30,
                 pods: 100,
                 labels: labels(&[("rack", &rack), ("row", "a")]),
+                features: sched::spec::built_in_features(),
                 ..NodeRecord::default()
             };
             flock.boot(&format!("n{i}"), record, &[]);

@@ -9,8 +9,8 @@ use super::super::{
     Tmpfs, Volume, keys, template,
 };
 use super::{
-    DAY_MS, arguments, argv, duration, given, limits, name, no_command_line, path, plain, probe,
-    required, security, size,
+    DAY_MS, arguments, argv, devices, duration, given, limits, name, no_command_line, path, plain,
+    probe, required, security, size,
 };
 
 /// Signals by name (signal(7)); beside them there are the real-time ones, `RTMIN+3`, and numbers.
@@ -155,7 +155,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         mounts: mounts(cx, table),
         secrets: given::given(cx, table, "secrets"),
         configs: given::given(cx, table, "configs"),
-        devices: security::devices(cx, table),
+        devices: devices::devices(cx, table),
         profile: security::profile(cx, table),
         seccomp: security::seccomp(cx, table),
         init: init.unwrap_or(true),
@@ -165,6 +165,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         stdin: stdin(cx, table),
     };
     probe::fits_role(cx, table, &container);
+    devices::check_container(cx, table, &container);
     let runs = !container.image.is_empty() || container.exec.is_some();
     (named.is_some() && runs).then_some(container)
 }

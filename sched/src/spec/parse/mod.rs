@@ -1,12 +1,14 @@
 //! TOML to [`Spec`].
 
 mod container;
+mod devices;
 mod given;
 mod limits;
 mod named;
 mod network;
 mod place;
 mod probe;
+mod scale;
 mod security;
 mod syntax;
 pub use syntax::explained;
@@ -88,8 +90,7 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     cx.top = root.keys().map(|key| key.get_ref().to_string()).collect();
     let top = Table::new(cx, &keys::SPEC, 0..0, root);
     let name = app_name(cx, &top);
-    let kinds = [Kind::Service, Kind::Daemon, Kind::Job, Kind::Cron].map(|k| (k.as_str(), k));
-    let kind = top.word(cx, "kind", &kinds, &["singleton"]).unwrap_or_default();
+    let kind = kind(cx, &top);
     let replicas = work::replicas(cx, &top, kind);
     let parallelism = top.integer(cx, "parallelism", 1, u64::from(REPLICAS_MAX));
     let schedule = work::schedule(cx, &top, kind);
@@ -141,8 +142,9 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let place = place::place(cx, &top, kind);
     let update = place::update(cx, &top, &place);
     let partition = place::partition(cx, &top);
-    let (namespace, app) = name?;
-    Some(Spec {
+    let is_named = name.is_some();
+    let (namespace, app) = name.unwrap_or_default();
+    let mut spec = Spec {
         namespace,
         app,
         kind,
@@ -165,10 +167,26 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         parallelism: parallelism.map(|n| n as u32),
         schedule,
         before,
+        scale: None,
         files: Default::default(),
         restarted_ms: 0,
         version: 0,
-    })
+    };
+    devices::check_pod(cx, &top, &spec);
+    if !for_others {
+        scale::read(cx, &top, &mut spec);
+    }
+    is_named.then_some(spec)
+}
+
+fn kind(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Kind {
+    if let Some(value) = top.get("kind").filter(|v| v.get_ref().as_str() == Some("singleton")) {
+        let help = "a service with `replicas = 1` and `duplicates = false` in [partition] is one";
+        cx.error_help(value.span(), "there is no kind `singleton`", help);
+        return Kind::Service;
+    }
+    let kinds = [Kind::Service, Kind::Daemon, Kind::Job, Kind::Cron].map(|k| (k.as_str(), k));
+    top.word(cx, "kind", &kinds, &[]).unwrap_or_default()
 }
 
 /// A size in quotes, within bounds.

@@ -105,11 +105,12 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
 }
 
 /// Keys that mean nothing to an app that runs nothing.
-const OF_PODS: [&str; 14] = [
+const OF_PODS: [&str; 15] = [
     "container",
     "replicas",
     "volume",
     "place",
+    "scale",
     "update",
     "partition",
     "hosts",

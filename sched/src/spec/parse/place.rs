@@ -1,13 +1,15 @@
 //! Where pods go and how they change: `[place]`, `[update]`, `[partition]`.
 
+use std::collections::BTreeMap;
+
 use toml::de::{DeTable, DeValue};
 
-use super::super::fields::{Cx, Table};
+use super::super::fields::{At, Cx, Table};
 use super::super::{
-    Amount, Canary, Expr, Kind, OnFailure, Partition, Place, REPLICAS_MAX, Spread, Update, keys,
-    units,
+    AFFINITIES_MAX, Affinity, Amount, Canary, Expr, Kind, OnFailure, PRIORITY_MAX, Partition,
+    PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, keys, units,
 };
-use super::{DAY_MS, duration, label, named, required};
+use super::{DAY_MS, duration, label, name, named, required};
 
 pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
     let table = top.table(cx, "place", &keys::PLACE);
@@ -30,10 +32,9 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
         None => default_spread().into(),
         Some(tables) => tables.iter().filter_map(|t| spread(cx, t)).collect(),
     };
-    let unique_host =
-        table.word(cx, "unique", &[("host", true), ("none", false)], &["rack", "row"]);
+    let unique_host = unique_host(cx, &table);
     if kind == Kind::Daemon {
-        for key in ["spread", "unique"] {
+        for key in ["spread", "unique", "with", "apart"] {
             if let Some(value) = table.get(key) {
                 cx.error(
                     value.span(),
@@ -42,7 +43,109 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
             }
         }
     }
-    Place { require, spread, unique_host: unique_host.unwrap_or(false) }
+    Place {
+        require,
+        spread,
+        unique_host,
+        with: affinities(cx, &table, "with"),
+        apart: affinities(cx, &table, "apart"),
+        tolerate: tolerations(cx, &table),
+        priority: table.number(cx, "priority", -PRIORITY_MAX, PRIORITY_MAX).unwrap_or(0),
+    }
+}
+
+fn unique_host(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> bool {
+    if let Some(value) = table.get("unique")
+        && let Some(by @ ("rack" | "row")) = value.get_ref().as_str()
+    {
+        let help = format!("name the app itself: apart = [{{ apps = \"NAME\", by = \"{by}\" }}]");
+        cx.error_help(value.span(), format!("`unique` in [place] cannot be `{by}`"), help);
+        return false;
+    }
+    table.word(cx, "unique", &[("host", true), ("none", false)], &[]).unwrap_or(false)
+}
+
+/// `with` or `apart`: a list of selectors, each a string or `{ apps, by }`.
+fn affinities(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Vec<Affinity> {
+    let Some(value) = table.get(key) else { return Vec::new() };
+    let Some(items) = value.get_ref().as_array() else {
+        table.wrong(cx, key, value, "a list of strings or tables");
+        return Vec::new();
+    };
+    if items.len() > AFFINITIES_MAX {
+        let message = format!("`{key}` in [place] has more than {AFFINITIES_MAX} entries");
+        cx.error_help(
+            value.span(),
+            message,
+            "give the apps a label and select by it: `tier == db`",
+        );
+        return Vec::new();
+    }
+    let section = if key == "with" { &keys::WITH } else { &keys::APART };
+    let mut list = Vec::new();
+    for item in items.iter() {
+        let (apps, by) = match item.get_ref() {
+            DeValue::String(text) => {
+                (Some(At { value: text.to_string(), span: item.span() }), None)
+            }
+            DeValue::Table(entries) => {
+                let entry = Table::new(cx, section, item.span(), entries);
+                let by = entry.read(cx, "by", |text| {
+                    let error = || format!("`{text}` is not a node label; write `rack` or `host`");
+                    label(text).then(|| text.to_owned()).ok_or_else(error)
+                });
+                (required(cx, &entry, "apps"), by.filter(|by| by != "host"))
+            }
+            _ => {
+                table.wrong(cx, key, item, "strings or tables");
+                continue;
+            }
+        };
+        let apps = apps.and_then(|at| app_selector(cx, key, &at));
+        list.extend(apps.map(|apps| Affinity { apps, by }));
+    }
+    list
+}
+
+/// A selector as in `[allow]`, except that `NAME` and `NAMESPACE/NAME` mean that app.
+fn app_selector(cx: &mut Cx<'_>, key: &str, at: &At<String>) -> Option<PeerSelector> {
+    let text = at.value.trim();
+    let selector = match text.split_once('/') {
+        None if name(text) => PeerSelector::parse(&format!("app == {text}")),
+        Some((namespace, app)) if name(namespace) && name(app) => {
+            PeerSelector::parse(&format!("app == {app} and namespace == {namespace}"))
+        }
+        _ => PeerSelector::parse(text),
+    };
+    match selector {
+        Ok(selector @ PeerSelector::Apps(_)) => {
+            named::apps(cx, at, &selector, &BTreeMap::new());
+            return Some(selector);
+        }
+        Ok(_) => {
+            let message = format!("`{key}` in [place] selects apps, not addresses or ports");
+            cx.error_help(at.span.clone(), message, "write `cache`, `shop/cache` or `tier == db`");
+        }
+        Err(message) => cx.error(at.span.clone(), message),
+    }
+    None
+}
+
+fn tolerations(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
+    let mut list = Vec::new();
+    for at in table.strings(cx, "tolerate").unwrap_or_default() {
+        let parts: Vec<&str> = at.value.splitn(2, '=').map(str::trim).collect();
+        if let Some(bare) = at.value.strip_prefix(TAINT_PREFIX) {
+            let message = format!("`tolerate` in [place] names taints without `{TAINT_PREFIX}`");
+            cx.error_help(at.span, message, format!("write \"{bare}\""));
+        } else if parts == ["*"] || parts.iter().all(|part| label(part)) {
+            list.push(parts.join("="));
+        } else {
+            let help = "write `KEY`, `KEY=VALUE`, or `*` for every taint";
+            cx.error_help(at.span, format!("`{}` is not a toleration", at.value), help);
+        }
+    }
+    list
 }
 
 fn spread(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Spread> {
@@ -143,14 +246,14 @@ fn amount(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Amount> {
 }
 
 pub(super) fn partition(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Partition {
-    let floor = 1_500;
     let Some(table) = top.table(cx, "partition", &keys::PARTITION) else {
-        return Partition { replace_after_ms: floor };
+        return Partition { replace_after_ms: 0, duplicates: true };
     };
-    let replace_after_ms = duration(cx, &table, "replace_after", floor, DAY_MS).unwrap_or(floor);
+    let replace_after_ms = duration(cx, &table, "replace_after", 0, DAY_MS).unwrap_or(0);
+    let duplicates = table.boolean(cx, "duplicates").unwrap_or(true);
     table.word(cx, "minority", &[("keep", ())], &["stop"]);
     table.word(cx, "reconcile", &[("oldest", ())], &["newest"]);
-    Partition { replace_after_ms }
+    Partition { replace_after_ms, duplicates }
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ fn exec(cx: &mut Cx<'_>, probe: &Table<'_, '_>) -> Option<Check> {
     Some(Check::Exec { argv })
 }
 
-fn network(kind: &str, text: &str) -> Result<Check, String> {
+pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
     if !text.starts_with(':')
         && let Some(meant) = meant(text)
     {

@@ -1,10 +1,10 @@
-//! What a container may do: user, capabilities, system calls, devices.
+//! What a container may do: user, capabilities, system calls.
 
 use toml::Spanned;
 use toml::de::DeValue;
 
+use super::super::Profile;
 use super::super::fields::{Cx, Table};
-use super::super::{MOUNTS_MAX, Profile};
 use super::name;
 
 /// The capabilities that a spec may give a container, without `CAP_`: all of them act inside the pod's own user
@@ -177,23 +177,4 @@ pub(super) fn seccomp(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> 
             _ => Err(format!("`{text}` is no name of a filter; {help}")),
         }
     })
-}
-
-pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
-    let mut list: Vec<String> = Vec::new();
-    for at in table.strings(cx, "devices").unwrap_or_default() {
-        if name(&at.value) {
-            list.push(at.value);
-        } else {
-            let message = format!("`{}` is no device name: a-z, 0-9, -", at.value);
-            let help = "devices go by the names that nodes grant in node.toml: [grants] devices";
-            cx.error_help(at.span, message, help);
-        }
-    }
-    list.sort();
-    list.dedup();
-    if list.len() > MOUNTS_MAX {
-        cx.error(table.span.clone(), format!("`devices` has more than {MOUNTS_MAX} entries"));
-    }
-    list
 }

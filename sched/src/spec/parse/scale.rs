@@ -1,0 +1,150 @@
+//! `[scale]`.
+
+use toml::Spanned;
+
+use super::super::fields::{Cx, Table};
+use super::super::{Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, keys, units};
+use super::{DAY_MS, duration, probe, required};
+
+/// The target of a `[scale]` that names none.
+const CPU_PERCENT_DEFAULT: u32 = 70;
+/// `cpu` is a request, not a limit, so a pod may use many times as much.
+const CPU_PERCENT_MAX: u32 = 10_000;
+const DOWN_AFTER_DEFAULT_MS: u64 = 5 * 60_000;
+/// Keeps a target times `REPLICAS_MAX` within 64 bits.
+const TARGET_MILLI_MAX: u64 = 1_000_000_000_000_000;
+const METRIC_NAME_BYTES_MAX: usize = 200;
+const TARGETS: [&str; 5] = ["cpu", "memory", "requests", "latency", "metric"];
+
+/// Reads `[scale]` into an otherwise complete spec, and sets the replicas that it starts with.
+pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
+    let Some(table) = top.table(cx, "scale", &keys::SCALE) else { return };
+    if spec.kind != Kind::Service {
+        let help = "a daemon runs once on every node, a job has `completions`";
+        cx.error_help(table.span.clone(), "only a service has [scale]", help);
+        return;
+    }
+    if spec.has_data() {
+        let message = "an app with a `local` volume has no [scale]: each replica owns its files";
+        let help = "set `replicas`, or keep the files in an app of their own";
+        cx.error_help(table.span.clone(), message, help);
+        return;
+    }
+    let has_target = TARGETS.iter().any(|key| table.get(key).is_some());
+    let cpu_percent = table.read_number(cx, "cpu", |text| percent(text, CPU_PERCENT_MAX));
+    let memory_percent = table.read_number(cx, "memory", |text| percent(text, 100));
+    let requests_milli = table.read_number(cx, "requests", target_milli);
+    let latency_ms = duration(cx, &table, "latency", 1, 600_000);
+    let metric = metric(cx, &table);
+    let down_after_ms = duration(cx, &table, "down_after", 1000, DAY_MS);
+    let Some((min, max)) = range(cx, &table) else { return };
+    let scale = Scale {
+        min,
+        max,
+        cpu_percent: if has_target { cpu_percent } else { Some(CPU_PERCENT_DEFAULT) },
+        memory_percent,
+        requests_milli,
+        latency_ms,
+        metric,
+        down_after_ms: down_after_ms.unwrap_or(DOWN_AFTER_DEFAULT_MS),
+    };
+    check_measurable(cx, &table, &scale, spec);
+    match top.get("replicas") {
+        None => spec.replicas = min.max(1),
+        Some(value) if !(min..=max).contains(&spec.replicas) => {
+            let message = format!("`replicas` must lie in the range of [scale], {min} to {max}");
+            let help = "it is only the count to start with: leave it out, or change `min` or `max`";
+            cx.error_help(value.span(), message, help);
+        }
+        Some(_) => {}
+    }
+    spec.scale = Some(scale);
+}
+
+fn range(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<(u32, u32)> {
+    if table.get("max").is_none() {
+        let help = "say how many replicas there may be at most: max = 10";
+        cx.error_help(table.span.clone(), "`max` is missing in [scale]", help);
+    }
+    let min = table.number(cx, "min", 0, REPLICAS_MAX).unwrap_or(1);
+    let max = table.number(cx, "max", 1, REPLICAS_MAX)?;
+    if max < min {
+        let span = table.get("max").map_or(table.span.clone(), Spanned::span);
+        cx.error(span, format!("`max` in [scale] is less than `min`, {min}"));
+        return None;
+    }
+    Some((min, max))
+}
+
+/// Reports targets that nothing could measure for this app.
+fn check_measurable(cx: &mut Cx<'_>, table: &Table<'_, '_>, scale: &Scale, spec: &Spec) {
+    let span = |key| table.get(key).map_or(table.span.clone(), Spanned::span);
+    let mut long_running = spec.containers.iter().filter(|c| c.role != Role::Init);
+    if scale.memory_percent.is_some()
+        && let Some(container) = long_running.find(|c| c.memory_bytes.is_none())
+    {
+        let message = format!(
+            "`memory` in [scale] is a share of the limit, and container `{}` has none",
+            container.name
+        );
+        cx.error_help(span("memory"), message, "add memory = \"256Mi\" to that [[container]]");
+    }
+    if spec.publish.iter().any(|publish| publish.web.is_some()) {
+        return;
+    }
+    for (key, is_used, why) in [
+        ("requests", scale.requests_milli.is_some(), "`requests` in [scale] are counted"),
+        ("latency", scale.latency_ms.is_some(), "`latency` in [scale] is measured"),
+        ("min", scale.min == 0, "with `min = 0` the app is woken by a request"),
+    ] {
+        if is_used {
+            let message = format!("{why} at the ingress, but the app publishes no host name");
+            let help = "add [[publish]] with host = \"shop.example.com\" and to = 8080";
+            cx.error_help(span(key), message, help);
+        }
+    }
+}
+
+fn metric(cx: &mut Cx<'_>, scale: &Table<'_, '_>) -> Option<ScaleMetric> {
+    let table = scale.table(cx, "metric", &keys::METRIC)?;
+    let endpoint = required(cx, &table, "http").and_then(|_| table.read(cx, "http", endpoint));
+    let name = required(cx, &table, "name").and_then(|_| table.read(cx, "name", metric_name));
+    if table.get("target").is_none() {
+        let help = "say which mean over the replicas is wanted: target = 30";
+        cx.error_help(table.span.clone(), "`target` is missing in `metric`", help);
+    }
+    let target_milli = table.read_number(cx, "target", target_milli)?;
+    let (port, path) = endpoint?;
+    Some(ScaleMetric { port, path, name: name?, target_milli })
+}
+
+/// `:PORT/PATH` as in a probe, but the path defaults to `/metrics`.
+fn endpoint(text: &str) -> Result<(u16, String), String> {
+    match probe::network("http", text)? {
+        Check::Http { port, path } if text.contains('/') => Ok((port, path)),
+        Check::Http { port, .. } => Ok((port, "/metrics".to_owned())),
+        _ => unreachable!("the kind `http` gives an HTTP check"),
+    }
+}
+
+fn metric_name(text: &str) -> Result<String, String> {
+    let is_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'))
+        && text.starts_with(|c: char| !c.is_ascii_digit())
+        && text.len() <= METRIC_NAME_BYTES_MAX;
+    is_valid.then(|| text.to_owned()).ok_or_else(|| {
+        format!("`{text}` is not a metric name; write it without labels: `queue_length`")
+    })
+}
+
+fn percent(text: &str, max: u32) -> Result<u32, String> {
+    let number = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
+    number
+        .filter(|number| (1..=max).contains(number))
+        .ok_or_else(|| format!("`{text}` is not a share from 1% to {max}%; write \"70%\""))
+}
+
+fn target_milli(text: &str) -> Result<u64, String> {
+    units::milli(text)
+        .filter(|milli| (1..=TARGET_MILLI_MAX).contains(milli))
+        .ok_or_else(|| format!("`{text}` is not a number from 0.001 to 10^12"))
+}
