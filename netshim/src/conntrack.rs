@@ -9,8 +9,11 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, UdpSocket};
 
+use abi::netlink::{
+    self, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, attribute, find_attribute, read_replies,
+};
+
 use crate::addr::Range4;
-use crate::netlink::{attributes, replies};
 use crate::nft::PortMapping;
 use crate::service::Place;
 use crate::sys;
@@ -22,11 +25,6 @@ const GET: u16 = 1;
 const DELETE: u16 = 2;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
-const NESTED: u16 = 0x8000;
-
-const REQUEST: u16 = 0x1;
-const ACK: u16 = 0x4;
-const DUMP: u16 = 0x300;
 
 /// A side of an entry: source, destination and protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,10 +36,7 @@ struct Tuple {
 
 impl Tuple {
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let of = |group: u16, kind: u16| {
-            let group = attributes(bytes).find(|(k, _)| *k == group)?.1;
-            attributes(group).find(|(k, _)| *k == kind).map(|(_, value)| value)
-        };
+        let of = |group, kind| find_attribute(find_attribute(bytes, group)?, kind);
         let address = |kind| Some(Ipv4Addr::from(*of(1, kind)?.first_chunk::<4>()?));
         let port = |kind| Some(u16::from_be_bytes(*of(2, kind)?.first_chunk::<2>()?));
         Some(Self {
@@ -61,8 +56,8 @@ pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
     let leads: HashMap<(Option<Ipv4Addr>, u16), Place> =
         datagrams.flat_map(|of| of.ports().map(|(port, to)| ((of.address, port), to))).collect();
     let (mut stale, mut local) = (Vec::new(), HashMap::new());
-    request(GET, DUMP, &[], |body| {
-        let side = |kind| attributes(body).find(|(k, _)| *k == kind).map(|(_, value)| value);
+    request(GET, NLM_F_DUMP, &[], |body| {
+        let side = |kind| find_attribute(body, kind);
         let Some((original, reply)) = side(ORIGINAL).zip(side(REPLY)) else { return };
         let Some((asked, answer)) = Tuple::parse(original).zip(Tuple::parse(reply)) else { return };
         let (ip, port) = asked.to;
@@ -80,10 +75,7 @@ pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
         }
     })?;
     for original in &stale {
-        // A tuple is below 100 bytes.
-        let len = ((4 + original.len()) as u16).to_ne_bytes();
-        let attribute = [&len[..], &(ORIGINAL | NESTED).to_ne_bytes(), original].concat();
-        match request(DELETE, ACK, &attribute, |_| {}) {
+        match request(DELETE, NLM_F_ACK, &attribute(ORIGINAL | NLA_F_NESTED, original), |_| {}) {
             // It has ended by itself.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             result => result?,
@@ -99,13 +91,7 @@ fn is_local(ip: Ipv4Addr) -> bool {
 
 fn request(what: u16, flags: u16, of: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     let mut socket = File::from(sys::netlink_socket(libc::NETLINK_NETFILTER)?);
-    // A tuple is below 100 bytes.
-    let mut message = ((20 + of.len()) as u32).to_ne_bytes().to_vec();
-    message.extend_from_slice(&(SUBSYSTEM << 8 | what).to_ne_bytes());
-    message.extend_from_slice(&(REQUEST | flags).to_ne_bytes());
-    message.extend_from_slice(&[0; 8]);
-    message.extend_from_slice(&[libc::AF_INET as u8, 0, 0, 0]);
-    message.extend_from_slice(of);
-    socket.write_all(&message)?;
-    replies(&mut socket, 0, |_, body| each(body.get(4..).unwrap_or_default()))
+    let body = [&[libc::AF_INET as u8, 0, 0, 0], of].concat();
+    socket.write_all(&netlink::request(SUBSYSTEM << 8 | what, flags, 0, &body))?;
+    read_replies(&mut socket, 0, |_, body| each(body.get(4..).unwrap_or_default()))
 }

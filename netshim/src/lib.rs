@@ -57,7 +57,6 @@ pub mod keys;
 pub mod listening;
 mod mss;
 pub mod names;
-mod netlink;
 pub mod nft;
 pub mod overlay;
 mod pmtu;

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
-use crate::netlink::replies;
+use abi::netlink::{self, NLM_F_DUMP, read_replies};
+
 use crate::nft::PortMapping;
 use crate::sys;
 
@@ -46,23 +47,17 @@ fn sockets(tcp: bool, states: u32) -> Vec<Socket> {
 
 /// Asks by linux/inet_diag.h; an error where the kernel lacks `tcp_diag` or `udp_diag`.
 fn ask(family: u8, tcp: bool, states: u32) -> io::Result<Vec<Socket>> {
-    // SOCK_DIAG_BY_FAMILY, and NLM_F_REQUEST with NLM_F_DUMP.
-    const BY_FAMILY: u16 = 20;
-    const DUMP: u16 = 0x301;
-    /// A header, then an `inet_diag_req_v2` whose last 48 bytes name no socket.
-    const REQUEST_BYTES: u32 = 16 + 56;
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    /// An `inet_diag_req_v2`; its last 48 bytes stay zero to match any socket.
+    const REQUEST_BYTES: usize = 56;
     let protocol = if tcp { libc::IPPROTO_TCP } else { libc::IPPROTO_UDP } as u8;
-    let mut request = REQUEST_BYTES.to_ne_bytes().to_vec();
-    request.extend(BY_FAMILY.to_ne_bytes());
-    request.extend(DUMP.to_ne_bytes());
-    request.extend([0; 8]);
-    request.extend([family, protocol, 0, 0]);
+    let mut request = vec![family, protocol, 0, 0];
     request.extend(states.to_ne_bytes());
-    request.resize(REQUEST_BYTES as usize, 0);
+    request.resize(REQUEST_BYTES, 0);
     let mut socket = File::from(sys::netlink_socket(libc::NETLINK_SOCK_DIAG)?);
-    socket.write_all(&request)?;
+    socket.write_all(&netlink::request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, 0, &request))?;
     let mut found = Vec::new();
-    replies(&mut socket, 0, |_, body| found.extend(answer(body)))?;
+    read_replies(&mut socket, 0, |_, body| found.extend(answer(body)))?;
     Ok(found)
 }
 

@@ -25,7 +25,6 @@ pub mod directory;
 mod forward;
 pub(crate) mod fuzz;
 pub mod lookup;
-pub(crate) mod message;
 mod resolvers;
 mod server;
 

@@ -22,13 +22,14 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
 use std::net::Ipv4Addr;
 
+use abi::netlink::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, attribute, attributes};
+
 use crate::Error;
 use crate::listening::InUse;
-use crate::netlink::attributes;
 pub(crate) use message::generation;
 use message::{
-    ACK, APPEND, Batch, CREATE, DELETE_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, NEW_CHAIN,
-    NEW_ELEMENTS, NEW_RULE, NEW_SET, NEW_TABLE, attribute, nested, number, text, value,
+    Batch, DELETE_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, NEW_CHAIN, NEW_ELEMENTS, NEW_RULE,
+    NEW_SET, NEW_TABLE, nested, number, text, value,
 };
 use rule::{ESTABLISHED, NFPROTO_IPV4, RELATED, Step, TCP, UDP};
 
@@ -107,8 +108,8 @@ pub fn remove() -> Result<(), Error> {
     let mut batch = Batch::default();
     let own = || attribute(1, &text(TABLE));
     // Made if it is missing, so that it can be deleted.
-    batch.message(NEW_TABLE, CREATE, &[own()]);
-    batch.message(DELETE_TABLE, ACK, &[own()]);
+    batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
+    batch.message(DELETE_TABLE, NLM_F_ACK, &[own()]);
     batch.commit().map_err(|errno| failed("delete the firewall's table", errno))
 }
 
@@ -300,9 +301,9 @@ fn table(published: &[PortMapping]) -> Batch {
     let mut batch = Batch::default();
     let own = || attribute(1, &text(TABLE));
     // Made if it is missing, so that it can be deleted; then made anew. All of it happens at once or not at all.
-    batch.message(NEW_TABLE, CREATE, &[own()]);
+    batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     batch.message(DELETE_TABLE, 0, &[own()]);
-    batch.message(NEW_TABLE, CREATE, &[own()]);
+    batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     for map in [&BY_PORT, &BY_ADDRESS] {
         add_map(&mut batch, map);
         let here = |port: &&PortMapping| port.address.is_some() == (map.id == BY_ADDRESS.id);
@@ -340,10 +341,14 @@ fn table(published: &[PortMapping]) -> Batch {
     ] {
         let expressions: Vec<Vec<u8>> = rule.iter().flat_map(|step| step.expressions()).collect();
         let chain = attribute(2, &text(chain.name));
-        batch.message(NEW_RULE, CREATE | APPEND, &[own(), chain, nested(4, &expressions)]);
+        batch.message(
+            NEW_RULE,
+            NLM_F_CREATE | NLM_F_APPEND,
+            &[own(), chain, nested(4, &expressions)],
+        );
     }
     // It is there already.
-    batch.message(NEW_TABLE, CREATE | ACK, &[own()]);
+    batch.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, &[own()]);
     batch
 }
 
@@ -356,7 +361,7 @@ fn add_chain(batch: &mut Batch, chain: &Chain) {
         nested(4, &hook),
         attribute(7, &text(chain.kind)),
     ];
-    batch.message(NEW_CHAIN, CREATE, &attributes);
+    batch.message(NEW_CHAIN, NLM_F_CREATE, &attributes);
 }
 
 fn add_map(batch: &mut Batch, map: &Map) {
@@ -371,7 +376,7 @@ fn add_map(batch: &mut Batch, map: &Map) {
         number(7, 8),
         number(10, map.id),
     ];
-    batch.message(NEW_SET, CREATE, &attributes);
+    batch.message(NEW_SET, NLM_F_CREATE, &attributes);
 }
 
 fn add_elements<'a>(batch: &mut Batch, map: &Map, ports: impl Iterator<Item = &'a PortMapping>) {
@@ -386,6 +391,6 @@ fn add_elements<'a>(batch: &mut Batch, map: &Map, ports: impl Iterator<Item = &'
     for some in elements.chunks(ELEMENTS_MAX) {
         let attributes =
             [attribute(1, &text(TABLE)), attribute(2, &text(map.name)), nested(3, some)];
-        batch.message(NEW_ELEMENTS, CREATE, &attributes);
+        batch.message(NEW_ELEMENTS, NLM_F_CREATE, &attributes);
     }
 }

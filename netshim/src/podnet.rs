@@ -12,10 +12,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
+use abi::rtnetlink::{LinkSettings, Rtnetlink};
+
 use crate::Error;
 use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::forwarding::RESOLVER;
-use crate::netlink::{LinkSettings, Netlink};
 use crate::sys;
 
 pub use host_network::{HostNetwork, Look};
@@ -204,7 +205,7 @@ fn accept_loopback(interface: &str) -> Result<bool, Error> {
 }
 
 /// Among the kernel's own routes: there 127.0.0.0/8 leads to `lo`.
-fn route_resolver(netlink: &mut Netlink, eth0: u32, ip4: Ipv4Addr) -> Result<(), Error> {
+fn route_resolver(netlink: &mut Rtnetlink, eth0: u32, ip4: Ipv4Addr) -> Result<(), Error> {
     netlink
         .route_add_local(eth0, RESOLVER.into(), ip4.into())
         .map_err(|errno| route_failed(RESOLVER.into(), 32, ip4.into(), errno))
@@ -311,7 +312,7 @@ impl HostConfig {
     }
 }
 
-fn addresses(netlink: &mut Netlink, index: u32) -> Result<Vec<(IpAddr, u8)>, Error> {
+fn addresses(netlink: &mut Rtnetlink, index: u32) -> Result<Vec<(IpAddr, u8)>, Error> {
     netlink.addresses(index).map_err(|errno| Error::Netlink {
         op: "list the addresses of",
         object: HOST_INTERFACE.into(),
@@ -409,8 +410,8 @@ fn have_ipv6() -> bool {
     Path::new("/proc/sys/net/ipv6").exists()
 }
 
-fn open_netlink() -> Result<Netlink, Error> {
-    Netlink::open().map_err(|errno| Error::Netlink {
+fn open_netlink() -> Result<Rtnetlink, Error> {
+    sys::netlink_socket(libc::NETLINK_ROUTE).map(Rtnetlink::new).map_err(|errno| Error::Netlink {
         op: "open a socket for",
         object: "rtnetlink".into(),
         errno,
@@ -425,7 +426,7 @@ fn index_of(name: &str) -> Result<u32, Error> {
     })
 }
 
-fn link_up(netlink: &mut Netlink, index: u32, name: &str, mtu: u16) -> Result<(), Error> {
+fn link_up(netlink: &mut Rtnetlink, index: u32, name: &str, mtu: u16) -> Result<(), Error> {
     let settings = LinkSettings {
         mtu: Some(mtu),
         queue_len: Some(QUEUE_LEN_MAX),
@@ -438,7 +439,7 @@ fn link_up(netlink: &mut Netlink, index: u32, name: &str, mtu: u16) -> Result<()
     })
 }
 
-fn add_address(netlink: &mut Netlink, index: u32, addr: IpAddr) -> Result<(), Error> {
+fn add_address(netlink: &mut Rtnetlink, index: u32, addr: IpAddr) -> Result<(), Error> {
     netlink.address_add(index, addr).map_err(|errno| Error::Netlink {
         op: "add address",
         object: addr.to_string(),
@@ -447,7 +448,7 @@ fn add_address(netlink: &mut Netlink, index: u32, addr: IpAddr) -> Result<(), Er
 }
 
 fn add_route(
-    netlink: &mut Netlink,
+    netlink: &mut Rtnetlink,
     index: u32,
     to: IpAddr,
     len: u8,

@@ -354,7 +354,8 @@ impl Worker {
             .map_err(|e| format!("{CHECKPOINT_NAME}: {e}"))?;
         let write = |name: &str, bytes: &[u8]| {
             let path = plan.dir.join(name);
-            replace(&path, bytes).map_err(|e| format!("cannot write {}: {e}", path.display()))
+            abi::file::replace(&path, bytes)
+                .map_err(|e| format!("cannot write {}: {e}", path.display()))
         };
         write(CHECKPOINT_NAME, &kept)?;
         if let Err(error) = logs::place(&plan.disk, &plan.dir) {
@@ -364,7 +365,8 @@ impl Worker {
         write(hostname, format!("{}\n", plan.hostname()).as_bytes())?;
         write(resolv_conf, plan.resolv_conf().as_bytes())?;
         let path = plan.info_dir().join(PEERS_NAME);
-        replace(&path, peers).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
+        abi::file::replace(&path, peers)
+            .map_err(|e| format!("cannot write {}: {e}", path.display()))?;
         for container in &plan.claim.spec.containers {
             make(&plan.container_dir(&container.name))?;
             make(&self.upper.join(&plan.claim.id))?;
@@ -424,7 +426,7 @@ impl Worker {
 fn tell(files: &[(String, PathBuf, Text)]) -> Vec<String> {
     let mut failed = Vec::new();
     for (claim, path, text) in files {
-        if let Err(error) = replace(path, text) {
+        if let Err(error) = abi::file::replace(path, text) {
             // Its pod may have been torn down meanwhile.
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(path = %path.display(), %error, "cannot write");
@@ -433,15 +435,6 @@ fn tell(files: &[(String, PathBuf, Text)]) -> Vec<String> {
         }
     }
     failed
-}
-
-/// Writes a file beside its target and renames it over: readers see the old or the new, never a part.
-fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    fs::write(&new, bytes)?;
-    fs::rename(&new, path)
 }
 
 #[cfg(test)]

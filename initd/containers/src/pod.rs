@@ -215,26 +215,6 @@ pub enum Seccomp {
     I386,
 }
 
-/// Names of `RLIMIT_*`, in the order of their numbers (asm-generic/resource.h).
-pub(crate) const RLIMIT_NAMES: [&str; 16] = [
-    "cpu",
-    "fsize",
-    "data",
-    "stack",
-    "core",
-    "rss",
-    "nproc",
-    "nofile",
-    "memlock",
-    "as",
-    "locks",
-    "sigpending",
-    "msgqueue",
-    "nice",
-    "rtprio",
-    "rttime",
-];
-
 /// A process limit, in the units of `setrlimit(2)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rlimit {
@@ -248,8 +228,7 @@ impl Rlimit {
     /// The limit of this name, `nofile` for example.
     #[must_use]
     pub fn named(name: &str, soft: u64, hard: u64) -> Option<Self> {
-        let resource = RLIMIT_NAMES.iter().position(|n| *n == name)?;
-        Some(Self { resource: u32::try_from(resource).ok()?, soft, hard })
+        Some(Self { resource: abi::rlimit::number(name)?, soft, hard })
     }
 }
 
@@ -285,71 +264,6 @@ pub struct Stop {
     pub signal: i32,
     /// Time until everything in the container is killed, when the caller of `stop` gives none.
     pub grace_ms: u32,
-}
-
-/// The number of a signal: `TERM`, `SIGTERM`, `15`, `SIGRTMIN+3`, `RTMAX-1`. Real-time signals are counted as C libraries do, which
-/// keep the kernel's first two for themselves (signal(7)).
-#[must_use]
-pub fn signal_number(text: &str) -> Option<i32> {
-    const NAMES: [(&str, i32); 35] = [
-        ("HUP", libc::SIGHUP),
-        ("INT", libc::SIGINT),
-        ("QUIT", libc::SIGQUIT),
-        ("ILL", libc::SIGILL),
-        ("TRAP", libc::SIGTRAP),
-        ("ABRT", libc::SIGABRT),
-        ("IOT", libc::SIGABRT),
-        ("BUS", libc::SIGBUS),
-        ("FPE", libc::SIGFPE),
-        ("KILL", libc::SIGKILL),
-        ("USR1", libc::SIGUSR1),
-        ("SEGV", libc::SIGSEGV),
-        ("USR2", libc::SIGUSR2),
-        ("PIPE", libc::SIGPIPE),
-        ("ALRM", libc::SIGALRM),
-        ("TERM", libc::SIGTERM),
-        ("STKFLT", libc::SIGSTKFLT),
-        ("CHLD", libc::SIGCHLD),
-        ("CLD", libc::SIGCHLD),
-        ("CONT", libc::SIGCONT),
-        ("STOP", libc::SIGSTOP),
-        ("TSTP", libc::SIGTSTP),
-        ("TTIN", libc::SIGTTIN),
-        ("TTOU", libc::SIGTTOU),
-        ("URG", libc::SIGURG),
-        ("XCPU", libc::SIGXCPU),
-        ("XFSZ", libc::SIGXFSZ),
-        ("VTALRM", libc::SIGVTALRM),
-        ("PROF", libc::SIGPROF),
-        ("WINCH", libc::SIGWINCH),
-        ("IO", libc::SIGIO),
-        ("POLL", libc::SIGIO),
-        ("PWR", libc::SIGPWR),
-        ("SYS", libc::SIGSYS),
-        ("UNUSED", libc::SIGSYS),
-    ];
-    const RT_MIN: i32 = 34;
-    const RT_MAX: i32 = 64;
-    let upper = text.trim().to_ascii_uppercase();
-    let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let number = |digits: &str| {
-        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-        digits.parse::<i32>().ok().filter(|_| plain)
-    };
-    let real_time = |from: i32, rest: &str| match rest.split_at_checked(1) {
-        None => rest.is_empty().then_some(from),
-        Some(("+", n)) => from.checked_add(number(n)?),
-        Some(("-", n)) => from.checked_sub(number(n)?),
-        Some(_) => None,
-    };
-    if let Some(rest) = bare.strip_prefix("RTMIN") {
-        return real_time(RT_MIN, rest).filter(|n| (RT_MIN..=RT_MAX).contains(n));
-    }
-    if let Some(rest) = bare.strip_prefix("RTMAX") {
-        return real_time(RT_MAX, rest).filter(|n| (RT_MIN..=RT_MAX).contains(n));
-    }
-    let named = NAMES.iter().find(|(name, _)| *name == bare).map(|(_, number)| *number);
-    named.or_else(|| number(&upper).filter(|n| (1..=RT_MAX).contains(n)))
 }
 
 impl Default for Stop {

@@ -162,7 +162,7 @@ impl Boot {
 
     fn network(&mut self) -> bool {
         // Index 1 is the loopback device of every network namespace.
-        let lo = netlink::request("link up", "lo", netlink::Message::link_up(1));
+        let lo = netlink::request("link up", "lo", |rt| rt.link_up(1, Default::default()));
         if let Err(e) = &lo {
             self.fault(Phase::NetUp, e.to_string());
         }

@@ -138,9 +138,8 @@ fn forget_faults(file: &Path, phase: Phase) {
     let Ok(text) = std::fs::read_to_string(file) else { return };
     let lines = text.lines().filter(|line| !line.starts_with(&gone));
     let left: String = lines.flat_map(|line| [line, "\n"]).collect();
-    let beside = file.with_extension("new");
-    // As a whole: the agent may be reading it.
-    let _ = std::fs::write(&beside, left).and_then(|()| std::fs::rename(&beside, file));
+    // The agent may be reading it.
+    let _ = abi::file::replace(file, left.as_bytes());
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! ```
 //! Layouts: include/uapi/linux/{netlink,genetlink}.h, drivers/acpi/event.c.
 
+use abi::netlink::{attribute, attributes, find_attribute, messages, request, u16_at, u32_at};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use rustix::net::{
@@ -24,10 +25,8 @@ const FAMILY: &[u8] = b"acpi_event\0";
 const GROUP: &[u8] = b"acpi_mc_group";
 const POWER: &[u8] = b"button/power";
 
-const HEADER_BYTES: usize = 16;
 const GENERIC_HEADER_BYTES: usize = 4;
 const GENL_ID_CTRL: u16 = 0x10;
-const NLM_F_REQUEST: u16 = 1;
 const CTRL_CMD_GETFAMILY: u8 = 3;
 const CTRL_ATTR_FAMILY_ID: u16 = 1;
 const CTRL_ATTR_FAMILY_NAME: u16 = 2;
@@ -90,47 +89,14 @@ impl AsFd for Button {
 
 /// A request for what the kernel knows of a family.
 fn get_family(name: &[u8]) -> Vec<u8> {
-    let attribute = 4 + name.len();
-    let len = HEADER_BYTES + GENERIC_HEADER_BYTES + attribute.next_multiple_of(4);
-    let mut out = Vec::with_capacity(len);
-    out.extend(u32::try_from(len).unwrap_or(u32::MAX).to_ne_bytes());
-    out.extend(GENL_ID_CTRL.to_ne_bytes());
-    out.extend(NLM_F_REQUEST.to_ne_bytes());
-    // Sequence and port: one request, one answer.
-    out.extend([0; 8]);
-    out.extend([CTRL_CMD_GETFAMILY, 1, 0, 0]);
-    out.extend(u16::try_from(attribute).unwrap_or(u16::MAX).to_ne_bytes());
-    out.extend(CTRL_ATTR_FAMILY_NAME.to_ne_bytes());
-    out.extend(name);
-    out.resize(len, 0);
-    out
+    let body = [&[CTRL_CMD_GETFAMILY, 1, 0, 0][..], &attribute(CTRL_ATTR_FAMILY_NAME, name)];
+    request(GENL_ID_CTRL, 0, 0, &body.concat())
 }
 
 /// Type and attributes of the first message of a packet.
 fn message(packet: &[u8]) -> Option<(u16, &[u8])> {
-    let len = usize::try_from(number32(packet)?).ok()?;
-    let kind = number16(packet.get(4..)?)?;
-    Some((kind, packet.get(HEADER_BYTES + GENERIC_HEADER_BYTES..len)?))
-}
-
-/// Attributes in order; ends at the first that is cut.
-fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let len = usize::from(number16(bytes)?);
-        // The two upper bits are flags.
-        let kind = number16(bytes.get(2..)?)? & 0x3fff;
-        let value = bytes.get(4..len)?;
-        bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or_default();
-        Some((kind, value))
-    })
-}
-
-fn number16(bytes: &[u8]) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.first_chunk()?))
-}
-
-fn number32(bytes: &[u8]) -> Option<u32> {
-    Some(u32::from_ne_bytes(*bytes.first_chunk()?))
+    let first = messages(packet).next()?;
+    Some((first.kind, first.body.get(GENERIC_HEADER_BYTES..)?))
 }
 
 /// Text up to the first zero.
@@ -144,15 +110,14 @@ fn parse_family(packet: &[u8]) -> Option<(u16, u32)> {
     if kind != GENL_ID_CTRL {
         return None;
     }
-    let family = attributes(body).find(|(kind, _)| *kind == CTRL_ATTR_FAMILY_ID)?;
-    let groups = attributes(body).find(|(kind, _)| *kind == CTRL_ATTR_MCAST_GROUPS)?;
-    let group = attributes(groups.1).find_map(|(_, group)| {
-        let of = |wanted| attributes(group).find(|(kind, _)| *kind == wanted);
-        let name = of(CTRL_ATTR_MCAST_GRP_NAME)?;
-        let id = of(CTRL_ATTR_MCAST_GRP_ID)?;
-        if text(name.1) == GROUP { number32(id.1) } else { None }
+    let family = find_attribute(body, CTRL_ATTR_FAMILY_ID)?;
+    let groups = find_attribute(body, CTRL_ATTR_MCAST_GROUPS)?;
+    let group = attributes(groups).find_map(|(_, group)| {
+        let name = find_attribute(group, CTRL_ATTR_MCAST_GRP_NAME)?;
+        let id = find_attribute(group, CTRL_ATTR_MCAST_GRP_ID)?;
+        if text(name) == GROUP { u32_at(id, 0) } else { None }
     })?;
-    Some((number16(family.1)?, group))
+    Some((u16_at(family, 0)?, group))
 }
 
 /// Whether a packet says that the power button was pressed.
@@ -171,23 +136,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.extend(u16::try_from(4 + value.len()).expect("short").to_ne_bytes());
-        out.extend(kind.to_ne_bytes());
-        out.extend(value);
-        out.resize(out.len().next_multiple_of(4), 0);
-        out
-    }
-
     fn packet(kind: u16, body: &[u8]) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.extend(u32::try_from(20 + body.len()).expect("short").to_ne_bytes());
-        out.extend(kind.to_ne_bytes());
-        out.extend([0; 10]);
-        out.extend([1, 1, 0, 0]);
-        out.extend(body);
-        out
+        request(kind, 0, 0, &[&[1, 1, 0, 0], body].concat())
     }
 
     fn event(class: &[u8]) -> Vec<u8> {
@@ -255,7 +205,7 @@ mod tests {
         let (kind, body) = message(&bytes[..len]).expect("a message");
         assert_eq!(kind, GENL_ID_CTRL);
         let id = attributes(body).find(|(kind, _)| *kind == CTRL_ATTR_FAMILY_ID).expect("id");
-        assert_eq!(number16(id.1), Some(GENL_ID_CTRL));
+        assert_eq!(u16_at(id.1, 0), Some(GENL_ID_CTRL));
     }
 
     proptest! {

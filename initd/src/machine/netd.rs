@@ -19,9 +19,10 @@ use super::{
     console::say,
     dhcp::{Change, Client, Lease},
     identity,
-    netlink::{Message, request},
+    netlink::request,
     state, sys,
 };
+use abi::rtnetlink::Rtnetlink;
 use clock::Clock;
 use facts::Facts;
 use links::{Link, Watch};
@@ -230,7 +231,7 @@ impl Keeper {
         let primary = self.primary.and_then(|index| self.nics.get(&index));
         if let Some((nic, lease)) = primary.and_then(|nic| Some((nic, nic.lease.as_ref()?))) {
             if let Some(gateway) = lease.gateway {
-                let route = Message::default_route(nic.link.index, gateway);
+                let route = |rt: &mut Rtnetlink| rt.default_route_add(nic.link.index, gateway);
                 if let Err(e) = request("default route", &nic.link.name, route) {
                     say!("net: {e}");
                 }
@@ -377,9 +378,7 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir)?;
     }
-    let beside = path.with_extension("new");
-    std::fs::write(&beside, text)?;
-    std::fs::rename(&beside, path)
+    abi::file::replace(path, text.as_bytes())
 }
 
 /// One line to PID 1; nobody listens after boot.

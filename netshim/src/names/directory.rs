@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::message::{A, AAAA, ANY, Data, PTR, SRV, TXT};
+use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
+
 use crate::addr::Prefix4;
 
 /// The flock's own top-level domain: names in it are never asked outside.
@@ -74,7 +75,7 @@ impl Pod {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Meaning {
     /// The name exists, with these records of the type asked for; maybe none.
-    Records(Vec<(u32, Data)>),
+    Records(Vec<(u32, RecordData)>),
     /// There is no such name.
     Nothing,
     /// It is not the flock's to say.
@@ -110,7 +111,8 @@ impl Directory {
         };
         // All names below it as well, of whatever family, and nobody else is asked (RFC 6761, 6.3).
         if name.last() == Some(&"localhost") {
-            let (v4, v6) = (Data::A(Ipv4Addr::LOCALHOST), Data::Aaaa(Ipv6Addr::LOCALHOST));
+            let (v4, v6) =
+                (RecordData::A(Ipv4Addr::LOCALHOST), RecordData::Aaaa(Ipv6Addr::LOCALHOST));
             let all = [(A, v4), (AAAA, v6)].into_iter();
             let asked = all.filter(|(own, _)| kind == *own || kind == ANY);
             return Meaning::Records(asked.map(|(_, data)| (ADDRESS_TTL_S, data)).collect());
@@ -163,7 +165,7 @@ impl Directory {
             Some(format!("{}.{name}.{namespace}.{DOMAIN}", pod.slot))
         });
         match found {
-            Some(name) => records(kind, PTR, || vec![(REPLICA_TTL_S, Data::Ptr(name))]),
+            Some(name) => records(kind, PTR, || vec![(REPLICA_TTL_S, RecordData::Ptr(name))]),
             None => Meaning::Nothing,
         }
     }
@@ -177,7 +179,7 @@ fn exists((_, app, whom): &(&(String, String), &App, Whom<'_>)) -> bool {
     }
 }
 
-fn records(kind: u16, has: u16, make: impl FnOnce() -> Vec<(u32, Data)>) -> Meaning {
+fn records(kind: u16, has: u16, make: impl FnOnce() -> Vec<(u32, RecordData)>) -> Meaning {
     Meaning::Records(if kind == has || kind == ANY { make() } else { Vec::new() })
 }
 
@@ -207,23 +209,25 @@ fn answer(
         let target = |pod: &&Pod| {
             let target = format!("{}.{name}.{namespace}.{DOMAIN}", pod.slot);
             let port = pod.port.unwrap_or(*port);
-            (REPLICA_TTL_S, Data::Srv { port, target, ip: pod.ip })
+            (REPLICA_TTL_S, RecordData::Srv { port, target, ip: pod.ip })
         };
         return records(kind, SRV, || pods.iter().map(target).collect());
     }
     match (kind, whom, app.address) {
         (A | ANY, Whom::All, Some(address)) => {
-            Meaning::Records(vec![(ADDRESS_TTL_S, Data::A(address))])
+            Meaning::Records(vec![(ADDRESS_TTL_S, RecordData::A(address))])
         }
         (TXT, ..) => {
             let label = |(key, value): (&String, &String)| {
-                (REPLICA_TTL_S, Data::Txt(format!("{key}={value}")))
+                (REPLICA_TTL_S, RecordData::Txt(format!("{key}={value}")))
             };
             Meaning::Records(app.labels.iter().map(label).collect())
         }
         // Replicas have IPv6 addresses, but their records do not tell them: the name is there, such an address is not.
         (AAAA, ..) => Meaning::Records(Vec::new()),
-        _ => records(kind, A, || pods.iter().map(|pod| (REPLICA_TTL_S, Data::A(pod.ip))).collect()),
+        _ => records(kind, A, || {
+            pods.iter().map(|pod| (REPLICA_TTL_S, RecordData::A(pod.ip))).collect()
+        }),
     }
 }
 
@@ -274,11 +278,11 @@ mod tests {
 
     fn ask(name: &str, kind: u16) -> String {
         let labels: Vec<&str> = name.split('.').collect();
-        let shown = |data: &Data| match data {
-            Data::A(ip) => ip.to_string(),
-            Data::Aaaa(ip) => ip.to_string(),
-            Data::Ptr(name) | Data::Txt(name) => name.clone(),
-            Data::Srv { port, target, .. } => format!("{port} {target}"),
+        let shown = |data: &RecordData| match data {
+            RecordData::A(ip) => ip.to_string(),
+            RecordData::Aaaa(ip) => ip.to_string(),
+            RecordData::Ptr(name) | RecordData::Txt(name) => name.clone(),
+            RecordData::Srv { port, target, .. } => format!("{port} {target}"),
         };
         match directory().resolve([10, 1, 0, 9].into(), &labels, kind) {
             Meaning::Records(list) => {
@@ -309,13 +313,13 @@ mod tests {
                 vec![Pod { ip: [10, 1, 0, 2].into(), ..terminating }, pod("0", 3, ready), leaving];
         };
         pods(&mut directory, false);
-        assert_eq!(named(&directory), [Data::A([10, 1, 0, 2].into())]);
+        assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 2].into())]);
         pods(&mut directory, true);
-        assert_eq!(named(&directory), [Data::A([10, 1, 0, 3].into())]);
+        assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
         // Those that run, and not one that is about to leave.
         pods(&mut directory, false);
         directory.apps.get_mut(&("shop".into(), "web".into())).unwrap().pods.remove(0);
-        assert_eq!(named(&directory), [Data::A([10, 1, 0, 3].into())]);
+        assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
     }
 
     #[test]
@@ -325,7 +329,7 @@ mod tests {
         directory.apps.insert(("shop".into(), "the-db".into()), db);
         for name in [&["the_db"][..], &["the-db"], &["the_db", "shop"]] {
             let found = directory.resolve([10, 1, 0, 9].into(), name, A);
-            let address = Data::A([10, 60, 0, 3].into());
+            let address = RecordData::A([10, 60, 0, 3].into());
             assert_eq!(found, Meaning::Records(vec![(ADDRESS_TTL_S, address)]), "{name:?}");
         }
     }

@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
-use super::message::{self, Code, Query, UDP_MAX};
-use super::resolvers::SERVERS_MAX;
+use abi::dns::{self, Query, Rcode, UDP_MAX_BYTES};
+use abi::resolv::SERVERS_MAX;
 
 /// Questions under way; more are refused at once.
 pub(super) const PENDING_MAX: usize = 256;
@@ -193,17 +193,17 @@ impl Forwarder {
         out: &mut Vec<Next>,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(&token) else { return false };
-        if !message::answers(reply, &pending.query) {
+        if !dns::is_reply_to(reply, &pending.query) {
             return false;
         }
-        if message::is_refusal(reply) {
+        if dns::is_refusal(reply) {
             pending.refusal = Some(reply.to_vec());
             self.failed(now_us, (token, resolver), resolvers, out);
             return true;
         }
         let answer = match &pending.search {
             None => reply.to_vec(),
-            Some(_) if message::code(reply) == Some(Code::NoName as u8) => {
+            Some(_) if dns::rcode(reply) == Some(Rcode::NxDomain as u8) => {
                 let id = pending.query.first_chunk().copied().unwrap_or_default();
                 if pending.begin(id) {
                     pending.send(now_us, token, resolvers, out);
@@ -212,7 +212,9 @@ impl Forwarder {
                 pending.failure()
             }
             Some(_) => match Query::parse(&pending.asked) {
-                Ok(query) => query.answer(Code::Ok, &message::addresses(reply), query.room()),
+                Ok(query) => {
+                    query.answer(Rcode::NoError, &dns::addresses(reply), query.udp_limit_bytes())
+                }
                 Err(_) => return false,
             },
         };
@@ -299,11 +301,11 @@ impl Forwarder {
     fn remember(&mut self, now_us: u64, query: &[u8], answer: &[u8], short: bool) {
         let (Some(question), Some(flags)) = (query.get(2..), answer.get(2..8)) else { return };
         let (cut, code) = (flags.first().is_some_and(|f| f & 2 != 0), flags.get(1).map(|f| f & 15));
-        let nothing = code == Some(Code::NoName as u8) || flags.ends_with(&[0, 0]);
-        if cut || answer.len() > UDP_MAX || !matches!(code, Some(0 | 3)) {
+        let nothing = code == Some(Rcode::NxDomain as u8) || flags.ends_with(&[0, 0]);
+        if cut || answer.len() > UDP_MAX_BYTES || !matches!(code, Some(0 | 3)) {
             return;
         }
-        let Some((places, ttl)) = message::lifetimes(answer) else { return };
+        let Some((places, ttl)) = dns::ttl_fields(answer) else { return };
         let ttl = ttl.min(if nothing { KEEP_NOTHING_S_MAX } else { KEEP_S_MAX });
         // Without a record nobody has said how long it is true (RFC 2308, 5); of a short name this node says it.
         if ttl == 0 || places.is_empty() && !short {
@@ -332,7 +334,7 @@ impl Pending {
             Some(domains) => loop {
                 let Some(domain) = domains.pop() else { break None };
                 // One that would be too long is none.
-                if let Some(query) = message::within(&self.asked, &domain) {
+                if let Some(query) = dns::with_domain(&self.asked, &domain) {
                     break Some(query);
                 }
             },
@@ -363,7 +365,7 @@ impl Pending {
     fn failure(&self) -> Vec<u8> {
         match (&self.search, &self.refusal) {
             // The flock has no such name, which is known for sure.
-            (Some(_), _) => refused(&self.asked, Code::NoName),
+            (Some(_), _) => refused(&self.asked, Rcode::NxDomain),
             (None, Some(refusal)) => refusal.clone(),
             (None, None) => failed(&self.asked),
         }
@@ -385,19 +387,19 @@ fn tell(waiting: &[Waiting], answer: &[u8], out: &mut Vec<Next>) {
 
 /// "No resolver has answered", to a question that was understood before.
 pub(super) fn failed(query: &[u8]) -> Vec<u8> {
-    refused(query, Code::Failed)
+    refused(query, Rcode::ServFail)
 }
 
 /// An answer without records, to such a question.
-pub(super) fn refused(query: &[u8], code: Code) -> Vec<u8> {
-    Query::parse(query).map(|query| query.refuse(code)).unwrap_or_default()
+pub(super) fn refused(query: &[u8], code: Rcode) -> Vec<u8> {
+    Query::parse(query).map(|query| query.empty_answer(code)).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::question;
-    use super::super::message::{A, AAAA, Data};
     use super::*;
+    use abi::dns::build_query;
+    use abi::dns::{A, AAAA, RecordData};
 
     const S: u64 = 1_000_000;
 
@@ -408,11 +410,11 @@ mod tests {
     /// What a resolver would say.
     fn reply(query: &[u8], ttl: u32) -> Vec<u8> {
         let parsed = Query::parse(query).unwrap();
-        parsed.answer(Code::Ok, &[(ttl, Data::A([1, 2, 3, 4].into()))], 512)
+        parsed.answer(Rcode::NoError, &[(ttl, RecordData::A([1, 2, 3, 4].into()))], 512)
     }
 
-    fn says(query: &[u8], code: Code) -> Vec<u8> {
-        Query::parse(query).unwrap().refuse(code)
+    fn says(query: &[u8], code: Rcode) -> Vec<u8> {
+        Query::parse(query).unwrap().empty_answer(code)
     }
 
     /// A forwarder with its resolvers, and what it has them asked.
@@ -447,13 +449,13 @@ mod tests {
     #[test]
     fn an_answer_is_remembered_for_its_time_and_ages() {
         let mut rig = Rig(Forwarder::default(), 1);
-        let bytes = question(5, "example.org", A, None);
+        let bytes = build_query(5, "example.org", A, None);
         let (token, resolver, query) = sent(&rig.ask(0, 2, &bytes));
         assert_eq!((resolver, &query[..2]), (0, &[9, 9][..]));
         assert_eq!(rig.answered(1, (token, 0), &reply(&bytes, 60)), None, "another number");
         let told = rig.answered(1, (token, 0), &reply(&query, 60));
         assert_eq!(told, Some(vec![Next::Tell(client(2), reply(&bytes, 60)), Next::Close(token)]));
-        let again = question(6, "example.org", A, None);
+        let again = build_query(6, "example.org", A, None);
         let told = rig.ask(20 * S, 3, &again);
         assert_eq!(told, [Next::Tell(client(3), reply(&again, 41))]);
         sent(&rig.ask(61 * S, 3, &again));
@@ -462,7 +464,7 @@ mod tests {
     #[test]
     fn a_slow_resolver_is_heard_though_others_were_asked_meanwhile() {
         let mut rig = Rig(Forwarder::default(), 2);
-        let bytes = question(5, "slow.example.org", A, None);
+        let bytes = build_query(5, "slow.example.org", A, None);
         let (token, _, query) = sent(&rig.ask(0, 2, &bytes));
         let mut asked = Vec::new();
         while rig.0.next_deadline().unwrap() < 4_700_000 {
@@ -477,7 +479,7 @@ mod tests {
     #[test]
     fn an_answer_after_the_first_failure_reaches_whoever_asks_anew() {
         let mut rig = Rig(Forwarder::default(), 1);
-        let bytes = question(5, "slow.example.org", A, None);
+        let bytes = build_query(5, "slow.example.org", A, None);
         let (token, _, query) = sent(&rig.ask(0, 2, &bytes));
         let told = loop {
             let (now_us, next) = rig.timer();
@@ -485,9 +487,9 @@ mod tests {
                 break (now_us, next);
             }
         };
-        assert_eq!(told, (PATIENCE_US, vec![Next::Tell(client(2), says(&bytes, Code::Failed))]));
+        assert_eq!(told, (PATIENCE_US, vec![Next::Tell(client(2), says(&bytes, Rcode::ServFail))]));
         // The same question, and that of another pod.
-        let again = question(6, "slow.example.org", A, None);
+        let again = build_query(6, "slow.example.org", A, None);
         rig.ask(PATIENCE_US + 1, 2, &bytes);
         assert_eq!(rig.ask(PATIENCE_US + 1, 3, &again), []);
         let told = rig.answered(6 * S, (token, 0), &reply(&query, 60)).unwrap();
@@ -497,9 +499,9 @@ mod tests {
 
     #[test]
     fn a_resolver_that_cannot_answer_sends_to_the_next_at_once() {
-        for code in [Code::Failed, Code::Refused, Code::NotImplemented] {
+        for code in [Rcode::ServFail, Rcode::Refused, Rcode::NotImp] {
             let mut rig = Rig(Forwarder::default(), 2);
-            let bytes = question(5, "example.org", A, None);
+            let bytes = build_query(5, "example.org", A, None);
             let (token, _, query) = sent(&rig.ask(0, 2, &bytes));
             let next = rig.answered(1, (token, 0), &says(&query, code)).unwrap();
             assert_eq!(sent(&next).1, 1, "{code:?}");
@@ -509,16 +511,16 @@ mod tests {
         }
         // That there is no such name is an answer.
         let mut rig = Rig(Forwarder::default(), 2);
-        let bytes = question(5, "example.org", A, None);
+        let bytes = build_query(5, "example.org", A, None);
         let (token, _, query) = sent(&rig.ask(0, 2, &bytes));
-        let told = rig.answered(1, (token, 0), &says(&query, Code::NoName)).unwrap();
-        assert_eq!(told[0], Next::Tell(client(2), says(&bytes, Code::NoName)));
+        let told = rig.answered(1, (token, 0), &says(&query, Rcode::NxDomain)).unwrap();
+        assert_eq!(told[0], Next::Tell(client(2), says(&bytes, Rcode::NxDomain)));
     }
 
     #[test]
     fn a_resolver_that_cannot_be_reached_leaves_the_time_to_one_that_is_slow() {
         let mut rig = Rig(Forwarder::default(), 2);
-        let bytes = question(5, "example.org", A, None);
+        let bytes = build_query(5, "example.org", A, None);
         let (token, _, query) = sent(&rig.ask(0, 2, &bytes));
         assert_eq!(sent(&rig.timer().1).1, 1);
         let mut out = Vec::new();
@@ -531,29 +533,29 @@ mod tests {
     fn a_short_name_is_looked_for_in_the_domains_of_the_host() {
         let domains = ["a.example".to_owned(), "lan".to_owned()];
         let (mut forwarder, mut out) = (Forwarder::default(), Vec::new());
-        let bytes = question(5, "NAS", A, Some(1_232));
+        let bytes = build_query(5, "NAS", A, Some(1_232));
         forwarder.ask(0, (client(2), &bytes), [9, 9], 1, Some(&domains), &mut out);
         let (token, _, query) = sent(&std::mem::take(&mut out));
         assert_eq!(Query::parse(&query).unwrap().name, "nas.a.example");
-        assert!(forwarder.answered(1, (token, 0), &says(&query, Code::NoName), 1, &mut out));
+        assert!(forwarder.answered(1, (token, 0), &says(&query, Rcode::NxDomain), 1, &mut out));
         let (_, _, query) = sent(&std::mem::take(&mut out));
         assert_eq!(Query::parse(&query).unwrap().name, "nas.lan");
         assert!(forwarder.answered(2, (token, 0), &reply(&query, 60), 1, &mut out));
         assert_eq!(out, [Next::Tell(client(2), reply(&bytes, 60)), Next::Close(token)]);
         // Nobody knows it: neither does the flock.
         out.clear();
-        let bytes = question(5, "nobody", AAAA, None);
+        let bytes = build_query(5, "nobody", AAAA, None);
         forwarder.ask(3, (client(2), &bytes), [9, 9], 1, Some(&domains[1..]), &mut out);
         let (token, _, query) = sent(&std::mem::take(&mut out));
-        assert!(forwarder.answered(4, (token, 0), &says(&query, Code::Failed), 1, &mut out));
-        assert_eq!(out[0], Next::Tell(client(2), says(&bytes, Code::NoName)));
+        assert!(forwarder.answered(4, (token, 0), &says(&query, Rcode::ServFail), 1, &mut out));
+        assert_eq!(out[0], Next::Tell(client(2), says(&bytes, Rcode::NxDomain)));
     }
 
     #[test]
     fn neither_questions_nor_answers_pile_up() {
         let mut rig = Rig(Forwarder::default(), 1);
         let ask = |rig: &mut Rig, now_us, n: u16| {
-            let bytes = question(n, &format!("n{n}.example.org"), A, None);
+            let bytes = build_query(n, &format!("n{n}.example.org"), A, None);
             let next = rig.ask(now_us, (n % 3) as u8, &bytes);
             next.iter().filter(|next| matches!(next, Next::Send { .. })).count()
         };
@@ -570,7 +572,7 @@ mod tests {
         rig.0.timer(99 * S, 1, &mut Vec::new());
         assert_eq!(rig.0.next_deadline(), None);
         for n in 0..2_000u16 {
-            let bytes = question(n, &format!("m{n}.example.org"), A, None);
+            let bytes = build_query(n, &format!("m{n}.example.org"), A, None);
             rig.0.remember(0, &bytes, &reply(&bytes, 60 + u32::from(n)), false);
         }
         assert_eq!(rig.0.cache.len(), CACHE_MAX);

@@ -2,10 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use abi::dns::{Query, UDP_MAX_BYTES};
+
 use super::Directory;
 use super::directory::{App, Pod};
 use super::forward::{Client, Forwarder, Next};
-use super::message::{Query, UDP_MAX};
 use super::server::{Answer, answer};
 
 fn directory() -> Directory {
@@ -43,7 +44,7 @@ pub fn names(bytes: &[u8]) {
     let asker = SocketAddr::from(([10, 0, 0, 9], 5_353));
     for whole in [false, true] {
         let Answer::Here(said) = answer(&directory, asker.ip(), question, whole) else { continue };
-        assert!(whole || said.len() <= UDP_MAX, "{} bytes", said.len());
+        assert!(whole || said.len() <= UDP_MAX_BYTES, "{} bytes", said.len());
         assert!(said.get(..2) == question.get(..2), "for somebody else");
         let again = answer(&directory, asker.ip(), &said, whole);
         assert!(matches!(again, Answer::Silence), "two servers would speak for ever");

@@ -5,9 +5,10 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
+use abi::dns::{self, A, RecordData, UDP_MAX_BYTES};
+
 use super::Directory;
 use super::directory::Meaning;
-use super::message::{self, A, Data, UDP_MAX};
 
 /// Longer than the name server waits for resolvers.
 const TIMEOUT: Duration = Duration::from_secs(7);
@@ -21,26 +22,26 @@ pub fn query(
     pod: Ipv4Addr,
     name: &str,
 ) -> io::Result<(&'static str, Vec<Ipv4Addr>)> {
-    if name.len() > 253 || name.split('.').any(|label| !(1..=63).contains(&label.len())) {
+    if !dns::is_name(name) {
         return Err(io::Error::other("it is no DNS name"));
     }
     crate::sys::enter_netns(netns)?;
     let ([a, b, c, _], socket) = (pod.octets(), UdpSocket::bind((pod, 0))?);
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect((Ipv4Addr::new(a, b, c, 1), 53))?;
-    socket.send(&message::question(1, name, A, Some(UDP_MAX as u16)))?;
-    let mut reply = [0; UDP_MAX];
+    socket.send(&dns::build_query(1, name, A, Some(UDP_MAX_BYTES as u16)))?;
+    let mut reply = [0; UDP_MAX_BYTES];
     let length = socket.recv(&mut reply)?;
-    let status = match message::code(&reply[..length]) {
+    let status = match dns::rcode(&reply[..length]) {
         Some(0) => "NOERROR",
         Some(3) => "NXDOMAIN",
         _ => "SERVFAIL",
     };
-    let records = message::addresses(&reply[..length]).into_iter();
+    let records = dns::addresses(&reply[..length]).into_iter();
     Ok((
         status,
         records
-            .filter_map(|(_, data)| if let Data::A(ip) = data { Some(ip) } else { None })
+            .filter_map(|(_, data)| if let RecordData::A(ip) = data { Some(ip) } else { None })
             .collect(),
     ))
 }

@@ -11,14 +11,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use abi::dns::{self, Query, Rcode, RecordData};
+use abi::resolv::{ResolvConf, SERVERS_MAX};
 use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::directory::Meaning;
 use super::forward::{Client, Forwarder, Next, PATIENCE_US, PENDING_MAX, failed, refused};
-use super::message::{self, Code, Data, Query};
-use super::resolvers::{Host, Resolvers, SERVERS_MAX};
+use super::resolvers::HostResolvers;
 use super::{Directory, Shelf};
 use crate::forwarding::{NAMES_PORT, RESOLVER};
 use crate::podnet::{self, PodConfig};
@@ -112,7 +113,7 @@ impl Server {
             start: Instant::now(),
             forwarder: Forwarder::default(),
             sockets: BTreeMap::new(),
-            host: Host::default(),
+            host: HostResolvers::default(),
             connections: Arc::new(AtomicUsize::new(0)),
             random: SystemRandom::new(),
         };
@@ -153,7 +154,7 @@ struct Loop {
     forwarder: Forwarder,
     /// One for each question that is asked outside, and each resolver that was asked: an answer must find its port.
     sockets: BTreeMap<(u64, usize), UdpSocket>,
-    host: Host,
+    host: HostResolvers,
     connections: Arc<AtomicUsize>,
     random: SystemRandom,
 }
@@ -223,7 +224,7 @@ impl Loop {
                 }
                 Answer::Silence => continue,
                 Answer::Short if self.host.get().search.is_empty() => {
-                    self.tell(from, &refused(bytes, Code::NoName));
+                    self.tell(from, &refused(bytes, Rcode::NxDomain));
                     continue;
                 }
                 Answer::Short => true,
@@ -233,7 +234,7 @@ impl Loop {
             let (mut id, now_us, mut next) = ([0; 2], self.now_us(), Vec::new());
             // It cannot fail once the kernel's pool is seeded; then the port is still unknown to others.
             let _ = self.random.fill(&mut id);
-            let Resolvers { servers, search } = self.host.get();
+            let ResolvConf { servers, search, .. } = self.host.get();
             let search = short.then_some(search.as_slice());
             self.forwarder.ask(now_us, (from, bytes), id, servers.len(), search, &mut next);
             self.act(next);
@@ -251,7 +252,7 @@ impl Loop {
             for next in std::mem::take(&mut all) {
                 match next {
                     Next::Tell(to, answer) => {
-                        let failed = message::code(&answer) == Some(Code::Failed as u8);
+                        let failed = dns::rcode(&answer) == Some(Rcode::ServFail as u8);
                         self.stats.failed.fetch_add(u64::from(failed), Relaxed);
                         self.tell(to, &answer);
                     }
@@ -372,26 +373,26 @@ pub(super) fn answer(directory: &Directory, asker: IpAddr, bytes: &[u8], whole: 
         Err(None) => return Answer::Silence,
     };
     let IpAddr::V4(asker) = asker.to_canonical() else {
-        return Answer::Here(query.refuse(Code::Refused));
+        return Answer::Here(query.empty_answer(Rcode::Refused));
     };
     if query.name.is_empty() {
         return Answer::Outside;
     }
     let labels: Vec<&str> = query.name.split('.').collect();
-    let room = if whole { usize::from(u16::MAX) } else { query.room() };
+    let room = if whole { usize::from(u16::MAX) } else { query.udp_limit_bytes() };
     match directory.resolve(asker, &labels, query.kind) {
         Meaning::Records(mut records) => {
             turn(&mut records, bytes);
-            Answer::Here(query.answer(Code::Ok, &records, room))
+            Answer::Here(query.answer(Rcode::NoError, &records, room))
         }
-        Meaning::Nothing => Answer::Here(query.refuse(Code::NoName)),
+        Meaning::Nothing => Answer::Here(query.empty_answer(Rcode::NxDomain)),
         Meaning::Outside => Answer::Outside,
         Meaning::Short => Answer::Short,
     }
 }
 
 /// Most programs take the first address: each question begins the list at another.
-fn turn(records: &mut [(u32, Data)], bytes: &[u8]) {
+fn turn(records: &mut [(u32, RecordData)], bytes: &[u8]) {
     if let (Some([high, low]), 2..) = (bytes.first_chunk::<2>(), records.len()) {
         let by = usize::from(u16::from_be_bytes([*high, *low])) % records.len();
         records.rotate_left(by);
@@ -402,7 +403,7 @@ fn converse(
     mut stream: TcpStream,
     asker: IpAddr,
     shelf: &Shelf,
-    resolvers: &Resolvers,
+    resolvers: &ResolvConf,
 ) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(IDLE))?;
@@ -424,7 +425,7 @@ fn ask_by_tcp(resolvers: &[SocketAddr], query: &[u8]) -> Vec<u8> {
     let mut refusal = None;
     for to in resolvers {
         match ask_one_by_tcp(*to, query) {
-            Ok(reply) if message::is_refusal(&reply) => refusal = Some(reply),
+            Ok(reply) if dns::is_refusal(&reply) => refusal = Some(reply),
             Ok(reply) => return reply,
             Err(_) => {}
         }
@@ -433,17 +434,17 @@ fn ask_by_tcp(resolvers: &[SocketAddr], query: &[u8]) -> Vec<u8> {
 }
 
 /// Looks for a short name in the host's domains.
-fn short_by_tcp(resolvers: &Resolvers, query: &[u8]) -> Vec<u8> {
-    let within = resolvers.search.iter().filter_map(|domain| message::within(query, domain));
+fn short_by_tcp(resolvers: &ResolvConf, query: &[u8]) -> Vec<u8> {
+    let within = resolvers.search.iter().filter_map(|domain| dns::with_domain(query, domain));
     for longer in within {
         let reply = ask_by_tcp(&resolvers.servers, &longer);
-        if message::code(&reply) == Some(Code::Ok as u8)
+        if dns::rcode(&reply) == Some(Rcode::NoError as u8)
             && let Ok(query) = Query::parse(query)
         {
-            return query.answer(Code::Ok, &message::addresses(&reply), usize::from(u16::MAX));
+            return query.answer(Rcode::NoError, &dns::addresses(&reply), usize::from(u16::MAX));
         }
     }
-    refused(query, Code::NoName)
+    refused(query, Rcode::NxDomain)
 }
 
 fn ask_one_by_tcp(to: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -451,7 +452,7 @@ fn ask_one_by_tcp(to: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     stream.set_read_timeout(Some(Duration::from_micros(PATIENCE_US)))?;
     write_message(&mut stream, query)?;
     let reply = read_message(&mut stream)?;
-    if !message::answers(&reply, query) {
+    if !dns::is_reply_to(&reply, query) {
         return Err(ErrorKind::InvalidData.into());
     }
     Ok(reply)

@@ -3,7 +3,10 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 
-use crate::netlink::{attributes, replies};
+use abi::netlink::{
+    self, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, attribute, find_attribute, read_replies,
+};
+
 use crate::sys;
 
 // linux/netfilter/nfnetlink.h, linux/netfilter/nf_tables.h
@@ -20,14 +23,7 @@ pub(super) const NEW_SET: u16 = 9;
 pub(super) const NEW_ELEMENTS: u16 = 12;
 pub(super) const GET_ELEMENTS: u16 = 13;
 const GET_GENERATION: u16 = 16;
-const NESTED: u16 = 0x8000;
 const NFPROTO_INET: u8 = 1;
-
-const REQUEST: u16 = 0x1;
-pub(super) const ACK: u16 = 0x4;
-const DUMP: u16 = 0x300;
-pub(super) const CREATE: u16 = 0x400;
-pub(super) const APPEND: u16 = 0x800;
 
 /// Messages of one transaction: all of it happens, or nothing.
 #[derive(Default)]
@@ -40,38 +36,38 @@ impl Batch {
         self.messages.push(message(what, flags, attributes));
     }
 
-    /// Hands the transaction to the kernel. Its last message has to ask for an acknowledgement ([`ACK`]), which comes after the commit, and
+    /// Hands the transaction to the kernel. Its last message has to ask for an acknowledgement ([`NLM_F_ACK`]), which comes after the commit, and
     /// no other: one for each would not fit the socket's buffer.
     pub(super) fn commit(self) -> io::Result<()> {
-        let edge = |kind| frame(kind, 0, &[0, 0, 0, SUBSYSTEM as u8]);
+        let edge = |kind| netlink::request(kind, 0, 0, &[0, 0, 0, SUBSYSTEM as u8]);
         let bytes = [edge(BATCH_BEGIN), self.messages.concat(), edge(BATCH_END)].concat();
         let mut socket = open()?;
         // One datagram, which has to fit the send buffer.
         let len = libc::c_int::try_from(bytes.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         sys::set_option(&socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, len)?;
         socket.write_all(&bytes)?;
-        replies(&mut socket, 0, |_, _| {})
+        read_replies(&mut socket, 0, |_, _| {})
     }
 }
 
 /// The number of the newest transaction in this network namespace, whoever's.
 pub(crate) fn generation() -> io::Result<u32> {
     let mut found = None;
-    request(GET_GENERATION, ACK, &[], |body| {
-        let id = attributes(body).find(|(kind, _)| *kind == 1);
-        found = id.and_then(|(_, id)| id.first_chunk::<4>()).map(|id| u32::from_be_bytes(*id));
+    request(GET_GENERATION, NLM_F_ACK, &[], |body| {
+        let id = find_attribute(body, 1);
+        found = id.and_then(|id| id.first_chunk::<4>()).map(|id| u32::from_be_bytes(*id));
     })?;
     found.ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// One object.
 pub(super) fn get(what: u16, of: &[Vec<u8>], each: impl FnMut(&[u8])) -> io::Result<()> {
-    request(what, ACK, of, each)
+    request(what, NLM_F_ACK, of, each)
 }
 
 /// All objects of a kind.
 pub(super) fn dump(what: u16, of: &[Vec<u8>], each: impl FnMut(&[u8])) -> io::Result<()> {
-    request(what, DUMP, of, each)
+    request(what, NLM_F_DUMP, of, each)
 }
 
 /// Each reply's attributes are given to `each`.
@@ -79,7 +75,7 @@ fn request(what: u16, flags: u16, of: &[Vec<u8>], mut each: impl FnMut(&[u8])) -
     let mut socket = open()?;
     socket.write_all(&message(what, flags, of))?;
     // Behind the address family and the version comes the generation, which is no part of an object.
-    replies(&mut socket, 0, |_, body| each(body.get(4..).unwrap_or_default()))
+    read_replies(&mut socket, 0, |_, body| each(body.get(4..).unwrap_or_default()))
 }
 
 fn open() -> io::Result<File> {
@@ -92,30 +88,11 @@ fn open() -> io::Result<File> {
 fn message(what: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     let mut body = vec![NFPROTO_INET, 0, 0, 0];
     attributes.iter().for_each(|a| body.extend_from_slice(a));
-    frame(SUBSYSTEM << 8 | what, flags, &body)
-}
-
-fn frame(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
-    // The largest has ELEMENTS_MAX elements: some tens of kilobytes.
-    let mut out = ((16 + body.len()) as u32).to_ne_bytes().to_vec();
-    out.extend_from_slice(&kind.to_ne_bytes());
-    out.extend_from_slice(&(REQUEST | flags).to_ne_bytes());
-    out.extend_from_slice(&[0; 8]);
-    out.extend_from_slice(body);
-    out
-}
-
-pub(super) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    // As above.
-    let mut out = ((4 + value.len()) as u16).to_ne_bytes().to_vec();
-    out.extend_from_slice(&kind.to_ne_bytes());
-    out.extend_from_slice(value);
-    out.resize(out.len().next_multiple_of(4), 0);
-    out
+    netlink::request(SUBSYSTEM << 8 | what, flags, 0, &body)
 }
 
 pub(super) fn nested(kind: u16, inner: &[Vec<u8>]) -> Vec<u8> {
-    attribute(kind | NESTED, &inner.concat())
+    attribute(kind | NLA_F_NESTED, &inner.concat())
 }
 
 pub(super) fn text(text: &str) -> Vec<u8> {

@@ -2,8 +2,10 @@
 
 use std::net::Ipv4Addr;
 
+use abi::netlink::attribute;
+
 use super::PortMapping;
-use super::message::{attribute, nested, number, text, value};
+use super::message::{nested, number, text, value};
 use crate::podnet::HOST_INTERFACE;
 
 pub(super) const NFPROTO_IPV4: u8 = 2;

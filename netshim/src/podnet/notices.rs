@@ -5,10 +5,10 @@ use std::io::{ErrorKind, Read as _};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
+use abi::netlink::{find_attribute, messages};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::netlink::{attributes, split_message};
 use crate::sys;
 
 /// NFNLGRP_NFTABLES of linux/netfilter/nfnetlink.h.
@@ -71,17 +71,10 @@ impl Notices {
     }
 }
 
-fn committer(mut notices: &[u8]) -> Option<String> {
+fn committer(notices: &[u8]) -> Option<String> {
     let mut by = None;
-    while let Some((kind, _, body, rest)) = split_message(notices) {
-        notices = rest;
-        if kind != COMMITTED {
-            continue;
-        }
-        let of = |wanted| {
-            let mut all = attributes(body.get(4..).unwrap_or_default());
-            all.find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
-        };
+    for message in messages(notices).filter(|message| message.kind == COMMITTED) {
+        let of = |kind| find_attribute(message.body.get(4..)?, kind);
         let pid = of(2).and_then(|pid| pid.first_chunk::<4>()).map(|pid| u32::from_be_bytes(*pid));
         let name =
             of(3).map(|name| String::from_utf8_lossy(name).trim_end_matches('\0').to_owned());

@@ -219,7 +219,7 @@ fn stop(from: &spec::Stop, of_image: &str) -> Result<Stop, String> {
 
 /// `TERM`, `SIGTERM`, `SIGRTMIN+3` or `15`.
 pub fn signal_number(text: &str) -> Result<i32, String> {
-    containers::pod::signal_number(text).ok_or_else(|| format!("no signal named {text}"))
+    abi::signal::number(text).ok_or_else(|| format!("no signal named {text}"))
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use rustix::io::Errno;
 use super::Step;
 use super::mounts::{RESOLVE, openat2};
 use super::plan::LaunchErrorContext;
-use crate::pod::RLIMIT_NAMES;
 
 /// Most bytes of a program that are looked at.
 const HEAD_BYTES: usize = 4096;
@@ -34,8 +33,7 @@ pub(super) fn text(plan: &LaunchErrorContext, step: Step, index: usize, errno: E
         Step::Rlimit => {
             let limit = plan.rlimits.get(index).map(|(resource, _, hard)| (*resource, *hard));
             let (resource, hard) = limit.unwrap_or_default();
-            let name =
-                usize::try_from(resource).ok().and_then(|n| RLIMIT_NAMES.get(n)).unwrap_or(&"");
+            let name = abi::rlimit::name(resource).unwrap_or_default();
             let hard = if hard == u64::MAX { "unlimited".to_owned() } else { hard.to_string() };
             let hint = match errno {
                 Errno::PERM => "; the node's agent may not raise it: it lacks CAP_SYS_RESOURCE",

@@ -180,25 +180,3 @@ proptest::proptest! {
         let _ = PodSpec::decode(&versioned);
     }
 }
-
-#[test]
-fn signals_have_names_numbers_and_real_time_ones_a_distance() {
-    for (text, number) in [
-        ("TERM", 15),
-        ("SIGQUIT", 3),
-        ("sigwinch", 28),
-        ("37", 37),
-        ("SIGRTMIN", 34),
-        ("SIGRTMIN+3", 37),
-        ("RTMAX-14", 50),
-        ("RTMAX", 64),
-    ] {
-        assert_eq!(signal_number(text), Some(number), "{text}");
-    }
-    for bad in [
-        "", "SIG", "NOPE", "0", "65", "+5", "RTMIN+31", "RTMIN-1", "RTMAX+1", "RTMIN+", "RTMIN*2",
-        "SIG15",
-    ] {
-        assert_eq!(signal_number(bad), None, "{bad}");
-    }
-}

@@ -162,11 +162,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// crc32c of all but the sum itself, neither seeded with zero nor inverted at the end (`ext4_superblock_csum`).
+/// The superblock checksum covers everything before the checksum field (`ext4_superblock_csum`).
 fn checksum(block: &[u8]) -> u32 {
-    block.get(..AT_CHECKSUM).unwrap_or_default().iter().fold(!0, |sum, byte| {
-        (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
-            if sum & 1 == 0 { sum >> 1 } else { sum >> 1 ^ 0x82F6_3B78 }
-        })
-    })
+    abi::crc32c(block.get(..AT_CHECKSUM).unwrap_or_default())
 }

@@ -3,7 +3,7 @@
 use super::super::{
     cmdline::{Device, parse_mac},
     console::say,
-    netlink::{Listener, Message, request},
+    netlink::{Listener, request},
 };
 use rustix::fd::BorrowedFd;
 use std::{
@@ -104,7 +104,9 @@ impl Watch {
             match self.known.insert(link.index, link.carrier) {
                 None => {
                     autoconfigure(&link.name);
-                    if let Err(e) = request("link up", &link.name, Message::link_up(link.index)) {
+                    if let Err(e) = request("link up", &link.name, |rt| {
+                        rt.link_up(link.index, Default::default())
+                    }) {
                         say!("net: {e}");
                     }
                 }

@@ -3,7 +3,7 @@
 use super::super::{
     console::say,
     dhcp::{Change, Client, Lease, Wire},
-    netlink::{Message, request},
+    netlink::request,
     sys,
 };
 use super::{LISTEN_US, LOOK_US, links::Link, via};
@@ -76,11 +76,13 @@ impl Nic {
         let (link, old) = (&self.link, self.lease.as_ref());
         let Lease { address, prefix, .. } = lease;
         if let Some(old) = old.filter(|old| (old.address, old.prefix) != (address, prefix)) {
-            let gone = Message::no_address(link.index, old.address, old.prefix);
-            let _ = request("address", &link.name, gone);
+            let _ = request("address", &link.name, |rt| {
+                rt.address_delete(link.index, old.address.into(), old.prefix)
+            });
         }
-        let message = Message::address(link.index, address, prefix, lease.lease_s);
-        if let Err(e) = request("address", &link.name, message) {
+        if let Err(e) = request("address", &link.name, |rt| {
+            rt.lease_add(link.index, address, prefix, lease.lease_s)
+        }) {
             say!("net: {e}");
         }
         if old.is_none_or(|old| old.address != address) {
@@ -97,11 +99,13 @@ impl Nic {
         let Some(old) = self.lease.take() else { return };
         let link = &self.link;
         if let Some(gateway) = old.gateway {
-            let gone = Message::no_default_route(link.index, gateway);
-            let _ = request("default route", &link.name, gone);
+            let _ = request("default route", &link.name, |rt| {
+                rt.default_route_delete(link.index, gateway)
+            });
         }
-        let gone = Message::no_address(link.index, old.address, old.prefix);
-        let _ = request("address", &link.name, gone);
+        let _ = request("address", &link.name, |rt| {
+            rt.address_delete(link.index, old.address.into(), old.prefix)
+        });
         say!("net: {} {why}: address {} removed", link.name, old.address);
     }
 }

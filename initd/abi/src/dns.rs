@@ -1,46 +1,46 @@
-//! DNS messages (RFC 1035, RFC 6891): questions as pods send them, answers, and the times to live of answers that came from outside.
-//! Written here because that is all that is needed of them; each length is checked before it is believed.
+//! DNS messages (RFC 1035, with EDNS of RFC 6891): enough for a small authoritative server, a
+//! caching forwarder and a stub resolver. Every length is checked before use.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub(crate) const A: u16 = 1;
-pub(crate) const PTR: u16 = 12;
-pub(crate) const TXT: u16 = 16;
-pub(crate) const AAAA: u16 = 28;
-pub(crate) const SRV: u16 = 33;
+pub const A: u16 = 1;
+pub const PTR: u16 = 12;
+pub const TXT: u16 = 16;
+pub const AAAA: u16 = 28;
+pub const SRV: u16 = 33;
 const OPT: u16 = 41;
-pub(crate) const ANY: u16 = 255;
+pub const ANY: u16 = 255;
 
 const CLASS_IN: u16 = 1;
 const HEADER: usize = 12;
-/// Bytes of a name (RFC 1035, 2.3.4).
-const NAME_MAX: usize = 255;
-/// What fits one datagram everywhere; who asks for more gets no more.
-pub(crate) const UDP_MAX: usize = 1_232;
-/// What a resolver without EDNS takes.
-const PLAIN_MAX: usize = 512;
-/// Records walked through in one message.
+/// The longest encoded name (RFC 1035, 2.3.4).
+const NAME_MAX_BYTES: usize = 255;
+/// The largest UDP reply, whatever the client offers: it is not fragmented on any path.
+pub const UDP_MAX_BYTES: usize = 1_232;
+/// The largest UDP reply to a client without EDNS.
+const PLAIN_MAX_BYTES: usize = 512;
+/// Records after this many in one message are ignored.
 const RECORDS_MAX: usize = 512;
 
-/// What became of a question.
+/// The response code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
-    Ok = 0,
-    Format = 1,
-    Failed = 2,
-    NoName = 3,
-    NotImplemented = 4,
+pub enum Rcode {
+    NoError = 0,
+    FormErr = 1,
+    ServFail = 2,
+    NxDomain = 3,
+    NotImp = 4,
     Refused = 5,
 }
 
 /// The data of one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Data {
+pub enum RecordData {
     A(Ipv4Addr),
     Aaaa(Ipv6Addr),
     Ptr(String),
     Txt(String),
-    /// With the target's address, which goes along.
+    /// `ip` is the target's address, which is sent in the additional section.
     Srv {
         port: u16,
         target: String,
@@ -48,45 +48,57 @@ pub(crate) enum Data {
     },
 }
 
-/// A question that can be answered.
+impl RecordData {
+    /// The address of an A or AAAA record.
+    #[must_use]
+    pub fn ip(&self) -> Option<IpAddr> {
+        match *self {
+            Self::A(ip) => Some(ip.into()),
+            Self::Aaaa(ip) => Some(ip.into()),
+            _ => None,
+        }
+    }
+}
+
+/// A well-formed query with one question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Query<'a> {
+pub struct Query<'a> {
     id: [u8; 2],
     recursion: bool,
     /// Name, type and class as they were sent.
     question: &'a [u8],
     /// The name in lower case, dots between the labels.
-    pub(crate) name: String,
-    pub(crate) kind: u16,
-    /// Bytes that the asker takes in one datagram, if it has told.
+    pub name: String,
+    pub kind: u16,
+    /// The UDP payload size that the client offers.
     edns: Option<u16>,
 }
 
-/// A message that was refused: what to answer, if anything may be answered.
-pub(crate) type Refused = Option<Vec<u8>>;
+/// The error reply to a malformed query, or `None` if it must be dropped.
+pub type Rejection = Option<Vec<u8>>;
 
 impl<'a> Query<'a> {
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, Refused> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, Rejection> {
         let Some(header) = bytes.first_chunk::<HEADER>() else { return Err(None) };
         let [i0, i1, f0, _, q0, q1, ..] = *header;
         if f0 & 0x80 != 0 {
-            // An answer: to answer it could go on for ever.
+            // Replying to a reply could start an endless loop.
             return Err(None);
         }
         let refuse = |code| Err(Some(header_of([i0, i1], f0 & 1 != 0, code, [0; 4])));
         if f0 & 0x78 != 0 {
-            return refuse(Code::NotImplemented);
+            return refuse(Rcode::NotImp);
         }
         if [q0, q1] != [0, 1] {
-            return refuse(Code::Format);
+            return refuse(Rcode::FormErr);
         }
-        let Some((name, after)) = read_name(bytes) else { return refuse(Code::Format) };
+        let Some((name, after)) = read_name(bytes) else { return refuse(Rcode::FormErr) };
         let Some([t0, t1, c0, c1]) = bytes.get(after..).and_then(|rest| rest.first_chunk()) else {
-            return refuse(Code::Format);
+            return refuse(Rcode::FormErr);
         };
         let class = u16::from_be_bytes([*c0, *c1]);
         if class != CLASS_IN && class != ANY {
-            return refuse(Code::Refused);
+            return refuse(Rcode::Refused);
         }
         let end = after + 4;
         let question = bytes.get(HEADER..end).unwrap_or_default();
@@ -95,18 +107,25 @@ impl<'a> Query<'a> {
         Ok(Self { id: [i0, i1], recursion: f0 & 1 != 0, question, name, kind, edns })
     }
 
-    /// How many bytes an answer by datagram may have.
-    pub(crate) fn room(&self) -> usize {
-        self.edns.map_or(PLAIN_MAX, |size| usize::from(size).clamp(PLAIN_MAX, UDP_MAX))
+    /// The size limit of a UDP reply to this query.
+    pub fn udp_limit_bytes(&self) -> usize {
+        self.edns
+            .map_or(PLAIN_MAX_BYTES, |size| usize::from(size).clamp(PLAIN_MAX_BYTES, UDP_MAX_BYTES))
     }
 
     /// An answer without records.
-    pub(crate) fn refuse(&self, code: Code) -> Vec<u8> {
-        self.answer(code, &[], PLAIN_MAX)
+    pub fn empty_answer(&self, code: Rcode) -> Vec<u8> {
+        self.answer(code, &[], PLAIN_MAX_BYTES)
     }
 
-    /// The answer, of at most `room` bytes; if that is too little it says so, and who asks comes again by TCP.
-    pub(crate) fn answer(&self, code: Code, records: &[(u32, Data)], room: usize) -> Vec<u8> {
+    /// Builds a reply from TTLs and records. If they exceed `limit_bytes`, it is marked as
+    /// truncated and the client retries over TCP.
+    pub fn answer(
+        &self,
+        code: Rcode,
+        records: &[(u32, RecordData)],
+        limit_bytes: usize,
+    ) -> Vec<u8> {
         let mut out = vec![0; HEADER];
         out.extend_from_slice(self.question);
         let tail = if self.edns.is_some() { 11 } else { 0 };
@@ -116,7 +135,7 @@ impl<'a> Query<'a> {
             // The question's name begins right behind the header.
             out.extend_from_slice(&[0xc0, HEADER as u8]);
             record(&mut out, *ttl, data);
-            if out.len() + tail > room {
+            if out.len() + tail > limit_bytes {
                 out.truncate(before);
                 cut = true;
                 break;
@@ -124,19 +143,19 @@ impl<'a> Query<'a> {
             answers += 1;
         }
         for (ttl, data) in records.iter().filter(|_| !cut) {
-            let Data::Srv { target, ip, .. } = data else { continue };
+            let RecordData::Srv { target, ip, .. } = data else { continue };
             let before = out.len();
             write_name(&mut out, target);
-            record(&mut out, *ttl, &Data::A(*ip));
-            if out.len() + tail > room {
-                // Who wants them asks for them.
+            record(&mut out, *ttl, &RecordData::A(*ip));
+            if out.len() + tail > limit_bytes {
+                // Additional records are optional, so this is not a truncation.
                 out.truncate(before);
                 break;
             }
             extra += 1;
         }
         if self.edns.is_some() {
-            let [s0, s1] = (UDP_MAX as u16).to_be_bytes();
+            let [s0, s1] = (UDP_MAX_BYTES as u16).to_be_bytes();
             out.extend_from_slice(&[0, 0, OPT as u8, s0, s1, 0, 0, 0, 0, 0, 0]);
             extra += 1;
         }
@@ -153,19 +172,19 @@ impl<'a> Query<'a> {
 }
 
 /// A header without a question: an authoritative answer, recursion available.
-fn header_of(id: [u8; 2], recursion: bool, code: Code, [a0, a1, e0, e1]: [u8; 4]) -> Vec<u8> {
+fn header_of(id: [u8; 2], recursion: bool, code: Rcode, [a0, a1, e0, e1]: [u8; 4]) -> Vec<u8> {
     let flags = [0x84 | u8::from(recursion), 0x80 | code as u8];
     vec![id[0], id[1], flags[0], flags[1], 0, 0, a0, a1, 0, 0, e0, e1]
 }
 
-/// Type, class, time to live and data.
-fn record(out: &mut Vec<u8>, ttl: u32, data: &Data) {
+/// Appends a record's type, class, TTL and data.
+fn record(out: &mut Vec<u8>, ttl: u32, data: &RecordData) {
     let kind = match data {
-        Data::A(_) => A,
-        Data::Aaaa(_) => AAAA,
-        Data::Ptr(_) => PTR,
-        Data::Txt(_) => TXT,
-        Data::Srv { .. } => SRV,
+        RecordData::A(_) => A,
+        RecordData::Aaaa(_) => AAAA,
+        RecordData::Ptr(_) => PTR,
+        RecordData::Txt(_) => TXT,
+        RecordData::Srv { .. } => SRV,
     };
     out.extend_from_slice(&kind.to_be_bytes());
     out.extend_from_slice(&CLASS_IN.to_be_bytes());
@@ -173,16 +192,16 @@ fn record(out: &mut Vec<u8>, ttl: u32, data: &Data) {
     let at = out.len();
     out.extend_from_slice(&[0, 0]);
     match data {
-        Data::A(ip) => out.extend_from_slice(&ip.octets()),
-        Data::Aaaa(ip) => out.extend_from_slice(&ip.octets()),
-        Data::Ptr(name) => write_name(out, name),
-        Data::Txt(text) => {
+        RecordData::A(ip) => out.extend_from_slice(&ip.octets()),
+        RecordData::Aaaa(ip) => out.extend_from_slice(&ip.octets()),
+        RecordData::Ptr(name) => write_name(out, name),
+        RecordData::Txt(text) => {
             // Labels have at most 63 bytes on each side of the `=`.
             let text = text.as_bytes().get(..255).unwrap_or(text.as_bytes());
             out.push(text.len() as u8);
             out.extend_from_slice(text);
         }
-        Data::Srv { port, target, .. } => {
+        RecordData::Srv { port, target, .. } => {
             out.extend_from_slice(&[0, 0, 0, 0]);
             out.extend_from_slice(&port.to_be_bytes());
             write_name(out, target);
@@ -195,7 +214,7 @@ fn record(out: &mut Vec<u8>, ttl: u32, data: &Data) {
     }
 }
 
-/// Names of the flock: each label has at most 63 bytes.
+/// Labels longer than 63 bytes are cut; see [`is_name`].
 fn write_name(out: &mut Vec<u8>, name: &str) {
     for label in name.split('.') {
         let label = label.as_bytes().get(..63).unwrap_or(label.as_bytes());
@@ -205,7 +224,7 @@ fn write_name(out: &mut Vec<u8>, name: &str) {
     out.push(0);
 }
 
-/// The first question's name, and where it ends. Questions are not compressed: nothing is before them.
+/// The first question's name and its end offset. It cannot be compressed, as no name precedes it.
 fn read_name(bytes: &[u8]) -> Option<(String, usize)> {
     let (mut at, mut name) = (HEADER, String::new());
     loop {
@@ -214,14 +233,14 @@ fn read_name(bytes: &[u8]) -> Option<(String, usize)> {
         if len == 0 {
             return Some((name, at));
         }
-        if len > 63 || at + len - HEADER > NAME_MAX {
+        if len > 63 || at + len - HEADER > NAME_MAX_BYTES {
             return None;
         }
         let label = bytes.get(at..at + len)?;
         if !name.is_empty() {
             name.push('.');
         }
-        // A dot inside of a label would make two of one: no name of ours has it, nor any other odd byte.
+        // A dot inside a label would split it. Such bytes are replaced, so that no name matches.
         name.extend(label.iter().map(|b| match b {
             b'.' | 0x80.. | 0..=0x20 => '\u{fffd}',
             b => char::from(b.to_ascii_lowercase()),
@@ -230,7 +249,7 @@ fn read_name(bytes: &[u8]) -> Option<(String, usize)> {
     }
 }
 
-/// The bytes that the asker takes, if the first record behind the question is an OPT record.
+/// The client's UDP payload size, if the first record after the question is an OPT record.
 fn edns(bytes: &[u8], at: usize) -> Option<u16> {
     match bytes.get(at..)?.first_chunk::<5>()? {
         [0, 0, 41, s0, s1] => Some(u16::from_be_bytes([*s0, *s1])),
@@ -238,8 +257,8 @@ fn edns(bytes: &[u8], at: usize) -> Option<u16> {
     }
 }
 
-/// Where in an answer the times to live stand, and the least of them; `None` if it is no whole answer.
-pub(crate) fn lifetimes(message: &[u8]) -> Option<(Vec<usize>, u32)> {
+/// The offsets of a reply's TTL fields and the smallest TTL; `None` if the reply is incomplete.
+pub fn ttl_fields(message: &[u8]) -> Option<(Vec<usize>, u32)> {
     let (mut places, mut least) = (Vec::new(), u32::MAX);
     let end = walk(message, |at, kind, ttl, _| {
         if kind != OPT {
@@ -250,14 +269,20 @@ pub(crate) fn lifetimes(message: &[u8]) -> Option<(Vec<usize>, u32)> {
     (end <= message.len()).then_some((places, least))
 }
 
-/// The addresses in an answer, with their times to live.
-pub(crate) fn addresses(message: &[u8]) -> Vec<(u32, Data)> {
+/// The A and AAAA records of a reply's answer section, with their TTLs. Addresses in the other
+/// sections belong to other names, such as those of name servers.
+pub fn addresses(message: &[u8]) -> Vec<(u32, RecordData)> {
     let mut found = Vec::new();
-    // What comes behind a broken record is lost.
+    let count = message.get(6..).and_then(|rest| rest.first_chunk());
+    let mut answers = 0..count.map_or(0, |count| u16::from_be_bytes(*count));
+    // The records before a malformed one are still usable.
     let _ = walk(message, |_, kind, ttl, data| {
+        if answers.next().is_none() {
+            return;
+        }
         let data = match kind {
-            A => <[u8; 4]>::try_from(data).ok().map(|ip| Data::A(ip.into())),
-            AAAA => <[u8; 16]>::try_from(data).ok().map(|ip| Data::Aaaa(ip.into())),
+            A => <[u8; 4]>::try_from(data).ok().map(|ip| RecordData::A(ip.into())),
+            AAAA => <[u8; 16]>::try_from(data).ok().map(|ip| RecordData::Aaaa(ip.into())),
             _ => None,
         };
         found.extend(data.map(|data| (ttl, data)));
@@ -265,7 +290,8 @@ pub(crate) fn addresses(message: &[u8]) -> Vec<(u32, Data)> {
     found
 }
 
-/// Shows each record of a message: where its time to live stands, its type, that time and its data. Returns where the last one ends.
+/// Calls `each` with the TTL offset, type, TTL and data of every record. Returns the end offset of
+/// the last one.
 fn walk(message: &[u8], mut each: impl FnMut(usize, u16, u32, &[u8])) -> Option<usize> {
     let header = message.first_chunk::<HEADER>()?;
     let count = |at: usize| {
@@ -288,13 +314,14 @@ fn walk(message: &[u8], mut each: impl FnMut(usize, u16, u32, &[u8])) -> Option<
     Some(at)
 }
 
-/// What an answer says of its question: the number of a [`Code`], or of one that this server never gives.
-pub(crate) fn code(message: &[u8]) -> Option<u8> {
+/// A reply's response code, which may be one that [`Rcode`] does not list.
+pub fn rcode(message: &[u8]) -> Option<u8> {
     message.get(3).map(|flags| flags & 15)
 }
 
-/// Whether a resolver could not answer, so that another one may. As libc has it: it failed or refused, or knows nobody who knows.
-pub(crate) fn is_refusal(message: &[u8]) -> bool {
+/// Whether the next server should be tried. As in libc, that is after SERVFAIL, NOTIMP, REFUSED or
+/// an empty reply from a server that is neither authoritative nor recursive.
+pub fn is_refusal(message: &[u8]) -> bool {
     let Some([_, _, f0, f1, _, _, a0, a1, _, _, e0, e1]) = message.first_chunk() else {
         return false;
     };
@@ -306,12 +333,12 @@ pub(crate) fn is_refusal(message: &[u8]) -> bool {
     }
 }
 
-/// The same question for the name in a domain. `None` if that is too long for a name.
-pub(crate) fn within(query: &[u8], domain: &str) -> Option<Vec<u8>> {
+/// The same query with `domain` appended to its name; `None` if the name gets too long.
+pub fn with_domain(query: &[u8], domain: &str) -> Option<Vec<u8>> {
     let (_, end) = read_name(query)?;
     let mut longer = query.get(..end - 1)?.to_vec();
     write_name(&mut longer, domain);
-    let fits = longer.len() - HEADER <= NAME_MAX;
+    let fits = longer.len() - HEADER <= NAME_MAX_BYTES;
     longer.extend_from_slice(query.get(end..)?);
     fits.then_some(longer)
 }
@@ -327,8 +354,8 @@ fn skip_name(message: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// Whether a message answers a question: its number and all of its question.
-pub(crate) fn answers(reply: &[u8], query: &[u8]) -> bool {
+/// Whether `reply` is a response with the id and the question of `query`.
+pub fn is_reply_to(reply: &[u8], query: &[u8]) -> bool {
     let Some((_, end)) = read_name(query) else { return false };
     let question = query.get(HEADER..end + 4);
     let answer = reply.get(2).is_some_and(|flags| flags & 0x80 != 0);
@@ -338,8 +365,15 @@ pub(crate) fn answers(reply: &[u8], query: &[u8]) -> bool {
         && reply.get(HEADER..end + 4).zip(question).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
 }
 
-/// A recursive query.
-pub(crate) fn question(id: u16, name: &str, kind: u16, edns: Option<u16>) -> Vec<u8> {
+/// Whether `name`, without a trailing dot, fits the length limits of a DNS name.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
+    name.len() <= NAME_MAX_BYTES - 2 && name.split('.').all(|label| (1..=63).contains(&label.len()))
+}
+
+/// Builds a recursive query. Check `name` with [`is_name`] first. `edns` is the UDP payload size to
+/// offer.
+pub fn build_query(id: u16, name: &str, kind: u16, edns: Option<u16>) -> Vec<u8> {
     let mut bytes = id.to_be_bytes().to_vec();
     bytes.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(edns.is_some())]);
     write_name(&mut bytes, name);
@@ -353,34 +387,35 @@ pub(crate) fn question(id: u16, name: &str, kind: u16, edns: Option<u16>) -> Vec
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
     #[test]
-    fn many_replicas_are_cut_and_whole_by_tcp() {
-        let records: Vec<_> = (0..200u8).map(|n| (0, Data::A([10, 0, 0, n].into()))).collect();
-        for (edns, most) in [(None, 512), (Some(4_096), UDP_MAX), (Some(9), 512)] {
-            let bytes = question(7, "Web", A, edns);
+    fn large_answers_are_truncated_over_udp_and_complete_over_tcp() {
+        let records: Vec<_> =
+            (0..200u8).map(|n| (0, RecordData::A([10, 0, 0, n].into()))).collect();
+        for (edns, most) in [(None, 512), (Some(4_096), UDP_MAX_BYTES), (Some(9), 512)] {
+            let bytes = build_query(7, "Web", A, edns);
             let query = Query::parse(&bytes).unwrap();
             assert_eq!(query.name, "web");
-            let short = query.answer(Code::Ok, &records, query.room());
+            let short = query.answer(Rcode::NoError, &records, query.udp_limit_bytes());
             assert!(short.len() <= most && short.len() > most - 16, "{}", short.len());
-            assert_eq!(short[2] & 2, 2, "it says that there is more");
-            let (places, _) = lifetimes(&short).unwrap();
+            assert_eq!(short[2] & 2, 2, "the TC bit is set");
+            let (places, _) = ttl_fields(&short).unwrap();
             assert_eq!(places.len(), usize::from(short[7]));
-            let whole = query.answer(Code::Ok, &records, usize::MAX);
+            let whole = query.answer(Rcode::NoError, &records, usize::MAX);
             assert_eq!((whole[2] & 2, whole[7]), (0, 200));
-            assert!(answers(&whole, &bytes));
-            assert!(!answers(&whole, &question(8, "web", A, edns)));
-            assert!(!answers(&whole, &question(7, "web2", A, edns)));
+            assert!(is_reply_to(&whole, &bytes));
+            assert!(!is_reply_to(&whole, &build_query(8, "web", A, edns)));
+            assert!(!is_reply_to(&whole, &build_query(7, "web2", A, edns)));
         }
     }
 
     #[test]
-    fn odd_questions_are_refused_by_their_code_or_not_answered() {
-        let good = question(1, "web", A, None);
+    fn malformed_queries_get_an_error_code_or_are_dropped() {
+        let good = build_query(1, "web", A, None);
         let code = |bytes: &[u8]| match Query::parse(bytes) {
             Ok(_) => panic!("taken"),
             Err(answer) => answer.map(|a| a[3] & 15),
@@ -397,25 +432,45 @@ pub(crate) mod tests {
         assert_eq!(code(&with(12, 0xc0)), Some(1), "a name that points to itself");
         assert_eq!(code(&good[..14]), Some(1));
         assert_eq!(code(&with(good.len() - 1, 3)), Some(5), "chaos");
-        let long = question(1, &["a"; 140].join("."), A, None);
+        let long = build_query(1, &["a"; 140].join("."), A, None);
         assert_eq!(code(&long), Some(1));
+    }
+
+    #[test]
+    fn addresses_follow_aliases_and_skip_the_additional_section() {
+        let mut reply = build_query(7, "reg.example", A, None);
+        (reply[2], reply[7], reply[11]) = (0x81, 2, 1);
+        let address = |last| [1, b'x', 0, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0, 0, last];
+        reply.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 3, 1, b'x', 0]);
+        reply.extend(address(9));
+        assert_eq!(addresses(&reply[..reply.len() - 1]), []);
+        reply.extend(address(53));
+        assert_eq!(addresses(&reply), [(9, RecordData::A([10, 0, 0, 9].into()))]);
+    }
+
+    #[test]
+    fn names_have_bounded_labels_and_length() {
+        assert!(is_name(&["a"; 127].join(".")));
+        for bad in ["", "a..b", "a.", &"a".repeat(64), &["a"; 128].join(".")] {
+            assert!(!is_name(bad), "{bad}");
+        }
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..600), shaped: bool) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600), shaped: bool) {
             let mut bytes = bytes;
             if shaped && bytes.len() > 12 {
                 bytes[2] &= 1;
                 bytes[4..6].copy_from_slice(&[0, 1]);
             }
             if let Ok(query) = Query::parse(&bytes) {
-                prop_assert!(query.refuse(Code::Failed).len() <= PLAIN_MAX);
+                prop_assert!(query.empty_answer(Rcode::ServFail).len() <= PLAIN_MAX_BYTES);
             }
-            if let Some((places, _)) = lifetimes(&bytes) {
+            if let Some((places, _)) = ttl_fields(&bytes) {
                 prop_assert!(places.iter().all(|at| at + 4 <= bytes.len()));
             }
-            answers(&bytes, &bytes);
+            is_reply_to(&bytes, &bytes);
         }
     }
 }

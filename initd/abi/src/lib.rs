@@ -1,0 +1,16 @@
+//! Formats and numbers of Linux and the network that several crates need.
+//!
+//! Every layer may import this crate, so it has no dependencies and no `unsafe` code, and opens no
+//! sockets. Something belongs here only if a kernel header, an RFC or a man page defines it and
+//! at least two crates use it.
+
+mod crc32c;
+pub mod dns;
+pub mod file;
+pub mod netlink;
+pub mod resolv;
+pub mod rlimit;
+pub mod rtnetlink;
+pub mod signal;
+
+pub use crc32c::crc32c;
