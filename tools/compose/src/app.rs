@@ -413,22 +413,6 @@ impl Cx<'_> {
         Ok(image)
     }
 
-    /// A device by the name under which nodes have to grant it.
-    pub(crate) fn device(
-        &mut self,
-        service: &str,
-        at: &At,
-        short: &str,
-        path: &str,
-        table: &mut Table,
-    ) {
-        let said = format!(
-            "nodes have to grant it in node.toml: [grants] devices = {{ {short} = [\"{path}\"] }}"
-        );
-        self.notes.add(Weight::Lacking, &format!("devices: {path}"), service, at, said);
-        table.push("devices", short);
-    }
-
     pub(crate) fn networks(&mut self, service: &str, value: &Node) {
         for (key, network) in value.entries() {
             if let Some(address) =

@@ -83,7 +83,8 @@ fn reservations(
                     said,
                 );
             }
-            "devices" => cx.device(service, &key.at, "gpu", "/dev/nvidia0", table),
+            // `devices::translate` reads it.
+            "devices" => {}
             name => {
                 let said = "see `quelea spec --help devices`";
                 cx.notes.add(

@@ -1,8 +1,10 @@
 //! Kubernetes objects, by the same types and notes as Compose files: workloads become apps, Services their names and open ports, ConfigMaps and
 //! Secrets values. What asks the Kubernetes API is refused by name.
 
+mod autoscaler;
 mod container;
 mod ingress;
+mod placement;
 mod pod;
 mod service;
 
@@ -19,14 +21,13 @@ use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 const OBJECTS_MAX: usize = 2000;
 
 /// Kinds that nothing is lost without.
-const NEEDLESS: [&str; 9] = [
+const NEEDLESS: [&str; 8] = [
     "Namespace",
     "ServiceAccount",
     "PersistentVolume",
     "PersistentVolumeClaim",
     "StorageClass",
     "PodDisruptionBudget",
-    "PriorityClass",
     "LimitRange",
     "ResourceQuota",
 ];
@@ -62,6 +63,22 @@ pub(crate) struct Object<'a> {
 impl Object<'_> {
     fn spec(&self) -> &Node {
         self.node.get("spec").unwrap_or(self.node)
+    }
+
+    /// The pod template of a workload; `None` for other objects.
+    fn template(&self) -> Option<&Node> {
+        match self.kind.as_str() {
+            "Pod" => Some(self.node),
+            "CronJob" => self.spec().at_path("jobTemplate.spec.template"),
+            "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" | "Job" => {
+                self.spec().get("template")
+            }
+            _ => None,
+        }
+    }
+
+    fn pod_labels(&self) -> BTreeMap<String, String> {
+        texts(self.template().and_then(|template| template.at_path("metadata.labels")))
     }
 }
 
@@ -123,13 +140,14 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     cx.gather(&objects);
     let mut apps = Vec::new();
     for object in &objects {
-        if let Some(document) = cx.workload(object)? {
+        if let Some(mut document) = cx.workload(object)? {
+            placement::translate(&mut cx, object, &objects, &mut document);
             apps.push((object, document));
         }
     }
-    cx.scale(&objects, &mut apps);
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
     ingress::ingresses(&mut cx, &objects, &mut apps);
+    autoscaler::autoscalers(&mut cx, &objects, &mut apps);
     let mut done: Vec<App> = Vec::new();
     for (object, document) in &apps {
         let key = Key { name: object.name.clone(), at: object.node.at.clone() };
@@ -184,7 +202,7 @@ impl<'a> Cx<'a> {
         let spec = object.spec();
         let mut document = Document::default();
         document.top.set("app", format!("{}/{}", object.namespace, app::name(&object.name)));
-        let template = match object.kind.as_str() {
+        match object.kind.as_str() {
             "Deployment" | "ReplicaSet" | "StatefulSet" => {
                 if let Some(count) = spec
                     .get("replicas")
@@ -194,16 +212,13 @@ impl<'a> Cx<'a> {
                     document.top.set("replicas", count);
                 }
                 self.strategy(object, spec, &mut document);
-                spec.get("template")
             }
             "DaemonSet" => {
                 document.top.set("kind", "daemon");
-                spec.get("template")
             }
             "Job" => {
                 document.top.set("kind", "job");
                 self.job(spec, &mut document)?;
-                spec.get("template")
             }
             "CronJob" => {
                 document.top.set("kind", "cron");
@@ -212,10 +227,14 @@ impl<'a> Cx<'a> {
                 if let Some(job) = job {
                     self.job(job, &mut document)?;
                 }
-                job.and_then(|job| job.get("template"))
             }
-            "Pod" => Some(object.node),
-            "ConfigMap" | "Secret" | "Service" | "Ingress" | "HorizontalPodAutoscaler" => {
+            "Pod" => {}
+            "ConfigMap"
+            | "Secret"
+            | "Service"
+            | "Ingress"
+            | "HorizontalPodAutoscaler"
+            | "PriorityClass" => {
                 return Ok(None);
             }
             kind => {
@@ -225,8 +244,8 @@ impl<'a> Cx<'a> {
                 }
                 return Ok(None);
             }
-        };
-        let template = template.and_then(|template| template.get("spec"));
+        }
+        let template = object.template().and_then(|template| template.get("spec"));
         let pod = template.ok_or_else(|| {
             Error::at(&object.node.at, format!("{} {} has no pods", object.kind, object.name))
         })?;
@@ -313,32 +332,6 @@ impl<'a> Cx<'a> {
         Ok(())
     }
 
-    /// An autoscaler's least number of pods is what there is.
-    fn scale(&mut self, objects: &[Object<'_>], apps: &mut [(&Object<'_>, Document)]) {
-        for scaler in objects.iter().filter(|object| object.kind == "HorizontalPodAutoscaler") {
-            let spec = scaler.spec();
-            let least = spec
-                .get("minReplicas")
-                .and_then(Node::scalar)
-                .and_then(|text| text.parse::<u64>().ok());
-            let target = spec.get("scaleTargetRef").and_then(|target| target.get("name")?.scalar());
-            let is_target = |(object, _): &&mut (&Object<'_>, Document)| {
-                object.namespace == scaler.namespace && Some(&object.name) == target.as_ref()
-            };
-            if let (Some((_, document)), Some(least)) = (apps.iter_mut().find(is_target), least) {
-                document.top.set("replicas", least);
-            }
-            let said = "the number of pods stays what it is: `quelea scale` changes it";
-            self.notes.add(
-                Weight::Differs,
-                "HorizontalPodAutoscaler",
-                &scaler.name,
-                &scaler.node.at,
-                said,
-            );
-        }
-    }
-
     /// The value of a key of a ConfigMap or a Secret, as text or bytes.
     fn value(&self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<Vec<u8>> {
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
@@ -421,10 +414,6 @@ fn local(text: &str) -> String {
 
 fn is_null(value: &Value) -> bool {
     *value == Value::Null
-}
-
-fn push_condition(document: &mut Document, condition: String) {
-    document.table("place").push("require", Toml::Text(condition));
 }
 
 fn inline(entries: &[(&str, Toml)]) -> Table {

@@ -10,6 +10,7 @@ mod app;
 mod canonical;
 mod depends;
 mod deploy;
+mod devices;
 mod dotenv;
 mod health;
 mod kube;

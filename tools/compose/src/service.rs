@@ -11,7 +11,7 @@ use crate::note::Weight;
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
-use crate::{Error, deploy, dotenv, health, ports};
+use crate::{Error, deploy, devices, dotenv, health, ports};
 
 /// Keys without which nothing is lost, or that stand elsewhere in the spec.
 const NEEDLESS: [&str; 19] = [
@@ -91,6 +91,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     scope.document.publish.extend(cx.routes.of(service));
     mounts(cx, scope, &mut container.table);
     container.env = environment(cx, node)?;
+    devices::translate(&mut cx.notes, service, node, &mut container)?;
     Ok(container)
 }
 
@@ -205,8 +206,9 @@ fn other(
         }
         "cap_add" | "cap_drop" => {}
         "security_opt" => security(cx, service, value, table),
-        "devices" => devices(cx, service, value, table),
-        "gpus" => cx.device(service, &key.at, "gpu", "/dev/nvidia0", table),
+        // `devices::translate` reads these.
+        "devices" | "gpus" => {}
+        "runtime" if matches!(text.as_str(), "nvidia" | "runc") => {}
         "secrets" | "configs" => cx.given(service, name, value, table)?,
         "logging" => logging(cx, service, value, table),
         "extra_hosts" => hosts(cx, service, value, scope.document),
@@ -431,15 +433,6 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
                 cx.notes.add(Weight::Lacking, "security_opt", service, &item.at, said);
             }
         }
-    }
-}
-
-fn devices(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
-    for item in value.items() {
-        let text = item.scalar().or_else(|| item.get("source")?.scalar()).unwrap_or_default();
-        let path = text.split(':').next().unwrap_or_default().to_owned();
-        let short = name(path.trim_start_matches("/dev/"));
-        cx.device(service, &item.at, &short, &path, table);
     }
 }
 

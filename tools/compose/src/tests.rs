@@ -1,6 +1,7 @@
 //! Small files with the keys and traps of real ones. Values are what `docker compose config` makes of them.
 
 mod routes;
+mod scheduling;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -10,10 +10,21 @@ const WIDTH: usize = 110;
 pub(crate) enum Toml {
     Text(String),
     Number(u64),
+    Signed(i64),
     Float(f64),
     Bool(bool),
     List(Vec<Toml>),
     Table(Table),
+}
+
+impl Toml {
+    /// A quantity given in thousandths.
+    pub(crate) fn milli(milli: u64) -> Self {
+        match milli % 1000 {
+            0 => Self::Number(milli / 1000),
+            _ => Self::Float(milli as f64 / 1000.0),
+        }
+    }
 }
 
 /// Keys in the order in which they are written.
@@ -166,6 +177,7 @@ fn shown(value: &Toml) -> String {
     match value {
         Toml::Text(text) => string(text),
         Toml::Number(number) => number.to_string(),
+        Toml::Signed(number) => number.to_string(),
         Toml::Float(number) => format!("{number:?}"),
         Toml::Bool(truth) => truth.to_string(),
         Toml::List(list) => format!("[{}]", list.iter().map(shown).collect::<Vec<_>>().join(", ")),

@@ -97,6 +97,23 @@ impl Node {
         self.entries().iter().find(|(k, _)| k.name == key).map(|(_, node)| node)
     }
 
+    /// The node at a dotted path, such as `metadata.labels`.
+    pub(crate) fn at_path(&self, path: &str) -> Option<&Node> {
+        path.split('.').try_fold(self, Node::get)
+    }
+
+    pub(crate) fn text_at(&self, path: &str) -> Option<String> {
+        self.at_path(path)?.scalar()
+    }
+
+    pub(crate) fn items_at(&self, path: &str) -> &[Node] {
+        self.at_path(path).map(Node::items).unwrap_or_default()
+    }
+
+    pub(crate) fn strings_at(&self, path: &str) -> Vec<String> {
+        self.items_at(path).iter().filter_map(Node::scalar).collect()
+    }
+
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
         match &mut self.value {
             Value::Map(map) => map.iter_mut().find(|(k, _)| k.name == key).map(|(_, node)| node),

@@ -11,7 +11,7 @@ use crate::load::says;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::Node;
-use crate::{Error, ports, values};
+use crate::{Error, devices, ports, values};
 
 pub(super) struct Pod<'a> {
     pub(super) object: &'a Object<'a>,
@@ -196,12 +196,7 @@ fn probe(
 }
 
 fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
-    let cpu = |text: &str| {
-        units::cpu_milli(text).map(|milli| match milli % 1000 {
-            0 => Toml::Number(milli / 1000),
-            _ => Toml::Float(milli as f64 / 1000.0),
-        })
-    };
+    let cpu = |text: &str| units::cpu_milli(text).map(Toml::milli);
     let (requests, limits) = (texts(node.get("requests")), texts(node.get("limits")));
     if let Some(cpus) = requests.get("cpu").and_then(|text| cpu(text)) {
         table.set("cpu", cpus);
@@ -217,7 +212,13 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     if let Some(disk) = limits.get("ephemeral-storage") {
         table.set("disk", disk.clone());
     }
-    for name in limits.keys().filter(|name| name.contains('/')) {
+    for (name, count) in limits.iter().filter(|(name, count)| name.contains('/') && *count != "0") {
+        // A name without a domain is no CDI kind; device plugins use those for device files.
+        if name.split('/').next().is_some_and(|vendor| vendor.contains('.')) {
+            devices::note_counted(&mut cx.notes, name, &pod.object.name, &node.at);
+            table.push("devices", format!("{name}={count}"));
+            continue;
+        }
         let short = app::name(name.rsplit('/').next().unwrap_or_default());
         let said = format!(
             "nodes have to grant it in node.toml: [grants] devices = {{ {short} = [\"/dev/…\"] }}"

@@ -38,17 +38,9 @@ pub(super) fn ingresses(
     }
 }
 
-fn at<'a>(node: &'a Node, path: &str) -> Option<&'a Node> {
-    path.split('.').try_fold(node, |node, key| node.get(key))
-}
-
-fn items<'a>(node: &'a Node, path: &str) -> &'a [Node] {
-    at(node, path).map(Node::items).unwrap_or_default()
-}
-
 /// The first of these fields that is set: they differ between `v1` and `v1beta1`.
 fn text(node: &Node, paths: &[&str]) -> String {
-    paths.iter().find_map(|path| at(node, path)?.scalar()).unwrap_or_default()
+    paths.iter().find_map(|path| node.text_at(path)).unwrap_or_default()
 }
 
 /// Entries of `[[publish]]`, by the index of their app.
@@ -58,7 +50,7 @@ fn routes(
     objects: &[Object<'_>],
     apps: &[(&Object<'_>, Document)],
 ) -> Result<Vec<(usize, Table)>, String> {
-    let (spec, annotations) = (ingress.spec(), texts(at(ingress.node, "metadata.annotations")));
+    let (spec, annotations) = (ingress.spec(), texts(ingress.node.at_path("metadata.annotations")));
     for key in annotations.keys() {
         if !HARMLESS.iter().any(|part| key.contains(part)) {
             return Err(format!("the annotation {key} has no counterpart"));
@@ -78,9 +70,9 @@ fn routes(
         return Err("a default backend has no host name".into());
     }
     let mut routes = Vec::new();
-    for rule in items(spec, "rules") {
+    for rule in spec.items_at("rules") {
         let host = rule.get("host").and_then(Node::scalar).ok_or("a rule has no host name")?;
-        for path in items(rule, "http.paths") {
+        for path in rule.items_at("http.paths") {
             if text(path, &["pathType"]) == "Exact" {
                 return Err("paths are prefixes here, not `Exact`".into());
             }
@@ -102,7 +94,7 @@ fn routes(
                 let [app] = service::selected(service, apps)[..] else { return None };
                 let is_meant =
                     |item: &&Node| text(item, &["port"]) == port || text(item, &["name"]) == port;
-                let item = items(service.spec(), "ports").iter().find(is_meant)?;
+                let item = service.spec().items_at("ports").iter().find(is_meant)?;
                 Some((app, service::target_port(item, &apps[app].1)?))
             });
             let (app, port) = backend
@@ -122,14 +114,14 @@ fn routes(
 fn tls(cx: &mut Cx<'_>, ingress: &Object<'_>, host: &str) -> String {
     let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
     let covers = |entry: &&Node| {
-        let hosts = items(entry, "hosts");
+        let hosts = entry.items_at("hosts");
         hosts.is_empty()
             || hosts
                 .iter()
                 .map(Node::scalar)
                 .any(|name| name.as_deref() == Some(host) || name == wildcard)
     };
-    let Some(entry) = items(ingress.spec(), "tls").iter().find(covers) else {
+    let Some(entry) = ingress.spec().items_at("tls").iter().find(covers) else {
         return "none".into();
     };
     let (namespace, secret) = (ingress.namespace.clone(), text(entry, &["secretName"]));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cx, Object, inline, push_condition, storage, texts};
+use super::{Cx, Object, inline, placement, storage};
 use crate::app;
 use crate::load::says;
 use crate::note::Weight;
@@ -25,20 +25,17 @@ pub(super) enum Source {
 }
 
 /// Keys of a pod without which nothing is lost.
-const NEEDLESS: [&str; 17] = [
+const NEEDLESS: [&str; 14] = [
     "automountServiceAccountToken",
     "dnsPolicy",
     "enableServiceLinks",
     "imagePullSecrets",
-    "priorityClassName",
-    "preemptionPolicy",
     "schedulerName",
     "serviceAccount",
     "serviceAccountName",
     "setHostnameAsFQDN",
     "hostname",
     "subdomain",
-    "tolerations",
     "topologySpreadConstraints",
     "shareProcessNamespace",
     "os",
@@ -84,14 +81,12 @@ pub(super) fn pod(
                     );
                 }
             }
-            "nodeSelector" => selector(value, document),
-            "nodeName" => {
-                push_condition(document, format!("node == {}", value.scalar().unwrap_or_default()))
-            }
+            _ if placement::KEYS.contains(&name) => {}
+            // The counted devices of its containers say the same.
+            "runtimeClassName" if value.scalar().as_deref() == Some("nvidia") => {}
             "activeDeadlineSeconds" => {
                 document.top.set("deadline", format!("{}s", value.scalar().unwrap_or_default()))
             }
-            "affinity" => affinity(cx, object, value, document),
             "hostAliases" => hosts(value, document),
             "hostNetwork" | "hostPID" | "hostIPC" => {
                 if says(spec, name) {
@@ -194,47 +189,6 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
 /// Octal where it begins with a 0, as YAML 1.1 has it, else decimal.
 pub(super) fn mode(node: &Node) -> Option<u32> {
     node.scalar()?.parse().ok().filter(|mode| *mode <= 0o777)
-}
-
-fn selector(node: &Node, document: &mut Document) {
-    for (key, value) in texts(Some(node)) {
-        if key.ends_with("kubernetes.io/os") {
-            continue;
-        }
-        let key = match key.as_str() {
-            "kubernetes.io/arch" | "beta.kubernetes.io/arch" => "arch",
-            "kubernetes.io/hostname" => "node",
-            key => key,
-        };
-        push_condition(document, format!("{key} == {value}"));
-    }
-}
-
-fn affinity(cx: &mut Cx<'_>, object: &Object<'_>, node: &Node, document: &mut Document) {
-    let required = "requiredDuringSchedulingIgnoredDuringExecution";
-    for (key, value) in node.entries() {
-        let Some(terms) = value.get(required) else {
-            // Pods are spread over racks and nodes anyway.
-            cx.needless("affinity: preferred");
-            continue;
-        };
-        let of_host = |term: &Node| {
-            term.get("topologyKey").and_then(Node::scalar).as_deref()
-                == Some("kubernetes.io/hostname")
-        };
-        if key.name == "podAntiAffinity" && terms.items().iter().all(of_host) {
-            document.table("place").set("unique", "host");
-            continue;
-        }
-        let said = "say it by `require`, `spread` and `unique` in [place]";
-        cx.notes.add(
-            Weight::Lacking,
-            &format!("affinity: {}", key.name),
-            &object.name,
-            &key.at,
-            said,
-        );
-    }
 }
 
 fn hosts(node: &Node, document: &mut Document) {

@@ -1,7 +1,5 @@
 //! Services: further names of apps, and ports that nodes open.
 
-use std::collections::BTreeMap;
-
 use super::{Cx, Object, inline, texts};
 use crate::app::{self, checked};
 use crate::note::Weight;
@@ -59,7 +57,7 @@ pub(super) fn services(
 pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -> Vec<usize> {
     let selector = texts(service.spec().get("selector"));
     let is_meant = |object: &Object<'_>| {
-        let labels = labels(object);
+        let labels = object.pod_labels();
         !selector.is_empty()
             && object.namespace == service.namespace
             && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
@@ -71,14 +69,6 @@ pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -
 pub(super) fn target_port(item: &Node, document: &Document) -> Option<u16> {
     let target = item.get("targetPort").or_else(|| item.get("port"))?.scalar()?;
     target.parse().ok().or_else(|| named(document, &target))
-}
-
-/// The labels of an object's pods.
-fn labels(object: &Object<'_>) -> BTreeMap<String, String> {
-    let spec = object.spec();
-    let job = spec.get("jobTemplate").and_then(|template| template.get("spec"));
-    let template = job.unwrap_or(spec).get("template").unwrap_or(object.node);
-    texts(template.get("metadata").and_then(|metadata| metadata.get("labels")))
 }
 
 fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {

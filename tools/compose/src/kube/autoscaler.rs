@@ -1,0 +1,138 @@
+//! HorizontalPodAutoscalers (`autoscaling/v1` and `v2`), as `[scale]` of their targets.
+
+use sched::Spec;
+use sched::spec::{Kind, Role, units};
+
+use super::{Cx, Object, texts};
+use crate::note::Weight;
+use crate::write::{Document, Table, Toml};
+use crate::yaml::Node;
+
+const KIND: &str = "HorizontalPodAutoscaler";
+/// The target of an autoscaler without metrics, in Kubernetes.
+const CPU_PERCENT_DEFAULT: u64 = 80;
+
+/// Runs after Ingress objects are translated: `min = 0` depends on a published host name.
+pub(super) fn autoscalers(
+    cx: &mut Cx<'_>,
+    objects: &[Object<'_>],
+    apps: &mut [(&Object<'_>, Document)],
+) {
+    for autoscaler in objects.iter().filter(|object| object.kind == KIND) {
+        let target = |key| autoscaler.spec().get("scaleTargetRef")?.text_at(key);
+        let is_target = |(object, _): &&mut (&Object<'_>, Document)| {
+            object.namespace == autoscaler.namespace
+                && target("name").is_some_and(|name| name == object.name)
+                && target("kind").is_none_or(|kind| kind == object.kind)
+        };
+        let problems = match apps.iter_mut().find(is_target) {
+            Some((object, document)) => apply(autoscaler.spec(), object, document),
+            None => vec!["its target is in none of the files: add [scale] to that app".into()],
+        };
+        for text in problems {
+            cx.notes.add(Weight::Lacking, KIND, &autoscaler.name, &autoscaler.node.at, text);
+        }
+    }
+}
+
+fn count(node: &Node, path: &str) -> Option<u64> {
+    node.text_at(path)?.parse().ok()
+}
+
+/// Writes `[scale]` and returns what could not be translated.
+fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec<String> {
+    // An invalid document is reported when all apps are checked.
+    let Ok(spec) = Spec::parse(&document.text(), "") else { return Vec::new() };
+    if spec.kind != Kind::Service {
+        return vec!["only services are autoscaled".into()];
+    }
+    let has_host = spec.publish.iter().any(|publish| publish.web.is_some());
+    let min = count(autoscaler, "minReplicas").unwrap_or(1).max(u64::from(!has_host));
+    let max = count(autoscaler, "maxReplicas").unwrap_or(min).max(min).max(1);
+    document.top.set("replicas", u64::from(spec.replicas).clamp(min, max));
+    if spec.has_data() {
+        return vec!["an app with a volume keeps its count: `quelea scale` changes it".into()];
+    }
+    let (mut targets, mut problems) = (Table::default(), Vec::new());
+    let metrics = autoscaler.items_at("metrics");
+    if metrics.is_empty() {
+        let percent = count(autoscaler, "targetCPUUtilizationPercentage");
+        targets.set("cpu", format!("{}%", percent.unwrap_or(CPU_PERCENT_DEFAULT)));
+    }
+    for metric in metrics {
+        match target(metric, object, &spec) {
+            Ok((key, _)) if targets.get(key).is_some() => {
+                problems.push(format!("[scale] has one `{key}`: the first is kept"));
+            }
+            Ok((key, value)) => targets.set(key, value),
+            Err(problem) => problems.push(problem.into()),
+        }
+    }
+    if targets.is_empty() {
+        problems.push("no target is left, so the app keeps its count".into());
+        return problems;
+    }
+    let scale = document.table("scale");
+    *scale = Table::default().with("min", min).with("max", max);
+    scale.0.extend(targets.0);
+    if let Some(seconds) = count(autoscaler, "behavior.scaleDown.stabilizationWindowSeconds") {
+        scale.set("down_after", units::show_duration(seconds.clamp(1, 86_400) * 1000));
+    }
+    problems
+}
+
+/// One entry of `metrics`, as a key of `[scale]` and its value.
+fn target(
+    metric: &Node,
+    object: &Object<'_>,
+    spec: &Spec,
+) -> Result<(&'static str, Toml), &'static str> {
+    const UNKNOWN: &str = "a metric is left out: see `quelea spec --help scale` for the targets";
+    if let Some(pods) = metric.get("pods") {
+        let name = pods.text_at("metric.name").ok_or(UNKNOWN)?;
+        let milli = pods.text_at("target.averageValue").and_then(|text| units::milli(&text));
+        let annotations = texts(object.template().and_then(|t| t.at_path("metadata.annotations")));
+        let port = annotations.get("prometheus.io/port").ok_or(
+            "no annotation prometheus.io/port says where the pods export their metric: \
+             write `metric` in [scale]",
+        )?;
+        let path = annotations.get("prometheus.io/path").map_or("/metrics", String::as_str);
+        let table = Table::default().with("http", format!(":{port}{path}")).with("name", name);
+        return Ok(("metric", table.with("target", Toml::milli(milli.ok_or(UNKNOWN)?)).into()));
+    }
+    let resource = metric.get("resource").ok_or(UNKNOWN)?;
+    let utilization = count(resource, "target.averageUtilization")
+        .or_else(|| count(resource, "targetAverageUtilization"));
+    let average = resource.text_at("target.averageValue");
+    let share = |part: u64, whole: u64| part.saturating_mul(100).div_ceil(whole.max(1));
+    match resource.text_at("name").as_deref() {
+        Some("cpu") => {
+            let milli = average.and_then(|text| units::cpu_milli(&text));
+            let percent = utilization.or_else(|| Some(share(milli?, spec.cpu_milli())));
+            Ok(("cpu", format!("{}%", percent.ok_or(UNKNOWN)?).into()))
+        }
+        Some("memory") => {
+            if spec.containers.iter().any(|c| c.role != Role::Init && c.memory_bytes.is_none()) {
+                return Err("a memory target is a share of the limit: set `limits.memory`");
+            }
+            // Kubernetes' utilization is a share of the request, ours of the limit.
+            let bytes = match utilization {
+                Some(percent) => memory_request_bytes(object).saturating_mul(percent) / 100,
+                None => average.and_then(|text| units::size(&text).ok()).ok_or(UNKNOWN)?,
+            };
+            let percent = share(bytes, spec.memory_bytes()).clamp(1, 100);
+            Ok(("memory", format!("{percent}%").into()))
+        }
+        _ => Err(UNKNOWN),
+    }
+}
+
+/// The sum of the containers' memory requests; a missing request equals the limit.
+fn memory_request_bytes(object: &Object<'_>) -> u64 {
+    let request = |container: &Node| {
+        let text = container.text_at("resources.requests.memory");
+        units::size(&text.or_else(|| container.text_at("resources.limits.memory"))?).ok()
+    };
+    let containers = object.template().map(|t| t.items_at("spec.containers")).unwrap_or_default();
+    containers.iter().filter_map(request).fold(0, u64::saturating_add)
+}

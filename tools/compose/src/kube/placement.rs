@@ -1,0 +1,276 @@
+//! Node selectors, affinity, tolerations and priority of a pod template, as `[place]`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sched::spec::PRIORITY_MAX;
+
+use super::{Cx, Object, texts};
+use crate::app;
+use crate::load::says;
+use crate::note::Weight;
+use crate::write::{Document, Table, Toml};
+use crate::yaml::Node;
+
+/// The keys of a pod that this module reads.
+pub(super) const KEYS: [&str; 7] = [
+    "affinity",
+    "nodeName",
+    "nodeSelector",
+    "preemptionPolicy",
+    "priority",
+    "priorityClassName",
+    "tolerations",
+];
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Priorities up to this magnitude keep their value.
+const PRIORITY_EXACT_MAX: i64 = 100;
+
+/// One workload among the objects of a translation.
+struct Workload<'a> {
+    object: &'a Object<'a>,
+    pod: &'a Node,
+    objects: &'a [Object<'a>],
+}
+
+pub(super) fn translate(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    objects: &[Object<'_>],
+    document: &mut Document,
+) {
+    let Some(pod) = object.template().and_then(|template| template.get("spec")) else { return };
+    let (workload, place) = (Workload { object, pod, objects }, document.table("place"));
+    for (key, value) in texts(pod.get("nodeSelector")) {
+        if let Some(label) = node_label(&key) {
+            place.push("require", format!("{label} == {value}"));
+        }
+    }
+    if let Some(node) = pod.text_at("nodeName") {
+        place.push("require", format!("node == {node}"));
+    }
+    for (key, value) in pod.get("affinity").map(Node::entries).unwrap_or_default() {
+        if value.entries().iter().any(|(key, _)| key.name != REQUIRED) {
+            // Pods are spread over racks and nodes anyway.
+            cx.needless("affinity: preferred");
+        }
+        let Some(required) = value.get(REQUIRED) else { continue };
+        let mut pod_affinity = |key| {
+            let terms = required.items().iter();
+            terms.filter_map(|term| workload.affinity(cx, key, term, place).err()).collect()
+        };
+        let problems: Vec<&str> = match key.name.as_str() {
+            "podAffinity" => pod_affinity("with"),
+            "podAntiAffinity" => pod_affinity("apart"),
+            _ => node_affinity(required, place).err().into_iter().collect(),
+        };
+        for problem in problems {
+            let name = format!("affinity: {}", key.name);
+            cx.notes.add(Weight::Lacking, &name, &object.name, &key.at, problem);
+        }
+    }
+    tolerations(cx, pod, place);
+    workload.priority(cx, place);
+}
+
+/// The name that a well-known node label has here. `None`: every node satisfies it.
+fn node_label(key: &str) -> Option<&str> {
+    match key {
+        "kubernetes.io/os" | "beta.kubernetes.io/os" => None,
+        "kubernetes.io/arch" | "beta.kubernetes.io/arch" => Some("arch"),
+        HOSTNAME => Some("node"),
+        key => Some(key),
+    }
+}
+
+fn node_affinity(required: &Node, place: &mut Table) -> Result<(), &'static str> {
+    const HELP: &str =
+        "only one term of label expressions is translated: write `require` in [place]";
+    let [term] = required.items_at("nodeSelectorTerms") else { return Err(HELP) };
+    for expression in term.items_at("matchExpressions") {
+        let key = expression.text_at("key").unwrap_or_default();
+        let Some(label) = node_label(&key) else { continue };
+        let values = expression.strings_at("values");
+        let each = |sign: &str| values.iter().map(|v| format!("{label} {sign} {v}")).collect();
+        let conditions: Vec<String> = match expression.text_at("operator").as_deref() {
+            Some("In") => vec![one_of(label, values.iter().map(String::as_str))],
+            Some("NotIn") => each("!="),
+            Some("Gt") => each(">"),
+            Some("Lt") => each("<"),
+            Some("Exists") => vec![label.to_owned()],
+            Some("DoesNotExist") => vec![format!("!{label}")],
+            _ => return Err(HELP),
+        };
+        conditions.into_iter().for_each(|condition| place.push("require", condition));
+    }
+    if term.items_at("matchFields").is_empty() { Ok(()) } else { Err(HELP) }
+}
+
+fn one_of<'a>(label: &str, values: impl IntoIterator<Item = &'a str>) -> String {
+    match values.into_iter().collect::<Vec<_>>().as_slice() {
+        [value] => format!("{label} == {value}"),
+        values => format!("{label} in [{}]", values.join(", ")),
+    }
+}
+
+/// Whether a Kubernetes label selector matches these labels.
+fn matches(selector: &Node, labels: &BTreeMap<String, String>) -> bool {
+    let holds = |expression: &Node| {
+        let value = expression.text_at("key").and_then(|key| labels.get(&key));
+        let is_listed = value.is_some_and(|value| expression.strings_at("values").contains(value));
+        match expression.text_at("operator").as_deref() {
+            Some("In") => is_listed,
+            Some("NotIn") => !is_listed,
+            Some("Exists") => value.is_some(),
+            Some("DoesNotExist") => value.is_none(),
+            _ => false,
+        }
+    };
+    texts(selector.get("matchLabels")).iter().all(|(key, value)| labels.get(key) == Some(value))
+        && selector.items_at("matchExpressions").iter().all(holds)
+}
+
+fn tolerations(cx: &mut Cx<'_>, pod: &Node, place: &mut Table) {
+    let mut entries = BTreeSet::new();
+    for toleration in pod.items_at("tolerations") {
+        let text = |key| toleration.text_at(key).filter(|text| !text.is_empty());
+        match (text("key"), text("value")) {
+            // Kubernetes sets these taints itself; no node here has them.
+            (Some(key), _) if key.contains(".kubernetes.io/") => cx.needless("tolerations"),
+            (Some(key), Some(value)) => drop(entries.insert(format!("{key}={value}"))),
+            (key, _) => drop(entries.insert(key.unwrap_or_else(|| "*".into()))),
+        }
+    }
+    entries.into_iter().for_each(|entry| place.push("tolerate", entry));
+}
+
+/// Maps a Kubernetes priority (up to 2 × 10⁹) into the range of a spec. The mapping is fixed and
+/// never inverts an order, so files that are translated apart agree.
+fn scaled_priority(value: i64) -> i64 {
+    if value.unsigned_abs() <= PRIORITY_EXACT_MAX.unsigned_abs() {
+        return value;
+    }
+    let decades = (value.unsigned_abs() as f64 / PRIORITY_EXACT_MAX as f64).log10();
+    let magnitude = PRIORITY_EXACT_MAX + (decades * 100.0).ceil() as i64;
+    value.signum() * magnitude.min(i64::from(PRIORITY_MAX))
+}
+
+impl Workload<'_> {
+    /// One required term. Pod labels are not translated, so the entry names the matching apps.
+    fn affinity(
+        &self,
+        cx: &mut Cx<'_>,
+        key: &str,
+        term: &Node,
+        place: &mut Table,
+    ) -> Result<(), &'static str> {
+        let selected = self.selected(term)?;
+        let topology = term.text_at("topologyKey").unwrap_or_else(|| HOSTNAME.into());
+        let is_self = matches!(selected[..], [only] if std::ptr::eq(only.node, self.object.node));
+        let is_unique = key == "apart" && is_self && topology == HOSTNAME;
+        match (self.object.kind == "DaemonSet", is_unique) {
+            (true, true) => return Ok(()),
+            (true, false) => return Err("a daemon runs on every node that `require` admits"),
+            (false, true) => {
+                place.set("unique", "host");
+                return Ok(());
+            }
+            (false, false) => {}
+        }
+        let names: BTreeSet<String> = selected.iter().map(|o| app::name(&o.name)).collect();
+        let namespaces: BTreeSet<&str> = selected.iter().map(|o| o.namespace.as_str()).collect();
+        let is_local = namespaces.iter().all(|namespace| *namespace == self.object.namespace);
+        let by_name = one_of("app", names.iter().map(String::as_str));
+        let apps = match names.first() {
+            Some(name) if is_local && names.len() == 1 => name.clone(),
+            _ if is_local => by_name,
+            _ => format!("{by_name} and {}", one_of("namespace", namespaces)),
+        };
+        if topology == HOSTNAME {
+            place.push(key, apps);
+        } else {
+            let text = format!("nodes need the label `{topology}`: [labels] in node.toml");
+            cx.notes.add(Weight::Lacking, "topologyKey", &self.object.name, &term.at, text);
+            place.push(key, Table::default().with("apps", apps).with("by", topology));
+        }
+        Ok(())
+    }
+
+    /// The workloads whose pods a term selects; at least one.
+    fn selected(&self, term: &Node) -> Result<Vec<&Object<'_>>, &'static str> {
+        let namespaces = term.strings_at("namespaces");
+        let any_namespace = match term.get("namespaceSelector").filter(|node| !node.is_null()) {
+            Some(selector) if !selector.entries().is_empty() => {
+                return Err("namespaces have no labels: name them in `with` or `apart` in [place]");
+            }
+            selector => selector.is_some(),
+        };
+        let is_selected = |object: &&Object<'_>| {
+            let in_scope = any_namespace
+                || namespaces.contains(&object.namespace)
+                || namespaces.is_empty() && object.namespace == self.object.namespace;
+            in_scope
+                && object.template().is_some()
+                && term.get("labelSelector").is_some_and(|s| matches(s, &object.pod_labels()))
+        };
+        let selected: Vec<&Object<'_>> = self.objects.iter().filter(is_selected).collect();
+        if selected.is_empty() {
+            return Err("it selects no pods of these files: write `with` or `apart` in [place]");
+        }
+        Ok(selected)
+    }
+
+    fn priority(&self, cx: &mut Cx<'_>, place: &mut Table) {
+        let (name, at) = (self.pod.text_at("priorityClassName"), &self.pod.at);
+        let name = name.filter(|name| !name.is_empty());
+        let mut classes = self.objects.iter().filter(|object| object.kind == "PriorityClass");
+        let class = match &name {
+            Some(name) => classes.find(|class| class.name == *name),
+            None => classes.find(|class| says(class.node, "globalDefault")),
+        };
+        let value = self.pod.text_at("priority").or_else(|| class?.node.text_at("value"));
+        let mut note = |weight, key, text: String| {
+            cx.notes.add(weight, key, &self.object.name, at, text);
+        };
+        let priority = match (name.as_deref(), value.and_then(|text| text.parse::<i64>().ok())) {
+            (Some("system-node-critical"), _) => i64::from(PRIORITY_MAX),
+            (Some("system-cluster-critical"), _) => i64::from(PRIORITY_MAX) - 1,
+            (_, Some(value)) => {
+                let scaled = scaled_priority(value);
+                if scaled != value {
+                    let text = format!("{value} becomes {scaled}: priorities here end at ±1000");
+                    note(Weight::Differs, "priority", text);
+                }
+                scaled
+            }
+            (Some(name), None) => {
+                let text = format!("`{name}` is in none of the files: write `priority` in [place]");
+                return note(Weight::Lacking, "priorityClassName", text);
+            }
+            (None, None) => 0,
+        };
+        let policy = self.pod.text_at("preemptionPolicy");
+        let policy = policy.or_else(|| class?.node.text_at("preemptionPolicy"));
+        if priority > 0 && policy.as_deref() == Some("Never") {
+            let text = "a pod may always preempt those of a lower priority";
+            note(Weight::Differs, "preemptionPolicy", text.into());
+        }
+        if priority != 0 {
+            place.set("priority", Toml::Signed(priority));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::scaled_priority;
+
+    #[test]
+    fn priorities_keep_their_order_and_fit_the_range() {
+        let values = [i64::MIN, -1000, -10, 0, 100, 101, 1000, 1_000_000, 1_000_000_000, i64::MAX];
+        assert_eq!(
+            values.map(scaled_priority),
+            [-1000, -200, -10, 0, 100, 101, 200, 500, 800, 1000]
+        );
+    }
+}
