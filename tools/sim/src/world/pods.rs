@@ -25,7 +25,7 @@ impl World {
         if let Err(wrong) = check::machine(&m.name, &m.record, &m.kernel) {
             self.violate(wrong);
         }
-        // Who coordinates there and was stolen may offer a slot once: see the table in ARCHITECTURE.md. What it said may be on its
+        // Who coordinates there and was stolen may offer a slot once: see the table in docs/security.md. What it said may be on its
         // way for a while, or wait for a machine that stands still.
         let offered = self.stolen_us > 0 && self.now <= self.stolen_us + KNOWN_US;
         if !daemon && !offered && self.in_minority(node) {
