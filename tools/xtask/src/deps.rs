@@ -1,12 +1,14 @@
-//! What we ship is built on crates of crates.io with licences that we can ship. Crates that only tests use are not asked.
+//! Checks the dependency graph: the workspace is layered (see `layers`), and every shipped crate
+//! comes from crates.io with a permitted licence. Crates used only by tests may have any licence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
+use crate::layers::{self, Import};
 use crate::run;
 
 /// Licences that we can ship.
@@ -20,13 +22,14 @@ const LICENCES: &[&str] = &[
     "Zlib",
     "Unicode-3.0",
 ];
-/// Where crates come from.
+/// The only permitted source.
 const SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 #[derive(Deserialize)]
 struct Metadata {
     packages: Vec<Package>,
     workspace_members: Vec<String>,
+    workspace_root: PathBuf,
     resolve: Resolve,
 }
 
@@ -35,10 +38,17 @@ struct Package {
     id: String,
     name: String,
     version: String,
-    /// None: a crate of ours.
+    /// `None` for a workspace crate.
     source: Option<String>,
     license: Option<String>,
     manifest_path: PathBuf,
+    /// As declared in the manifest: of all kinds, targets and features.
+    dependencies: Vec<ManifestDependency>,
+}
+
+#[derive(Deserialize)]
+struct ManifestDependency {
+    path: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -69,7 +79,7 @@ fn metadata() -> Result<Metadata> {
     Ok(serde_json::from_str(&run::output(&mut run::cargo(&args))?)?)
 }
 
-/// What crates of others want to be told with what is built of them: their names and licences, and each text once.
+/// Returns the third-party notices: the name and licence of each crate, and each text once.
 pub(crate) fn notices() -> Result<String> {
     const TEXTS: [&str; 4] = ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"];
     let metadata = metadata()?;
@@ -97,9 +107,13 @@ pub(crate) fn notices() -> Result<String> {
     Ok(notices)
 }
 
-/// Checks sources and licences of all that is shipped.
+/// Checks the layers, then the sources and licences of all shipped crates.
 pub(crate) fn check() -> Result<()> {
     let metadata = metadata()?;
+    let violations = layers::violations(&imports(&metadata));
+    if !violations.is_empty() {
+        bail!("the top-level folders are not layered:\n{}", violations.join("\n"));
+    }
     let shipped = shipped(&metadata);
     let mut wrong = Vec::new();
     for package in metadata.packages.iter().filter(|package| shipped.contains(&package.id)) {
@@ -120,7 +134,21 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Our crates and what they need to be built and to run.
+/// Returns all dependencies between workspace crates.
+fn imports(metadata: &Metadata) -> Vec<Import> {
+    let relative =
+        |dir: &Path| Some(dir.strip_prefix(&metadata.workspace_root).ok()?.to_str()?.to_owned());
+    let mut imports = Vec::new();
+    for package in metadata.packages.iter().filter(|package| package.source.is_none()) {
+        imports.extend(package.dependencies.iter().filter_map(|dependency| {
+            let from = relative(package.manifest_path.parent()?)?;
+            Some(Import { from, to: relative(dependency.path.as_deref()?)? })
+        }));
+    }
+    imports
+}
+
+/// Returns the workspace crates with their normal and build dependencies.
 fn shipped(metadata: &Metadata) -> BTreeSet<String> {
     let nodes: BTreeMap<&str, &Node> =
         metadata.resolve.nodes.iter().map(|node| (node.id.as_str(), node)).collect();
@@ -137,7 +165,7 @@ fn shipped(metadata: &Metadata) -> BTreeSet<String> {
     found
 }
 
-/// Whether an SPDX expression leaves us a licence that we can ship. Old crates write `/` for `OR`.
+/// Whether an SPDX expression can be satisfied with `LICENCES`. Old crates write `/` for `OR`.
 fn allowed(licence: &str) -> Result<bool> {
     let expression = licence.replace('/', " OR ");
     let parsed = spdx::Expression::parse(&expression)
@@ -150,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_licence_of_a_choice_is_enough_and_all_of_a_sum_are_needed() {
+    fn licence_expressions_are_evaluated() {
         for fine in
             ["MIT", "GPL-3.0 OR MIT", "MIT/Apache-2.0", "(MIT OR Apache-2.0) AND Unicode-3.0"]
         {

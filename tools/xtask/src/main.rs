@@ -5,6 +5,7 @@ mod demo;
 mod deps;
 mod escape;
 mod flock;
+mod layers;
 mod package;
 mod qemu;
 mod released;

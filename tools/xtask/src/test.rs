@@ -15,7 +15,11 @@ struct Stage {
 const STAGES: &[Stage] = &[
     Stage { name: "fmt", what: "the code is formatted", run: fmt },
     Stage { name: "clippy", what: "no lint, anywhere", run: clippy },
-    Stage { name: "deps", what: "licences and sources of what we ship", run: crate::deps::check },
+    Stage {
+        name: "deps",
+        what: "the folders form layers; licences and sources of shipped crates",
+        run: crate::deps::check,
+    },
     Stage { name: "doc", what: "the documentation builds, its links lead somewhere", run: doc },
     Stage { name: "unit", what: "all tests, those that need root too", run: unit },
     Stage {
