@@ -1,6 +1,7 @@
 //! The arguments of `quelea`.
 
 mod apps;
+mod help;
 mod ingress;
 mod nodes;
 mod objects;
@@ -12,46 +13,50 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub use apps::*;
+pub use help::command;
 pub use ingress::*;
 pub use nodes::*;
 pub use objects::*;
 pub use scan::{Gate, SbomFormat, Scan};
 
-/// Runs apps on a flock of machines, without a master.
+/// Run containers on a flock: a cluster of machines without a master
 ///
-/// Every command may be given to any node. Which one: --node, else $QUELEA_NODE, else this machine's own agent, else the flock that
-/// `quelea dev` runs here, else the one that `quelea up` made. --flock NAME picks one of several.
+/// Any node accepts any command. quelea connects to the first of: --node, $QUELEA_NODE, this
+/// machine's agent, the `quelea dev` flock, the flock created by `quelea up`. If there are several
+/// flocks, choose one with --flock NAME.
 #[derive(Parser, Debug)]
 #[command(name = "quelea", version, max_term_width = 100)]
 pub struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
-    /// Where and how.
+    /// Connection and output options.
     #[command(flatten)]
     pub global: Global,
 }
 
 /// Options of every command.
 #[derive(Args, Debug, Clone)]
+#[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// The node to ask: NAME (in a `quelea dev` flock), unix:PATH, NAME@ADDRESS or NAME@ADDRESS:PORT
+    /// Node to connect to: NAME, NAME@ADDRESS[:PORT] or unix:PATH
     #[arg(long, global = true, env = "QUELEA_NODE", value_name = "NODE")]
     pub node: Option<String>,
-    /// The flock's bundle: keys that sign specs and open HTTPS connections; or the name of a flock that `quelea up` made
+    /// Name of a flock created by `quelea up`, or the directory of a bundle (your keys)
     #[arg(long, global = true, env = "QUELEA_FLOCK", value_name = "DIR")]
     pub flock: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    /// Tell failures apart: 5 not there yet after --timeout, 6 no such thing, 7 not allowed, 8 no node answers; else each is 1
+    /// Instead of 1, exit with 5 (timeout), 6 (not found), 7 (forbidden) or 8 (no node reachable)
     #[arg(long, global = true, env = "QUELEA_DETAILED_EXITCODE", value_parser = clap::builder::FalseyValueParser::new())]
     pub detailed_exitcode: bool,
 }
 
 impl Global {
-    /// In a container `$QUELEA_NODE` is the node that it is on, which nobody has asked to be called.
-    pub fn forget_own_node(&mut self, variable: impl Fn(&str) -> Option<String>) {
+    /// Ignores `$QUELEA_NODE` inside a pod, where it names the pod's node and not a node to connect
+    /// to.
+    pub fn ignore_pod_node(&mut self, variable: impl Fn(&str) -> Option<String>) {
         let is_own = self.node.is_some() && self.node == variable("QUELEA_NODE");
         let is_address = |node: &String| node.contains('@') || node.starts_with("unix:");
         if is_own && variable("QUELEA_POD").is_some() {
@@ -60,238 +65,285 @@ impl Global {
     }
 }
 
-/// How lists are printed.
+/// The output format.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Columns for people
+    /// Table
     Table,
-    /// All columns
+    /// Table with all columns
     Wide,
-    /// JSON, as the API gives it
+    /// JSON, as returned by the API
     Json,
-    /// Names only, one a line
+    /// Names only, one per line
     Name,
 }
 
-/// The commands.
+/// The commands, in the order of `quelea --help`. `help::GROUPS` names the first of each group.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Start a flock of nodes on this machine, for development
-    Dev(Dev),
-    /// Make nodes of machines that run Debian or Ubuntu: over `ssh`, with a flock's keys kept here
+    /// Deploy an image, a spec, or a Compose or Kubernetes file
     ///
-    /// Given again with another machine it adds that one; where it was interrupted it goes on. Machines that are nodes already stay as they are.
-    Up(crate::cmd::up::Up),
-    /// Look at machines: what keeps them from being nodes, or troubles them, with the line that mends it
-    Doctor(crate::cmd::doctor::Doctor),
-    /// Print a line that makes another machine a node: it is pasted there, once
-    Invite(crate::cmd::invite::Invite),
-    /// Make a flock's keys, or one node's credentials
-    #[command(subcommand)]
-    Init(Init),
-    /// List the nodes, as one of them sees the flock
-    Nodes,
-    /// Show one node: where its labels come from, its conditions, its machine
-    Node {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Give a node labels by which apps are placed: KEY=VALUE, or KEY- to take one back
-    Label {
-        /// The node's name
-        target: String,
-        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
-        labels: Vec<String>,
-    },
-    /// Give a node no new pods; those it has stay
-    Cordon {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// End a cordon or a drain
-    Uncordon {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Give a node no new pods and have those it has moved away, within each app's budget; daemons stay
-    Drain(Drain),
-    /// Drain a machine and start it again
-    Reboot(End),
-    /// Drain a machine and power it off
-    Poweroff(End),
-    /// Start another kernel and initramfs on a machine, signed by the operator's key
-    Upgrade(Upgrade),
-    /// Print the end of a machine's kernel log, to which its PID 1 writes as well
-    Console {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Give a machine in maintenance, or one that no flock knows, a name and credentials of its own, and start it
-    Adopt(Adopt),
-    /// List machines that no flock knows, on the links of the node asked: they booted without a configuration
+    /// Creates or updates the apps and waits until their replicas are ready.
     ///
-    /// Nothing of it is proved: before you adopt one, compare its fingerprint with what its console shows.
-    Strangers(Strangers),
-    /// End a machine's maintenance: what made its agent fall is put right
-    Retry {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Take a node out of the flock and off its machine, over `ssh`: its pods move first, then all that it has there goes
-    Remove(crate::cmd::remove::Remove),
-    /// Drop a dead or departed node everywhere: it no longer counts for what is a majority
-    Forget {
-        /// Its name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Submit an app and wait until its replicas are ready
-    ///
-    /// Of an image alone: quelea run nginx --replicas 3 --port 80
+    /// Example: quelea run nginx --replicas 3 --port 80
     Run(Run),
-    /// Print Compose files, or objects of Kubernetes, as specs to keep; what has no counterpart is told on standard error
-    Convert(Convert),
-    /// List stacks: each namespace with its apps, as a Compose project has one
-    Ls,
+    /// Preview the changes and placement of a deployment
+    ///
+    /// Shows what `quelea run` would change, where the pods would go and what would not fit.
+    /// Nothing is submitted.
+    Plan(Apps),
     /// List apps and their replicas
     Ps {
-        /// Only this app: [NAMESPACE/]APP
+        /// Show only this app, as [NAMESPACE/]APP
         app: Option<String>,
-        /// Go on until interrupted, and show each change as it happens
+        /// Watch for changes until interrupted
         #[arg(short, long)]
         watch: bool,
     },
-    /// Show one replica: what its containers do, and how much of their output their logs lack
-    Pod {
-        /// [NAMESPACE/]APP.SLOT, or APP.NODE of a daemon
-        #[arg(value_name = "REPLICA")]
-        target: String,
-    },
-    /// Stop an app; its spec is kept
-    Stop(Stop),
-    /// Run a stopped app again, as it was
-    Start(Start),
-    /// Replace an app's pods by new ones, a few at a time; a job runs again
-    Restart(Start),
-    /// Give an app another number of replicas: quelea scale web 8
+    /// List namespaces (Compose projects) and their apps
+    Ls,
+    /// Set the number of replicas of an app
     ///
-    /// Its spec changes in that alone.
+    /// The rest of the spec is unchanged. Example: quelea scale web 8
     Scale(Scale),
-    /// Show what a spec would change, where its pods would go and what would not fit; changes nothing
-    Plan(Apps),
-    /// Go back to what an app was before, with the images that it had
-    Rollback(Rollback),
-    /// Begin a run of a cron app now, beside its schedule
+    /// Stop an app and keep its spec
+    Stop(Stop),
+    /// Start a stopped app
+    Start(Start),
+    /// Replace an app's pods a few at a time, or rerun a job
+    Restart(Start),
+    /// Trigger a cron app outside its schedule
     RunNow {
-        /// [NAMESPACE/]APP
+        /// App, as [NAMESPACE/]APP
         app: String,
     },
-    /// Let the update of an app go no further
-    Pause {
-        /// [NAMESPACE/]APP
-        app: String,
-    },
-    /// Let the update of an app go on
-    Resume(Start),
-    /// Delete an app, the apps of a Compose file, or all that a namespace has
-    Rm(Rm),
-    /// Print an app's spec as it was submitted
+    /// Delete an app, a file's apps or a whole namespace
     ///
-    /// An older one rolls the app back: quelea spec web --generation 3 | quelea run -
+    /// Volumes are kept; delete them with `quelea volume rm`.
+    Rm(Rm),
+    /// Print an app's spec, or the spec reference (--help)
+    ///
+    /// To deploy an older one: quelea spec web --generation 3 | quelea run -
     #[command(disable_help_flag = true)]
     Spec(Spec),
-    /// List what operators did to an app and how that ended, as the node asked remembers it; or print one version
+    /// Convert Compose or Kubernetes files to specs
+    ///
+    /// Unsupported settings are reported on standard error.
+    Convert(Convert),
+    /// Show an app's rollout history
+    ///
+    /// Lists each change and its result, as far as the node remembers them.
     History {
-        /// [NAMESPACE/]APP
+        /// App, as [NAMESPACE/]APP
         app: String,
-        /// Which version is printed, as it was submitted
+        /// Print the spec of this generation instead
         #[arg(value_name = "NUMBER")]
         generation: Option<u64>,
     },
-    /// Show what nodes and replicas use: again and again on a terminal, else once
-    Top(Top),
-    /// Print what a replica wrote
-    Logs(Logs),
-    /// Run a program in a replica, and end with its exit code
-    Exec(Exec),
-    /// Watch a container's program, and give it input where its spec says `stdin`
-    Attach(Attach),
-    /// Carry ports of this machine to ports of a replica
-    PortForward(PortForward),
-    /// Say why an app is not running as wanted
-    Why {
-        /// [NAMESPACE/]APP
+    /// Roll an app back to an earlier spec and its images
+    Rollback(Rollback),
+    /// Pause an app's rollout
+    Pause {
+        /// App, as [NAMESPACE/]APP
         app: String,
-        /// Say how it was at a moment of the last day: 03:12, 2h, or 2026-01-31T03:12:00Z
+    },
+    /// Resume a paused rollout
+    Resume(Start),
+
+    /// Explain why an app is not running as specified
+    Why {
+        /// App, as [NAMESPACE/]APP
+        app: String,
+        /// Explain the state at a time within the last day (03:12, 2h, 2026-01-31T03:12:00Z)
         #[arg(long, value_name = "TIME")]
         at: Option<String>,
     },
-    /// Open a live page of the flock in the browser
-    Dashboard(crate::cmd::dashboard::Dashboard),
-    /// Show or set where the nodes send logs and alerts; an empty value switches one off
-    Monitor(crate::cmd::monitor::Monitor),
-    /// List what happened on the node asked
+    /// Print the logs of an app or replica
+    Logs(Logs),
+    /// Show a replica's containers and dropped log output
+    Pod {
+        /// Replica, as [NAMESPACE/]APP.SLOT, or APP.NODE for a daemon
+        #[arg(value_name = "REPLICA")]
+        target: String,
+    },
+    /// Run a command in a replica
+    Exec(Exec),
+    /// Attach to a running container's output and input
+    ///
+    /// Input is passed on only if the container's spec sets `stdin`.
+    Attach(Attach),
+    /// Forward local ports to a replica
+    PortForward(PortForward),
+    /// Show the resource usage of nodes and replicas
+    ///
+    /// Refreshes continuously on a terminal, and prints once otherwise.
+    Top(Top),
+    /// List a node's events
     Events {
-        /// Go on until interrupted
+        /// Stream new entries until interrupted
         #[arg(short, long)]
         follow: bool,
     },
-    /// List what operators changed: who, what, when, from where, as all nodes wrote it down
-    Audit {
-        /// Go on until interrupted
-        #[arg(short, long)]
-        follow: bool,
-    },
-    /// List the flock's operators, or change who they are and what they may do
-    #[command(subcommand)]
-    Operator(Operator),
-    /// Give apps passwords and keys that only the nodes they run on can read
-    #[command(subcommand)]
-    Secret(Secret),
-    /// Give apps files that change without a new image
-    #[command(subcommand)]
-    Config(Config),
-    /// Say how images are reached that lie in registries: logins, mirrors, authorities
-    #[command(subcommand)]
-    Registry(Registry),
-    /// Show the pods' network: who is reached, and who is not by whose rule
-    #[command(subcommand)]
-    Net(Net),
-    /// List published host names and their certificates; configure ACME
+    /// Open the web dashboard
+    Dashboard(crate::cmd::monitor::dashboard::Dashboard),
+    /// Configure log forwarding and alerts
+    ///
+    /// Without options, prints the settings. An empty value turns a destination off.
+    Monitor(crate::cmd::monitor::Monitor),
+
+    /// Manage host names and TLS certificates
     #[command(subcommand)]
     Ingress(Ingress),
-    /// List the files that outlive their pods, and delete them
+    /// Inspect the pod network, DNS and network policies
     #[command(subcommand)]
-    Volume(VolumeAction),
-    /// Keep all that the flock was told, with its keys and images, in a directory; again: only what is new
-    Backup {
-        /// The directory; keep it as safe as the flock's bundle, whose keys are in it
-        dir: PathBuf,
-    },
-    /// Make a flock on new machines from a backup: first its keys (--out), then, on the running flock, all else
-    Restore(Restore),
-    /// Show the node asked: its size, its network, what it lacks
-    Status,
-    /// Pack, import, list and remove images
+    Net(Net),
+
+    /// Manage images
     #[command(subcommand)]
     Image(Image),
-    /// Make what machines boot, and boot them
+    /// Manage registry logins and mirrors
+    #[command(subcommand)]
+    Registry(Registry),
+
+    /// Manage secrets
+    #[command(subcommand)]
+    Secret(Secret),
+    /// Manage config files for apps
+    #[command(subcommand)]
+    Config(Config),
+    /// Manage persistent volumes
+    #[command(subcommand)]
+    Volume(VolumeAction),
+
+    /// List nodes
+    Nodes,
+    /// Show a node's labels, conditions and hardware
+    Node {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Show the status of the node you are connected to
+    Status,
+    /// Set or remove node labels
+    Label {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// KEY=VALUE sets a label, KEY- removes it
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
+        labels: Vec<String>,
+    },
+    /// Mark a node as unschedulable; its pods keep running
+    Cordon {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Mark a cordoned or drained node as schedulable
+    Uncordon {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Cordon a node and move its pods to other nodes
+    ///
+    /// Each app's disruption budget is respected. Daemons keep running.
+    Drain(Drain),
+    /// Drain a node and reboot it
+    Reboot(Power),
+    /// Drain a node and power it off
+    Poweroff(Power),
+    /// Upgrade a node's kernel, or quelead on all nodes
+    ///
+    /// The kernel and initramfs are signed with your operator key.
+    Upgrade(Upgrade),
+    /// Print the end of a node's kernel and init log
+    Console {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Take a node out of maintenance mode after a repair
+    Retry {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Drain a node and uninstall Quelea from it over SSH
+    ///
+    /// The node leaves the flock, and all of its data on the machine is deleted.
+    Remove(crate::cmd::remove::Remove),
+    /// Remove a dead or departed node from the member list
+    ///
+    /// The node no longer counts towards the majority.
+    Forget {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+
+    /// Run a development flock on this machine
+    Dev(Dev),
+    /// Create or extend a flock on Debian or Ubuntu over SSH
+    ///
+    /// The flock's keys are kept on this machine. Run it again to add machines, or to resume after
+    /// an interruption. Existing nodes are left unchanged.
+    Up(crate::cmd::up::Up),
+    /// Check machines for problems and suggest fixes
+    Doctor(crate::cmd::doctor::Doctor),
+    /// Print a one-time join command for a new machine
+    Invite(crate::cmd::invite::Invite),
+    /// Create the keys of a flock or node manually
+    #[command(subcommand)]
+    Init(Init),
+    /// Build boot images and boot machines over the network
     #[command(subcommand)]
     Boot(crate::cmd::boot::Boot),
-    /// Show which gossip keys the nodes hold, or give the flock a new one
+    /// List unconfigured machines waiting to be adopted
+    ///
+    /// Searches the node's local networks. The list is not authenticated: before you adopt a
+    /// machine, compare its fingerprint with the one on its console.
+    Strangers(Strangers),
+    /// Name a machine and issue its node credentials
+    ///
+    /// For an unconfigured machine (see `quelea strangers`) or one in maintenance mode. It then
+    /// starts as a node.
+    Adopt(Adopt),
+    /// Manage operators and their permissions
+    #[command(subcommand)]
+    Operator(Operator),
+    /// Show the audit log of all nodes
+    ///
+    /// Lists who changed what, when and from where.
+    Audit {
+        /// Stream new entries until interrupted
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// List or rotate the gossip encryption keys
     Keys {
-        /// What to do; list where nothing is given
+        /// Without a subcommand, the keys of each node are listed
         #[command(subcommand)]
         action: Option<Keys>,
     },
-    /// Print a completion script
+    /// Back up the flock's specs, secrets, keys and images
+    ///
+    /// Repeated backups to the same directory are incremental. Volumes are not included: see
+    /// `quelea volume copy`.
+    Backup {
+        /// Backup directory; it contains the flock's keys, so keep it as safe as the bundle
+        dir: PathBuf,
+    },
+    /// Restore a flock from a backup onto new machines
+    ///
+    /// Run it twice: with --out to create the keys of the new flock, then without it, once that
+    /// flock is running, to restore everything else.
+    Restore(Restore),
+
+    /// Print a shell completion script
     Completion {
-        /// For which shell
+        /// Shell to complete for
         shell: clap_complete::Shell,
     },
 }
@@ -299,54 +351,54 @@ pub enum Command {
 /// `quelea dev`.
 #[derive(Args, Debug)]
 pub struct Dev {
-    /// What to do with the flock; start it where nothing is given
+    /// Without a subcommand, the flock is started
     #[command(subcommand)]
     pub action: Option<DevAction>,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub nodes: u8,
-    /// How many racks they stand in [default: one each, at most 3]
+    /// Number of racks [default: one per node, at most 3]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub racks: Option<u8>,
-    /// A file with what is granted to pods on every node: the keys of the table `grants` of node.toml
+    /// File with the `[grants]` settings of node.toml, applied to every node
     #[arg(long, value_name = "FILE")]
     pub grants: Option<PathBuf>,
-    /// Keep each image on two nodes, as machines do: here both are on one disk
+    /// Keep each image on two nodes, as in production; both copies use the same disk
     #[arg(long)]
     pub second_copies: bool,
-    /// Return once the flock is up
+    /// Run in the background once the flock is up
     #[arg(short, long)]
     pub detach: bool,
-    /// Use a copy of this bundle instead of making a new flock's
+    /// Use a copy of this bundle instead of creating new keys
     #[arg(long, value_name = "DIR")]
     pub bundle: Option<PathBuf>,
-    /// Their addresses are 10.77.NUMBER.1 and on: for two flocks on one network
+    /// Number the nodes from 10.77.SUBNET.1, to run two flocks on one network
     #[arg(long, default_value_t = 0, hide = true)]
     pub subnet: u8,
-    /// Where else to look for members, beside the flock's own nodes
+    /// Additional seed address
     #[arg(long, hide = true, value_name = "ADDRESS")]
     pub join: Vec<std::net::SocketAddr>,
-    /// Stop when the process that started this one ends
+    /// Stop when the parent process exits
     #[arg(long, hide = true)]
     pub with_parent: bool,
-    /// Do not go into the background even though nobody waits (used by --detach)
+    /// Run as the background supervisor (used by --detach)
     #[arg(long, hide = true)]
     pub supervise: bool,
 }
 
-/// What to do with a running dev flock.
+/// Commands for a running dev flock.
 #[derive(Subcommand, Debug)]
 pub enum DevAction {
-    /// Stop it and remove everything of it
+    /// Stop the flock and delete all its data
     Stop,
-    /// Cut a node's power: kill -9 of everything on it
+    /// Simulate a power failure by killing all of a node's processes
     Kill {
-        /// Which, n2 for example
+        /// Node name, such as n2
         node: String,
     },
-    /// Start a killed node again; its disk is as it was
+    /// Restart a killed node with its disk intact
     Start {
-        /// Which
+        /// Node name
         node: String,
     },
 }
@@ -356,17 +408,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_of_a_container_is_not_the_one_to_ask() {
-        let asked = |node: &str, pod: Option<&str>| {
+    fn node_variable_of_a_pod_is_ignored() {
+        let target = |node: &str, pod: Option<&str>| {
             let mut cli = Cli::parse_from(["quelea", "ps", "--node", node]);
-            cli.global.forget_own_node(|name| match name {
+            cli.global.ignore_pod_node(|name| match name {
                 "QUELEA_NODE" => Some(node.to_owned()),
                 _ => pod.map(str::to_owned),
             });
             cli.global.node
         };
-        assert_eq!(asked("n2", Some("web.0")), None);
-        assert_eq!(asked("n2", None).as_deref(), Some("n2"), "of a dev flock");
-        assert_eq!(asked("n2@10.0.0.2", Some("web.0")).as_deref(), Some("n2@10.0.0.2"));
+        assert_eq!(target("n2", Some("web.0")), None);
+        assert_eq!(target("n2", None).as_deref(), Some("n2"), "of a dev flock");
+        assert_eq!(target("n2@10.0.0.2", Some("web.0")).as_deref(), Some("n2@10.0.0.2"));
     }
 }

@@ -1,45 +1,44 @@
-//! Arguments of commands about apps and their replicas.
+//! Arguments of the commands for apps and their replicas.
 
 use clap::{Args, ValueEnum};
-
-pub use super::spellings::with_negative_numbers;
 
 /// `quelea run`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Ends with 0 once all replicas are ready, 3 when the update failed and was undone, 4 when it failed and is paused, 5 when it is undecided after --timeout. An image alone, without --port, whose program ends by itself: its output, and its exit code. Of several specs nothing is submitted while one is wrong."
+    after_help = "Exit codes:\n  0  all replicas are ready\n  3  the update failed and was rolled back\n  4  the update failed and is paused\n  5  the update was still in progress after --timeout\n\nIf an IMAGE run without --port exits by itself, its output is printed and its exit code is returned. If one of several specs is invalid, none is submitted."
 )]
 pub struct Run {
-    /// What is submitted
+    /// The apps to submit
     #[command(flatten)]
     pub apps: Apps,
-    /// Return once the flock has it
+    /// Do not wait for the replicas to become ready
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
 
-/// What `quelea run` submits, and `quelea plan` looks at.
+/// The input of `quelea run` and `quelea plan`.
 #[derive(Args, Debug)]
 pub struct Apps {
-    /// An image, as `nginx` or `ghcr.io/acme/web:2`; or a spec: a file, anything that ends in .toml, a directory for each *.toml in it, or - for standard input
+    /// An image (nginx, ghcr.io/acme/web:2), a spec file, a Compose or Kubernetes file, a directory
+    /// of *.toml specs, or - for standard input
     #[arg(value_name = "IMAGE|SPEC")]
     pub what: String,
-    /// More specs, which are one change with the first
+    /// More specs, submitted together with the first
     #[arg(value_name = "SPEC")]
     pub more: Vec<String>,
-    /// Arguments for the image's program
+    /// Arguments for the image's entrypoint
     #[arg(last = true)]
     pub args: Vec<String>,
-    /// What an app of an image alone is given
+    /// Options for an app that is run from an image
     #[command(flatten)]
-    pub quick: Quick,
-    /// How Compose files are read
+    pub quick: ImageOptions,
+    /// Options for Compose files
     #[command(flatten)]
-    pub translation: Translation,
-    /// Ask registries what an image's tag means now
+    pub translation: ComposeOptions,
+    /// When to resolve image tags at their registry
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,
     #[command(flatten)]
@@ -47,7 +46,7 @@ pub struct Apps {
 }
 
 impl Apps {
-    /// All words that name what is meant.
+    /// All positional arguments before `--`.
     #[must_use]
     pub fn all(&self) -> Vec<String> {
         std::iter::once(&self.what).chain(&self.more).cloned().collect()
@@ -65,61 +64,61 @@ impl std::ops::Deref for Run {
 /// `quelea convert`.
 #[derive(Args, Debug)]
 pub struct Convert {
-    /// Compose files, of which later ones are laid over earlier ones, or the folder that has them
+    /// Compose or Kubernetes files, or their directory; later Compose files override earlier ones
     #[arg(value_name = "FILE", default_value = ".")]
     pub files: Vec<std::path::PathBuf>,
-    /// How they are read
+    /// Options for Compose files
     #[command(flatten)]
-    pub translation: Translation,
+    pub translation: ComposeOptions,
 }
 
-/// How Compose files are read.
+/// Options for Compose files.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Translation {
-    /// Of Compose files: the namespace of their apps [default: the project's name, as docker compose finds it]
-    #[arg(long, value_name = "NAME")]
+pub struct ComposeOptions {
+    /// Namespace of the apps [default: the Compose project name]
+    #[arg(long, value_name = "NAME", help_heading = "Compose options")]
     pub project: Option<String>,
-    /// Of Compose files: switch a profile on; may be repeated
-    #[arg(long, value_name = "NAME")]
+    /// Enable a profile (repeatable)
+    #[arg(long, value_name = "NAME", help_heading = "Compose options")]
     pub profile: Vec<String>,
-    /// Of Compose files: read variables from here instead of .env; may be repeated
-    #[arg(long, value_name = "FILE")]
+    /// Read variables from this file instead of .env (repeatable)
+    #[arg(long, value_name = "FILE", help_heading = "Compose options")]
     pub env_file: Vec<std::path::PathBuf>,
-    /// Of Compose files: take a change of meaning, by the word that the refusal names
-    #[arg(long, value_name = "WORD")]
+    /// Accept a difference in behaviour; the error message names the word to pass (repeatable)
+    #[arg(long, value_name = "WORD", help_heading = "Compose options")]
     pub force: Vec<String>,
 }
 
-/// What an app of an image alone is given; a spec says these itself.
+/// Options for an app that is run from an image, without a spec file.
 #[derive(Args, Debug, Default)]
-pub struct Quick {
-    /// The app's name: [NAMESPACE/]NAME [default: the image's]
-    #[arg(long)]
+pub struct ImageOptions {
+    /// Name of the app, as [NAMESPACE/]NAME [default: the image's name]
+    #[arg(long, help_heading = "Image options")]
     pub name: Option<String>,
-    /// How many replicas [default: 1]
-    #[arg(long, value_parser = replicas)]
+    /// Number of replicas [default: 1]
+    #[arg(long, value_parser = replicas, help_heading = "Image options")]
     pub replicas: Option<u32>,
-    /// A port that it listens on; may be repeated. It is ready once it answers at the first
-    #[arg(long, value_parser = port)]
+    /// Container port; the first one is used for the readiness check (repeatable)
+    #[arg(long, value_parser = port, help_heading = "Image options")]
     pub port: Vec<u16>,
-    /// Publish it by name, shop.example.com:80/https, or at a port of the nodes, 8080:80; may be repeated
-    #[arg(short, long, value_name = "MAPPING")]
+    /// Publish by host name (shop.example.com:80/https) or on a node port (8080:80) (repeatable)
+    #[arg(short, long, value_name = "MAPPING", help_heading = "Image options")]
     pub publish: Vec<super::PortMapping>,
-    /// KEY=VALUE; may be repeated
-    #[arg(short, long)]
+    /// Set an environment variable (repeatable)
+    #[arg(short, long, value_name = "KEY=VALUE", help_heading = "Image options")]
     pub env: Vec<String>,
 }
 
-/// As specs have them.
+/// Parses a replica count, with the same bounds as a spec.
 fn replicas(text: &str) -> Result<u32, String> {
     if text.trim().starts_with(['+', '-']) {
-        return Err("not by how many, but how many there are to be: 0 to 10000".into());
+        return Err("expected an absolute number of replicas, 0 to 10000".into());
     }
     let number = text.trim().parse().ok().filter(|number| *number <= 10_000);
-    number.ok_or_else(|| "a whole number is needed, 0 to 10000".into())
+    number.ok_or_else(|| "expected a whole number, 0 to 10000".into())
 }
 
-/// One port of a container, `80` or `80/tcp`.
+/// Parses a container port: `80` or `80/tcp`.
 fn port(text: &str) -> Result<u16, String> {
     let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
     let text = text.trim();
@@ -130,61 +129,65 @@ fn port(text: &str) -> Result<u16, String> {
     if let Some((outside, inside)) = text.rsplit_once(':') {
         let outside = outside.rsplit(':').next().unwrap_or(outside);
         return Err(format!(
-            "this is the container's port alone: --port {inside}. To publish it at the nodes, write -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; `quelea port-forward` brings it to this machine"
+            "expected only the container port: --port {inside}. To publish it on the nodes, use -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; to reach it from this machine, use `quelea port-forward`"
         ));
     }
     if text.ends_with("/udp") {
-        return Err("it is asked by TCP whether it is ready: write a spec for a UDP port".into());
+        return Err("the readiness check uses TCP: write a spec for a UDP port".into());
     }
     if text.contains('-') {
-        return Err("one port at a time is needed: --port 80 --port 81".into());
+        return Err("port ranges are not supported: use --port 80 --port 81".into());
     }
-    Err("a port is needed, 1 to 65535".into())
+    Err("expected a port, 1 to 65535".into())
 }
 
-/// When registries are asked.
+/// The image pull policy.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pull {
-    /// Always
+    /// On every run
     Always,
-    /// For what has no name in the flock
+    /// Only if the flock does not have the tag
     Missing,
-    /// Never
+    /// Use only images that the flock has
     Never,
 }
 
 /// `quelea top`.
 #[derive(Args, Debug)]
 pub struct Top {
-    /// Only replicas of this app: [NAMESPACE/]APP, or one of them: [NAMESPACE/]APP.SLOT
+    /// Show only this app or replica, as [NAMESPACE/]APP[.SLOT]
     pub app: Option<String>,
-    /// What comes first
+    /// Sort order
     #[arg(short, long, value_enum, default_value_t = SortBy::Cpu)]
     pub sort: SortBy,
-    /// Only this node; may be repeated
+    /// Show only this node (repeatable)
     #[arg(long, value_name = "NODE")]
     pub on: Vec<String>,
-    /// Seconds between two looks on a terminal
+    /// Refresh interval
     #[arg(short, long, default_value_t = 2.0, value_name = "SECONDS", value_parser = seconds)]
     pub every: f64,
-    /// Print once, also on a terminal
+    /// Print once and exit, even on a terminal
     #[arg(long)]
     pub once: bool,
-    /// Sum up the history instead, of at most a day: 1h, 03:00
+    /// Summarize usage since this time, at most a day ago (1h, 03:00)
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
-    /// Print each point of that history as CSV
+    /// Print every sample since that time as CSV
     #[arg(long, requires = "since")]
     pub csv: bool,
 }
 
-/// A pause that leaves the nodes time for other things.
+/// Parses a refresh interval; the lower bound limits the load on the nodes.
 fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| "a number of seconds is needed".to_owned())?;
-    if (0.5..=3600.0).contains(&seconds) { Ok(seconds) } else { Err("0.5 to 3600 s".into()) }
+    let seconds: f64 = text.parse().map_err(|_| "expected a number of seconds".to_owned())?;
+    if (0.5..=3600.0).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("expected 0.5 to 3600 seconds".into())
+    }
 }
 
-/// By what `quelea top` sorts.
+/// The sort order of `quelea top`.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
     /// Most CPU first
@@ -198,12 +201,12 @@ pub enum SortBy {
 /// `quelea stop`.
 #[derive(Args, Debug)]
 pub struct Stop {
-    /// [NAMESPACE/]APP
+    /// App, as [NAMESPACE/]APP
     pub app: String,
-    /// Return once the flock knows
+    /// Return as soon as the change is submitted
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -211,12 +214,12 @@ pub struct Stop {
 /// `quelea start`, `quelea restart` and `quelea resume`.
 #[derive(Args, Debug)]
 pub struct Start {
-    /// [NAMESPACE/]APP
+    /// App, as [NAMESPACE/]APP
     pub app: String,
-    /// Return once the flock knows
+    /// Return as soon as the change is submitted
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -224,10 +227,9 @@ pub struct Start {
 /// `quelea scale`.
 #[derive(Args, Debug)]
 pub struct Scale {
-    /// The app
     #[command(flatten)]
     pub app: Start,
-    /// How many
+    /// New number of replicas
     #[arg(value_parser = replicas)]
     pub replicas: u32,
 }
@@ -235,10 +237,10 @@ pub struct Scale {
 /// `quelea rollback`.
 #[derive(Args, Debug)]
 pub struct Rollback {
-    /// To which version, as `quelea history` counts them. Default: the last that served in all replicas; given again, the one before that
+    /// Generation to roll back to, from `quelea history` [default: the last one that was ready on
+    /// all replicas; repeat the command to go further back]
     #[arg(short, long, value_name = "NUMBER", value_parser = super::spellings::generation)]
     pub generation: Option<u64>,
-    /// The app
     #[command(flatten)]
     pub app: Start,
 }
@@ -247,20 +249,20 @@ pub struct Rollback {
 #[derive(Args, Debug)]
 pub struct Rm {
     #[command(flatten)]
-    pub translation: Translation,
-    /// [NAMESPACE/]APP, or a Compose or Kubernetes file; volumes stay
+    pub translation: ComposeOptions,
+    /// App to delete, as [NAMESPACE/]APP, or a Compose or Kubernetes file
     #[arg(required_unless_present = "namespace", conflicts_with = "namespace")]
     pub app: Option<String>,
-    /// Delete each app and each sealed value of this namespace
+    /// Delete all apps, secrets and configs of this namespace
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
-    /// Do not ask before a namespace is deleted
+    /// Do not ask for confirmation before deleting a namespace
     #[arg(short, long)]
     pub yes: bool,
-    /// Return once the flock knows
+    /// Return as soon as the change is submitted
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -268,16 +270,16 @@ pub struct Rm {
 /// `quelea spec`.
 #[derive(Args, Debug)]
 pub struct Spec {
-    /// [NAMESPACE/]APP
+    /// App, as [NAMESPACE/]APP
     #[arg(required_unless_present = "help")]
     pub app: Option<String>,
-    /// Explain the keys that a spec may have, or one of them: --help stop.signal
+    /// Print the reference of all spec keys, or of one (--help stop.signal)
     #[arg(short, long, value_name = "KEY", num_args = 0..=1)]
     pub help: Option<Option<String>>,
-    /// An older one, as `quelea history` counts them
+    /// Print this generation from `quelea history` instead of the current one
     #[arg(short, long, value_name = "NUMBER", value_parser = super::spellings::generation)]
     pub generation: Option<u64>,
-    /// Print it also where its signer is no operator any more: read it before you run it
+    /// Print it even if its signer is no longer an operator; review it before you run it
     #[arg(long, requires = "generation")]
     pub unverified: bool,
 }
@@ -285,27 +287,28 @@ pub struct Spec {
 /// `quelea logs`.
 #[derive(Args, Debug)]
 pub struct Logs {
-    /// [NAMESPACE/]APP.SLOT, or APP for all of its replicas
+    /// Replica, as [NAMESPACE/]APP.SLOT, or APP for all replicas
+    #[arg(value_name = "REPLICA")]
     pub pod: String,
-    /// Which container; all of them where none is given
+    /// Container name [default: all containers]
     #[arg(short, long)]
     pub container: Option<String>,
-    /// Go on until interrupted
+    /// Stream new output until interrupted
     #[arg(short, long)]
     pub follow: bool,
-    /// Only the last lines, of each container
+    /// Number of lines to show from the end of each container's log
     #[arg(long, value_name = "LINES", value_parser = super::spellings::lines)]
     pub tail: Option<usize>,
-    /// Only what was written since: 90s, 10m, 2h ago, or a moment like 2026-01-31T12:00:00Z
+    /// Show logs since a relative time (90s, 10m, 2h) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub since: Option<String>,
-    /// Only lines that match this regular expression; (?i) ignores case
+    /// Show only lines that match this regular expression; (?i) ignores case
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
     pub grep: Option<regex_lite::Regex>,
-    /// Print when each line was written
+    /// Show timestamps
     #[arg(short, long)]
     pub timestamps: bool,
-    /// Of a replica that was replaced: what the one before it wrote
+    /// Show the logs of the pod that this replica replaced
     #[arg(short, long)]
     pub previous: bool,
 }
@@ -313,43 +316,45 @@ pub struct Logs {
 /// `quelea exec`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "It ends with the program's exit code: 128 + N where signal N ended it, 127 where there is no such program, 126 where it cannot be run, 125 where something else kept it from starting. Of `quelea` itself: 1."
+    after_help = "Returns the command's exit code, or:\n  1      quelea itself failed\n  125    the command could not be started for another reason\n  126    the command is not executable\n  127    the command was not found\n  128+N  the command was killed by signal N"
 )]
 pub struct Exec {
-    /// [NAMESPACE/]APP.SLOT, or APP for its first replica
+    /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica
+    #[arg(value_name = "REPLICA")]
     pub pod: String,
-    /// Which container; the first where none is given
+    /// Container name [default: the first container]
     #[arg(short, long)]
     pub container: Option<String>,
-    /// Pass standard input on
+    /// Pass standard input to the command
     #[arg(short = 'i', long)]
     pub stdin: bool,
-    /// Give the program a terminal, which is this one: -it for a shell
+    /// Allocate a terminal; use -it for a shell
     #[arg(short = 't', long)]
     pub tty: bool,
-    /// Who runs it: USER or USER:GROUP, names of the image or numbers [default: the container's]
+    /// Run as USER[:GROUP], by name or id [default: the container's user]
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub user: String,
-    /// Where it starts [default: the container's]
+    /// Working directory [default: the container's]
     #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
     pub workdir: String,
-    /// A variable beside the container's own; may be repeated; without a value yours is passed on
+    /// Set an environment variable; without a value, pass on your own (repeatable)
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// Program and arguments
-    #[arg(last = true, required = true)]
+    /// Command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
     pub argv: Vec<String>,
 }
 
 /// `quelea attach`.
 #[derive(Args, Debug)]
 pub struct Attach {
-    /// [NAMESPACE/]APP.SLOT, or APP for its first replica
+    /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica
+    #[arg(value_name = "REPLICA")]
     pub pod: String,
-    /// Which container; the first main one where none is given
+    /// Container name [default: the first main container]
     #[arg(short, long)]
     pub container: Option<String>,
-    /// Only watch: pass no input on
+    /// Do not attach standard input
     #[arg(long)]
     pub no_stdin: bool,
 }
@@ -357,9 +362,10 @@ pub struct Attach {
 /// `quelea port-forward`.
 #[derive(Args, Debug)]
 pub struct PortForward {
-    /// [NAMESPACE/]APP.SLOT, or APP for its first replica
+    /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica
+    #[arg(value_name = "REPLICA")]
     pub pod: String,
-    /// LOCAL:REMOTE, or one number for both; LOCAL 0 takes a free port; may be repeated
+    /// Ports to forward; a single number is used for both, and local port 0 picks a free one
     #[arg(required = true, value_name = "LOCAL:REMOTE")]
     pub ports: Vec<String>,
 }
@@ -371,7 +377,7 @@ mod tests {
     use crate::cli::{Cli, Command, Image};
 
     #[test]
-    fn a_port_that_is_written_as_docker_has_it_is_explained() {
+    fn docker_style_port_is_rejected_with_a_hint() {
         let parse = |port: &str| Cli::try_parse_from(["quelea", "run", "web", "--port", port]);
         for (port, help) in [
             ("8080:80", "`port = 8080`, `to = 80`"),

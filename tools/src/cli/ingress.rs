@@ -12,43 +12,46 @@ use toml::{Table, Value};
 pub enum Ingress {
     /// List host names with their apps, certificates, traffic and errors
     Ls,
-    /// Print the CA certificate that clients have to trust for `tls = "internal"`
+    /// Print the CA certificate that clients must trust for `tls = "internal"`
     Ca,
-    /// Change the flock's ingress settings and print them; an empty value restores the default
+    /// Change and print the ingress settings; an empty value restores the default
     Set(Box<IngressSet>),
-    /// Order a new certificate for a host now, also after a failure
-    Renew { host: String },
+    /// Order a new certificate for a host now, even after a failed attempt
+    Renew {
+        /// Host name
+        host: String,
+    },
 }
 
 #[derive(Args, Debug)]
 pub struct IngressSet {
-    /// The ACME directory's URL, or `staging` for Let's Encrypt's test CA [default: Let's Encrypt]
+    /// URL of the ACME directory, or `staging` for Let's Encrypt's test CA [default: Let's Encrypt]
     #[arg(long, value_name = "URL")]
     pub acme_directory: Option<String>,
-    /// A PEM file with the CA of a private directory's own TLS
+    /// CA certificate (PEM) that verifies a private ACME directory
     #[arg(long, value_name = "FILE", value_parser = PathBuf::from_str)]
     pub acme_ca: Option<PathBuf>,
-    /// The contact address of a new ACME account
+    /// Contact address for a new ACME account
     #[arg(long)]
     pub email: Option<String>,
-    /// External account binding: the key id
+    /// Key id for external account binding
     #[arg(long, value_name = "ID", requires = "eab_secret")]
     pub eab_kid: Option<String>,
-    /// External account binding: the name of the secret that holds the HMAC key
+    /// Name of the secret with the HMAC key for external account binding
     #[arg(long, value_name = "NAME", requires = "eab_kid")]
     pub eab_secret: Option<String>,
-    /// For DNS-01: a program on the ingress nodes, run as PROGRAM present|cleanup FQDN VALUE
+    /// DNS-01 hook on the ingress nodes, run as PROGRAM present|cleanup FQDN VALUE
     #[arg(long, value_name = "PROGRAM")]
     pub dns_hook: Option<String>,
     /// IPv4 addresses or ranges of load balancers that send the PROXY protocol
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     pub proxy_protocol: Option<Vec<String>>,
-    /// How long a client may idle or pause [default: 60s]
+    /// Idle timeout of client connections [default: 60s]
     #[arg(long, value_name = "TIME")]
     pub client_timeout: Option<String>,
 }
 
-/// One `--publish`, as its entry of `[[publish]]`. The spec's parser checks names and paths.
+/// One `--publish` value as a `[[publish]]` entry. The spec parser validates hosts and paths.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PortMapping(pub Table);
 

@@ -1,4 +1,4 @@
-//! Arguments of commands about nodes and their keys.
+//! Arguments of the commands for nodes and their keys.
 
 use std::path::PathBuf;
 
@@ -7,30 +7,32 @@ use clap::{Args, Subcommand};
 /// `quelea init`.
 #[derive(Subcommand, Debug)]
 pub enum Init {
-    /// Make a flock: its certificate authority, its gossip key and the first operator's key
+    /// Create a flock's certificate authority, gossip key and first operator key
     Flock {
-        /// The directory for the bundle; keep it safe, everything rests on it
+        /// Directory for the bundle; keep it safe, its keys control the whole flock
         dir: PathBuf,
-        /// The flock's name
+        /// Name of the flock
         #[arg(long, default_value = "flock")]
         name: String,
-        /// The operator's name
+        /// Name of the first operator
         #[arg(long, default_value = "operator")]
         operator: String,
-        /// Addresses for pods and services, a private range from /10 to /16; by default one that no route of this machine uses
+        /// Private address range for pods and services, /10 to /16 [default: one that no route of
+        /// this machine uses]
         ///
-        /// It stays for the flock's life. Choose one that no node needs to reach anything else.
+        /// The range cannot be changed later. It must not overlap a network that the nodes need to
+        /// reach.
         #[arg(long, value_name = "RANGE")]
         pods: Option<String>,
     },
-    /// Make the credentials of one node
+    /// Create the credentials of one node
     Node {
-        /// The node's name
+        /// Node name
         name: String,
-        /// The directory for its credentials (on the node: /etc/quelea)
+        /// Directory for the credentials (/etc/quelea on the node)
         #[arg(long)]
         out: PathBuf,
-        /// A label that its key record certifies, for `secret set --to KEY=VALUE`; several may be given
+        /// Label to certify in the node's key record, for `secret set --to KEY=VALUE` (repeatable)
         #[arg(long = "label", value_name = "KEY=VALUE")]
         labels: Vec<String>,
     },
@@ -39,27 +41,27 @@ pub enum Init {
 /// `quelea drain`.
 #[derive(Args, Debug)]
 pub struct Drain {
-    /// The node's name
+    /// Node name
     #[arg(value_name = "NODE")]
     pub target: String,
-    /// Do not wait until nothing but daemons runs there
+    /// Do not wait for the pods to move
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this many seconds; the drain goes on
+    /// Seconds to wait; the drain continues after a timeout
     #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
 
 /// `quelea reboot`, `quelea poweroff`.
 #[derive(Args, Debug)]
-pub struct End {
-    /// The node's name
+pub struct Power {
+    /// Node name
     #[arg(value_name = "NODE")]
     pub target: String,
-    /// Wait until the others see it gone, and for a reboot until it is back
+    /// Wait until the node has left and, for a reboot, until it is back
     #[arg(short, long)]
     pub wait: bool,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -67,25 +69,27 @@ pub struct End {
 /// `quelea upgrade`.
 #[derive(Args, Debug)]
 pub struct Upgrade {
-    /// The node's name
+    /// Node name
     #[arg(value_name = "NODE", required_unless_present = "all")]
     pub target: Option<String>,
-    /// Put the `quelead` beside this `quelea` on all machines that `quelea up` made nodes, one after the other while all is healthy
+    /// Instead, upgrade quelead on all nodes installed by `quelea up`, one at a time while the
+    /// flock is healthy; uses the quelead next to this quelea
     #[arg(long, conflicts_with_all = ["target", "kernel", "initramfs"])]
     pub all: bool,
-    /// The kernel
+    /// Kernel image
     #[arg(long, value_name = "FILE", required_unless_present = "all")]
     pub kernel: Option<PathBuf>,
-    /// The initramfs
+    /// Initramfs image
     #[arg(long, value_name = "FILE", required_unless_present = "all")]
     pub initramfs: Option<PathBuf>,
-    /// The kernel command line [default: the one it runs with]
+    /// Kernel command line [default: the current one]
     #[arg(long, value_name = "WORDS")]
     pub cmdline: Option<String>,
-    /// Go back to the kernel of before unless the node is healthy after this many seconds; 0 for no way back
+    /// Roll back to the previous kernel unless the node is healthy after this time; 0 disables the
+    /// rollback
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = trial)]
     pub trial: u32,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -93,25 +97,26 @@ pub struct Upgrade {
 /// `quelea adopt`.
 #[derive(Args, Debug)]
 pub struct Adopt {
-    /// The machine's present name, as `quelea nodes` has it; with --fingerprint its address
+    /// Current name from `quelea nodes`, or with --fingerprint the machine's address
     #[arg(value_name = "NODE|ADDRESS")]
     pub target: String,
-    /// What a machine that no flock knows shows on its console; it is given nothing before it has proved to be that machine
+    /// Fingerprint from the console of an unconfigured machine; credentials are sent only if its
+    /// key matches
     #[arg(long, value_name = "DIGITS")]
     pub fingerprint: Option<String>,
-    /// A running node that such a machine joins, besides those of the flock asked; may be repeated
+    /// Additional seed node for the machine to join (repeatable)
     #[arg(long, value_name = "ADDRESS", requires = "fingerprint")]
     pub join: Vec<String>,
-    /// Reach such a machine from here, not through the node asked
+    /// Connect to the machine directly instead of through a node
     #[arg(long, requires = "fingerprint")]
     pub here: bool,
-    /// Its name from now on
+    /// New name of the node
     #[arg(long)]
     pub name: String,
-    /// KEY=VALUE; may be repeated
+    /// Node label (repeatable)
     #[arg(short, long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
-    /// Give up waiting after this many seconds
+    /// Seconds to wait before giving up
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -119,7 +124,7 @@ pub struct Adopt {
 /// `quelea strangers`.
 #[derive(Args, Debug)]
 pub struct Strangers {
-    /// Search the links of this machine, not those of the node asked
+    /// Search this machine's local networks instead of the node's
     #[arg(long)]
     pub here: bool,
 }
@@ -127,22 +132,22 @@ pub struct Strangers {
 /// `quelea keys`.
 #[derive(Subcommand, Debug)]
 pub enum Keys {
-    /// Give the flock a new gossip key while it runs; broken off, the same command goes on
+    /// Rotate the gossip key without downtime; run it again to resume after an interruption
     Rotate(Rotate),
 }
 
 /// `quelea keys rotate`.
 #[derive(Args, Debug)]
 pub struct Rotate {
-    /// Keep the new key from this node and refuse its certificate; may be repeated
+    /// Withhold the new key from this node and revoke its certificate (repeatable)
     #[arg(long, value_name = "NODE")]
     pub evict: Vec<String>,
-    /// Leave this node behind: it is down and will get new credentials; may be repeated
+    /// Skip a node that is down; it will need new credentials (repeatable)
     #[arg(long, value_name = "NODE")]
     pub without: Vec<String>,
 }
 
 fn trial(text: &str) -> Result<u32, String> {
     let seconds = super::spellings::seconds(text)?;
-    u32::try_from(seconds).map_err(|_| format!("{seconds} seconds are too many"))
+    u32::try_from(seconds).map_err(|_| format!("{seconds} seconds is too long"))
 }

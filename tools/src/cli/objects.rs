@@ -1,4 +1,4 @@
-//! Arguments of commands about what apps use: secrets, images, volumes, registries, rules; and about operators.
+//! Arguments of the commands for operators, secrets, configs, registries, volumes and images.
 
 use std::path::PathBuf;
 
@@ -7,30 +7,28 @@ use clap::{Args, Subcommand};
 /// `quelea operator`.
 #[derive(Subcommand, Debug)]
 pub enum Operator {
-    /// List the operators and what they may do
+    /// List operators and their permissions
     Ls,
-    /// Make a bundle for another operator, whose key counts from then on
+    /// Add an operator and write their bundle
     Add {
-        /// The operator's name
+        /// Name of the operator
         name: String,
-        /// The directory for the bundle, which is what that operator gives to --flock
+        /// Directory for the bundle, which the new operator passes to --flock
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// What it may do
         #[command(flatten)]
         granted: GrantArgs,
     },
-    /// Change what an operator may do, in place of what it was granted before; its key stays
+    /// Replace an operator's permissions; their key stays valid
     Grant {
-        /// The operator's name
+        /// Name of the operator
         name: String,
-        /// What it may do
         #[command(flatten)]
         granted: GrantArgs,
     },
-    /// End an operator's key; what it has signed stays, signed anew by you
+    /// Revoke an operator's key; their records are signed again with yours
     Rm {
-        /// The operator's name
+        /// Name of the operator
         name: String,
     },
 }
@@ -38,28 +36,27 @@ pub enum Operator {
 /// `quelea secret`.
 #[derive(Subcommand, Debug)]
 pub enum Secret {
-    /// List the secrets, and which nodes can read each
+    /// List secrets and the nodes that can read them
     Ls,
-    /// Seal a value; pods that have it in /run/secrets see the new one at once
+    /// Create or update a secret; /run/secrets in running pods is updated at once
     Set {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
-        /// Where the value comes from
         #[command(flatten)]
         source: Source,
-        /// Only these nodes can read it, and run the apps that use it, with commas between; KEY=VALUE means those with this certified label
-        /// [default: all]
+        /// Nodes that may read the secret and run its apps: comma-separated names, or a certified
+        /// label [default: all]
         #[arg(long, value_delimiter = ',', value_name = "NODE|KEY=VALUE")]
         to: Vec<String>,
     },
-    /// Print a value, as an operator who may set it
+    /// Print a secret; needs permission to set it
     Get {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
     },
     /// Delete a secret that no app uses
     Rm {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
     },
 }
@@ -67,24 +64,23 @@ pub enum Secret {
 /// `quelea config`.
 #[derive(Subcommand, Debug)]
 pub enum Config {
-    /// List the config objects
+    /// List configs
     Ls,
-    /// Give a new version; pods that have it in /run/configs see it at once
+    /// Create or update a config; /run/configs in running pods is updated at once
     Set {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
-        /// Where it comes from
         #[command(flatten)]
         source: Source,
     },
-    /// Print one
+    /// Print a config
     Get {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
     },
-    /// Delete one that no app uses
+    /// Delete a config that no app uses
     Rm {
-        /// [NAMESPACE/]NAME
+        /// Name, as [NAMESPACE/]NAME
         name: String,
     },
 }
@@ -92,22 +88,21 @@ pub enum Config {
 /// `quelea registry`.
 #[derive(Subcommand, Debug)]
 pub enum Registry {
-    /// List registries with a login, mirrors or an authority of their own
+    /// List registries that have a login, mirrors or a custom CA
     Ls,
-    /// Seal a login for the images that begin so; nodes pull with it from now on
+    /// Store a registry login, encrypted, for the nodes to pull with
     #[command(
-        long_about = "Seal a login for the images that begin so; nodes pull with it from now on.\n\nThe password comes from standard input, a file or a command, and is tried before anything is changed. Without --user the login is taken that docker or podman has on this machine."
+        long_about = "Store a registry login, encrypted, for the nodes to pull with\n\nThe password is read from standard input, a file or a command, and is verified before it is stored. Without --user, the login of docker or podman on this machine is used."
     )]
     Login {
-        /// `ghcr.io`, `ghcr.io/acme`, `docker.io`
+        /// Registry or image name prefix (docker.io, ghcr.io, ghcr.io/acme)
         prefix: String,
-        /// The user's name
+        /// User name
         #[arg(short, long)]
         user: Option<String>,
-        /// Where the password comes from
         #[command(flatten)]
         source: Source,
-        /// Only for apps of this namespace, which alone may run what comes by it [default: all]
+        /// Restrict the login, and the images pulled with it, to this namespace [default: all]
         #[arg(
             long,
             value_name = "NAMESPACE",
@@ -115,15 +110,15 @@ pub enum Registry {
             hide_default_value = true
         )]
         namespace: String,
-        /// Only these nodes can read it, and ask the registry for all, with commas between [default: all]
+        /// Comma-separated nodes that may read the login; they pull for the others [default: all]
         #[arg(long, value_delimiter = ',', value_name = "NODE")]
         to: Vec<String>,
     },
-    /// Delete a login
+    /// Delete a registry login
     Logout {
-        /// As it was given
+        /// Prefix that was passed to `login`
         prefix: String,
-        /// Whose it is
+        /// Namespace that was passed to `login`
         #[arg(
             long,
             value_name = "NAMESPACE",
@@ -132,29 +127,29 @@ pub enum Registry {
         )]
         namespace: String,
     },
-    /// Say how the images are reached that begin so; what was said before is replaced
+    /// Set the mirrors and CA of a registry, replacing its previous settings
     Set {
-        /// `docker.io`, `ghcr.io/acme`, `registry.example:5000`
+        /// Registry or image name prefix (docker.io, ghcr.io/acme, registry.example:5000)
         prefix: String,
-        /// Ask this first: `https://HOST[:PORT][/FOLDER]`; several are asked in their order
+        /// Mirror to try first, as `https://HOST[:PORT][/PATH]` (repeatable, tried in order)
         #[arg(long = "mirror", value_name = "URL")]
         mirrors: Vec<String>,
-        /// Never ask the registry itself
+        /// Never contact the registry itself
         #[arg(long, requires = "mirrors")]
         only_mirrors: bool,
-        /// Certificates that may vouch for it and its mirrors, in PEM
+        /// CA certificates (PEM) to trust for the registry and its mirrors
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
     },
-    /// Take what `docker push localhost:PORT/NAME:TAG` sends, and give it to the flock as NAME:TAG
+    /// Run a local registry: `docker push localhost:PORT/NAME:TAG` adds NAME:TAG to the flock
     Serve {
-        /// Where to listen on this machine
+        /// Port on localhost
         #[arg(long, default_value_t = 5000)]
         port: u16,
     },
-    /// Forget what was said by `set`
+    /// Delete the mirror and CA settings of a registry
     Unset {
-        /// As it was given
+        /// Prefix that was passed to `set`
         prefix: String,
     },
 }
@@ -162,21 +157,23 @@ pub enum Registry {
 /// `quelea net`.
 #[derive(Subcommand, Debug)]
 pub enum Net {
-    /// List the nodes that the one asked sends packets to
+    /// List the node's overlay peers
     Peers,
-    /// List the connections to apps' own addresses that the node asked keeps
+    /// List the connections to service addresses that the node tracks
     Flows,
-    /// Look a name up from inside a replica, and say where the answer is from
+    /// Resolve a DNS name from inside a replica and show the source of the answer
     Lookup {
-        /// [NAMESPACE/]APP[.SLOT]
+        /// Replica, as [NAMESPACE/]APP[.SLOT]
+        #[arg(value_name = "REPLICA")]
         pod: String,
+        /// DNS name
         name: String,
     },
-    /// Say whether one may speak with the other, and which node would drop it by which rule
+    /// Check whether traffic is allowed, or which node and rule would drop it
     Trace {
-        /// [NAMESPACE/]APP[.SLOT], or an IPv4 address
+        /// Source, as [NAMESPACE/]APP[.SLOT] or an IPv4 address
         from: String,
-        /// The same
+        /// Destination, in the same form
         to: String,
     },
 }
@@ -184,96 +181,102 @@ pub enum Net {
 /// `quelea volume`.
 #[derive(Subcommand, Debug)]
 pub enum VolumeAction {
-    /// List them with their nodes
+    /// List volumes and their nodes
     Ls,
-    /// Delete the files of an app that is deleted, or of a slot that it has no more; they are kept for a while (`retain`, a week where the spec says nothing)
+    /// Delete the volumes of a deleted app or of a removed replica
+    ///
+    /// They can be restored until the spec's `retain` period ends (default: one week).
     Rm {
-        /// [NAMESPACE/]APP[.SLOT]
+        /// App or replica, as [NAMESPACE/]APP[.SLOT]
         name: String,
-        /// Keep nothing, neither what was deleted before
+        /// Delete permanently, including volumes that were deleted earlier
         #[arg(long)]
         now: bool,
     },
-    /// Move the files of a replica to another node, and the replica with them
+    /// Move a replica and its volumes to another node
     Move {
-        /// [NAMESPACE/]APP.SLOT
+        /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
-        /// The node [default: the best place]
+        /// Destination node [default: chosen by the scheduler]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        /// Do not wait until it is there
+        /// Do not wait for the move to finish
         #[arg(long)]
         detach: bool,
     },
-    /// Copy the files of a replica: of one that is stopped, a dump that it has just written, or all at one moment where its disk takes
-    /// snapshots (btrfs, XFS)
+    /// Make a consistent copy of a replica's volumes
     ///
-    /// quelea volume copy db.0 --to n3 --volume dump -- pg_dumpall -f /dump/all.sql
+    /// The replica must be stopped, or its disk must support snapshots (btrfs, XFS), or a command
+    /// must first write a dump to the copied volume.
+    ///
+    /// Example: quelea volume copy db.0 --to n3 --volume dump -- pg_dumpall -f /dump/all.sql
     Copy {
-        /// [NAMESPACE/]APP.SLOT
+        /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
-        /// The node that keeps it, beside the last two; or a directory of the replica's node, which has to grant it
+        /// Destination: a node, which keeps the last three copies, or a granted host directory on
+        /// the replica's node
         #[arg(long, value_name = "NODE|DIRECTORY")]
         to: String,
-        /// Only this volume
+        /// Copy only this volume
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
-        /// Run in the replica first; nothing is copied if it fails
+        /// Command to run in the replica first; nothing is copied if it fails
         #[arg(last = true, requires = "volume")]
         command: Vec<String>,
     },
-    /// Have a replica go on with files that a node has kept: a copy, or what was deleted or replaced
+    /// Restore a replica's volumes from a copy, or from deleted or replaced data
     Restore {
-        /// [NAMESPACE/]APP.SLOT
+        /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
-        /// The node that has them
+        /// Node that has the data
         #[arg(long, value_name = "NODE")]
         from: String,
-        /// Which of them, as `quelea volume ls` shows it [default: what was written last]
+        /// Number of the copy, from `quelea volume ls` [default: the most recently written]
         #[arg(long, value_name = "NUMBER")]
         kept: Option<String>,
-        /// A copy in a directory of that node, which has to grant it
+        /// Restore from this granted host directory on that node
         #[arg(long, value_name = "DIRECTORY", conflicts_with = "kept")]
         path: Option<String>,
-        /// Refuse a copy that is older: 24h
+        /// Refuse a copy older than this (24h)
         #[arg(long, value_name = "TIME")]
         max_age: Option<String>,
     },
-    /// Give up the files of a replica, whose node will not come back: it starts without any
+    /// Give up the volumes of a replica whose node is lost; it starts with new ones
     Abandon {
-        /// [NAMESPACE/]APP.SLOT
+        /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
     },
 }
 
-/// Where a value comes from; standard input if nothing is said.
+/// The source of a value; standard input by default.
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub struct Source {
-    /// The value is this file, byte for byte
+    /// Read the value from a file, unchanged [default: standard input]
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<PathBuf>,
-    /// The value is what this command prints, without its last newline: op read op://vault/db/password
+    /// Use a command's output without its final newline ('op read op://vault/db/password')
     #[arg(long, value_name = "COMMAND")]
     pub from_command: Option<String>,
 }
 
-/// What an operator may do.
+/// An operator's permissions.
 #[derive(Args, Debug)]
 pub struct GrantArgs {
-    /// deploy, image, secret, exec, node: some of them, with commas between; or metrics, for a key that reads nothing else [default: all]
+    /// Comma-separated permissions: deploy, image, secret, exec, node; or metrics, for a key that
+    /// can read only metrics [default: all]
     #[arg(long = "verb", value_delimiter = ',', value_name = "VERB", value_parser = verb)]
     pub verbs: Vec<records::Verb>,
-    /// Only in these namespaces, with commas between [default: in all]
+    /// Comma-separated namespaces to restrict the operator to [default: all]
     #[arg(long = "namespace", value_delimiter = ',', value_name = "NAMESPACE")]
     pub namespaces: Vec<String>,
-    /// Read apps, logs and all else of the other namespaces, too
+    /// Also allow reading the apps, logs and other data of all other namespaces
     #[arg(long, requires = "namespaces")]
     pub read_all: bool,
 }
 
 impl GrantArgs {
-    /// The part of a key record that says so.
+    /// Returns a key record with these permissions.
     pub fn record(&self) -> records::KeyRecord {
         records::KeyRecord {
             verbs: self.verbs.iter().map(|verb| verb.as_str().to_owned()).collect(),
@@ -287,22 +290,23 @@ impl GrantArgs {
 fn verb(text: &str) -> Result<records::Verb, String> {
     records::Verb::parse(text).ok_or_else(|| {
         let all = records::Verb::ALL.map(records::Verb::as_str).join(", ");
-        format!("there is {all}")
+        format!("expected one of {all}")
     })
 }
 
 /// `quelea restore`.
 #[derive(Args, Debug)]
 pub struct Restore {
-    /// What `quelea backup` wrote
+    /// Directory written by `quelea backup`
     pub dir: PathBuf,
-    /// First step: make the new flock's bundle here. The old machines are then neither heard nor do they hear
+    /// First step: write the new flock's bundle to this directory; the old machines cannot
+    /// communicate with the new flock
     #[arg(long, value_name = "NEWDIR")]
     pub out: Option<PathBuf>,
-    /// Return once the flock has everything
+    /// Do not wait for the apps to become ready
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting for the apps after this many seconds
+    /// Seconds to wait for the apps
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -310,56 +314,58 @@ pub struct Restore {
 /// `quelea image`.
 #[derive(Subcommand, Debug)]
 pub enum Image {
-    /// Make an OCI image from a directory
+    /// Build an OCI image from a directory
     Pack(Pack),
-    /// Bring an image into the flock: an OCI layout (directory or tar) or a `docker save`
+    /// Import an OCI layout (directory or tar) or a `docker save` archive
     Import {
-        /// The layout
+        /// Path of the layout or archive
         path: PathBuf,
-        /// Its name in the flock, where the layout has none or another
+        /// Name in the flock [default: the name in the layout]
         #[arg(short, long)]
         tag: Option<String>,
     },
-    /// Send an image of this machine to the flock: only the layers that the node asked lacks
+    /// Push a local image to the flock, uploading only missing layers
     ///
-    /// From docker, podman, nerdctl or ctr by its name there; from an OCI layout, a `docker save`, or a root directory by its path.
+    /// Takes the name of an image in docker, podman, nerdctl or ctr, or the path of an OCI layout,
+    /// a `docker save` archive or a root file system.
     Push {
-        /// Its name, or a path
+        /// Image name or path
+        #[arg(value_name = "IMAGE|PATH")]
         what: String,
-        /// Its name in the flock, where it has none or another
+        /// Name in the flock [default: the image's own name]
         #[arg(short, long)]
         tag: Option<String>,
     },
-    /// Give the flock an image of a registry, by the name that it has there; two nodes get it at once
+    /// Pull an image from its registry onto two nodes
     Pull {
-        /// `nginx:1.27`, `ghcr.io/acme/web:3`
+        /// Image reference (nginx:1.27, ghcr.io/acme/web:3)
         image: String,
     },
-    /// Show what an image is made of, and what it says of itself: ports, volumes, its check
+    /// Show an image's layers, ports, volumes and health check
     Inspect {
-        /// Its name
+        /// Image name
         image: String,
     },
     /// List an image's packages, or with --osv its known vulnerabilities
     Scan(super::Scan),
-    /// Write an image to a tar that `docker load`, podman and skopeo read
+    /// Write an image to a tar archive for `docker load`, podman or skopeo
     Export {
-        /// Its name
+        /// Image name
         image: String,
-        /// The tar [default: standard output]
+        /// Output file [default: standard output]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Have each node that holds an image read it again, and say where a disk has changed it
+    /// Check an image for disk corruption on every node that stores it
     Verify {
-        /// Its name
+        /// Image name
         image: String,
     },
-    /// List the flock's images
+    /// List images
     Ls,
-    /// Take images out of the flock; nodes give back the room soon after
+    /// Remove images; the nodes free the space shortly after
     Rm {
-        /// A name, or sha256:DIGEST for an image under all its names
+        /// Image name, or sha256:DIGEST to remove all names of an image
         #[arg(required = true)]
         images: Vec<String>,
     },
@@ -368,30 +374,30 @@ pub enum Image {
 /// `quelea image pack`.
 #[derive(Args, Debug)]
 pub struct Pack {
-    /// The directory that becomes the root file system
+    /// Directory that becomes the root file system
     pub dir: PathBuf,
-    /// Where to write the OCI layout
+    /// Output directory for the OCI layout
     #[arg(long)]
     pub out: PathBuf,
-    /// The image's name
+    /// Image name
     #[arg(short, long)]
     pub tag: String,
-    /// The program and its first arguments; may be repeated
+    /// Entrypoint, one argument at a time (repeatable)
     #[arg(long, allow_hyphen_values = true)]
     pub entrypoint: Vec<String>,
-    /// Default arguments; may be repeated
+    /// Default arguments, one at a time (repeatable)
     #[arg(long, allow_hyphen_values = true)]
     pub cmd: Vec<String>,
-    /// KEY=VALUE; may be repeated
+    /// Set an environment variable, as KEY=VALUE (repeatable)
     #[arg(short, long)]
     pub env: Vec<String>,
-    /// UID, UID:GID, or names
-    #[arg(short, long, default_value = "")]
+    /// User, as USER[:GROUP], by name or id
+    #[arg(short, long, default_value = "", hide_default_value = true)]
     pub user: String,
     /// Working directory
-    #[arg(short, long, default_value = "")]
+    #[arg(short, long, default_value = "", hide_default_value = true)]
     pub workdir: String,
-    /// Signal that asks the program to end; SIGTERM where none is given
-    #[arg(long, default_value = "", value_name = "SIGNAL")]
+    /// Signal that stops the container [default: SIGTERM]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "SIGNAL")]
     pub stop_signal: String,
 }

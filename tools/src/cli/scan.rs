@@ -9,12 +9,12 @@ use super::Pull;
 
 #[derive(Args, Debug)]
 pub struct Scan {
-    /// An image of the flock or of a registry
+    /// Image in the flock or in a registry
     pub image: String,
     /// Print a software bill of materials as JSON
     #[arg(long, value_enum)]
     pub format: Option<SbomFormat>,
-    /// Ask the registry what the tag means now
+    /// When to resolve the tag at its registry
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,
     #[command(flatten)]
@@ -31,10 +31,10 @@ pub enum SbomFormat {
 
 #[derive(Args, Debug, Default)]
 pub struct Gate {
-    /// Vulnerabilities in the OSV format: a JSON file, or a directory of them
+    /// Vulnerability database in OSV format: a JSON file or a directory of them
     #[arg(long, value_name = "PATH", env = "QUELEA_OSV")]
     pub osv: Option<PathBuf>,
-    /// Refuse images with a vulnerability above this: none, low, medium or high
+    /// Refuse images with a vulnerability above this severity: none, low, medium or high
     #[arg(long, value_name = "SEVERITY", requires = "osv")]
     pub max_severity: Option<Severity>,
 }

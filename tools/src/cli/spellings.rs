@@ -1,4 +1,5 @@
-//! Options' values as people and other tools write them: moments as `10m` ago, by RFC 3339 or in seconds since 1970; times to wait as `90` or `1m30s`.
+//! Parsers for option values, in the forms that other tools accept: timestamps (`10m` ago, RFC
+//! 3339, Unix time) and timeouts (`90`, `1m30s`).
 
 use anyhow::bail;
 use clap::{Arg, Command};
@@ -6,10 +7,10 @@ use sched::spec::units;
 
 use crate::output;
 
-/// Seconds since 1970 have ten digits from 2001 to 2286. Fewer may be a duration that lacks its unit.
+/// Unix time has ten digits from 2001 to 2286. A shorter number may be a duration without a unit.
 const EPOCH_DIGITS: usize = 10;
 
-/// A moment as log lines have it: `2026-01-31T12:00:00Z`.
+/// Parses a time into the format of log lines: `2026-01-31T12:00:00Z`.
 pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
     let text = text.trim();
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
@@ -25,38 +26,39 @@ pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
     let zoneless = rfc3339(&format!("{text}Z")).or_else(|| rfc3339(&format!("{text}T00:00Z")));
     if let Some(moment) = zoneless {
         bail!(
-            "--since {text:?} does not say whose clocks: write {moment}, or +01:00 in place of the Z"
+            "--since {text:?} has no time zone: write {moment}, or an offset such as +01:00 instead of the Z"
         );
     }
-    bail!("--since {text:?} is no time: write 90s, 10m, 2h, or 2026-01-31T12:00:00Z")
+    bail!("--since {text:?} is not a valid time: write 90s, 10m, 2h, or 2026-01-31T12:00:00Z")
 }
 
-/// Whole seconds.
+/// Parses a number of seconds or a duration, rounded up to whole seconds.
 pub(crate) fn seconds(text: &str) -> Result<u64, String> {
     text.trim().parse().or_else(|_| units::duration_ms(text).map(|ms| ms.div_ceil(1_000)))
 }
 
-/// Lines of a log; all of them as Docker (`all`) and kubectl (`-1`) have it.
+/// Parses `--tail`. `all` (Docker) and `-1` (kubectl) select all lines.
 pub(crate) fn lines(text: &str) -> Result<usize, String> {
     match text.trim() {
         "all" | "-1" => Ok(usize::MAX),
-        text => digits(text).ok_or_else(|| "a whole number is needed, or `all`".into()),
+        text => digits(text).ok_or_else(|| "expected a whole number or `all`".into()),
     }
 }
 
-/// A version of an app.
+/// Parses the generation of an app.
 pub(crate) fn generation(text: &str) -> Result<u64, String> {
-    digits(text.trim()).ok_or_else(|| "a number is needed, as `quelea history` shows them".into())
+    digits(text.trim()).ok_or_else(|| "expected a generation number from `quelea history`".into())
 }
 
-/// A whole number without a sign: `+1` would be meant as one more.
+/// Parses an unsigned number. `+1` is rejected because the user would mean "one more".
 fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }
 
-/// The same commands, which tell what is wrong with a negative number where they want another, and not that no option is called so.
+/// Passes negative numbers to the value parsers, so that the error explains the value instead of
+/// reporting an unknown option.
 #[must_use]
-pub fn with_negative_numbers(command: Command) -> Command {
+pub(super) fn with_negative_numbers(command: Command) -> Command {
     let takes = |arg: Arg| match arg.get_action().takes_values() {
         true => arg.allow_negative_numbers(true),
         false => arg,
@@ -64,7 +66,7 @@ pub fn with_negative_numbers(command: Command) -> Command {
     command.mut_args(takes).mut_subcommands(with_negative_numbers)
 }
 
-/// RFC 3339, also without seconds and with a blank before the time.
+/// Parses RFC 3339; seconds are optional, and a space may replace the `T`.
 fn rfc3339(text: &str) -> Option<String> {
     let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.strip_prefix(['T', 't', ' '])?;
@@ -99,7 +101,7 @@ fn rfc3339(text: &str) -> Option<String> {
     })
 }
 
-/// Numbers of so many digits each.
+/// Splits `text` into numbers with exactly the given digit counts.
 fn numbers(text: &str, between: char, digits: &[usize]) -> Option<Vec<i64>> {
     let parts: Vec<&str> = text.split(between).collect();
     let fits = parts.len() == digits.len()
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_ago_or_absolute() {
+    fn times_are_relative_or_absolute() {
         let now_ms = 1_763_658_191_000;
         for (text, is) in [
             ("1m", "2025-11-20T17:02:11Z"),
@@ -149,36 +151,35 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_none_are_told_with_those_that_are() {
-        let said = |words: &[&str]| {
-            let command =
-                with_negative_numbers(<crate::cli::Cli as clap::CommandFactory>::command());
+    fn invalid_numbers_are_rejected_with_a_hint() {
+        let parse = |words: &[&str]| {
+            let command = crate::cli::command();
             let words = ["quelea"].iter().chain(words);
             command.try_get_matches_from(words).map(drop).map_err(|error| error.to_string())
         };
-        for (words, told) in [
-            (&["scale", "web", "+1"][..], "how many there are to be"),
-            (&["scale", "web", "-1"], "how many there are to be"),
-            (&["run", "web", "--replicas", "+1"], "how many there are to be"),
+        for (words, hint) in [
+            (&["scale", "web", "+1"][..], "absolute number"),
+            (&["scale", "web", "-1"], "absolute number"),
+            (&["run", "web", "--replicas", "+1"], "absolute number"),
             (&["run", "web", "--timeout", "-1"], "is no duration"),
             (&["logs", "web", "--tail", "few"], "or `all`"),
             (&["rollback", "web", "--generation", "last"], "`quelea history`"),
         ] {
-            let error = said(words).unwrap_err();
-            assert!(error.contains(told), "{words:?}: {error}");
+            let error = parse(words).unwrap_err();
+            assert!(error.contains(hint), "{words:?}: {error}");
         }
         for words in [
             &["logs", "web", "--tail", "-1", "--since", "-1h"][..],
             &["logs", "web", "--tail", "all"],
         ] {
-            assert_eq!(said(words), Ok(()));
+            assert_eq!(parse(words), Ok(()));
         }
         assert_eq!((lines("all"), lines("10")), (Ok(usize::MAX), Ok(10)));
     }
 
     #[test]
-    fn a_text_that_is_no_moment_is_told_with_one() {
-        for (text, told) in [
+    fn invalid_times_are_rejected_with_an_example() {
+        for (text, hint) in [
             ("yesterday", "write 90s"),
             ("10", "write 90s"),
             ("2026-01-31", "write 2026-01-31T00:00:00Z"),
@@ -188,7 +189,7 @@ mod tests {
             ("2026-02-30T12:00:00Z", "write 90s"),
         ] {
             let error = moment(text, 0).unwrap_err().to_string();
-            assert!(error.contains(told), "{text}: {error}");
+            assert!(error.contains(hint), "{text}: {error}");
         }
     }
 }

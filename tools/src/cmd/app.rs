@@ -1,5 +1,11 @@
 //! What becomes of an app after `quelea run`: `start`, `restart`, `rollback`, `pause`, `resume`, `rm`, `spec`.
 
+pub(super) mod changes;
+pub(super) mod history;
+pub(super) mod scale;
+pub(super) mod stack;
+pub(super) mod watch;
+
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
@@ -12,10 +18,10 @@ use records::{Key, Submission};
 use sched::spec::{Kind, schedule};
 use serde::Serialize;
 
+use self::history::older;
+use super::deploy::outcome::{End, Outcome};
+use super::deploy::submit::{newest, submit};
 use super::deploy::{gone, no_app, wait};
-use super::history::older;
-use super::outcome::{End, Outcome};
-use super::run::{newest, submit};
 use crate::cli::{self, Format};
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
@@ -196,15 +202,15 @@ struct Removed {
 pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Result<()> {
     let doomed = match (&args.namespace, &args.app) {
         (Some(namespace), _) => doomed(context, namespace, args.yes).await?,
-        (None, Some(file)) if super::stack::is_file(file) => {
-            super::stack::records(context, file, &args.translation).await?
+        (None, Some(file)) if self::stack::is_file(file) => {
+            self::stack::records(context, file, &args.translation).await?
         }
         (None, Some(name)) => {
             let (namespace, app) = split_namespace(name);
             let last = context.record(&Key::App(namespace, app).to_string()).await?;
             match last.filter(|last| !last.is_tombstone()) {
                 Some(last) => vec![last],
-                None if super::stack::exists(context, name).await => {
+                None if self::stack::exists(context, name).await => {
                     return Err(missing(format!(
                         "no app {namespace}/{app}; the stack is deleted by `quelea rm --namespace {name}`"
                     )));

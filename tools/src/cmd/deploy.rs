@@ -1,9 +1,16 @@
 //! `quelea run` and `quelea stop`: submit, wait, and say what became of it. What is signed is made in `run`.
 
+pub(super) mod conflict;
+pub(super) mod constraints;
+pub(super) mod convert;
+pub(super) mod from_image;
 mod names;
+pub(super) mod outcome;
+pub(super) mod plan;
 mod program;
 mod reach;
 pub(super) mod specs;
+pub(super) mod submit;
 mod together;
 mod trial;
 mod wait;
@@ -22,11 +29,9 @@ use sched::spec::Kind;
 use specs::Source;
 pub(super) use wait::wait;
 
-use super::conditions;
-use super::outcome::{End, Outcome};
-use super::quick;
-use super::run::{current, meant, newest, submit};
-use super::watched::Watched;
+use self::outcome::{End, Outcome};
+use self::submit::{current, meant, newest, submit};
+use super::app::watch::Watched;
 use crate::cli::{self, Format};
 use crate::context::{Context, split_namespace};
 use crate::exit::{missing, undecided};
@@ -42,9 +47,9 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
         return together::run(context, format, args).await;
     }
     let Source { document, spec, .. } = one(context, &args.apps).await?;
-    conditions::tell(context, &[&spec]).await?;
+    constraints::tell(context, &[&spec]).await?;
     let submission = meant(context, &args.apps, document, &spec).await;
-    let submission = match quick::is_spec(&args.apps.what) {
+    let submission = match from_image::is_spec(&args.apps.what) {
         true => submission?,
         false => submission.with_context(|| {
             let image = &args.apps.what;
@@ -71,7 +76,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
 pub(super) async fn sources(context: &Context, args: &cli::Apps) -> Result<Vec<Source>> {
     let all = args.all();
     if specs::are_several(&all) {
-        quick::none_beside_a_spec(args)?;
+        from_image::none_beside_a_spec(args)?;
         return specs::planned(args);
     }
     Ok(vec![one(context, args).await?])
@@ -83,21 +88,21 @@ async fn one(context: &Context, args: &cli::Apps) -> Result<Source> {
         let parsed = specs::parse(document, &name);
         parsed.map_err(|error| anyhow::anyhow!("{error}; nothing was submitted"))
     };
-    if quick::is_spec(&name) {
-        quick::none_beside_a_spec(args)?;
+    if from_image::is_spec(&name) {
+        from_image::none_beside_a_spec(args)?;
         let document = specs::read(Path::new(&name))?;
-        let spec = parse(&document).map_err(|error| match quick::as_image(&name) {
+        let spec = parse(&document).map_err(|error| match from_image::as_image(&name) {
             Some(image) => error
                 .context(format!("{name} is a file here; if the image is meant, write {image}")),
             None => error,
         })?;
         return Ok(Source { name, document, spec, is_stale: false });
     }
-    let document = quick::spec(args)?;
+    let document = from_image::spec(args)?;
     let spec = parse(&document)?;
     if let Some(now) = newest(context, &spec.namespace, &spec.app).await? {
         let app = format!("{}/{}", spec.namespace, spec.app);
-        quick::check_replacement(args, &app, &now.document)?;
+        from_image::check_replacement(args, &app, &now.document)?;
     }
     Ok(Source { name, document, spec, is_stale: false })
 }
@@ -202,7 +207,7 @@ pub(super) async fn gone(
 /// The last lines of a replica, for the end of a message; empty where there are none to be had.
 async fn last_words(context: &Context, pod: &Pod) -> String {
     let name = format!("{}/{}", pod.namespace, pod.name);
-    let lines = super::logs::last_lines(context, pod, LAST_LINES).await.unwrap_or_default();
+    let lines = super::pod::logs::last_lines(context, pod, LAST_LINES).await.unwrap_or_default();
     match lines.is_empty() {
         true => format!("\n`quelea logs {name}` prints what it wrote"),
         false => format!("\nIts last lines (`quelea logs {name}`):\n{lines}"),

@@ -1,5 +1,11 @@
 //! `quelea image`: pack, import, pull, inspect, list, remove. Push is a file of its own.
 
+pub(super) mod export;
+pub(super) mod push;
+pub(super) mod resolve;
+pub(super) mod scan;
+pub(super) mod signature;
+
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
 use std::path::Path;
@@ -15,7 +21,7 @@ use imagefs::{ImageRecord, PackOptions};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use super::meaning::Meaning;
+use self::resolve::Meaning;
 use crate::cli::{self, Format};
 use crate::context::Context;
 use crate::output::{self, Column, column, wide};

@@ -5,7 +5,7 @@ use client::only;
 use client::types::{App, Event, Node, Nodes, Pod, PublishedPort, Status, Why};
 use serde::Serialize;
 
-use super::watched::Watched;
+use super::app::watch::Watched;
 use crate::cli::Format;
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
@@ -193,7 +193,7 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
         return output::json(&why);
     }
     println!("{}", why.text.trim_end());
-    for copy in super::volume::copies_for(context, &why.text).await {
+    for copy in super::data::volume::copies_for(context, &why.text).await {
         println!("{copy}");
     }
     Ok(())

@@ -1,55 +1,23 @@
-//! The commands, one file each.
+//! The commands, in one module per topic.
 
 mod app;
-mod audit;
-mod backup;
 pub mod boot;
-mod changes;
-mod conditions;
-mod convert;
-pub mod dashboard;
+mod data;
 mod deploy;
 pub mod doctor;
-mod exec;
-mod export;
-mod forward;
-mod history;
+mod flock;
 mod image;
 mod ingress;
-mod init;
 pub mod invite;
-mod keys;
 mod list;
-mod login;
-mod logs;
-mod meaning;
 pub mod monitor;
 mod net;
 mod node;
-mod operator;
-mod outcome;
-mod overtaken;
-mod plan;
 mod pod;
-mod push;
-mod pushes;
-mod quick;
 mod registry;
 pub mod remove;
-mod restore;
-mod run;
-mod scale;
-mod scan;
-mod signature;
-mod stack;
-mod stranger;
-mod top;
 pub mod up;
 mod upgrade;
-mod usage;
-mod value;
-mod volume;
-mod watched;
 
 use std::process::ExitCode;
 
@@ -58,13 +26,21 @@ use sched::record::CORDON;
 
 pub(crate) use client::escape;
 
+use self::app::{history, scale, stack};
+use self::data::{backup, restore, value, volume};
+use self::deploy::{convert, plan};
+use self::flock::{audit, init, keys, operator};
+use self::image::{export, push, scan};
+use self::monitor::{dashboard, top, usage};
+use self::node::stranger;
+use self::pod::{exec, forward, logs};
 use crate::cli::{Cli, Command, Init};
 use crate::context::Context;
 
 /// Runs one command.
 ///
 /// # Errors
-/// What was attempted, on what, why it failed, and what to do.
+/// The error says what was attempted, why it failed and what to do.
 pub fn run(mut cli: Cli) -> Result<ExitCode> {
     cli.global.flock = cli.global.flock.map(crate::flocks::resolve);
     match cli.command {
@@ -186,7 +162,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             Command::Secret(action) => value::secret(&context, format, &action).await?,
             Command::Config(action) => value::config(&context, format, &action).await?,
             Command::Registry(crate::cli::Registry::Serve { port }) => {
-                pushes::serve(context, port).await?;
+                registry::serve::serve(context, port).await?;
             }
             Command::Registry(action) => registry::run(&context, format, &action).await?,
             Command::Net(action) => net::run(&context, format, &action).await?,
@@ -231,7 +207,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             Command::Keys { action: Some(crate::cli::Keys::Rotate(args)) } => {
                 keys::rotate(&context, format, &args).await?;
             }
-            // Done above: these need not ask a node.
+            // Handled above: these need no connection to a node.
             Command::Dev(_)
             | Command::Up(_)
             | Command::Doctor(_)
@@ -246,7 +222,7 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
         }
         Ok(ExitCode::SUCCESS)
     });
-    // Reading standard input may be under way on a thread that cannot be interrupted.
+    // A thread may be blocked on standard input, and cannot be interrupted.
     runtime.shutdown_background();
     code
 }

@@ -1,5 +1,9 @@
 //! `quelea monitor`: where logs and alerts go.
 
+pub mod dashboard;
+pub(super) mod top;
+pub(super) mod usage;
+
 use anyhow::{Result, anyhow};
 use clap::Args;
 use fetch::registry::Url;
@@ -13,13 +17,14 @@ use crate::output;
 
 #[derive(Args, Debug)]
 pub struct Monitor {
-    /// tcp://HOST:514 or udp://HOST:514 (syslog), journald, or http://HOST:4318 (OTLP)
+    /// Log destination: tcp://HOST:514 or udp://HOST:514 (syslog), journald, or http://HOST:4318
+    /// (OTLP)
     #[arg(long, value_name = "DESTINATION")]
     logs: Option<String>,
-    /// Where alerts are posted as JSON; all operators can read it
+    /// Webhook that receives alerts as JSON; all operators can read the URL
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
-    /// How long a problem lasts before its alert [default: 5m]
+    /// How long a problem must last before it raises an alert [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = spellings::seconds)]
     alert_after: Option<u64>,
 }

@@ -1,6 +1,8 @@
 //! Commands about one node and its machine: `node`, `label`, `cordon`, `uncordon`, `drain`, `reboot`, `poweroff`, `console`, `adopt`, `retry`,
 //! `forget`.
 
+pub(super) mod stranger;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -201,7 +203,7 @@ async fn left_on(context: &Context, name: &str) -> Result<Vec<Pod>> {
 pub(super) async fn end(
     context: &Context,
     format: Format,
-    args: &cli::End,
+    args: &cli::Power,
     power: &str,
 ) -> Result<()> {
     let before = look(context, &args.target).await?;
@@ -323,8 +325,8 @@ pub(super) async fn label(
 /// Ends a node's key: what it signed is void everywhere, and nobody counts it any more.
 pub(super) async fn revoke(context: &Context, name: &str) -> Result<()> {
     let bundle = context.bundle()?;
-    let secrets = super::value::readable_by(context, name).await?;
-    super::volume::keep_waiting(context, name).await?;
+    let secrets = super::data::value::readable_by(context, name).await?;
+    super::data::volume::keep_waiting(context, name).await?;
     let record = bundle.certify(Key::NodeKey(name), None)?;
     context.submit(&record).await?;
     // A later machine of the name is another one.
@@ -332,7 +334,7 @@ pub(super) async fn revoke(context: &Context, name: &str) -> Result<()> {
     if let Some(last) = context.record(&labels).await?.filter(|last| last.body.is_some()) {
         context.submit(&context.operator()?.record(&labels, Some(&last), None)).await?;
     }
-    super::value::warn_of(name, &secrets);
+    super::data::value::warn_of(name, &secrets);
     Ok(())
 }
 

@@ -1,5 +1,9 @@
 //! `quelea pod`: one replica and its containers, as its node sees them now.
 
+pub(super) mod exec;
+pub(super) mod forward;
+pub(super) mod logs;
+
 use anyhow::{Result, bail};
 use client::only;
 use client::types::{Container, Pod, PodDetail};

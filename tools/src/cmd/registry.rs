@@ -1,5 +1,8 @@
 //! `quelea registry`: logins, mirrors and authorities of registries, for the nodes and for this program.
 
+pub(super) mod credentials;
+pub(super) mod serve;
+
 use anyhow::{Context as _, Result, bail, ensure};
 use fetch::registry::known::{login, route};
 use fetch::registry::{Client, IDENTITY, Proxy, Settings, Url};
@@ -9,9 +12,9 @@ use records::registry::{LOGIN, RegistryRoute, login_name, login_prefix};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::login::kept_here;
+use self::credentials::kept_here;
+use super::data::value;
 use super::node::said;
-use super::value;
 use crate::cli::{Format, Registry, Source};
 use crate::context::Context;
 use crate::output::{self, Column, column};

@@ -25,7 +25,7 @@ pub(super) async fn tell(context: &Context, spec: &Spec) {
         eprintln!("{name}: {way}");
     }
     if spec.publish.iter().any(|publish| publish.web.is_some()) {
-        super::super::ingress::report(context, &name).await;
+        crate::cmd::ingress::report(context, &name).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The specs that a command line names: files, directories, standard input; and Compose files, which become specs.
 
-pub(in crate::cmd) mod foreign;
+pub(crate) mod foreign;
 mod parts;
 mod stack;
 
@@ -13,9 +13,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use sched::Spec;
 use sched::spec::Kind;
 
+use super::from_image;
 use super::names;
-use crate::cli::{Apps, Translation};
-use crate::cmd::quick;
+use crate::cli::{Apps, ComposeOptions};
 use crate::context::Context;
 
 /// A spec larger than this is not read at all.
@@ -25,17 +25,17 @@ const OTHERS_MAX: usize = 8;
 
 /// A spec, and where it was.
 #[derive(Debug)]
-pub(in crate::cmd) struct Source {
-    pub(in crate::cmd) name: String,
-    pub(in crate::cmd) document: String,
-    pub(in crate::cmd) spec: Spec,
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) document: String,
+    pub(crate) spec: Spec,
     /// A value that it reads as it starts is another now.
-    pub(in crate::cmd) is_stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 impl Source {
     /// `NAMESPACE/APP`.
-    pub(in crate::cmd) fn app(&self) -> String {
+    pub(crate) fn app(&self) -> String {
         format!("{}/{}", self.spec.namespace, self.spec.app)
     }
 }
@@ -49,9 +49,9 @@ struct Change {
 }
 
 /// Whether a command line names several specs, and is answered with a list.
-pub(in crate::cmd) fn are_several(what: &[String]) -> bool {
+pub(crate) fn are_several(what: &[String]) -> bool {
     let holds_several = |word: &String| {
-        let text = if quick::is_spec(word) { text(Path::new(word)).ok() } else { None };
+        let text = if from_image::is_spec(word) { text(Path::new(word)).ok() } else { None };
         text.is_some_and(|text| compose::is_foreign(&text) || parts::split(&text).len() > 1)
     };
     what.len() > 1 || what.first().is_some_and(|word| is_directory(word) || holds_several(word))
@@ -115,7 +115,7 @@ fn files(what: &[String]) -> Result<Vec<PathBuf>> {
         let path = Path::new(word);
         if word == "-" || !path.is_dir() {
             ensure!(
-                quick::is_spec(word),
+                from_image::is_spec(word),
                 "{word} is no spec, and of an image only one is run at a time: `quelea run {word}`"
             );
             found.push(path.to_owned());
@@ -142,7 +142,7 @@ fn files(what: &[String]) -> Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// As [`change`].
-pub(in crate::cmd) fn planned(args: &Apps) -> Result<Vec<Source>> {
+pub(crate) fn planned(args: &Apps) -> Result<Vec<Source>> {
     let Change { mut sources, stack } = change(&args.all(), &args.translation)?;
     if let Some(stack) = &stack {
         foreign::tell(stack);
@@ -156,7 +156,7 @@ pub(in crate::cmd) fn planned(args: &Apps) -> Result<Vec<Source>> {
 ///
 /// # Errors
 /// As [`change`]; or an image cannot be had, or a value is refused.
-pub(in crate::cmd) async fn prepared(context: &Context, args: &Apps) -> Result<Vec<Source>> {
+pub(crate) async fn prepared(context: &Context, args: &Apps) -> Result<Vec<Source>> {
     let Change { mut sources, stack } = change(&args.all(), &args.translation)?;
     if let Some(stack) = &stack {
         foreign::tell(stack);
@@ -175,7 +175,7 @@ pub(in crate::cmd) async fn prepared(context: &Context, args: &Apps) -> Result<V
 ///
 /// # Errors
 /// A file cannot be read, or has a mistake: all of them are told, not the first alone.
-fn change(what: &[String], args: &Translation) -> Result<Change> {
+fn change(what: &[String], args: &ComposeOptions) -> Result<Change> {
     let (mut sources, mut wrong, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     for file in files(what)? {
         let name = file.display().to_string();
@@ -246,7 +246,7 @@ fn in_order(sources: Vec<Source>) -> Vec<Source> {
 }
 
 /// The text of a spec; `-` is standard input.
-pub(in crate::cmd) fn read(file: &Path) -> Result<String> {
+pub(crate) fn read(file: &Path) -> Result<String> {
     text(file).map(names::with_dashes)
 }
 
@@ -275,7 +275,7 @@ fn text(file: &Path) -> Result<String> {
 }
 
 /// The spec that a text is. Its mistakes are told on standard error.
-pub(in crate::cmd) fn parse(document: &str, name: &str) -> Result<Spec> {
+pub(crate) fn parse(document: &str, name: &str) -> Result<Spec> {
     Spec::parse(document, name).map_err(|diagnostics| {
         let count = diagnostics.len();
         for diagnostic in diagnostics {
@@ -320,7 +320,12 @@ mod tests {
         let again = dir.join("b.toml").display().to_string();
         assert!(is_directory(&path));
         let apps = |what: &[String]| -> Vec<String> {
-            change(what, &Translation::default()).unwrap().sources.iter().map(Source::app).collect()
+            change(what, &ComposeOptions::default())
+                .unwrap()
+                .sources
+                .iter()
+                .map(Source::app)
+                .collect()
         };
         let expected = ["default/migrate", "default/web", "default/db"];
         assert_eq!(
@@ -347,7 +352,7 @@ mod tests {
         );
         let said = format!(
             "{:#}",
-            change(&[dir.display().to_string()], &Translation::default()).unwrap_err()
+            change(&[dir.display().to_string()], &ComposeOptions::default()).unwrap_err()
         );
         for part in
             ["a.toml: 1 error", "d.toml: 1 error", "default/b is in ", "nothing was submitted"]
@@ -356,7 +361,7 @@ mod tests {
         }
         let image = change(
             &["nginx".into(), dir.join("b.toml").display().to_string()],
-            &Translation::default(),
+            &ComposeOptions::default(),
         );
         assert!(image.unwrap_err().to_string().contains("`quelea run nginx`"));
         std::fs::remove_dir_all(dir).unwrap();
@@ -376,7 +381,7 @@ mod tests {
             ],
         );
         let path = |name: &str| dir.join(name).display().to_string();
-        let all = |what: &[String]| change(what, &Translation::default());
+        let all = |what: &[String]| change(what, &ComposeOptions::default());
         assert!(are_several(&[path("good.toml")]) && are_several(&[path("shop/compose.yaml")]));
         assert!(are_several(&[path("shop")]), "as `docker compose up` in that folder");
         let change = all(&[path("good.toml"), path("shop")]).unwrap();

@@ -15,13 +15,13 @@ use identity::Error;
 use records::{Key, Submission};
 use sched::spec::Kind;
 
+use super::constraints;
+use super::outcome::{End, Outcome};
 use super::same_job;
 use super::specs::{self, Source};
+use super::submit::{current, meant, submit};
 use super::wait::wait_with;
 use crate::cli::{self, Format};
-use crate::cmd::conditions;
-use crate::cmd::outcome::{End, Outcome};
-use crate::cmd::run::{current, meant, submit};
 use crate::context::Context;
 use crate::output;
 
@@ -114,7 +114,7 @@ async fn wait_for(context: &Context, args: &cli::Run, records: Vec<Record>) -> V
 async fn checked(context: &Context, args: &cli::Run) -> Result<Vec<Submission>> {
     let (mut submissions, mut wrong) = (Vec::new(), Vec::new());
     let sources = specs::prepared(context, &args.apps).await?;
-    conditions::tell(context, &sources.iter().map(|source| &source.spec).collect::<Vec<_>>())
+    constraints::tell(context, &sources.iter().map(|source| &source.spec).collect::<Vec<_>>())
         .await?;
     let apps: Vec<_> =
         sources.iter().map(|s| format!("{}/{}", s.spec.namespace, s.spec.app)).collect();

@@ -10,12 +10,13 @@ use gossip::Record;
 use indicatif::{ProgressBar, ProgressStyle};
 use records::Submission;
 
+use super::conflict;
+use super::from_image;
+use super::outcome::{End, Outcome};
 use super::program::Program;
 use super::trial::{Trial, Verdict};
 use super::{LOOK_EVERY, gone, last_words, stop_program, wants_none};
-use crate::cmd::outcome::{End, Outcome};
-use crate::cmd::watched::Watched;
-use crate::cmd::{overtaken, quick};
+use crate::cmd::app::watch::Watched;
 use crate::context::{Context, split_namespace};
 use crate::output;
 
@@ -26,11 +27,7 @@ const WHY_AFTER: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// Another submission counts, or the node that is asked has gone.
-pub(in crate::cmd) async fn wait(
-    context: &Context,
-    ours: &Record,
-    timeout: Duration,
-) -> Result<Outcome> {
+pub(crate) async fn wait(context: &Context, ours: &Record, timeout: Duration) -> Result<Outcome> {
     wait_with(context, ours, timeout, output::fancy()).await
 }
 
@@ -65,7 +62,7 @@ pub(super) async fn wait_with(
         told_watch: false,
         told_why: false,
         first: Trial::of(ours),
-        program: quick::may_end(&document).then(Program::default),
+        program: from_image::may_end(&document).then(Program::default),
         output: Vec::new(),
     };
     let mut apps = Watched::new(&context.endpoint, Some(&namespace), Some(&app)).await?;
@@ -112,7 +109,7 @@ impl Wait<'_> {
         pods.iter().for_each(|pod| self.tell(pod));
         if let Some(status) = status {
             if status.rev > self.ours.rev {
-                overtaken::check(self.context, self.ours, self.start).await?;
+                conflict::check(self.context, self.ours, self.start).await?;
             }
             if let Some(bar) = &self.bar {
                 bar.set_length(u64::from(status.desired));
@@ -232,7 +229,7 @@ impl Wait<'_> {
             }
             return Ok(None);
         }
-        overtaken::check(context, self.ours, self.start).await?;
+        conflict::check(context, self.ours, self.start).await?;
         let completed = pods.iter().any(|pod| pod.over && pod.state == "completed");
         let since = self.first.whole_since.unwrap_or_else(|| self.start.elapsed()).as_secs_f64();
         let (ready, desired) = (status.ready, status.desired);
@@ -247,10 +244,10 @@ impl Wait<'_> {
         let ended = ended(self.context, pods).await;
         // At once: it is started again soon, and writes the same once more.
         for pod in program.look(self.start.elapsed(), pods, &ended) {
-            self.output.extend(crate::cmd::logs::output(self.context, pod, None).await?);
+            self.output.extend(crate::cmd::pod::logs::output(self.context, pod, None).await?);
         }
         if program.is_done(status.desired) {
-            overtaken::check(self.context, self.ours, self.start).await?;
+            conflict::check(self.context, self.ours, self.start).await?;
             stop_program(self.context, split_namespace(&self.name), self.timeout).await?;
             let output = Some(std::mem::take(&mut self.output));
             let outcome = Outcome::of(self.ours, End::Completed);

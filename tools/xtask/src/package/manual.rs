@@ -29,12 +29,8 @@ pub(super) fn pages(built: &Path) -> Result<Vec<(String, String)>> {
 
 /// The commands that a help text lists.
 fn commands(help: &str) -> impl Iterator<Item = &str> {
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let named = listed.take_while(|line| !line.is_empty()).filter_map(|line| {
-        // What goes on from the line before stands further in.
-        line.strip_prefix("  ").filter(|line| !line.starts_with(' '))?.split(' ').next()
-    });
-    named.filter(|name| *name != "help")
+    let groups = help.split("\n\n").filter_map(|group| group.split_once(" commands:\n"));
+    groups.flat_map(|(_, list)| list.lines()).filter_map(|line| line.split_whitespace().next())
 }
 
 fn page(name: &str, section: u8, help: &str) -> String {
@@ -70,7 +66,7 @@ mod tests {
 
     #[test]
     fn each_command_of_a_help_text_gets_a_page() {
-        let help = "Runs apps.\n\nCommands:\n  up     Make nodes\n         of machines\n  ps     List\n  help   Print\n\nOptions:\n  -h  x\n";
+        let help = "Runs apps.\n\nNode commands:\n  up  Make nodes\n\nApp commands:\n  ps  List\n\nOptions:\n  -h  x\n";
         assert_eq!(commands(help).collect::<Vec<_>>(), ["up", "ps"]);
     }
 

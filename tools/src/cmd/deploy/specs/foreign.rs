@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use compose::{Conversion, Entry, Files, Request, Weight};
 
-use crate::cli::Translation;
+use crate::cli::ComposeOptions;
 
 /// Files that `docker compose` finds by itself in a folder, and what it lays over them.
 const DEFAULTS: [[&str; 2]; 4] = [
@@ -57,7 +57,7 @@ pub(super) fn of_folder(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The files that one word means: those of a folder, or itself.
-pub(in crate::cmd) fn files(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_dir() { of_folder(path) } else { vec![path.to_owned()] }
 }
 
@@ -65,7 +65,7 @@ pub(in crate::cmd) fn files(path: &Path) -> Vec<PathBuf> {
 ///
 /// # Errors
 /// What is wrong with them, and where.
-pub(in crate::cmd) fn convert(files: &[PathBuf], args: &Translation) -> Result<Conversion> {
+pub(crate) fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
     let absolute = |path: &PathBuf| {
         std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
     };
@@ -85,7 +85,7 @@ pub(in crate::cmd) fn convert(files: &[PathBuf], args: &Translation) -> Result<C
 }
 
 /// Says what a translation leaves to do, what works in another way, and what was left out.
-pub(in crate::cmd) fn tell(converted: &Conversion) {
+pub(crate) fn tell(converted: &Conversion) {
     let mut last = None;
     for note in &converted.notes {
         let heading = match note.weight {

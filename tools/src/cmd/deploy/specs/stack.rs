@@ -10,8 +10,9 @@ use sched::{Spec, spec};
 
 use super::Source;
 use crate::cli::Pull;
-use crate::cmd::meaning::Meaning;
-use crate::cmd::{push, value};
+use crate::cmd::data::value;
+use crate::cmd::image::push;
+use crate::cmd::image::resolve::Meaning;
 use crate::context::Context;
 
 /// Who can build an image here.

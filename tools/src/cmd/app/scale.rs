@@ -1,0 +1,126 @@
+//! `quelea scale`: another number of replicas in a spec that stays as it was written.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use records::Submission;
+use sched::Spec;
+use sched::spec::Kind;
+use toml::de::DeTable;
+
+use super::carry_out;
+use crate::cli::{self, Format};
+use crate::cmd::deploy::no_app;
+use crate::cmd::deploy::outcome::{End, Outcome};
+use crate::cmd::deploy::submit::{current, newest, submit};
+use crate::context::{Context, split_namespace};
+
+/// `quelea scale`.
+pub(crate) async fn scale(
+    context: &Context,
+    format: Format,
+    args: &cli::Scale,
+) -> Result<ExitCode> {
+    let (namespace, app) = split_namespace(&args.app.app);
+    let name = format!("{namespace}/{app}");
+    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
+    let spec = now
+        .spec()
+        .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
+    if let Some(instead) = instead_of_replicas(&spec) {
+        bail!("{name} {instead}: change that in the spec that `quelea spec {name}` prints");
+    }
+    let state = current(&mut context.endpoint.kept(), namespace, app).await?;
+    if state.is_some_and(|state| state.undone && state.generation == now.generation) {
+        bail!(
+            "the last update of {name} failed and is undone, but its spec is still the newest: `quelea rollback {name}` first, or submit a better one"
+        );
+    }
+    let document = with_replicas(&now.document, args.replicas)?;
+    let submission = Submission { document, origin: 0, ..now };
+    if !submission.stopped {
+        return carry_out(context, format, &args.app, submission).await;
+    }
+    let ours = submit(context, submission).await?;
+    eprintln!("{name} is stopped: `quelea start {name}` runs it so");
+    Outcome::of(&ours, End::Stopped).finish(context, format)
+}
+
+/// What says how many pods an app has, where `replicas` does not.
+fn instead_of_replicas(spec: &Spec) -> Option<&'static str> {
+    match spec.kind {
+        _ if spec.containers.is_empty() => {
+            Some("is an address for others and has no pods; `[service]` says whose it is")
+        }
+        Kind::Service => None,
+        Kind::Daemon => Some("is a daemon, with one pod on each node that `[place]` admits"),
+        Kind::Job | Kind::Cron => Some(
+            "runs to its end: `completions` says how often, `parallelism` how many pods at once",
+        ),
+    }
+}
+
+/// The same text with another number of replicas.
+fn with_replicas(document: &str, replicas: u32) -> Result<String> {
+    let table = DeTable::parse(document).context("the spec that is stored is no TOML")?;
+    let table = table.get_ref();
+    let (span, text) = match table.get("replicas") {
+        Some(value) => (value.span(), replicas.to_string()),
+        None => {
+            // `app` is above all tables, and so is the line after it.
+            let app = table.get("app").context("the spec that is stored has no `app`")?.span();
+            let rest = document.get(app.end..).unwrap_or_default();
+            let line = rest.split_inclusive('\n').next().unwrap_or_default();
+            let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };
+            let at = app.end + line.len();
+            let text = match line.ends_with('\n') {
+                true => format!("replicas = {replicas}{end}"),
+                false => format!("{end}replicas = {replicas}{end}"),
+            };
+            (at..at, text)
+        }
+    };
+    let mut changed = document.to_owned();
+    changed.replace_range(span, &text);
+    let right = Spec::read_stored(&changed).is_ok_and(|spec| spec.replicas == replicas);
+    ensure!(right, "the spec does not take {replicas} replicas: `quelea spec` prints it");
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTAINER: &str = "[[container]]\nname = \"c\"\nimage = \"i\"\nenv = { replicas = 3 }\n";
+
+    #[test]
+    fn replicas_change_and_nothing_else_of_the_text() {
+        for (before, after) in [
+            ("app = \"a\"\nreplicas  =  3 # three\n\n", "app = \"a\"\nreplicas  =  8 # three\n\n"),
+            ("# A\n\"replicas\" = 0x3\napp = 'a'\n", "# A\n\"replicas\" = 8\napp = 'a'\n"),
+            (
+                "app = \"a\" # replicas = 3\n# Ours.\n",
+                "app = \"a\" # replicas = 3\nreplicas = 8\n# Ours.\n",
+            ),
+            ("app = \"a\"\r\n", "app = \"a\"\r\nreplicas = 8\r\n"),
+            ("\u{feff}app = \"a\"\n", "\u{feff}app = \"a\"\nreplicas = 8\n"),
+            ("\u{feff}replicas = 3\napp = \"a\"\n", "\u{feff}replicas = 8\napp = \"a\"\n"),
+        ] {
+            let scaled = with_replicas(&format!("{before}{CONTAINER}"), 8).unwrap();
+            assert_eq!(scaled, format!("{after}{CONTAINER}"));
+        }
+        let last = "container = [{ name = \"c\", image = \"i\" }]\napp = \"a\"";
+        assert_eq!(with_replicas(last, 8).unwrap(), format!("{last}\nreplicas = 8\n"));
+    }
+
+    #[test]
+    fn what_has_no_replicas_is_told_what_to_change() {
+        let instead = |text: &str| {
+            let spec = Spec::read_stored(&format!("app = \"a\"\n{text}{CONTAINER}")).unwrap();
+            instead_of_replicas(&spec).unwrap_or_default()
+        };
+        assert!(instead("kind = \"daemon\"\n").contains("[place]"));
+        assert!(instead("kind = \"job\"\n").contains("parallelism"));
+        assert_eq!(instead(""), "");
+    }
+}

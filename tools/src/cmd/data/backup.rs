@@ -1,0 +1,308 @@
+//! `quelea backup`: all that operators decided, the keys behind it, and the images that it names, in a directory.
+//!
+//! ```text
+//! DIR/backup.toml  version, date, flock and kinds of record
+//!     flock/     the flock's bundle without its gossip keys
+//!     records    all of [`records::LASTING`] as it was signed, one a line, hex
+//!     completed  keys and revisions of apps that had ended well, one a line
+//!     blobs/     manifests, configs and layers of images, by SHA-256
+//! ```
+//!
+//! `records` is written last: a backup that breaks off leaves the one of before whole.
+
+mod manifest;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use client::paths;
+use client::types::{App, Image, Nodes};
+use client::{Endpoint, empty};
+use gossip::{Record, Trust as _};
+use http_body_util::BodyExt as _;
+use hyper::Method;
+use identity::wall_ms;
+use imagefs::{BlobRef, ImageRecord};
+use manifest::Manifest;
+use records::{Key, Keyring, LASTING, Signatures, Submission};
+use serde::Serialize;
+
+use crate::cli::Format;
+use crate::context::Context;
+use crate::output;
+
+/// A node that sends nothing for this long is given up.
+const SILENCE: std::time::Duration = std::time::Duration::from_secs(20);
+
+/// What ended well is not done again on the flock that is restored.
+const COMPLETED: &str = "completed";
+
+pub(crate) struct Backup(PathBuf);
+
+impl Backup {
+    pub(crate) fn at(dir: &Path) -> Self {
+        Self(dir.to_owned())
+    }
+
+    pub(crate) fn flock(&self) -> PathBuf {
+        self.0.join("flock")
+    }
+
+    pub(crate) fn blob(&self, blob: &BlobRef) -> PathBuf {
+        self.0.join("blobs").join(blob.digest.hex())
+    }
+
+    /// Keys and revisions of apps that had ended well; none in a backup of an earlier build.
+    pub(crate) fn completed(&self) -> Result<BTreeSet<(String, u64)>> {
+        let path = self.0.join(COMPLETED);
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return Ok(BTreeSet::new());
+            }
+            text => text.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let read = |line: &str| {
+            let (key, rev) = line.rsplit_once(' ')?;
+            Some((key.to_owned(), rev.parse().ok()?))
+        };
+        let completed: Option<BTreeSet<_>> = text.lines().map(read).collect();
+        completed.with_context(|| format!("{} is damaged", path.display()))
+    }
+
+    /// The records of kinds that this build knows, each with a signature that counts.
+    pub(crate) fn records(&self) -> Result<Vec<Record>> {
+        let made = Manifest::read(&self.0)?;
+        let path = self.0.join("records");
+        let text = std::fs::read_to_string(&path).with_context(|| {
+            format!("{} holds no backup: cannot read {}", self.0.display(), path.display())
+        })?;
+        let decode =
+            |line: &str| identity::hex::decode(line).and_then(|bytes| Record::decode(&bytes));
+        let records: Option<Vec<Record>> = text.lines().map(decode).collect();
+        let mut records = records.with_context(|| format!("{} is damaged", path.display()))?;
+        let all = records.len();
+        records.retain(|record| Key::parse(&record.key).is_some());
+        if records.len() < all {
+            eprintln!(
+                "{} of {all} records are of kinds that only a later build knows, and are left out: quelea {}, which made the backup, restores them",
+                all - records.len(),
+                made.quelea
+            );
+        }
+        let trust =
+            Keyring::new(identity::tls::authority(&self.flock())?, Signatures::ed25519(None));
+        for record in records.iter().filter(|r| r.key.starts_with("k/") && trust.admits(r)) {
+            trust.learn(record);
+        }
+        if let Some(bad) = records.iter().find(|record| !trust.admits(record)) {
+            bail!("{}: {} was signed by nobody who may: it was altered", path.display(), bad.key);
+        }
+        Ok(records)
+    }
+}
+
+/// The images that records mean, by manifest digest.
+pub(crate) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>> {
+    let mut images = BTreeMap::new();
+    for record in records {
+        let Some(body) = record.body.as_deref() else { continue };
+        let found = match Key::parse(&record.key) {
+            Some(Key::ImageName(_)) => vec![ImageRecord::decode(body)?],
+            Some(Key::App(..)) => {
+                let submission = Submission::from_body(body)?;
+                let mut found: Vec<ImageRecord> =
+                    submission.image_records()?.into_values().collect();
+                if let Some(before) = submission.fallback()? {
+                    found.extend(before.image_records()?.into_values());
+                }
+                found
+            }
+            _ => continue,
+        };
+        // What nodes of other platforms run comes from its registry, where it has one.
+        let others = found.iter().flat_map(|image| image.says.others.clone());
+        let others: Vec<ImageRecord> = others.filter(|other| other.origin.is_empty()).collect();
+        let all = found.into_iter().chain(others);
+        images.extend(all.map(|image| (image.manifest_digest.to_string(), image)));
+    }
+    Ok(images)
+}
+
+/// What `quelea backup` did.
+#[derive(Debug, Default, Serialize)]
+struct Kept {
+    apps: usize,
+    sealed: usize,
+    images: usize,
+    fetched_bytes: u64,
+    /// Images of which a part is with no node that answers, and why.
+    missing: Vec<String>,
+}
+
+/// `quelea backup`.
+pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Result<()> {
+    let bundle = context.bundle()?;
+    // Without it nothing could be restored.
+    bundle.authority()?;
+    let backup = Backup::at(dir);
+    let mut records = Vec::new();
+    for kind in LASTING {
+        let mut found = context.all_records(kind).await?;
+        // A new flock has nothing that a deletion would have to hold down; whose key was ended stays ended.
+        found.retain(|record| *kind == "k/" || !record.is_tombstone());
+        records.extend(found);
+    }
+    let count = |kind: &str| records.iter().filter(|r| r.key.starts_with(kind)).count();
+    let wanted = images(&records)?;
+    let mut kept =
+        Kept { apps: count("s/"), sealed: count("x/"), images: wanted.len(), ..Kept::default() };
+    bundle.keep_in(&backup.flock())?;
+    let blobs = dir.join("blobs");
+    std::fs::create_dir_all(&blobs).with_context(|| format!("cannot make {}", blobs.display()))?;
+    let mut source = Source::new(context).await?;
+    for (digest, image) in &wanted {
+        for blob in image.blobs() {
+            if backup.blob(&blob).exists() {
+                continue;
+            }
+            match source.fetch(digest, &blob, &backup).await {
+                Ok(()) => kept.fetched_bytes += blob.size_bytes,
+                Err(error) => {
+                    kept.missing.push(format!("{}: {error:#}", image.reference));
+                    break;
+                }
+            }
+        }
+    }
+    let lines: String =
+        records.iter().map(|record| identity::hex::encode(&record.encode()) + "\n").collect();
+    replace(&dir.join(COMPLETED), completed(context).await?.as_bytes())?;
+    let made = Manifest::new(&bundle.info, output::time(wall_ms()), LASTING);
+    replace(&dir.join(manifest::FILE), toml::to_string(&made)?.as_bytes())?;
+    replace(&dir.join("records"), lines.as_bytes())?;
+    remove_others(&blobs, wanted.values())?;
+    tell(format, dir, &kept)
+}
+
+/// The lines of [`COMPLETED`].
+async fn completed(context: &Context) -> Result<String> {
+    let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
+    let completed = apps.iter().filter(|app| app.phase == "completed" && !app.stopped);
+    let line = |app: &App| format!("{} {}\n", Key::App(&app.namespace, &app.app), app.rev);
+    Ok(completed.map(line).collect())
+}
+
+fn tell(format: Format, dir: &Path, kept: &Kept) -> Result<()> {
+    match format {
+        Format::Json => output::json(kept)?,
+        Format::Name => println!("{}", dir.display()),
+        Format::Table | Format::Wide => println!(
+            "{}: {} apps, {} sealed values, {} images ({} fetched)\nto restore: quelea restore {} --out NEWDIR",
+            dir.display(),
+            kept.apps,
+            kept.sealed,
+            kept.images,
+            output::bytes(kept.fetched_bytes),
+            dir.display()
+        ),
+    }
+    if !kept.missing.is_empty() {
+        bail!(
+            "all else is kept, but these images are not whole:\n  {}\nbring back the nodes that hold them, then do this again",
+            kept.missing.join("\n  ")
+        );
+    }
+    Ok(())
+}
+
+/// Blobs that no record names any more.
+fn remove_others<'a>(dir: &Path, images: impl Iterator<Item = &'a ImageRecord>) -> Result<()> {
+    let named: BTreeSet<String> =
+        images.flat_map(ImageRecord::blobs).map(|blob| blob.digest.hex()).collect();
+    for entry in std::fs::read_dir(dir)?.flatten() {
+        if !entry.file_name().to_str().is_some_and(|name| named.contains(name)) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
+    let new = path.with_extension("new");
+    let write = || {
+        let mut file = File::create(&new)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&new, path)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// The nodes that hold images.
+struct Source<'a> {
+    context: &'a Context,
+    asked: String,
+    live: BTreeSet<String>,
+    images: Vec<Image>,
+}
+
+impl<'a> Source<'a> {
+    async fn new(context: &'a Context) -> Result<Self> {
+        let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+        let live =
+            nodes.nodes.into_iter().filter(|n| matches!(n.state.as_str(), "alive" | "suspect"));
+        let live = live.map(|node| node.name).collect();
+        let images = context.endpoint.get("/v1/images").await?;
+        Ok(Self { context, asked: nodes.answered_by, live, images })
+    }
+
+    /// Gets one blob of an image from the first holder that has it and answers.
+    async fn fetch(&mut self, digest: &str, blob: &BlobRef, backup: &Backup) -> Result<()> {
+        let mut holders: BTreeSet<&String> =
+            self.images.iter().filter(|i| i.digest == digest).flat_map(|i| &i.nodes).collect();
+        holders.retain(|name| self.live.contains(*name));
+        let mut tried = Vec::new();
+        let mut silent = Vec::new();
+        for name in holders {
+            let endpoint = self.context.way_to(&self.asked, name)?;
+            match download(&endpoint, blob, &backup.blob(blob)).await {
+                Ok(()) => return Ok(()),
+                Err(error) => {
+                    if matches!(error.downcast_ref(), Some(identity::Error::Unreachable { .. })) {
+                        silent.push(name.clone());
+                    }
+                    tried.push(format!("{name}: {error:#}"));
+                }
+            }
+        }
+        // Nobody waits for it again.
+        self.live.retain(|name| !silent.contains(name));
+        let tried =
+            if tried.is_empty() { "no live node holds it".into() } else { tried.join("; ") };
+        bail!("{} {}: {tried}", blob.kind, blob.digest)
+    }
+}
+
+/// Writes a blob to a file that has its name only once its bytes hashed to it.
+async fn download(endpoint: &Endpoint, blob: &BlobRef, path: &Path) -> Result<()> {
+    let mut body = endpoint.send(Method::GET, &paths::blob(blob), empty()).await?.into_body();
+    let new = path.with_extension("new");
+    let mut file = File::create(&new).with_context(|| format!("cannot write {}", new.display()))?;
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    loop {
+        let frame = tokio::time::timeout(SILENCE, body.frame()).await;
+        let Some(frame) = frame.context("it sends nothing")? else { break };
+        if let Ok(bytes) = frame.context("the download broke off")?.into_data() {
+            hash.update(&bytes);
+            file.write_all(&bytes).with_context(|| format!("cannot write {}", new.display()))?;
+        }
+    }
+    if identity::hex::encode(hash.finish().as_ref()) != blob.digest.hex() {
+        bail!("what it sent does not hash to that");
+    }
+    file.sync_all()?;
+    std::fs::rename(&new, path).with_context(|| format!("cannot write {}", path.display()))
+}

@@ -1,0 +1,513 @@
+//! `quelea secret` and `quelea config`: what containers are given that no image should hold.
+
+use std::io::{Read as _, Write as _};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use gossip::Record;
+use records::registry::{LOGIN, login_prefix};
+use records::sealed::{
+    Bind, Circle, Rule, SealedValue, SealingSecret, VALUE_BYTES_MAX, WrappedKeys, seal,
+};
+use records::{ConfigObject, Key, Keyring};
+use sched::Spec;
+use sched::spec::bounds::is_value_name;
+use sched::spec::{Allow, ValueMount};
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use crate::cli::{Config, Format, Secret, Source};
+use crate::cmd::node::said;
+use crate::context::{Context, split_namespace};
+use crate::output::{self, Column, column};
+
+/// A secret or a config object, as listed. Never its value.
+#[derive(Clone, Debug, Serialize)]
+struct View {
+    name: String,
+    bytes: usize,
+    since_ms: u64,
+    by: String,
+    /// Nodes that can read it; of a config object all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    readers: Option<Vec<String>>,
+}
+
+const CONFIGS: &[Column<View>] = &[
+    column("NAME", |v| v.name.clone()),
+    column("BYTES", |v| v.bytes.to_string()),
+    column("SINCE", |v| output::time(v.since_ms)),
+    column("BY", |v| v.by.clone()),
+];
+const SECRETS: &[Column<View>] = &[
+    column("NAME", |v| v.name.clone()),
+    column("SINCE", |v| output::time(v.since_ms)),
+    column("BY", |v| v.by.clone()),
+    column("READABLE ON", |v| match v.readers.as_deref().unwrap_or_default() {
+        readers if readers.len() > 5 => format!("{} nodes", readers.len()),
+        readers => readers.join(" "),
+    }),
+];
+
+/// `quelea secret`.
+pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -> Result<()> {
+    match action {
+        Secret::Ls => {
+            let ring = context.trust().await?;
+            let mut views = Vec::new();
+            for record in context.records("x/").await? {
+                // Logins of registries are listed by `quelea registry ls`.
+                let Some(mut view) = view(&record).filter(|_| login(&record.key).is_none()) else {
+                    continue;
+                };
+                view.readers = Some(readers(&record, &ring));
+                views.push(view);
+            }
+            output::list(format, &views, SECRETS, |v| v.name.clone())
+        }
+        Secret::Set { name, source, to } => {
+            let value = read(source)?;
+            let (namespace, object) = split_namespace(name);
+            let key = named(Key::Sealed(namespace, object), object)?;
+            let nodes = seal_for(context, &key, &value, circle(to)).await?;
+            if is_ended_line(&value) {
+                eprintln!(
+                    "{name} ends with a newline, which is part of it, in a variable too: a password without one comes by `printf %s`, or --from-command"
+                );
+            }
+            tell_of_restarts(context, namespace, "secret", object).await?;
+            let answer = serde_json::json!({ "name": name, "readers": nodes });
+            said(format, name, &format!("is sealed for {}", nodes.join(", ")), &answer)
+        }
+        Secret::Get { name } => {
+            let (namespace, name) = split_namespace(name);
+            let key = Key::Sealed(namespace, name).to_string();
+            let record = existing(context, "secret", &key).await?;
+            let pages = context.records(&format!("{key}/")).await?;
+            let opened = open(context, &record, &pages)?;
+            std::io::stdout().write_all(&opened).context("cannot write the value")
+        }
+        Secret::Rm { name } => remove(context, format, "secret", name).await,
+    }
+}
+
+/// `quelea config`.
+pub(crate) async fn config(context: &Context, format: Format, action: &Config) -> Result<()> {
+    match action {
+        Config::Ls => {
+            let views: Vec<View> = context.records("c/").await?.iter().filter_map(view).collect();
+            output::list(format, &views, CONFIGS, |v| v.name.clone())
+        }
+        Config::Set { name, source } => {
+            let value = read(source)?;
+            let (namespace, object) = split_namespace(name);
+            let key = named(Key::Config(namespace, object), object)?;
+            if object == crate::cmd::image::signature::POLICY {
+                crate::cmd::image::signature::keys(&value)?;
+            }
+            if object == Allow::DEFAULTS {
+                check_rules(name, &value)?;
+            }
+            let last = context.record(&key).await?;
+            let body = ConfigObject { bytes: value.to_vec() }.to_body();
+            let record = context.operator()?.record(&key, last.as_ref(), Some(body));
+            context.submit(&record).await?;
+            tell_of_restarts(context, namespace, "config", object).await?;
+            let answer = serde_json::json!({ "name": name, "bytes": value.len() });
+            said(format, name, &format!("has a new version of {} bytes", value.len()), &answer)
+        }
+        Config::Get { name } => {
+            let (namespace, name) = split_namespace(name);
+            let key = Key::Config(namespace, name).to_string();
+            let record = existing(context, "config", &key).await?;
+            let object = ConfigObject::from_body(record.body.as_deref().unwrap_or_default())?;
+            std::io::stdout().write_all(&object.bytes).context("cannot write the value")
+        }
+        Config::Rm { name } => remove(context, format, "config", name).await,
+    }
+}
+
+/// The rules of a namespace's apps: a mistake in them would close it.
+fn check_rules(name: &str, value: &[u8]) -> Result<()> {
+    let text = std::str::from_utf8(value).map_err(|_| "error: this is no text".to_owned());
+    let rules = text.and_then(|text| {
+        Allow::parse(text).map_err(|mistakes| {
+            let mistakes: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
+            mistakes.join("\n")
+        })
+    });
+    if let Err(mistakes) = rules {
+        bail!(
+            "the name `{reserved}` is reserved for the rules of a namespace: who may speak with its apps (`from`, `to`). For settings of a program take another name, as `quelea config set {name}-settings`\n{mistakes}\nnothing was changed",
+            reserved = Allow::DEFAULTS
+        );
+    }
+    Ok(())
+}
+
+/// The namespace and the registry's prefix of a login, by its key.
+pub(crate) fn login(key: &str) -> Option<(String, String)> {
+    match Key::parse(key)? {
+        Key::Sealed(namespace, name) => Some((namespace.to_owned(), login_prefix(name)?)),
+        _ => None,
+    }
+}
+
+fn view(record: &Record) -> Option<View> {
+    let (namespace, name) = match Key::parse(&record.key)? {
+        Key::Sealed(namespace, name) if !name.contains('/') => (namespace, name),
+        Key::Config(namespace, name) => (namespace, name),
+        _ => return None,
+    };
+    let bytes = record.body.as_deref()?.len();
+    let name = if namespace == "default" { name.into() } else { format!("{namespace}/{name}") };
+    let (since_ms, by) = (record.at_ms, record.writer.to_string());
+    Some(View { name, bytes, since_ms, by, readers: None })
+}
+
+/// The nodes that the signed circle of a secret admits.
+pub(crate) fn readers(record: &Record, ring: &Keyring) -> Vec<String> {
+    let sealed = record.body.as_deref().and_then(|body| SealedValue::decode(body).ok());
+    let circle = sealed.map(|sealed| sealed.circle()).unwrap_or_default();
+    let nodes = ring.nodes().into_iter().filter(|(name, key)| circle.admits(name, &key.labels));
+    nodes.map(|(name, _)| name.to_string()).collect()
+}
+
+/// What a node could read: it is to be changed at its source when the machine is lost.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Readable {
+    secrets: Vec<String>,
+    /// Of registries.
+    logins: Vec<String>,
+}
+
+impl Readable {
+    fn of(records: &[Record]) -> Self {
+        let mut readable = Self::default();
+        for record in records {
+            let Some(view) = view(record) else { continue };
+            match login(&record.key) {
+                Some((_, prefix)) => readable.logins.push(prefix),
+                None => readable.secrets.push(view.name),
+            }
+        }
+        readable
+    }
+}
+
+pub(crate) async fn readable_by(context: &Context, node: &str) -> Result<Readable> {
+    let ring = context.trust().await?;
+    let mut secrets = context.all_records("x/").await?;
+    secrets.retain(|record| readers(record, &ring).iter().any(|reader| reader == node));
+    Ok(Readable::of(&secrets))
+}
+
+/// What an operator is told of the secrets of a machine that is lost.
+pub(crate) fn warn_of(node: &str, Readable { secrets, logins }: &Readable) {
+    if !secrets.is_empty() {
+        eprintln!(
+            "{node} could read these secrets: {}. If others have its disk, change them at their source, then `quelea secret set`.",
+            secrets.join(", ")
+        );
+    }
+    if !logins.is_empty() {
+        eprintln!(
+            "{node} could read the logins for {}. If others have its disk, change their passwords there, then `quelea registry login`.",
+            logins.join(", ")
+        );
+    }
+}
+
+/// Whether there can be apps in a namespace.
+fn check_namespace(namespace: &str) -> Result<()> {
+    ensure!(
+        identity::name_is_valid(namespace),
+        "{namespace:?} can be no namespace of apps: a-z, 0-9 and -, at most 63 of them"
+    );
+    Ok(())
+}
+
+fn named(key: Key<'_>, name: &str) -> Result<String> {
+    ensure!(
+        is_value_name(name),
+        "{name:?} is no name: letters, digits, `-`, `_` and `.`, at most 63 of them, with a namespace and a slash before it if it is not for `default`"
+    );
+    if let Key::Sealed(namespace, _) | Key::Config(namespace, _) = key {
+        check_namespace(namespace)?;
+    }
+    ensure!(
+        !name.starts_with(LOGIN) || matches!(key, Key::Config(..)),
+        "{name:?}: names that begin with `{LOGIN}` are those of logins; see `quelea registry login --help`"
+    );
+    Ok(key.to_string())
+}
+
+/// One line and its end, as `echo` writes a password. Keys and certificates have several.
+fn is_ended_line(value: &[u8]) -> bool {
+    value.iter().position(|byte| *byte == b'\n').is_some_and(|at| at + 1 == value.len())
+}
+
+/// The value as it is: also its last newline, which a program may or may not want.
+pub(crate) fn read(source: &Source) -> Result<Zeroizing<Vec<u8>>> {
+    let mut value = Zeroizing::new(Vec::new());
+    let most = VALUE_BYTES_MAX as u64 + 1;
+    if let Some(path) = &source.from_file {
+        let file = std::fs::File::open(path);
+        let file = file.with_context(|| format!("cannot read {}", path.display()))?;
+        let read = file.take(most).read_to_end(&mut value);
+        read.with_context(|| format!("cannot read {}", path.display()))?;
+    } else if let Some(command) = &source.from_command {
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(command).stdin(Stdio::inherit()).stderr(Stdio::inherit());
+        let output = shell.output().with_context(|| format!("cannot run {command:?}"))?;
+        ensure!(
+            output.status.success(),
+            "{command:?} failed: {}; nothing was changed",
+            output.status
+        );
+        value = Zeroizing::new(output.stdout);
+        // Password managers end their line; no password ends with one.
+        if value.last() == Some(&b'\n') {
+            value.pop();
+            if value.last() == Some(&b'\r') {
+                value.pop();
+            }
+        }
+    } else {
+        std::io::stdin()
+            .take(most)
+            .read_to_end(&mut value)
+            .context("cannot read standard input")?;
+    }
+    ensure!(
+        value.len() <= VALUE_BYTES_MAX,
+        "the value has more than {VALUE_BYTES_MAX} bytes, which every node would keep in memory: put it into an image or a volume"
+    );
+    Ok(value)
+}
+
+/// Who is meant by `--to`.
+pub(crate) fn circle(nodes: &[String]) -> Circle {
+    match nodes {
+        [] => Circle(vec![Rule::Labels(Default::default())]),
+        nodes => {
+            let rule = |who: &String| match who.split_once('=') {
+                Some((key, value)) => Rule::Labels([(key.to_owned(), value.to_owned())].into()),
+                None => Rule::Node(who.clone()),
+            };
+            Circle(nodes.iter().map(rule).collect())
+        }
+    }
+}
+
+/// Seals a value for a circle and hands it in; the nodes that can read it.
+pub(crate) async fn seal_for(
+    context: &Context,
+    key: &str,
+    value: &[u8],
+    circle: Circle,
+) -> Result<Vec<String>> {
+    if let Some(Key::Sealed(namespace, _)) = Key::parse(key) {
+        check_namespace(namespace)?;
+    }
+    let ring = context.trust().await?;
+    let last = context.record(key).await?;
+    let record = sealed(context, &ring, key, last.as_ref(), value, circle).await?;
+    let nodes = readers(&record, &ring);
+    context.submit(&record).await?;
+    Ok(nodes)
+}
+
+/// The next version of a secret, sealed for those who are in its circle now. Pages with further keys are handed in first.
+async fn sealed(
+    context: &Context,
+    ring: &Keyring,
+    key: &str,
+    last: Option<&Record>,
+    value: &[u8],
+    circle: Circle,
+) -> Result<Record> {
+    let Some(Key::Sealed(namespace, name)) = Key::parse(key) else { bail!("{key} is no secret") };
+    let operator = context.operator()?;
+    let readers = circle.readers(namespace, ring)?;
+    let generation = operator.next_rev(last);
+    let bind = Bind { namespace, name, generation };
+    let (body, pages) = seal(value, circle, &readers, &bind)?;
+    for (number, page) in pages.iter().enumerate() {
+        let key = format!("{key}/{}", number + 1);
+        let last = context.record(&key).await?;
+        context.submit(&operator.record(&key, last.as_ref(), Some(page.encode()))).await?;
+    }
+    Ok(operator.record_at(generation, key, last, Some(body.encode())))
+}
+
+pub(crate) fn open(
+    context: &Context,
+    record: &Record,
+    pages: &[Record],
+) -> Result<Zeroizing<Vec<u8>>> {
+    let Some(Key::Sealed(namespace, name)) = Key::parse(&record.key) else {
+        bail!("{} is no secret", record.key)
+    };
+    let me: SealingSecret = context.operator()?.sealing_secret()?;
+    let pages = pages.iter().filter_map(|page| WrappedKeys::decode(page.body.as_deref()?).ok());
+    let sealed = SealedValue::decode(record.body.as_deref().unwrap_or_default())?;
+    let bind = Bind { namespace, name, generation: record.rev };
+    let opened = sealed.open(&pages.collect::<Vec<_>>(), &me, &bind)?;
+    Ok(Zeroizing::new(opened.as_bytes().to_vec()))
+}
+
+/// Seals a secret anew for who is in its circle now: new machines, after a flock was restored; or under another operator's name.
+pub(crate) async fn seal_anew(context: &Context, last: &Record) -> Result<Record> {
+    let ring = context.trust().await?;
+    let pages = context.records(&format!("{}/", last.key)).await?;
+    let value = open(context, last, &pages)?;
+    let circle = SealedValue::decode(last.body.as_deref().unwrap_or_default())?.circle();
+    sealed(context, &ring, &last.key, Some(last), &value, circle).await
+}
+
+async fn existing(context: &Context, word: &str, key: &str) -> Result<Record> {
+    let record = context.record(key).await?.filter(|record| record.body.is_some());
+    let name = key.split_once('/').map_or(key, |(_, name)| name);
+    record.with_context(|| format!("no {word} {name} in this flock; see `quelea {word} ls`"))
+}
+
+/// Deletes a value and its further keys.
+pub(crate) async fn delete(context: &Context, last: &Record) -> Result<()> {
+    let operator = context.operator()?;
+    context.submit(&operator.record(&last.key, Some(last), None)).await?;
+    let pages = context.records(&format!("{}/", last.key)).await?;
+    for page in pages.iter().filter(|page| page.body.is_some()) {
+        context.submit(&operator.record(&page.key, Some(page), None)).await?;
+    }
+    Ok(())
+}
+
+async fn remove(context: &Context, format: Format, word: &str, name: &str) -> Result<()> {
+    let (namespace, object) = split_namespace(name);
+    let key = match word {
+        "secret" => Key::Sealed(namespace, object).to_string(),
+        _ => Key::Config(namespace, object).to_string(),
+    };
+    let last = existing(context, word, &key).await?;
+    let users = users(context, namespace, word, |given| given.name == object).await?;
+    ensure!(
+        users.is_empty(),
+        "{name} is used by {}: without it their next pods would not start; change or delete these apps first",
+        users.join(", ")
+    );
+    delete(context, &last).await?;
+    said(format, name, "is deleted", &serde_json::json!({ "name": name }))
+}
+
+/// Says which apps go on with the value of before until their containers start again.
+async fn tell_of_restarts(
+    context: &Context,
+    namespace: &str,
+    word: &str,
+    name: &str,
+) -> Result<()> {
+    let at_start = |given: &ValueMount| given.name == name && given.is_read_at_start();
+    for app in users(context, namespace, word, at_start).await? {
+        eprintln!(
+            "{app} has it as a variable or at a path of its own: its containers get the new value when they start again. `quelea restart {app}` does that now"
+        );
+    }
+    Ok(())
+}
+
+/// Apps whose newest spec gives a container such a secret or config object.
+async fn users(
+    context: &Context,
+    namespace: &str,
+    word: &str,
+    is_meant: impl Fn(&ValueMount) -> bool,
+) -> Result<Vec<String>> {
+    let mut users = Vec::new();
+    for record in context.records(&format!("s/{namespace}/")).await? {
+        let Some(body) = record.body.as_deref() else { continue };
+        let Ok(submission) = records::Submission::from_body(body) else { continue };
+        let Ok(spec) = submission.spec() else { continue };
+        let given = spec.containers.iter().flat_map(|c| match word {
+            "secret" => &c.secrets,
+            _ => &c.configs,
+        });
+        if given.into_iter().any(&is_meant) {
+            users.push(format!("{namespace}/{}", submission.app));
+        }
+    }
+    Ok(users)
+}
+
+/// What a spec's secrets and configs ask of nodes, in the words of `place.require`. One that is not there is an error: its pods would
+/// wait for it without a word from here.
+pub(crate) async fn requirements(context: &Context, spec: &Spec) -> Result<Vec<String>> {
+    let mut conditions = Vec::new();
+    let namespace = spec.namespace.as_str();
+    for container in &spec.containers {
+        for given in &container.configs {
+            existing(context, "config", &Key::Config(namespace, &given.name).to_string()).await?;
+        }
+        for given in &container.secrets {
+            let key = Key::Sealed(namespace, &given.name).to_string();
+            let record = existing(context, "secret", &key).await?;
+            let sealed = SealedValue::decode(record.body.as_deref().unwrap_or_default())?;
+            let everywhere = |rule: &Rule| matches!(rule, Rule::Labels(l) if l.is_empty());
+            if !sealed.circle().0.iter().any(everywhere) {
+                let nodes = readers(&record, &context.trust().await?);
+                conditions.push(format!("node in [{}]", nodes.join(", ")));
+            }
+        }
+    }
+    conditions.sort();
+    conditions.dedup();
+    Ok(conditions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_cannot_be_read_is_named() {
+        let folder = std::env::temp_dir();
+        let source = Source { from_file: Some(folder.clone()), from_command: None };
+        let said = format!("{:#}", read(&source).unwrap_err());
+        assert!(said.starts_with(&format!("cannot read {}", folder.display())), "{said}");
+    }
+
+    #[test]
+    fn a_value_for_a_namespace_that_no_app_can_have_is_refused() {
+        for namespace in ["..", "Shop", ""] {
+            let error = named(Key::Sealed(namespace, "db"), "db").unwrap_err().to_string();
+            assert!(error.contains("no namespace of apps"), "{namespace}: {error}");
+        }
+        assert_eq!(named(Key::Config("shop", "db.pw"), "db.pw").unwrap(), "c/shop/db.pw");
+    }
+
+    #[test]
+    fn a_password_with_a_newline_is_told_from_a_key_file() {
+        assert!(is_ended_line(b"pw\n") && is_ended_line(b"pw\r\n"));
+        for fine in [&b"pw"[..], b"", b"-----BEGIN-----\nAA\n-----END-----\n"] {
+            assert!(!is_ended_line(fine));
+        }
+    }
+
+    #[test]
+    fn the_last_line_end_of_a_command_is_no_part_of_its_value() {
+        for command in ["echo pw", "printf 'pw\\r\\n'", "printf pw"] {
+            let source = Source { from_file: None, from_command: Some(command.into()) };
+            assert_eq!(&read(&source).unwrap()[..], b"pw", "{command}");
+        }
+    }
+
+    #[test]
+    fn settings_of_a_program_named_network_are_told_another_name() {
+        for settings in [&b"mtu = 1500\n"[..], b"mtu: 1500\n", b"[allow]\nmtu = 1\n", b"\xff"] {
+            let said = format!("{:#}", check_rules("shop/network", settings).unwrap_err());
+            let reserved = said.starts_with("the name `network` is reserved");
+            assert!(reserved && said.contains(" set shop/network-settings`"), "{said}");
+        }
+        check_rules("network", b"from = []\nto = []").unwrap();
+    }
+}

@@ -1,0 +1,473 @@
+//! `quelea volume`: files that outlive their pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Error, Result, bail};
+use client::types::{CopyFiles, FilesOf, MoveFiles, Nodes, Pod, RestoreFiles, Volume};
+use client::{escape, only};
+use hyper::Method;
+use records::Submission;
+use sched::spec::units::{duration_ms, show_size};
+
+use crate::cli::{self, Format, VolumeAction};
+use crate::cmd::deploy::submit::{newest, submit};
+use crate::cmd::node::said;
+use crate::context::{Context, split_namespace};
+use crate::exit::missing;
+use crate::output::{self, Column, column};
+
+/// Pause between two looks while waiting.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Begins the advice for a replica whose files are out of reach.
+const RESTORE: &str = "`quelea volume restore ";
+
+const COLUMNS: &[Column<Volume>] = &[
+    column("OF", name),
+    column("NODE", |v| v.node.clone()),
+    column("STATE", |v| if v.state.is_empty() { "-".into() } else { v.state.clone() }),
+    column("VOLUMES", |v| v.volumes.join(" ")),
+    column("SIZE", |v| show_size(v.bytes)),
+    column(
+        "WRITTEN",
+        |v| if v.written_ms > 0 { output::time(v.written_ms) } else { String::new() },
+    ),
+    column("KEPT", |v| v.kept.clone().unwrap_or_default()),
+    column("COPIED", copied),
+    column("NOTE", |v| v.note.clone()),
+];
+
+/// The oldest of the last copies of its volumes: what would be lost.
+fn copied(volume: &Volume) -> String {
+    let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
+    oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
+}
+
+/// How long ago, in its largest unit.
+fn age(at_ms: u64) -> String {
+    let seconds = setup::host::wall_ms().saturating_sub(at_ms) / 1000;
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn named(namespace: &str, app: &str, slot: u32) -> String {
+    output::name(namespace, &format!("{app}.{slot}"))
+}
+
+fn name(volume: &Volume) -> String {
+    named(&volume.namespace, &volume.app, volume.slot)
+}
+
+/// One replica, as it is typed.
+struct Slot<'a> {
+    namespace: &'a str,
+    app: &'a str,
+    slot: u32,
+}
+
+impl<'a> Slot<'a> {
+    fn parse(text: &'a str) -> Result<Self> {
+        let (namespace, pod) = split_namespace(text);
+        let parts = pod.split_once('.').and_then(|(app, slot)| Some((app, slot.parse().ok()?)));
+        let (app, slot) = parts.with_context(|| {
+            format!("{text} names no replica: APP.SLOT is needed, as `quelea ps` shows it")
+        })?;
+        Ok(Self { namespace, app, slot })
+    }
+
+    fn path(&self) -> String {
+        format!("/v1/volumes/{}/{}/{}", escape(self.namespace), escape(self.app), self.slot)
+    }
+
+    fn owns(&self, volume: &Volume) -> bool {
+        (&*volume.namespace, &*volume.app, volume.slot) == (self.namespace, self.app, self.slot)
+    }
+
+    /// Has it go on with other files, and signs that.
+    async fn restore(
+        &self,
+        context: &Context,
+        from: &str,
+        wanted: &RestoreFiles,
+    ) -> Result<RestoreFiles> {
+        let endpoint = context.reach(from).await?;
+        let answer: RestoreFiles =
+            endpoint.post(&format!("{}/restore", self.path()), wanted).await?;
+        self.choose(context, answer.epoch, from).await?;
+        Ok(answer)
+    }
+
+    /// Signs which files count for it, if there is such an app.
+    async fn choose(&self, context: &Context, epoch: u64, node: &str) -> Result<()> {
+        let Some(last) = newest(context, self.namespace, self.app).await? else { return Ok(()) };
+        let files = BTreeMap::from([(self.slot, (epoch, node.to_owned()))]);
+        submit(context, Submission { files, run: 0, ..last }).await.map(drop)
+    }
+}
+
+/// `quelea volume`.
+pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<()> {
+    match action {
+        VolumeAction::Ls => {
+            let (found, silent) = all(context).await?;
+            for node in silent {
+                eprintln!("{node} does not answer: what it has is not listed");
+            }
+            output::list(format, &found, COLUMNS, name)
+        }
+        VolumeAction::Rm { name, now } => remove(context, format, name, *now).await,
+        VolumeAction::Move { name, to, detach } => {
+            move_files(context, format, name, to.clone(), *detach).await
+        }
+        VolumeAction::Copy { name, to, volume, command } => {
+            let wanted =
+                CopyFiles { to: to.clone(), volume: volume.clone(), whole: !command.is_empty() };
+            copy(context, format, name, &wanted, command).await
+        }
+        VolumeAction::Restore { name, from, kept, path: Some(path), max_age: None } => {
+            debug_assert!(kept.is_none());
+            let wanted = RestoreFiles { path: Some(path.clone()), ..RestoreFiles::default() };
+            let slot = Slot::parse(name)?;
+            let answer = slot.restore(context, from, &wanted).await?;
+            said(format, name, &format!("has the files of {path} on {from}"), &answer)
+        }
+        VolumeAction::Restore { path: Some(_), .. } => {
+            bail!(
+                "--max-age is for copies that nodes keep: directories say their time by their names"
+            )
+        }
+        VolumeAction::Restore { name, from, kept, path: None, max_age } => {
+            let max_age = max_age.as_deref().map(duration_ms).transpose().map_err(Error::msg)?;
+            restore(context, format, name, from, kept.clone(), max_age).await
+        }
+        VolumeAction::Abandon { name } => {
+            let slot = Slot::parse(name)?;
+            let files: FilesOf = context.endpoint.get(&slot.path()).await?;
+            if newest(context, slot.namespace, slot.app).await?.is_none() {
+                return Err(missing(format!(
+                    "no app {}/{} in this flock: nothing waits for these files",
+                    slot.namespace, slot.app
+                )));
+            }
+            slot.choose(context, files.newest.saturating_add(1), "").await?;
+            let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
+            let mut words = match nodes.as_slice() {
+                [] => "starts without files; there were none".to_owned(),
+                nodes => {
+                    format!("starts without files; what {} has is kept there", nodes.join(", "))
+                }
+            };
+            let (found, _) = all(context).await?;
+            if let Some(copy) = newest_kept(&found, &slot) {
+                words.push_str(&format!(". {}", way_back(copy)));
+            }
+            said(format, name, &words, &files)
+        }
+    }
+}
+
+/// The newest files of a replica that a node has kept beside.
+fn newest_kept<'a>(found: &'a [Volume], slot: &Slot<'_>) -> Option<&'a Volume> {
+    let kept = found.iter().filter(|volume| volume.kept.is_some() && slot.owns(volume));
+    kept.max_by_key(|volume| volume.since_ms)
+}
+
+/// Where a kept copy is, how old it is, and the command that goes back to it.
+fn way_back(copy: &Volume) -> String {
+    let Volume { node, volumes, since_ms, .. } = copy;
+    format!(
+        "{node} keeps {} from {} ago: `quelea volume restore {} --from {node}` goes back to that",
+        volumes.join(", "),
+        age(*since_ms),
+        name(copy)
+    )
+}
+
+/// The newest copy of each replica that waits for its files, by the words of `quelea why`: nodes do not tell each other of copies.
+pub(crate) async fn copies_for(context: &Context, why: &str) -> Vec<String> {
+    if !why.contains(RESTORE) {
+        return Vec::new();
+    }
+    // An operator who may not see volumes still has the words.
+    let Ok(mut nodes) = context.endpoint.get::<Nodes>("/v1/nodes").await else {
+        return Vec::new();
+    };
+    // Each dead node would take seconds.
+    nodes.nodes.retain(|node| node.state == "alive");
+    ways_back(why, &volumes_on(context, &nodes).await.0)
+}
+
+fn ways_back(why: &str, found: &[Volume]) -> Vec<String> {
+    let waits = |v: &&Volume| why.contains(&format!("{RESTORE}{} ", name(v)));
+    let slots: BTreeMap<String, Slot<'_>> = found
+        .iter()
+        .filter(waits)
+        .map(|v| (name(v), Slot { namespace: &v.namespace, app: &v.app, slot: v.slot }))
+        .collect();
+    let newest = slots.iter().filter_map(|(pod, slot)| Some((pod, newest_kept(found, slot)?)));
+    newest.map(|(pod, copy)| format!("{pod}: {}", way_back(copy))).collect()
+}
+
+/// What all nodes have, and the nodes that did not say.
+async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
+    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    Ok(volumes_on(context, &nodes).await)
+}
+
+async fn volumes_on(context: &Context, nodes: &Nodes) -> (Vec<Volume>, Vec<String>) {
+    let (mut found, mut silent) = (Vec::new(), Vec::new());
+    for node in &nodes.nodes {
+        let asked = async {
+            let endpoint = context.way_to(&nodes.answered_by, &node.name)?;
+            anyhow::Ok(endpoint.get::<Vec<Volume>>("/v1/volumes").await?)
+        };
+        match asked.await {
+            Ok(volumes) => found.extend(volumes),
+            Err(_) => silent.push(node.name.clone()),
+        }
+    }
+    found.sort_by_key(|v| (name(v), v.kept.clone(), v.node.clone()));
+    (found, silent)
+}
+
+fn no_files(target: &str, silent: &[String]) -> Error {
+    let words = format!("no node has files of {target}; see `quelea volume ls`");
+    match silent {
+        [] => missing(words),
+        // They may have some.
+        silent => anyhow::anyhow!("{words}; {} did not answer", silent.join(", ")),
+    }
+}
+
+async fn move_files(
+    context: &Context,
+    format: Format,
+    target: &str,
+    to: Option<String>,
+    detach: bool,
+) -> Result<()> {
+    let slot = Slot::parse(target)?;
+    let (found, silent) = all(context).await?;
+    let live = found.iter().filter(|v| slot.owns(v) && v.live);
+    let from = live.max_by_key(|v| v.epoch).map(|v| v.node.clone());
+    let from = from.ok_or_else(|| no_files(target, &silent))?;
+    let endpoint = context.reach(&from).await?;
+    let path = format!("{}/move", slot.path());
+    let answer: MoveFiles = endpoint.post(&path, &MoveFiles { to }).await?;
+    let to = answer.to.clone().unwrap_or_default();
+    if detach {
+        return said(format, target, &format!("moves from {from} to {to}"), &answer);
+    }
+    let mut note = String::new();
+    loop {
+        let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+        let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
+        match own {
+            Some(own) if !own.fault.is_empty() => {
+                bail!("{target} stays on {from}: {}", own.fault);
+            }
+            Some(own) if own.live => {
+                if note != own.note {
+                    note.clone_from(&own.note);
+                    eprintln!("{target}: {note}");
+                }
+            }
+            _ => break,
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let mut node = context.endpoint.kept();
+    loop {
+        let pods: Vec<Pod> = node.get(&only("/v1/pods", slot.namespace, slot.app)).await?;
+        let name = format!("{}.{}", slot.app, slot.slot);
+        if pods.iter().any(|pod| pod.name == name && pod.node == to && pod.ready) {
+            return said(format, target, &format!("is on {to}"), &answer);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn copy(
+    context: &Context,
+    format: Format,
+    target: &str,
+    wanted: &CopyFiles,
+    command: &[String],
+) -> Result<()> {
+    let slot = Slot::parse(target)?;
+    if !command.is_empty() {
+        let dump = cli::Exec {
+            pod: target.to_owned(),
+            container: None,
+            stdin: false,
+            tty: false,
+            user: String::new(),
+            workdir: String::new(),
+            env: Vec::new(),
+            argv: command.to_vec(),
+        };
+        if crate::cmd::pod::exec::exec(context, &dump).await? != ExitCode::SUCCESS {
+            bail!("{target}: {} failed, so nothing is copied", command.join(" "));
+        }
+    }
+    let (found, silent) = all(context).await?;
+    let live = found.iter().filter(|v| slot.owns(v) && v.live).max_by_key(|v| v.epoch);
+    let from = live.ok_or_else(|| no_files(target, &silent))?;
+    if let Some(volume) = wanted.volume.as_ref().filter(|name| !from.volumes.contains(name)) {
+        return Err(missing(format!(
+            "{target} has no volume {volume}; it has: {}",
+            from.volumes.join(", ")
+        )));
+    }
+    let endpoint = context.reach(&from.node).await?;
+    endpoint.post::<()>(&format!("{}/copy", slot.path()), wanted).await?;
+    loop {
+        let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+        let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
+        match own {
+            Some(own) if !own.fault.is_empty() => bail!("{target} is not copied: {}", own.fault),
+            Some(own) if !own.note.is_empty() => tokio::time::sleep(LOOK_EVERY).await,
+            _ => return said(format, target, &format!("has a copy on {}", wanted.to), wanted),
+        }
+    }
+}
+
+async fn restore(
+    context: &Context,
+    format: Format,
+    target: &str,
+    from: &str,
+    kept: Option<String>,
+    max_age_ms: Option<u64>,
+) -> Result<()> {
+    let slot = Slot::parse(target)?;
+    let endpoint = context.reach(from).await?;
+    let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+    let mut own: Vec<Volume> = volumes.into_iter().filter(|v| slot.owns(v)).collect();
+    own.retain(|v| kept.is_none() || v.kept == kept);
+    own.sort_by_key(|v| v.written_ms);
+    let chosen = own.pop().ok_or_else(|| {
+        missing(format!("{from} has no such files of {target}; see `quelea volume ls`"))
+    })?;
+    let age_ms = setup::host::wall_ms().saturating_sub(chosen.since_ms);
+    if max_age_ms.is_some_and(|max| age_ms > max) {
+        bail!(
+            "the newest files of {target} on {from} are from {} ago, older than asked for: `quelea volume ls` shows what other nodes have",
+            age(chosen.since_ms)
+        );
+    }
+    let wanted = RestoreFiles { kept: chosen.kept.clone(), ..RestoreFiles::default() };
+    let answer = slot.restore(context, from, &wanted).await?;
+    let written = output::time(chosen.written_ms);
+    said(format, target, &format!("has the files on {from}, last written {written}"), &answer)
+}
+
+async fn remove(context: &Context, format: Format, target: &str, now: bool) -> Result<()> {
+    let (namespace, pod) = split_namespace(target);
+    let (app, slot) = match pod.split_once('.') {
+        Some((app, slot)) => (app, Some(slot.parse::<u32>()?)),
+        None => (pod, None),
+    };
+    let (found, silent) = all(context).await?;
+    let meant = |v: &&Volume| {
+        let old = v.kept.is_some() && !now;
+        !old && v.namespace == namespace && v.app == app && slot.is_none_or(|slot| slot == v.slot)
+    };
+    let doomed = once_a_node(found.iter().filter(meant));
+    if doomed.is_empty() {
+        return Err(no_files(target, &silent));
+    }
+    for volume in &doomed {
+        let endpoint = context.reach(&volume.node).await?;
+        let slot = Slot { namespace, app, slot: volume.slot };
+        let path = format!("{}?now={now}", slot.path());
+        endpoint.json::<()>(Method::DELETE, &path, client::empty()).await?;
+        let words = match now {
+            true => format!("has no files on {} any more", volume.node),
+            false => format!(
+                "has no files on {} any more; `quelea volume restore` brings them back for a while",
+                volume.node
+            ),
+        };
+        said(format, &name(volume), &words, volume)?;
+    }
+    Ok(())
+}
+
+/// One of each slot and node: a node removes all that it has of a slot at once, however many copies it keeps.
+fn once_a_node<'a>(found: impl Iterator<Item = &'a Volume>) -> Vec<&'a Volume> {
+    let mut seen = BTreeSet::new();
+    found.filter(|volume| seen.insert((volume.slot, &volume.node))).collect()
+}
+
+/// The slots whose only files are on a node that is put out wait for an operator's word on them: they do not start without.
+pub(crate) async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
+    let asked = context.endpoint.get(&format!("/v1/nodes/{}/files", escape(node))).await;
+    let only: Vec<FilesOf> = match asked {
+        // A node of an earlier build knows of no such files.
+        Err(identity::Error::Refused { status: 404, .. }) => return Ok(()),
+        only => only?,
+    };
+    for files in only {
+        let slot = Slot { namespace: &files.namespace, app: &files.app, slot: files.slot };
+        slot.choose(context, files.newest, node).await?;
+        let name = named(&files.namespace, &files.app, files.slot);
+        eprintln!(
+            "{name} has its files on {node} and waits for them: `quelea volume restore {name} --from NODE` takes older ones, `quelea volume abandon {name}` starts it without"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_copy_is_named_for_each_replica_that_waits_for_files() {
+        let copy = |slot, node: &str, kept: Option<&str>, since_ms| Volume {
+            node: node.into(),
+            namespace: "shop".into(),
+            app: "db".into(),
+            slot,
+            volumes: vec!["data".into()],
+            kept: kept.map(Into::into),
+            since_ms,
+            epoch: 1,
+            live: kept.is_none(),
+            state: String::new(),
+            note: String::new(),
+            fault: String::new(),
+            written_ms: since_ms,
+            bytes: 0,
+            copied: BTreeMap::new(),
+        };
+        let found = [
+            copy(1, "n1", Some("1"), 1),
+            copy(1, "n3", Some("4"), 2),
+            copy(1, "n2", None, 3),
+            copy(11, "n2", Some("1"), 3),
+        ];
+        let why = "shop/db.1: its files are on n2. `quelea volume restore shop/db.1 --from NODE` goes on with that";
+        let named = ways_back(why, &found);
+        assert_eq!(named.len(), 1, "{named:?}");
+        assert!(named[0].starts_with("shop/db.1: n3 keeps data from "), "{named:?}");
+        assert!(named[0].contains("`quelea volume restore shop/db.1 --from n3`"), "{named:?}");
+        assert!(ways_back("shop/db.1 runs", &found).is_empty());
+        let kept = [
+            copy(0, "n1", None, 1),
+            copy(1, "n1", None, 1),
+            copy(0, "n1", Some("0"), 1),
+            copy(0, "n1", Some("1"), 1),
+            copy(0, "n2", Some("0"), 1),
+        ];
+        let told = once_a_node(kept.iter()).into_iter().map(|v| (v.slot, v.node.as_str()));
+        assert_eq!(told.collect::<Vec<_>>(), [(0, "n1"), (1, "n1"), (0, "n2")]);
+    }
+}

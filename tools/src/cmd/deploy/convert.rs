@@ -1,0 +1,143 @@
+//! `quelea convert`: Compose files as specs, to keep.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use compose::{Conversion, Source, ValueObject};
+use serde_json::json;
+
+use super::specs::foreign;
+use crate::cli::{Convert, Format};
+use crate::output;
+
+/// Prints specs on standard output, and what is to be known of them on standard error.
+pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
+    let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
+    ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
+    let converted = foreign::convert(&files, &args.translation)?;
+    match format {
+        Format::Json => output::json(&whole(&converted))?,
+        Format::Name => {
+            converted.apps.iter().for_each(|app| println!("{}/{}", converted.namespace, app.name))
+        }
+        Format::Table | Format::Wide => print!("{}", text(&files, &converted)),
+    }
+    foreign::tell(&converted);
+    Ok(())
+}
+
+fn whole(converted: &Conversion) -> serde_json::Value {
+    let apps = converted.apps.iter().map(|app| json!({ "app": app.name, "spec": app.text }));
+    let notes = converted.notes.iter().map(
+        |note| json!({ "key": note.key, "of": note.of, "text": note.text, "forced": note.force }),
+    );
+    json!({
+        "namespace": converted.namespace,
+        "apps": apps.collect::<Vec<_>>(),
+        "notes": notes.collect::<Vec<_>>(),
+    })
+}
+
+/// All specs as one file, with what has to be there before it is run.
+fn text(files: &[PathBuf], converted: &Conversion) -> String {
+    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    let mut out =
+        format!("# From {}. `quelea run` takes this file as one change.\n", names.join(" and "));
+    let builds = converted.builds.iter().map(|build| {
+        let words: Vec<String> =
+            build.args.iter().chain([&build.context]).map(|word| quoted(word)).collect();
+        format!("docker build {} && quelea image push {}", words.join(" "), quoted(&build.image))
+    });
+    let values = converted.values.iter().map(command);
+    let first: Vec<String> = builds.chain(values).collect();
+    if !first.is_empty() {
+        out.push_str("#\n# Before that:\n");
+        for line in first.iter().flat_map(|command| command.lines()) {
+            out.push_str(&format!("#   {line}\n"));
+        }
+    }
+    let specs: Vec<&str> = converted.apps.iter().map(|app| app.text.as_str()).collect();
+    out.push('\n');
+    out.push_str(&specs.join("\n---\n\n"));
+    out
+}
+
+/// The command that gives the flock a value.
+fn command(value: &ValueObject) -> String {
+    let word = if value.is_secret { "secret" } else { "config" };
+    let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
+    match &value.source {
+        Source::File(path) => format!("{set} --from-file {}", quoted(&shown(path))),
+        Source::Variable(name) => format!("printf %s \"${name}\" | {set}"),
+        Source::Inline => {
+            format!("printf %s {} | {set}", quoted(&String::from_utf8_lossy(&value.bytes)))
+        }
+    }
+}
+
+/// A path as it is from here, where that is shorter.
+fn shown(path: &Path) -> String {
+    let here = std::env::current_dir().ok();
+    let inner = here.as_ref().and_then(|here| path.strip_prefix(here).ok());
+    inner.unwrap_or(path).display().to_string()
+}
+
+/// A word as a shell takes it.
+fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_to_be_there_first_stands_above_the_specs() {
+        let value = |is_secret, name: &str, source| ValueObject {
+            is_secret,
+            namespace: "shop".into(),
+            name: name.into(),
+            bytes: b"it's".to_vec(),
+            source,
+        };
+        let app = |name: &str| compose::App {
+            name: name.into(),
+            at: compose::At::default(),
+            text: format!("app = \"shop/{name}\"\n"),
+        };
+        let converted = Conversion {
+            namespace: "shop".into(),
+            apps: vec![app("web"), app("db")],
+            values: vec![
+                value(false, "a.conf", Source::File("/x/my a.conf".into())),
+                value(true, "pw", Source::Variable("PW".into())),
+                value(false, "motd", Source::Inline),
+            ],
+            builds: vec![compose::Build {
+                image: "shop-web".into(),
+                context: "/x/web".into(),
+                args: vec!["--tag".into(), "shop-web".into()],
+            }],
+            notes: Vec::new(),
+        };
+        let expected = r#"# From compose.yaml. `quelea run` takes this file as one change.
+#
+# Before that:
+#   docker build --tag shop-web /x/web && quelea image push shop-web
+#   quelea config set shop/a.conf --from-file '/x/my a.conf'
+#   printf %s "$PW" | quelea secret set shop/pw
+#   printf %s 'it'\''s' | quelea config set shop/motd
+
+app = "shop/web"
+
+---
+
+app = "shop/db"
+"#;
+        assert_eq!(text(&["compose.yaml".into()], &converted), expected);
+    }
+}

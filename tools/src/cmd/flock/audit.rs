@@ -1,0 +1,114 @@
+//! `quelea audit`: what operators changed, from the logs of all nodes, by time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::types::{Change, Nodes};
+
+use crate::cli::Format;
+use crate::cmd::data::value::login;
+use crate::context::Context;
+use crate::output::{self, Column, column};
+
+/// Pause between two looks at the logs.
+const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+
+fn what(change: &Change) -> String {
+    let sealed = change.what.strip_prefix("sealed/").map(|name| format!("x/{name}"));
+    if let Some((namespace, prefix)) = sealed.and_then(|key| login(&key)) {
+        return format!("login/{namespace}/{prefix}");
+    }
+    match (change.before, change.after) {
+        (0, 0) => change.what.clone(),
+        (0, after) => format!("{} (generation {after})", change.what),
+        (before, 0) => format!("{} (generation {before})", change.what),
+        (before, after) => format!("{} (generation {before} → {after})", change.what),
+    }
+}
+
+const COLUMNS: &[Column<Change>] = &[
+    column("TIME", |c| output::time(c.at_ms)),
+    column("WHO", |c| c.who.clone()),
+    column("DID", |c| c.verb.clone()),
+    column("TO", what),
+    column("NODE", |c| c.node.clone()),
+    column("FROM", |c| c.from.clone()),
+];
+
+/// `quelea audit`.
+pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Result<()> {
+    // The last line seen of each node.
+    let mut seen = BTreeMap::new();
+    loop {
+        let changes = new_lines(context, &mut seen, !follow).await?;
+        if !follow {
+            return output::list(format, &changes, COLUMNS, |c| c.what.clone());
+        }
+        for change in &changes {
+            match format {
+                // One object a line, as `--follow` has no end.
+                Format::Json => println!("{}", serde_json::to_string(change)?),
+                _ => println!(
+                    "{}  {} {} {}  through {} from {}",
+                    output::time(change.at_ms),
+                    change.who,
+                    change.verb,
+                    what(change),
+                    change.node,
+                    change.from
+                ),
+            }
+        }
+        tokio::time::sleep(FOLLOW_EVERY).await;
+    }
+}
+
+/// What all live nodes wrote down since. One that does not answer is named: its part is missing.
+async fn new_lines(
+    context: &Context,
+    seen: &mut BTreeMap<String, u64>,
+    complain: bool,
+) -> Result<Vec<Change>> {
+    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let mut all = Vec::new();
+    for node in &nodes.nodes {
+        let after = seen.get(&node.name).copied().unwrap_or(0);
+        let path = format!("/v1/audit?after={after}");
+        let changes = match context.way_to(&nodes.answered_by, &node.name) {
+            Ok(endpoint) if matches!(node.state.as_str(), "alive" | "suspect") => {
+                endpoint.get::<Vec<Change>>(&path).await.map_err(anyhow::Error::from)
+            }
+            Ok(_) => Err(anyhow::anyhow!("it is {}", node.state)),
+            Err(error) => Err(error),
+        };
+        match changes {
+            Ok(changes) => {
+                if let Some(last) = changes.last() {
+                    seen.insert(node.name.clone(), last.at_ms);
+                }
+                all.extend(changes);
+            }
+            Err(error) if complain => {
+                eprintln!("note: what went through {} is missing: {error:#}", node.name);
+            }
+            Err(_) => {}
+        }
+    }
+    all.sort_by(|a, b| (a.at_ms, &a.node).cmp(&(b.at_ms, &b.node)));
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_is_told_by_its_registry() {
+        let change = |what: &str| Change { what: what.into(), ..Change::default() };
+        let told = |name: &str| what(&change(name));
+        assert_eq!(told("sealed/shop/registry.ghcr.io+acme"), "login/shop/ghcr.io/acme");
+        assert_eq!(told("sealed/shop/db"), "sealed/shop/db");
+        assert_eq!(told("config/shop/registry.x"), "config/shop/registry.x");
+    }
+}

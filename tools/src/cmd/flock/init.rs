@@ -1,0 +1,58 @@
+//! `quelea init`: a flock's keys, and one node's credentials.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use bundle::Bundle;
+use identity::range;
+use serde_json::json;
+
+use crate::cli::{Format, Global};
+use crate::cmd::node::said;
+use crate::output;
+
+pub(crate) fn flock(
+    format: Format,
+    dir: &Path,
+    (name, operator): (&str, &str),
+    pods: Option<&str>,
+) -> Result<()> {
+    let bundle = match pods {
+        Some(range) => Bundle::create_with(dir, name, operator, range::parse(range)?)?,
+        None => Bundle::create(dir, name, operator)?,
+    };
+    match format {
+        Format::Json => {
+            return output::json(&json!({
+                "name": name, "id": bundle.info.id, "pods": bundle.info.pods, "dir": dir,
+            }));
+        }
+        Format::Name => {
+            println!("{name}");
+            return Ok(());
+        }
+        Format::Table | Format::Wide => {}
+    }
+    println!("flock {name} ({}) made in {}", bundle.info.id, dir.display());
+    println!("pods get addresses from {}", bundle.info.pods);
+    println!("keep that directory safe: whoever has it can run anything on the flock");
+    println!("next: quelea --flock {} init node NAME --out DIR", dir.display());
+    Ok(())
+}
+
+/// Makes a node's credentials.
+pub(crate) fn node(global: &Global, name: &str, labels: &[String], out: &Path) -> Result<()> {
+    let labels = crate::cmd::node::labels(labels)?;
+    let dir = global.flock.as_deref();
+    let dir = dir.context("which flock? give its bundle by --flock DIR or $QUELEA_FLOCK")?;
+    Bundle::open(dir)
+        .with_context(|| {
+            format!("{} holds no flock; make one with `quelea init flock`", dir.display())
+        })?
+        .issue_node_with(name, labels, out)?;
+    let words = format!(
+        "has its credentials in {}; copy them to the node's /etc/quelea (mode 0700) beside its node.toml",
+        out.display()
+    );
+    said(global.output, name, &words, &json!({ "name": name, "dir": out }))
+}

@@ -1,0 +1,235 @@
+//! `quelea image export` and `verify`: an image as other tools read it, and whether the nodes still have it as it was.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::File;
+use std::io::{IsTerminal as _, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::paths;
+use client::types::{Image, VerifyResponse};
+use client::{Endpoint, empty, escape};
+use http_body_util::BodyExt as _;
+use hyper::{Method, header};
+use imagefs::oci::media;
+use imagefs::{BlobKind, BlobRef, Digest, ImageRecord};
+use serde_json::json;
+
+use crate::cli::Format;
+use crate::context::Context;
+use crate::output;
+
+/// Block size of a tar.
+const BLOCK: usize = 512;
+
+/// An image's record, and who holds it.
+pub(crate) async fn find(context: &Context, name: &str) -> Result<(ImageRecord, Vec<String>)> {
+    let path = format!("/v1/images/resolve?reference={}", escape(name));
+    let image: Image = context.endpoint.get(&path).await?;
+    let record = identity::hex::decode(&image.record);
+    let record = record.with_context(|| format!("{} answers no image record", context.endpoint))?;
+    let record = ImageRecord { reference: image.reference, ..ImageRecord::decode(&record)? };
+    ensure!(!image.nodes.is_empty(), "no living node holds {name}");
+    Ok((record, image.nodes))
+}
+
+/// `quelea image verify`.
+pub(crate) async fn verify(context: &Context, format: Format, name: &str) -> Result<ExitCode> {
+    let (record, nodes) = find(context, name).await?;
+    let path = format!("/v1/images/verify?reference={}", escape(name));
+    let (mut all, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    for node in &nodes {
+        let endpoint = context.reach(node).await?;
+        let verified: VerifyResponse = endpoint.json(Method::POST, &path, empty()).await?;
+        if !verified.damaged.is_empty() {
+            code = ExitCode::FAILURE;
+        }
+        match (format, verified.damaged.as_slice()) {
+            (Format::Json, _) => {}
+            (Format::Name, []) => println!("{node}"),
+            (Format::Name, _) => {}
+            (_, []) => println!("{node}: whole, {}", output::bytes(record.size_bytes())),
+            (_, damaged) => println!(
+                "{node}: its disk has changed {}; it gets that anew for the next pod that needs it: look at the disk",
+                damaged.join(", ")
+            ),
+        }
+        all.push(verified);
+    }
+    if format == Format::Json {
+        output::json(&all)?;
+    }
+    Ok(code)
+}
+
+/// `quelea image export`: an OCI layout that is a `docker save` as well. Its layers are not compressed, so its manifest is another one
+/// than the registry's, which lies beside it; its config, by which docker knows an image, is the same.
+pub(crate) async fn export(context: &Context, name: &str, out: Option<&Path>) -> Result<()> {
+    let Some(path) = out else {
+        let mut stdout = std::io::stdout();
+        ensure!(!stdout.is_terminal(), "the tar is not for a terminal: give --out FILE, or a pipe");
+        return write(context, name, &mut stdout).await;
+    };
+    let new = path.with_extension("new");
+    let mut file = File::create(&new).with_context(|| format!("cannot write {}", new.display()))?;
+    let written = write(context, name, &mut file).await.and_then(|()| {
+        file.sync_all()?;
+        std::fs::rename(&new, path).with_context(|| format!("cannot write {}", path.display()))
+    });
+    if written.is_err() {
+        // Half an image helps nobody.
+        let _ = std::fs::remove_file(&new);
+    }
+    written
+}
+
+async fn write(context: &Context, name: &str, out: &mut impl Write) -> Result<()> {
+    let (record, nodes) = find(context, name).await?;
+    let (mut tried, mut holder) = (Vec::new(), None);
+    for node in nodes {
+        match context.reach(&node).await {
+            Ok(endpoint) => {
+                holder = Some(endpoint);
+                break;
+            }
+            Err(error) => tried.push(format!("{error:#}")),
+        }
+    }
+    let Some(holder) = holder else { bail!("cannot get {name}: {}", tried.join("; ")) };
+    let mut sizes = BTreeMap::new();
+    for blob in record.blobs().iter().filter(|blob| blob.kind != BlobKind::Manifest) {
+        // An image may have one layer twice.
+        if let Entry::Vacant(new) = sizes.entry(blob.digest) {
+            new.insert(copy(&holder, blob, out).await?);
+        }
+    }
+    let descriptor = |kind: &str, digest: &Digest| json!({ "mediaType": kind, "digest": digest, "size": sizes.get(digest) });
+    let layers: Vec<&Digest> = record.layers.iter().map(|layer| &layer.diff_id).collect();
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": media::MANIFEST,
+        "config": descriptor(media::CONFIG, &record.config_digest),
+        "layers": layers.iter().map(|d| descriptor(media::LAYER, d)).collect::<Vec<_>>(),
+    });
+    let manifest = manifest.to_string();
+    let digest = Digest::of(manifest.as_bytes());
+    small(out, &file_name(&digest), &manifest)?;
+    // By it specs may name the image, and `import` gives it back.
+    let original = record.blobs().into_iter().find(|blob| blob.kind == BlobKind::Manifest);
+    if let Some(original) = original.filter(|original| original.digest != digest) {
+        copy(&holder, &original, out).await?;
+    }
+    let index = json!({ "schemaVersion": 2, "manifests": [{
+        "mediaType": media::MANIFEST, "digest": digest, "size": manifest.len(),
+        "annotations": annotations(&record),
+    }]});
+    small(out, "index.json", &index.to_string())?;
+    small(out, "oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    let tags: Vec<&String> = [&record.reference].into_iter().filter(|r| !r.contains('@')).collect();
+    let saved = json!([{
+        "Config": file_name(&record.config_digest),
+        "RepoTags": tags,
+        "Layers": layers.into_iter().map(file_name).collect::<Vec<_>>(),
+    }]);
+    small(out, "manifest.json", &saved.to_string())?;
+    out.write_all(&[0; 2 * BLOCK])?;
+    out.flush().context("cannot write the tar")
+}
+
+/// How other tools know an image by its name: Docker and containerd by its full one, and by its tag alone in the specification's place.
+fn annotations(record: &ImageRecord) -> BTreeMap<&'static str, String> {
+    let mut found = BTreeMap::from([(imagefs::oci::ORIGINAL, record.manifest_digest.to_string())]);
+    if let Ok(remote) = imagefs::Remote::parse(&record.reference)
+        && remote.version.parse::<Digest>().is_err()
+    {
+        let full = format!("{}:{}", remote.origin(), remote.version);
+        found.insert(imagefs::oci::CONTAINERD_NAME, full);
+        found.insert(imagefs::oci::REF_NAME, remote.version);
+    }
+    found
+}
+
+fn file_name(digest: &Digest) -> String {
+    format!("blobs/sha256/{}", digest.hex())
+}
+
+/// Starts a file of the tar.
+fn begin(out: &mut impl Write, name: &str, size: u64) -> Result<()> {
+    let mut header = tar::Header::new_ustar();
+    header.set_path(name)?;
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_cksum();
+    out.write_all(header.as_bytes()).context("cannot write the tar")
+}
+
+/// Fills its last block.
+fn end(out: &mut impl Write, size: u64) -> Result<()> {
+    let padding = size.next_multiple_of(BLOCK as u64) - size;
+    let padding = vec![0; usize::try_from(padding)?];
+    out.write_all(&padding).context("cannot write the tar")
+}
+
+fn small(out: &mut impl Write, name: &str, text: &str) -> Result<()> {
+    begin(out, name, text.len() as u64)?;
+    out.write_all(text.as_bytes()).context("cannot write the tar")?;
+    end(out, text.len() as u64)
+}
+
+/// Copies a blob from a node, and checks that it is the one; its size.
+async fn copy(holder: &Endpoint, blob: &BlobRef, out: &mut impl Write) -> Result<u64> {
+    let answer = holder.send(Method::GET, &paths::blob(blob), empty()).await?;
+    let length = answer.headers().get(header::CONTENT_LENGTH);
+    let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    let length = length.context("the node is just getting this image itself: try again")?;
+    begin(out, &file_name(&blob.digest), length)?;
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut body = answer.into_body();
+    while let Some(frame) = body.frame().await {
+        if let Ok(bytes) = frame.context("the download broke off")?.into_data() {
+            hash.update(&bytes);
+            out.write_all(&bytes).context("cannot write the tar")?;
+        }
+    }
+    if identity::hex::encode(hash.finish().as_ref()) != blob.digest.hex() {
+        let (kind, digest) = (blob.kind, blob.digest);
+        bail!("{holder} has {kind} {digest} changed: see `quelea image verify`");
+    }
+    end(out, length)?;
+    Ok(length)
+}
+
+#[cfg(test)]
+mod tests {
+    use imagefs::Says;
+
+    use super::*;
+
+    #[test]
+    fn an_exported_image_has_the_name_by_which_docker_finds_it() {
+        let named = |reference: &str| {
+            let digest = Digest::of(b"x");
+            let record = ImageRecord {
+                reference: reference.into(),
+                manifest_digest: digest,
+                manifest_bytes: 1,
+                config_digest: digest,
+                config_bytes: 1,
+                platform: "linux/amd64".into(),
+                layers: Vec::new(),
+                origin: String::new(),
+                says: Says::default(),
+            };
+            let found = annotations(&record);
+            let get = |key: &str| found.get(key).cloned().unwrap_or_default();
+            [get("io.containerd.image.name"), get("org.opencontainers.image.ref.name")]
+        };
+        assert_eq!(named("web:1"), ["docker.io/library/web:1", "1"]);
+        assert_eq!(named("team/web:1"), ["docker.io/team/web:1", "1"]);
+        assert_eq!(named("ghcr.io/acme/web:latest"), ["ghcr.io/acme/web:latest", "latest"]);
+        let pinned = format!("web@{}", Digest::of(b"x"));
+        assert_eq!(named(&pinned), ["", ""], "a digest is no name");
+    }
+}

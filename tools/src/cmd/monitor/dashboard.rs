@@ -1,0 +1,209 @@
+//! `quelea dashboard`: one page, served from the operator's machine with the operator's key.
+//!
+//! Calls carry a token in a header. There is no cookie, so other sites cannot borrow the session.
+
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use axum::extract::{Query, Request, State};
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use clap::Args;
+use client::history::{Range, Series};
+use imagefs::Digest;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use crate::cli::Global;
+use crate::context::Context;
+
+const ASSETS: [(&str, &str, &str); 6] = [
+    ("/", "text/html", include_str!("../../../dashboard/index.html")),
+    ("/style.css", "text/css", include_str!("../../../dashboard/style.css")),
+    ("/base.js", "text/javascript", include_str!("../../../dashboard/base.js")),
+    ("/overview.js", "text/javascript", include_str!("../../../dashboard/overview.js")),
+    ("/detail.js", "text/javascript", include_str!("../../../dashboard/detail.js")),
+    ("/charts.js", "text/javascript", include_str!("../../../dashboard/charts.js")),
+];
+/// Longer than a node waits for an event.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+const POLICY: &str =
+    "default-src 'self'; img-src data:; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+#[derive(Args, Debug)]
+pub struct Dashboard {
+    /// Address to serve plain HTTP on; outside loopback only the read-only link works
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7480")]
+    listen: SocketAddr,
+    /// Print the links without opening a browser
+    #[arg(long)]
+    no_open: bool,
+}
+
+struct Server {
+    /// As typed, before a node was chosen.
+    global: Global,
+    context: Mutex<Arc<Context>>,
+    /// Hashes of the tokens, whose comparison leaks nothing.
+    operator: Option<Digest>,
+    viewer: Digest,
+}
+
+impl Server {
+    async fn context(&self) -> Arc<Context> {
+        self.context.lock().await.clone()
+    }
+
+    /// Chooses a node anew, as any command would.
+    async fn fail_over(&self) -> Result<()> {
+        let global = self.global.clone();
+        let found = tokio::task::spawn_blocking(|| Context::find(&crate::flocks::choose(global)?))
+            .await??;
+        *self.context.lock().await = Arc::new(found);
+        Ok(())
+    }
+}
+
+type Shared = State<Arc<Server>>;
+type Reply<T> = Result<T, (StatusCode, String)>;
+
+fn failed(error: impl std::fmt::Display) -> (StatusCode, String) {
+    (StatusCode::BAD_GATEWAY, format!("{error:#}"))
+}
+
+fn token(role: &str) -> Result<String> {
+    let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+    Ok(format!(
+        "{role}-{}",
+        identity::hex::encode(&random.map_err(|_| anyhow!("no randomness"))?.expose())
+    ))
+}
+
+pub(crate) async fn run(context: Context, global: Global, args: &Dashboard) -> Result<()> {
+    context.endpoint.get::<Value>("/v1/status").await?;
+    let listener = tokio::net::TcpListener::bind(args.listen).await.with_context(|| {
+        format!("cannot listen on {}; choose another address by --listen", args.listen)
+    })?;
+    let (address, viewer) = (listener.local_addr()?, token("view")?);
+    let operator = Some(token("operate")?).filter(|_| address.ip().is_loopback());
+    if let Some(token) = &operator {
+        let link = format!("http://{address}/#{token}");
+        println!("dashboard  {link}");
+        if !args.no_open {
+            // The link is printed anyway.
+            let _ = open_browser(&link);
+        }
+    }
+    println!("read-only  http://{address}/#{viewer}");
+    let hash = |token: String| Digest::of(token.as_bytes());
+    let server = Arc::new(Server {
+        context: Mutex::new(Arc::new(context)),
+        global,
+        operator: operator.map(hash),
+        viewer: hash(viewer),
+    });
+    let mut router = Router::new()
+        .route("/history", get(history))
+        .route("/ingress", get(ingress))
+        .route("/command", post(command));
+    for path in
+        ["/v1/status", "/v1/nodes", "/v1/watch", "/v1/events", "/v1/apps/{namespace}/{app}/why"]
+    {
+        router = router.route(path, get(proxy));
+    }
+    router = router.layer(middleware::from_fn_with_state(server.clone(), authorize));
+    for (path, kind, text) in ASSETS {
+        router = router.route(
+            path,
+            get(([(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, POLICY)], text)),
+        );
+    }
+    Ok(axum::serve(listener, router.with_state(server)).await?)
+}
+
+/// Through a private file: a command line would show the token to all users of the machine.
+fn open_browser(link: &str) -> Result<()> {
+    let dir = std::env::var_os("XDG_RUNTIME_DIR").context("no desktop session")?;
+    let page = std::path::Path::new(&dir).join("quelea-dashboard.html");
+    std::fs::write(&page, format!("<meta http-equiv=refresh content='0;url={link}'>"))?;
+    let mut open = Command::new("xdg-open");
+    std::thread::spawn(move || open.arg(page).output());
+    Ok(())
+}
+
+async fn authorize(State(server): Shared, request: Request, next: Next) -> Response {
+    let token = request
+        .headers()
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+    let token = Digest::of(token.unwrap_or_default());
+    if Some(token) == server.operator || token == server.viewer && request.method() == Method::GET {
+        return next.run(request).await;
+    }
+    (StatusCode::FORBIDDEN, "Open the link that `quelea dashboard` has printed.").into_response()
+}
+
+async fn proxy(State(server): Shared, uri: Uri) -> Reply<Response> {
+    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    let context = server.context().await;
+    let sent =
+        tokio::time::timeout(TIMEOUT, context.endpoint.send(Method::GET, path, client::empty()))
+            .await;
+    let response = sent.map_err(failed).and_then(|response| response.map_err(failed));
+    if response.is_err() {
+        server.fail_over().await.map_err(failed)?;
+    }
+    let response = response?;
+    Ok((
+        [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")],
+        axum::body::Body::new(response.into_body()),
+    )
+        .into_response())
+}
+
+#[derive(Deserialize)]
+struct On {
+    node: Option<String>,
+}
+
+async fn history(
+    State(server): Shared,
+    Query(range): Query<Range>,
+    Query(on): Query<On>,
+) -> Reply<Json<Value>> {
+    let (series, silent) =
+        super::usage::gather::<Series>(&*server.context().await, on.node.as_slice(), &range.path())
+            .await
+            .map_err(failed)?;
+    Ok(Json(json!({ "series": series, "silent": silent })))
+}
+
+async fn ingress(State(server): Shared) -> Reply<Json<Vec<client::types::IngressRoute>>> {
+    crate::cmd::ingress::routes(&*server.context().await).await.map(Json).map_err(failed)
+}
+
+/// Runs the very command that the page has shown.
+async fn command(State(server): Shared, Json(words): Json<Vec<String>>) -> Reply<String> {
+    let option = match words.first().map(String::as_str) {
+        Some("scale" | "rollback" | "restart" | "drain") => Some("--detach"),
+        Some("logs") => Some("--tail=50"),
+        Some("uncordon") => None,
+        _ => return Err((StatusCode::FORBIDDEN, "The dashboard has no such command.".into())),
+    };
+    let mut command = Command::new("/proc/self/exe");
+    command.envs(server.global.node.iter().map(|node| ("QUELEA_NODE", node)));
+    command.envs(server.global.flock.iter().map(|dir| ("QUELEA_FLOCK", dir)));
+    command.arg(&words[0]).args(option).arg("--").args(&words[1..]).stdin(Stdio::null());
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await
+        .map_err(failed)?
+        .map_err(failed)?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err((StatusCode::CONFLICT, text)) }
+}

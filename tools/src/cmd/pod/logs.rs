@@ -1,0 +1,406 @@
+//! `quelea logs`: what containers wrote, of one replica or of all of an app.
+//!
+//! Of several, each line says whose it is. Without `--follow` they come in the order of their times; with it each comes when it is
+//! written, and replicas that come later are followed, too.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::{IsTerminal as _, Write as _};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, bail};
+use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
+use client::{Endpoint, empty, escape};
+use http_body_util::BodyExt as _;
+use hyper::Method;
+use hyper::body::Incoming;
+use regex_lite::Regex;
+use tokio::sync::mpsc;
+
+use crate::cli;
+use crate::cli::spellings::moment;
+use crate::context::Context;
+use crate::exit::missing;
+use crate::output;
+
+/// A line longer than this is printed in parts.
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// Logs read at once; an app with more containers is asked for one replica.
+const SOURCES_MAX: usize = 256;
+/// Pause between two looks for new replicas while following.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Lines that wait to be printed.
+const WAITING_MAX: usize = 64;
+
+struct Source {
+    endpoint: Endpoint,
+    pod: Pod,
+    container: String,
+}
+
+/// Of one replica only what stays of it: a second one of its name is on its way out, or not there yet.
+fn one_each(pods: &mut Vec<Pod>) {
+    pods.dedup_by(|later, first| later.name == first.name && later.namespace == first.namespace);
+}
+
+/// Prints logs as their nodes send them.
+pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
+    let since = args.since.as_deref().map(|text| moment(text, now_ms())).transpose()?;
+    let mut pods = context.find_pods(&args.pod).await?;
+    if !args.follow || args.pod.contains('.') {
+        one_each(&mut pods);
+    }
+    if args.previous || pods.is_empty() {
+        // What runs now is not what is asked for.
+        let running: Vec<String> = pods.iter().map(|pod| pod.claim.clone()).collect();
+        let left = ended(context, &args.pod, &running).await?;
+        if !left.is_empty() {
+            return print(context, args, left, since).await;
+        }
+        if args.previous {
+            return Err(missing(format!(
+                "no log of an earlier {} is kept; nodes keep the last few of each slot, those without a disk until they are started anew",
+                args.pod
+            )));
+        }
+    }
+    if pods.is_empty() {
+        let (namespace, name) = crate::context::split_namespace(&args.pod);
+        return Err(missing(format!("no replica {namespace}/{name}; see `quelea ps`")));
+    }
+    let mut sources = Vec::new();
+    for pod in &pods {
+        sources.extend(containers(context, pod, args.container.as_deref()).await?);
+    }
+    print(context, args, sources, since).await
+}
+
+/// The last replica of a name that is gone, on whichever node it was.
+async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<Source>> {
+    let (namespace, name) = crate::context::split_namespace(pod);
+    if !name.contains('.') {
+        return Ok(Vec::new());
+    }
+    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let mut last: Option<(TerminatedPod, String, Endpoint)> = None;
+    for node in nodes.nodes.iter().filter(|node| node.state == "alive") {
+        let Ok(endpoint) = context.way_to(&nodes.answered_by, &node.name) else { continue };
+        // One that cannot be asked, or is older than this, has nothing to add.
+        let path = format!("/v1/ended/{namespace}/{name}");
+        let found: Vec<TerminatedPod> = endpoint.get(&path).await.unwrap_or_default();
+        let found = found.into_iter().find(|ended| !running.contains(&ended.claim));
+        if let Some(ended) = found
+            && last.as_ref().is_none_or(|(last, ..)| last.ended_ms < ended.ended_ms)
+        {
+            last = Some((ended, node.name.clone(), endpoint));
+        }
+    }
+    let Some((ended, node, endpoint)) = last else { return Ok(Vec::new()) };
+    eprintln!("{namespace}/{name} ended at {} on {node}", output::time(ended.ended_ms));
+    let (namespace, name, claim) = (namespace.to_owned(), name.to_owned(), ended.claim);
+    let pod = Pod { namespace, name, node, claim, over: true, ..Pod::default() };
+    let source = |container| Source { endpoint: endpoint.clone(), pod: pod.clone(), container };
+    Ok(ended.containers.into_iter().map(source).collect())
+}
+
+async fn print(
+    context: &Context,
+    args: &cli::Logs,
+    sources: Vec<Source>,
+    since: Option<String>,
+) -> Result<()> {
+    if sources.len() > SOURCES_MAX {
+        bail!(
+            "{} logs are too many at once: name one replica, {}.0 for example",
+            sources.len(),
+            args.pod
+        );
+    }
+    if args.follow {
+        return follow(context, args, sources, since).await;
+    }
+    let several = sources.len() > 1;
+    let mut lines = Vec::new();
+    for source in sources {
+        let prefix = prefix(&source, several);
+        let log = Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await?;
+        lines.push(Lines { grep: args.grep.clone(), ..log });
+    }
+    in_order(lines, args.timestamps).await
+}
+
+fn prefix(source: &Source, several: bool) -> String {
+    if several { format!("{}/{} ", source.pod.name, source.container) } else { String::new() }
+}
+
+/// What the containers of a replica wrote: all of it, or so many last lines of each.
+pub(crate) async fn output(context: &Context, pod: &Pod, tail: Option<usize>) -> Result<Vec<u8>> {
+    let sources = containers(context, pod, None).await?;
+    let several = sources.len() > 1;
+    let mut text = Vec::new();
+    for source in sources {
+        let prefix = prefix(&source, several);
+        let mut log = Lines::open(&source, (false, tail), None, prefix).await?;
+        while let Some(line) = log.next().await? {
+            text.extend_from_slice(log.prefix.as_bytes());
+            text.extend(shown(&line, false));
+        }
+    }
+    Ok(text)
+}
+
+/// The same for a message.
+pub(crate) async fn last_lines(context: &Context, pod: &Pod, lines: usize) -> Result<String> {
+    let text = output(context, pod, Some(lines)).await?;
+    let text = String::from_utf8_lossy(&text);
+    // A program may have meant them for a terminal of its own.
+    let plain = |c: char| if c.is_control() && !matches!(c, '\n' | '\t') { ' ' } else { c };
+    Ok(text.trim_end().chars().map(plain).collect())
+}
+
+/// The logs of one replica: of the container named, or of all.
+async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<Vec<Source>> {
+    let endpoint = context.reach(&pod.node).await?;
+    let names: Vec<String> = match only {
+        Some(name) => vec![name.to_owned()],
+        // It is gone, and what it wrote is kept.
+        None if pod.over || pod.state == "failed" => {
+            let path = format!("/v1/ended/{}/{}", pod.namespace, pod.name);
+            let left: Vec<TerminatedPod> = endpoint.get(&path).await?;
+            let own = left.into_iter().find(|ended| ended.claim == pod.claim);
+            own.map(|ended| ended.containers).unwrap_or_default()
+        }
+        None => {
+            let path = format!("/v1/pods/{}/{}", pod.namespace, pod.name);
+            let detail: PodDetail = endpoint.get(&path).await?;
+            detail.containers.into_iter().map(|c| c.name).collect()
+        }
+    };
+    let source = |container| Source { endpoint: endpoint.clone(), pod: pod.clone(), container };
+    Ok(names.into_iter().map(source).collect())
+}
+
+/// Whole lines of one log.
+struct Lines {
+    name: String,
+    prefix: String,
+    body: Incoming,
+    pending: Vec<u8>,
+    ready: VecDeque<Vec<u8>>,
+    grep: Option<Regex>,
+}
+
+impl Lines {
+    async fn open(
+        source: &Source,
+        (follow, tail): (bool, Option<usize>),
+        since: Option<&str>,
+        prefix: String,
+    ) -> Result<Self> {
+        let Source { endpoint, pod, container } = source;
+        let mut path = format!(
+            "/v1/pods/{}/{}/logs?follow={}&container={}&claim={}",
+            pod.namespace,
+            pod.name,
+            follow,
+            escape(container),
+            escape(&pod.claim)
+        );
+        // The highest number stands for all.
+        if let Some(tail) = tail.filter(|tail| *tail < usize::MAX) {
+            path.push_str(&format!("&tail={tail}"));
+        }
+        if let Some(since) = since {
+            path.push_str(&format!("&since={}", escape(since)));
+        }
+        let response = endpoint.send(Method::GET, &path, empty()).await?;
+        Ok(Self {
+            name: format!("{}/{container}", pod.name),
+            prefix,
+            body: response.into_body(),
+            pending: Vec::new(),
+            ready: VecDeque::new(),
+            grep: None,
+        })
+    }
+
+    /// The next line, its end included; `None` after the last.
+    async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        loop {
+            if let Some(line) = self.ready.pop_front() {
+                if self.grep.as_ref().is_some_and(|grep| {
+                    !grep.is_match(
+                        String::from_utf8_lossy(&shown(&line, false))
+                            .trim_end_matches(['\r', '\n']),
+                    )
+                }) {
+                    continue;
+                }
+                return Ok(Some(line));
+            }
+            let Some(frame) = self.body.frame().await else {
+                let rest = std::mem::take(&mut self.pending);
+                return Ok(Some(rest).filter(|rest| !rest.is_empty()));
+            };
+            let frame = frame.with_context(|| format!("the log of {} broke off", self.name))?;
+            if let Some(bytes) = frame.data_ref() {
+                self.pending.extend_from_slice(bytes);
+            }
+            while let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
+                self.ready.push_back(self.pending.drain(..=end).collect());
+            }
+            if self.pending.len() > LINE_BYTES_MAX {
+                self.ready.push_back(std::mem::take(&mut self.pending));
+            }
+        }
+    }
+}
+
+/// Prints several logs as one, in the order of the lines' times.
+async fn in_order(mut logs: Vec<Lines>, timestamps: bool) -> Result<()> {
+    let mut heads = Vec::new();
+    for log in &mut logs {
+        heads.push(log.next().await?);
+    }
+    let mut out = std::io::stdout().lock();
+    // Lines begin with their times, which compare as text.
+    while let Some(at) = (0..heads.len())
+        .filter(|at| heads.get(*at).is_some_and(Option::is_some))
+        .min_by(|a, b| heads.get(*a).cmp(&heads.get(*b)))
+    {
+        let (Some(log), Some(head)) = (logs.get_mut(at), heads.get_mut(at)) else { break };
+        let next = log.next().await?;
+        if let Some(line) = std::mem::replace(head, next) {
+            out.write_all(log.prefix.as_bytes())?;
+            out.write_all(&for_stdout(shown(&line, timestamps)))?;
+        }
+    }
+    out.flush()?;
+    Ok(())
+}
+
+/// Prints lines as they come, until interrupted or nothing of it is left.
+async fn follow(
+    context: &Context,
+    args: &cli::Logs,
+    sources: Vec<Source>,
+    since: Option<String>,
+) -> Result<()> {
+    let one = sources.len() == 1 && args.pod.contains('.');
+    let (sender, mut lines) = mpsc::channel::<Result<Vec<u8>>>(WAITING_MAX);
+    let mut seen = BTreeSet::new();
+    let timestamps = args.timestamps;
+    let mut start = sources;
+    let mut look = tokio::time::interval(LOOK_EVERY);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // A replica that is there has a log that does not end.
+    let mut going = 0_usize;
+    loop {
+        for source in start.drain(..) {
+            if !seen.insert((source.pod.claim.clone(), source.container.clone())) {
+                continue;
+            }
+            let prefix = prefix(&source, !one);
+            let opened =
+                Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await;
+            let mut log = match opened {
+                Ok(log) => Lines { grep: args.grep.clone(), ..log },
+                // Between two looks it may have gone again.
+                Err(error) if seen.len() > 1 => {
+                    eprintln!("{}: {error:#}", source.pod.name);
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            going += 1;
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                loop {
+                    let line = match log.next().await {
+                        Ok(Some(line)) => {
+                            Ok([log.prefix.as_bytes(), &shown(&line, timestamps)].concat())
+                        }
+                        Ok(None) => Ok(Vec::new()),
+                        Err(error) => Err(error),
+                    };
+                    let last = !matches!(&line, Ok(line) if !line.is_empty());
+                    if sender.send(line).await.is_err() || last {
+                        return;
+                    }
+                }
+            });
+        }
+        tokio::select! {
+            line = lines.recv() => match line {
+                Some(Ok(line)) if !line.is_empty() => {
+                    let mut out = std::io::stdout().lock();
+                    out.write_all(&for_stdout(line))?;
+                    out.flush()?;
+                }
+                Some(Ok(_)) => going -= 1,
+                Some(Err(error)) => {
+                    eprintln!("{error:#}");
+                    going -= 1;
+                }
+                None => return Ok(()),
+            },
+            _ = look.tick(), if !one => {
+                for pod in context.find_pods(&args.pod).await? {
+                    let known = seen.iter().any(|(claim, _)| *claim == pod.claim);
+                    // It has a log once it has started.
+                    if !known && pod.started_ms > 0 {
+                        let found = containers(context, &pod, args.container.as_deref()).await;
+                        start.extend(found.unwrap_or_default());
+                    }
+                }
+            }
+        }
+        if going == 0 && one {
+            return Ok(());
+        }
+    }
+}
+
+/// A terminal gets text without escape sequences; a pipe gets the bytes.
+fn for_stdout(line: Vec<u8>) -> Vec<u8> {
+    static COLOURS: std::sync::LazyLock<Option<Regex>> = std::sync::LazyLock::new(|| {
+        std::io::stdout()
+            .is_terminal()
+            .then(|| Regex::new(r"\x1b\[[0-9;]*m|\r").expect("a fixed pattern"))
+    });
+    let Some(colours) = &*COLOURS else { return line };
+    client::printable::printable(&colours.replace_all(&String::from_utf8_lossy(&line), ""))
+        .as_bytes()
+        .to_vec()
+}
+
+/// A log line is `TIME STREAM F|P TEXT` (the format of the Kubernetes CRI); a partial one has no end of its own.
+fn shown(line: &[u8], timestamps: bool) -> Vec<u8> {
+    let mut fields = line.splitn(4, |byte| *byte == b' ');
+    let (Some(time), Some(_stream), Some(tag), Some(text)) =
+        (fields.next(), fields.next(), fields.next(), fields.next())
+    else {
+        return line.to_vec();
+    };
+    let text = if tag == b"P" { text.strip_suffix(b"\n").unwrap_or(text) } else { text };
+    if timestamps { [time, b" ", text].concat() } else { text.to_vec() }
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_lose_their_prefix_and_parts_are_joined() {
+        let time = b"2026-11-20T17:00:00.000000001Z";
+        let line = [time.as_slice(), b" stdout F a b\n"].concat();
+        assert_eq!(shown(&line, false), b"a b\n");
+        assert_eq!(shown(&line, true), [time.as_slice(), b" a b\n"].concat());
+        assert_eq!(shown(b"t stdout P part\n", false), b"part");
+        assert_eq!(shown(b"odd\n", false), b"odd\n");
+    }
+}
