@@ -11,6 +11,7 @@ mod qemu;
 mod released;
 mod run;
 mod sim;
+mod style;
 mod test;
 
 use anyhow::Result;
@@ -45,6 +46,8 @@ enum Task {
         #[arg(long)]
         list: bool,
     },
+    /// Check naming and size rules, and count production lines; prints JSON
+    Style,
     /// Run the seeded simulator; arguments are passed on
     Sim {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -86,6 +89,7 @@ fn main() -> Result<()> {
             Ok(())
         }
         Task::Test { stages, .. } => test::test(&stages),
+        Task::Style => style::check(),
         Task::Sim { args } => run::sim(&args.iter().map(String::as_str).collect::<Vec<_>>()),
         Task::Bench { name, options } => bench::bench(&name, &options),
         Task::Image { set } => run::image(&set),

@@ -85,6 +85,7 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         // Machines that `quelea up` makes nodes of. (This SSH server comes without a service that would start here.)
         ("/lib/systemd/systemd", "systemd"),
         ("dropbear", "dropbear-bin"),
+        ("sudo", "sudo"),
         ("ssh", "openssh-client"),
         ("/usr/include/seccomp.h", "libseccomp-dev"),
     ])?;
