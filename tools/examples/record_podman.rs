@@ -1,7 +1,8 @@
-//! Writes down the `config.json` that podman makes of each case of `agent/tests/compat`, so that the comparison needs no podman.
+//! Writes down the `config.json` that podman makes of each case of `agent/tests/compat`, so that
+//! the comparison needs no podman.
 //!
-//! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a runtime that copies the file and
-//! starts nothing.
+//! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a
+//! runtime that copies the file and starts nothing.
 
 use std::collections::BTreeMap;
 use std::fs;

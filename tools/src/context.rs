@@ -1,4 +1,4 @@
-//! Which node to ask, and with whose keys.
+//! Selects the node to connect to and the credentials to use.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -18,25 +18,25 @@ use crate::exit::{self, Code, missing};
 
 mod signed;
 
-/// The socket of a node's own agent.
+/// The API socket of the local agent.
 pub(crate) const LOCAL_SOCKET: &str = "/run/quelea/api.sock";
-/// Where an operator's bundle is looked for on a machine.
+/// The default location of an operator's bundle.
 const LOCAL_BUNDLE: &str = "/etc/quelea/flock";
 
-/// The node that is asked, and how others are reached from here.
+/// The connected node, and the credentials for reaching other nodes through it.
 pub struct Context {
-    /// The node that is asked.
+    /// The node that receives the requests.
     pub endpoint: Endpoint,
-    /// Whether exit codes are detailed.
+    /// Whether `--detailed-exitcode` is set.
     pub detailed_exitcode: bool,
     bundle: Option<PathBuf>,
 }
 
 impl Context {
-    /// Finds the node to ask.
+    /// Finds the node to connect to.
     ///
     /// # Errors
-    /// There is none: where it was looked for, and what to do.
+    /// No node was found; the message lists the places that were tried.
     pub fn find(global: &Global) -> Result<Self> {
         let dev = registry::read();
         let bundle = match (&global.flock, &dev) {
@@ -56,7 +56,7 @@ impl Context {
             }
             let Some(found) = dev.as_ref().and_then(|dev| dev.node(node)) else {
                 bail!(
-                    "no node {node:?} on this machine: give NAME@ADDRESS for one on the network, unix:PATH for a socket, or start a flock here by `quelea dev`"
+                    "no node {node:?} on this machine: use NAME@ADDRESS for a remote node or unix:PATH for a socket, or start a local flock with `quelea dev`"
                 );
             };
             return Ok(context(Endpoint::Unix(found.socket())));
@@ -64,7 +64,7 @@ impl Context {
         if Path::new(LOCAL_SOCKET).exists() {
             return Ok(context(Endpoint::Unix(LOCAL_SOCKET.into())));
         }
-        // Of a dev flock any node will do; one whose power is cut will not.
+        // Any running node of a dev flock will do.
         if let Some(node) = dev.as_ref().and_then(|dev| dev.nodes.iter().find(|n| n.is_up())) {
             return Ok(context(Endpoint::Unix(node.socket())));
         }
@@ -72,7 +72,7 @@ impl Context {
             return Err(exit::failure(
                 Code::Unreachable,
                 format!(
-                    "the dev flock {:?} has no node with power; start one by `quelea dev start n1`, or the flock again by `quelea dev stop` and `quelea dev`",
+                    "the dev flock {:?} has no running node; start one with `quelea dev start n1`, or recreate the flock with `quelea dev stop` and `quelea dev`",
                     registry::name()
                 ),
             ));
@@ -80,20 +80,20 @@ impl Context {
         Err(exit::failure(
             Code::Unreachable,
             format!(
-                "no node to ask: no agent on this machine ({LOCAL_SOCKET}), no `quelea dev` flock either; name one by --node NAME@ADDRESS, or start a flock by `sudo quelea dev`"
+                "no node to connect to: this machine has no agent ({LOCAL_SOCKET}) and no `quelea dev` flock; pass --node NAME@ADDRESS, or start a flock with `sudo quelea dev`"
             ),
         ))
     }
 
-    /// The operator's key, to sign with.
+    /// Returns the operator's signing key.
     ///
     /// # Errors
-    /// There is none: where it was looked for.
+    /// No key was found.
     pub fn operator(&self) -> Result<OperatorKey> {
         OperatorKey::open(self.bundle_dir()?).context("cannot sign as an operator")
     }
 
-    /// Whether signatures can be made and checked from here.
+    /// Whether a bundle is available for signing and verifying.
     #[must_use]
     pub fn has_bundle(&self) -> bool {
         self.bundle.is_some()
@@ -101,22 +101,22 @@ impl Context {
 
     fn bundle_dir(&self) -> Result<&Path> {
         self.bundle.as_deref().with_context(|| {
-            format!("no operator's key: give the flock's bundle by --flock DIR or $QUELEA_FLOCK (looked at {LOCAL_BUNDLE})")
+            format!("no operator key found in {LOCAL_BUNDLE}: pass the flock's bundle with --flock DIR or $QUELEA_FLOCK")
         })
     }
 
-    /// The flock's bundle, to issue credentials from.
+    /// Opens the flock's bundle, which issues credentials.
     ///
     /// # Errors
-    /// There is none: where it was looked for.
+    /// No bundle was found.
     pub fn bundle(&self) -> Result<Bundle> {
         let dir = self.bundle.as_deref().with_context(|| {
-            format!("which flock? give its bundle by --flock DIR or $QUELEA_FLOCK (looked at {LOCAL_BUNDLE})")
+            format!("no flock bundle found in {LOCAL_BUNDLE}: pass one with --flock DIR or $QUELEA_FLOCK")
         })?;
-        Bundle::open(dir).with_context(|| format!("{} holds no flock", dir.display()))
+        Bundle::open(dir).with_context(|| format!("{} is not a flock bundle", dir.display()))
     }
 
-    /// Whom the flock believes, by its authority's word: for checking what nodes hand on.
+    /// Returns the keys that the flock's CA has certified, for verifying records from nodes.
     ///
     /// # Errors
     /// There is no bundle, or the node does not answer.
@@ -129,14 +129,14 @@ impl Context {
         Ok(trust)
     }
 
-    /// The node that runs a replica, and the replica. `pod` is `[NAMESPACE/]APP.SLOT` or `[NAMESPACE/]APP`.
+    /// Returns a replica and the endpoint of its node. `pod` is `[NAMESPACE/]APP[.SLOT]`.
     ///
     /// # Errors
     /// No such replica, or its node cannot be reached.
     pub async fn find_pod(&self, pod: &str) -> Result<(Endpoint, Pod)> {
         let (namespace, name) = split_namespace(pod);
         let mut matching = self.find_pods(pod).await?;
-        // What has ended answers nobody.
+        // A pod that has ended cannot serve requests.
         matching.retain(|pod| !pod.over);
         let pod = matching
             .into_iter()
@@ -146,10 +146,10 @@ impl Context {
         Ok((endpoint, pod))
     }
 
-    /// The API of a node by its name.
+    /// Returns the API endpoint of a node.
     ///
     /// # Errors
-    /// It is not known, or no way leads there from here.
+    /// The node is unknown or cannot be reached from here.
     pub async fn reach(&self, name: &str) -> Result<Endpoint> {
         let nodes: Nodes = self.endpoint.get("/v1/nodes").await?;
         if !nodes.nodes.iter().any(|node| node.name == name) {
@@ -158,30 +158,30 @@ impl Context {
         self.way_to(&nodes.answered_by, name)
     }
 
-    /// The API of a member, by the name of the node that is asked and its own.
+    /// Returns the API endpoint of the node `name`; `asked` is the name of the connected node.
     ///
     /// # Errors
-    /// No way leads there from here.
+    /// The request must be proxied and there is no bundle.
     pub fn way_to(&self, asked: &str, name: &str) -> Result<Endpoint> {
         if asked == name {
             return Ok(self.endpoint.clone());
         }
         let dir = self.bundle.as_deref().with_context(|| {
-            format!("{name} is asked through {asked}, as an operator: give the flock's bundle by --flock DIR or $QUELEA_FLOCK")
+            format!("reaching {name} through {asked} needs operator credentials: pass the flock's bundle with --flock DIR or $QUELEA_FLOCK")
         })?;
         let tls = identity::tls::client(dir, "operator")?;
-        // Through the node that answered: from here the others may be out of reach.
+        // Proxy through the connected node: the others may not be reachable from here.
         Ok(Endpoint::Via { through: Box::new(self.endpoint.clone()), node: name.to_owned(), tls })
     }
 
-    /// The live replicas that are meant, sorted by name; of several of one name, as there are while an update runs, the one that
-    /// stays comes first. `pod` is `[NAMESPACE/]APP.SLOT` or `[NAMESPACE/]APP`.
+    /// Returns the matching replicas on live nodes, sorted by name. During a rollout a slot can
+    /// have two pods; the one that stays comes first. `pod` is `[NAMESPACE/]APP[.SLOT]`.
     ///
     /// # Errors
-    /// The node that is asked does not answer.
+    /// The connected node does not answer.
     pub async fn find_pods(&self, pod: &str) -> Result<Vec<Pod>> {
         let (namespace, name) = split_namespace(pod);
-        // No app has a dot in its name; what follows it is a slot or a node.
+        // App names contain no dot, so the part after one is a slot or a node.
         let app = name.split('.').next().unwrap_or(name);
         let mut pods: Vec<Pod> = self.endpoint.get(&only("/v1/pods", namespace, app)).await?;
         pods.retain(|p| {
@@ -192,7 +192,7 @@ impl Context {
     }
 }
 
-/// Slots in their order; of one slot first what runs and is not told to end, the newest of it first.
+/// Sort key: by slot, then running pods before terminating ones, then the newest first.
 pub(crate) fn staying_first(pod: &Pod) -> impl Ord + use<> {
     let slot = pod.name.rsplit_once('.').and_then(|(_, slot)| slot.parse::<u32>().ok());
     let runs = matches!(pod.state.as_str(), "running" | "exited") || pod.over;
@@ -201,7 +201,7 @@ pub(crate) fn staying_first(pod: &Pod) -> impl Ord + use<> {
     (slot, pod.name.clone(), newest)
 }
 
-/// `NAMESPACE/NAME`, or `NAME` in the namespace `default`.
+/// Splits `NAMESPACE/NAME`; the namespace defaults to `default`.
 pub fn split_namespace(text: &str) -> (&str, &str) {
     text.split_once('/').unwrap_or(("default", text))
 }
@@ -211,14 +211,14 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr> {
         return Ok(addr);
     }
     let ip: IpAddr = text.parse().with_context(|| {
-        format!("{text:?} is not an address: give 10.0.0.1 or 10.0.0.1:{API_PORT}")
+        format!("{text:?} is not an address: use the form 10.0.0.1 or 10.0.0.1:{API_PORT}")
     })?;
     Ok(SocketAddr::new(ip, API_PORT))
 }
 
 fn https(node: &str, addr: SocketAddr, bundle: Option<&Path>) -> Result<Endpoint> {
     let dir = bundle.with_context(|| {
-        format!("{node} at {addr} is asked over HTTPS, which needs the flock's bundle: give it by --flock DIR or $QUELEA_FLOCK")
+        format!("connecting to {node} at {addr} over HTTPS needs the flock's bundle: pass it with --flock DIR or $QUELEA_FLOCK")
     })?;
     let tls: Arc<_> = identity::tls::client(dir, "operator")?;
     Ok(Endpoint::Https { addr, node: node.to_owned(), tls })
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_replicas_of_a_name_the_one_that_stays_is_meant() {
+    fn surviving_pod_of_a_slot_sorts_first() {
         let pod = |name: &str, state: &str, generation, claim: &str| Pod {
             name: name.into(),
             state: state.into(),

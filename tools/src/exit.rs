@@ -1,4 +1,4 @@
-//! With which code `quelea` ends. One table for all commands: docs/scripts.md.
+//! The exit codes of `quelea`. All commands share one table, documented in docs/scripts.md.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -7,45 +7,45 @@ use identity::Error;
 
 use crate::cli::{Cli, Command};
 
-/// Why a command has not done what it was asked for.
+/// The reason why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// For another reason than those below.
+    /// Any other reason.
     Failed = 1,
-    /// An update failed and is undone.
+    /// An update failed and was rolled back.
     Undone = 3,
-    /// An update failed and waits for its operator.
+    /// An update failed and is paused.
     Paused = 4,
-    /// Not there yet after `--timeout`, and still on its way.
+    /// The operation was still in progress after `--timeout`.
     Undecided = 5,
-    /// What was named does not exist.
+    /// The named object does not exist.
     Missing = 6,
-    /// The caller may not do this.
+    /// The operator lacks the permission.
     Forbidden = 7,
     /// No node answers.
     Unreachable = 8,
 }
 
-/// `exec` itself has failed, not its program. As with `docker exec`.
+/// `exec` itself failed, not its command. `docker exec` uses the same code.
 const EXEC_FAILED: u8 = 125;
 
-/// How a command's errors become exit codes.
+/// Maps a command's errors to exit codes.
 #[derive(Clone, Copy, Debug)]
 pub struct Codes {
-    /// Whether the caller knows of codes from 5 on. To programs of before they are all 1.
+    /// Whether the caller opted in to codes 5 and above. Older scripts expect 1 for all of them.
     detailed: bool,
     is_exec: bool,
 }
 
 impl Codes {
-    /// Of a command line.
+    /// Reads the settings from a command line.
     #[must_use]
     pub fn new(cli: &Cli) -> Self {
         let is_exec = matches!(cli.command, Command::Exec(_));
         Self { detailed: cli.global.detailed_exitcode, is_exec }
     }
 
-    /// How the process ends after this error.
+    /// Returns the exit code for an error.
     #[must_use]
     pub fn of(self, error: &anyhow::Error) -> ExitCode {
         let code = if self.is_exec && self.detailed {
@@ -58,7 +58,7 @@ impl Codes {
 }
 
 impl Code {
-    /// The number that the process ends with.
+    /// Returns the numeric exit code.
     #[must_use]
     pub fn number(self, detailed: bool) -> u8 {
         match self {
@@ -68,7 +68,7 @@ impl Code {
         }
     }
 
-    /// The code of a failed command.
+    /// Classifies an error.
     #[must_use]
     pub fn of(error: &anyhow::Error) -> Self {
         let known = error.chain().find_map(|cause| match cause.downcast_ref::<Failure>() {
@@ -80,7 +80,7 @@ impl Code {
 
     fn of_call(error: &Error) -> Option<Self> {
         match error {
-            // A node of an earlier build: what was named may be there.
+            // An older node lacks the route, so the object may well exist.
             Error::Refused { status: 404, message } if message.ends_with("no such call") => None,
             Error::Refused { status: 404, .. } => Some(Self::Missing),
             Error::Refused { status: 401 | 403, .. } => Some(Self::Forbidden),
@@ -90,34 +90,34 @@ impl Code {
     }
 }
 
-/// An error with a code of its own.
+/// An error that carries its exit code.
 #[derive(Debug)]
 struct Failure {
     code: Code,
-    words: String,
+    message: String,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.words)
+        f.write_str(&self.message)
     }
 }
 
 impl std::error::Error for Failure {}
 
-/// An error that ends `quelea` with this code.
-pub fn failure(code: Code, words: impl Into<String>) -> anyhow::Error {
-    Failure { code, words: words.into() }.into()
+/// Returns an error that makes `quelea` exit with `code`.
+pub fn failure(code: Code, message: impl Into<String>) -> anyhow::Error {
+    Failure { code, message: message.into() }.into()
 }
 
-/// What was named does not exist.
-pub fn missing(words: impl Into<String>) -> anyhow::Error {
-    failure(Code::Missing, words)
+/// Returns a "not found" error.
+pub fn missing(message: impl Into<String>) -> anyhow::Error {
+    failure(Code::Missing, message)
 }
 
-/// It is not done after `--timeout`, and goes on.
-pub fn undecided(words: impl Into<String>) -> anyhow::Error {
-    failure(Code::Undecided, words)
+/// Returns a timeout error for an operation that continues.
+pub fn undecided(message: impl Into<String>) -> anyhow::Error {
+    failure(Code::Undecided, message)
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_has_a_code_and_programs_of_before_meet_theirs() {
+    fn errors_map_to_detailed_and_legacy_codes() {
         let refused = |status, message: &str| Error::Refused { status, message: message.into() };
         let silent = Error::Unreachable { endpoint: "n1".into(), reason: "refused".into() };
         for (error, code) in [

@@ -1,4 +1,5 @@
-//! The flocks of an operator: their bundles in `~/.config/quelea/NAME`, and where their nodes are. `quelea up` writes them.
+//! An operator's flocks: their bundles in `~/.config/quelea/NAME` and their node addresses, as
+//! written by `quelea up`.
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -16,62 +17,63 @@ use crate::context::Context;
 use crate::dev::registry;
 use crate::exit::{self, Code};
 
-/// Where the nodes are, in a bundle.
+/// The bundle's list of node addresses.
 const FILE: &str = "hosts.json";
 /// The credentials of this machine's own node.
 const NODE_CREDENTIALS: &str = "/etc/quelea";
-/// So many nodes are tried at once: one that answers is enough.
+/// The number of nodes tried in parallel; the first to answer is used.
 const TRIES_MAX: usize = 32;
-/// A node that has not answered by then is not asked.
+/// A node that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Where a flock's nodes are.
+/// The addresses of a flock's nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Hosts {
     pub nodes: Vec<Host>,
 }
 
-/// Where a node is.
+/// The addresses of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
     /// The node's name.
     pub name: String,
-    /// At which other nodes reach it.
+    /// The address that other nodes use.
     pub address: IpAddr,
-    /// At which this machine reaches it, where `ssh` has another name or address for it.
+    /// The name or address that `ssh` uses from this machine, if it differs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
-    /// As it was given to `quelea up`.
+    /// The SSH destination that was passed to `quelea up`.
     pub ssh: String,
 }
 
 impl Host {
-    /// Its API, the way first that `ssh` takes.
-    fn places(&self) -> Vec<SocketAddr> {
+    /// Returns the candidate API addresses, the one that `ssh` uses first.
+    fn addresses(&self) -> Vec<SocketAddr> {
         let named = self.hostname.as_deref().map(|name| (name, API_PORT).to_socket_addrs());
         let named = named.and_then(Result::ok).into_iter().flatten();
-        let mut places: Vec<SocketAddr> =
+        let mut addresses: Vec<SocketAddr> =
             named.chain([SocketAddr::new(self.address, API_PORT)]).collect();
-        places.dedup();
-        places
+        addresses.dedup();
+        addresses
     }
 
-    /// Where its API can be reached from here.
+    /// Returns an API address that accepts connections from this machine.
     pub fn reach(&self) -> Option<SocketAddr> {
-        first_open(self.places().into_iter().map(|place| ((), place))).map(|((), place)| place)
+        first_open(self.addresses().into_iter().map(|address| ((), address)))
+            .map(|((), address)| address)
     }
 }
 
 impl Hosts {
-    /// Of a bundle; none where `quelea up` has not written it.
+    /// Reads the list of a bundle. It is empty unless `quelea up` has written it.
     ///
     /// # Errors
-    /// The file is there and cannot be read.
+    /// The file exists but cannot be read.
     pub fn read(bundle: &Path) -> Result<Self> {
         let path = bundle.join(FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
-                .with_context(|| format!("{} does not say where nodes are", path.display())),
+                .with_context(|| format!("{} is not a valid list of nodes", path.display())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
@@ -87,54 +89,55 @@ impl Hosts {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Puts a node in, in place of what was known of its name or address.
+    /// Adds a node, replacing any entry with the same name or address.
     pub fn put(&mut self, host: Host) {
         self.nodes.retain(|known| known.name != host.name && known.address != host.address);
         self.nodes.push(host);
     }
 }
 
-/// One of these nodes that answers, and where.
+/// Returns the name and address of the first node that accepts a connection.
 #[must_use]
 pub fn first_answer<'a>(hosts: &[&'a Host]) -> Option<(&'a str, SocketAddr)> {
-    let places = hosts
-        .iter()
-        .take(TRIES_MAX)
-        .flat_map(|host| host.places().into_iter().map(move |place| (host.name.as_str(), place)));
-    first_open(places)
+    let addresses = hosts.iter().take(TRIES_MAX).flat_map(|host| {
+        host.addresses().into_iter().map(move |address| (host.name.as_str(), address))
+    });
+    first_open(addresses)
 }
 
-/// The first place that takes a connection.
-fn first_open<T>(places: impl Iterator<Item = (T, SocketAddr)>) -> Option<(T, SocketAddr)> {
+/// Connects to all addresses in parallel and returns the first that accepts.
+fn first_open<T>(addresses: impl Iterator<Item = (T, SocketAddr)>) -> Option<(T, SocketAddr)> {
     let (sender, answers) = mpsc::channel();
-    let mut places: Vec<(T, SocketAddr)> = places.collect();
-    for (number, (_, place)) in places.iter().enumerate() {
-        let (sender, place) = (sender.clone(), *place);
+    let mut addresses: Vec<(T, SocketAddr)> = addresses.collect();
+    for (number, (_, address)) in addresses.iter().enumerate() {
+        let (sender, address) = (sender.clone(), *address);
         std::thread::spawn(move || {
-            if TcpStream::connect_timeout(&place, CONNECT_TIMEOUT).is_ok() {
+            if TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok() {
                 let _ = sender.send(number);
             }
         });
     }
     drop(sender);
-    // Ends once all have failed.
-    answers.recv().ok().map(|number| places.swap_remove(number))
+    // Returns an error once all threads have failed and dropped their senders.
+    answers.recv().ok().map(|number| addresses.swap_remove(number))
 }
 
 /// The directory of all bundles.
 ///
 /// # Errors
-/// Nobody says where this user's files are.
+/// Neither `$XDG_CONFIG_HOME` nor `$HOME` is set.
 pub fn root() -> Result<PathBuf> {
     let of = |name: &str| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let config = of("XDG_CONFIG_HOME").or_else(|| Some(of("HOME")?.join(".config")));
-    Ok(config.context("neither $XDG_CONFIG_HOME nor $HOME says where to keep keys")?.join("quelea"))
+    Ok(config
+        .context("cannot find a directory for the keys: set $XDG_CONFIG_HOME or $HOME")?
+        .join("quelea"))
 }
 
-/// Waits until nobody else changes a bundle; `None`: one in [`root`].
+/// Locks a bundle, or [`root`] for `None`, waiting for any other holder.
 ///
 /// # Errors
-/// Its directory cannot be opened or made.
+/// The directory cannot be opened or created.
 pub fn lock(bundle: Option<&Path>) -> Result<Flock<File>> {
     let dir = bundle.map_or_else(root, |dir| Ok(dir.to_owned()))?;
     if bundle.is_none() {
@@ -149,7 +152,7 @@ pub fn lock(bundle: Option<&Path>) -> Result<Flock<File>> {
     lock.map_err(|(_, error)| error).with_context(|| format!("cannot lock {}", dir.display()))
 }
 
-/// The names of the flocks that are there.
+/// Returns the names of the flocks in [`root`].
 pub fn names() -> Vec<String> {
     let Ok(entries) = root().and_then(|root| Ok(std::fs::read_dir(root)?)) else {
         return Vec::new();
@@ -161,29 +164,31 @@ pub fn names() -> Vec<String> {
     names
 }
 
-/// The bundle of the flock that is meant.
+/// Returns the bundle directory of the selected flock.
 ///
 /// # Errors
-/// None was named, and there are several or none.
+/// No flock was named, and there is not exactly one.
 pub fn directory(global: &Global) -> Result<PathBuf> {
     match (&global.flock, names().as_slice()) {
         (Some(dir), _) => Ok(dir.clone()),
         (None, [one]) => Ok(root()?.join(one)),
         (None, []) => {
             bail!(
-                "no flock: `quelea up HOST...` makes one; --flock DIR names the bundle of another"
+                "no flock found: create one with `quelea up HOST...`, or pass a bundle with --flock DIR"
             )
         }
-        (None, several) => Err(which(several)),
+        (None, several) => Err(ambiguous(several)),
     }
 }
 
-fn which(several: &[String]) -> anyhow::Error {
+fn ambiguous(several: &[String]) -> anyhow::Error {
     let several = several.join(", ");
-    anyhow::anyhow!("which flock? There are {several}: say by --flock NAME or $QUELEA_FLOCK")
+    anyhow::anyhow!(
+        "there are several flocks ({several}): choose one with --flock NAME or $QUELEA_FLOCK"
+    )
 }
 
-/// The bundle that is meant where none is named: on a node the one of its flock, elsewhere the only one.
+/// Returns the default bundle: on a node that of its flock, elsewhere the only one.
 fn default(on_node: bool) -> Option<PathBuf> {
     let root = root().ok()?;
     let mut bundles = names().into_iter().map(|name| root.join(name));
@@ -196,7 +201,8 @@ fn default(on_node: bool) -> Option<PathBuf> {
     bundles.next().filter(|_| bundles.next().is_none())
 }
 
-/// Completes what names a node and a bundle by the flocks that are there. What [`Context`] finds without them goes before.
+/// Fills in `--node` and `--flock` from the known flocks. Anything that [`Context`] finds by itself
+/// takes precedence.
 ///
 /// # Errors
 /// There are several flocks, or none of a flock's nodes answers.
@@ -213,32 +219,34 @@ pub fn choose(global: Global) -> Result<Global> {
             return Ok(chosen);
         }
         if let (None, several @ [_, _, ..]) = (&chosen.flock, names().as_slice()) {
-            return Err(which(several));
+            return Err(ambiguous(several));
         }
     }
     let Some(bundle) = &chosen.flock else { return Ok(chosen) };
     if !bundle.exists() && Context::find(&chosen).is_err() {
         bail!(
-            "no flock {}: it is neither a directory nor one of those that `quelea up` made ({})",
+            "no flock {}: it is neither a directory nor a flock created by `quelea up` ({})",
             bundle.display(),
             names().join(", ")
         );
     }
     let hosts = Hosts::read(bundle)?;
     let name = chosen.node.as_deref();
-    let meant: Vec<&Host> =
+    let candidates: Vec<&Host> =
         hosts.nodes.iter().filter(|host| name.is_none_or(|name| host.name == name)).collect();
-    if meant.is_empty() {
+    if candidates.is_empty() {
         return Ok(chosen);
     }
-    let Some((name, addr)) = first_answer(&meant) else {
-        let tried =
-            meant.iter().take(TRIES_MAX).map(|host| format!("{} at {}", host.name, host.address));
+    let Some((name, addr)) = first_answer(&candidates) else {
+        let tried = candidates
+            .iter()
+            .take(TRIES_MAX)
+            .map(|host| format!("{} at {}", host.name, host.address));
         let tried: Vec<String> = tried.collect();
         return Err(exit::failure(
             Code::Unreachable,
             format!(
-                "no node answers at TCP {API_PORT}: {}; do they run, and is this machine let in?",
+                "no node answers on TCP port {API_PORT}: {}; are they running, and does their firewall admit this machine?",
                 tried.join(", ")
             ),
         ));
@@ -247,7 +255,7 @@ pub fn choose(global: Global) -> Result<Global> {
     Ok(chosen)
 }
 
-/// What `--flock` means: a directory, else the name of a flock in [`root`].
+/// Resolves `--flock`: an existing directory, otherwise the name of a flock in [`root`].
 #[must_use]
 pub fn resolve(flock: PathBuf) -> PathBuf {
     let is_name = flock.to_str().is_some_and(identity::name_is_valid);
@@ -275,7 +283,7 @@ mod tests {
         let mut hosts = Hosts::default();
         hosts.put(host("n1", "10.0.0.1", None));
         hosts.put(host("n2", "10.0.0.2", Some("n2.example.com")));
-        // Set up anew under another name; moved to another address.
+        // One machine is reinstalled under a new name, and one moves to a new address.
         hosts.put(host("n3", "10.0.0.1", None));
         hosts.put(host("n2", "10.0.0.9", None));
         hosts.write(&dir).unwrap();
@@ -287,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_node_that_takes_a_connection_is_asked() {
+    fn first_node_that_accepts_a_connection_is_used() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let open = listener.local_addr().unwrap();
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

@@ -1,30 +1,32 @@
-//! What an operator types: `quelea`.
+//! `quelea`, the operator's command line.
 //!
-//! `cli` holds the arguments, `context` finds the node to ask, `cmd` has one file a command, `dev` runs a flock on this
-//! machine, `output` prints. Nothing here decides what a cluster does: it asks nodes and signs what it submits.
+//! `cli` defines the arguments, `context` selects the node to connect to, `cmd` implements the
+//! commands, `dev` runs a flock on this machine and `output` prints. No cluster decision is made
+//! here: the program queries nodes and signs what it submits.
 //!
-//! `exit` has the exit codes; the reason of a failure is on standard error.
+//! `exit` defines the exit codes. Error messages go to standard error.
 
-/// In place of the standard one, which prints what others wrote as it is, and panics where the reader of a pipe has gone (`quelea ps | head -1`).
+/// Replaces the standard macro, which prints untrusted control characters unescaped and panics on a
+/// closed pipe (`quelea ps | head -1`).
 macro_rules! println {
     () => { $crate::output::print(format_args!("\n")) };
     ($($words:tt)*) => { $crate::output::print(format_args!("{}\n", format_args!($($words)*))) };
 }
 
-/// As [`println`], without the end of the line.
+/// Like [`println`], without the newline.
 macro_rules! print {
     ($($words:tt)*) => { $crate::output::print(format_args!($($words)*)) };
 }
 
-/// As [`println`], to standard error.
+/// Like [`println`], to standard error.
 macro_rules! eprintln {
-    () => { $crate::output::tell(format_args!("\n")) };
-    ($($words:tt)*) => { $crate::output::tell(format_args!("{}\n", format_args!($($words)*))) };
+    () => { $crate::output::eprint(format_args!("\n")) };
+    ($($words:tt)*) => { $crate::output::eprint(format_args!("{}\n", format_args!($($words)*))) };
 }
 
-/// As [`print`], to standard error.
+/// Like [`print`], to standard error.
 macro_rules! eprint {
-    ($($words:tt)*) => { $crate::output::tell(format_args!($($words)*)) };
+    ($($words:tt)*) => { $crate::output::eprint(format_args!($($words)*)) };
 }
 
 pub mod cli;

@@ -19,12 +19,12 @@ fn main() -> ExitCode {
         Err(error)
             if error
                 .chain()
-                .any(|cause| cause.downcast_ref().is_some_and(tools::output::reader_is_gone)) =>
+                .any(|cause| cause.downcast_ref().is_some_and(tools::output::is_stdout_closed)) =>
         {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            tools::output::tell(format_args!("quelea: {error:#}\n"));
+            tools::output::eprint(format_args!("quelea: {error:#}\n"));
             if let Some(identity::Error::Unreachable { .. }) = error.downcast_ref() {
                 eprintln!(
                     "Is its agent running? You can use any other node instead: --node NAME, or --node NAME@ADDRESS."

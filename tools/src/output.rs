@@ -1,7 +1,8 @@
-//! Printing: tables for people, JSON and names for programs; colours on a terminal only.
+//! Printing: tables for people, JSON and names for scripts, colours only on a terminal.
 //!
-//! All that `quelea` says passes [`print`], [`tell`] or [`list`], which show control characters as text: names, reasons and labels come
-//! from images, containers and nodes. Only what a command hands on byte for byte (`logs`, `exec`, `config get`) is written as it came.
+//! All output passes through [`print`], [`eprint`] or [`list`], which escape control characters,
+//! because names, reasons and labels come from images, containers and nodes. Only the raw output of
+//! `logs`, `exec` and `config get` is written unchanged.
 
 use std::io::IsTerminal as _;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,24 +14,24 @@ use serde::Serialize;
 
 use crate::cli::Format;
 
-/// One column: its heading, whether it is for `-o wide` only, and what a row has in it.
+/// A table column: its heading, whether only `-o wide` shows it, and how to format a cell.
 pub struct Column<T> {
     heading: &'static str,
     wide: bool,
     cell: fn(&T) -> String,
 }
 
-/// A column of every table.
+/// A column that is always shown.
 pub const fn column<T>(heading: &'static str, cell: fn(&T) -> String) -> Column<T> {
     Column { heading, wide: false, cell }
 }
 
-/// A column of wide tables.
+/// A column that only `-o wide` shows.
 pub const fn wide<T>(heading: &'static str, cell: fn(&T) -> String) -> Column<T> {
     Column { heading, wide: true, cell }
 }
 
-/// Prints a list as asked. `name` is what `-o name` prints of a row.
+/// Prints a list in the given format. `name` formats a row for `-o name`.
 ///
 /// # Errors
 /// Standard output cannot be written.
@@ -51,7 +52,7 @@ pub fn list<T: Serialize>(
     Ok(())
 }
 
-/// As an app or a replica is typed, and as `-o name` prints it.
+/// Formats the name of an app or replica as users type it and `-o name` prints it.
 #[must_use]
 pub fn name(namespace: &str, name: &str) -> String {
     if namespace == "default" { name.to_owned() } else { format!("{namespace}/{name}") }
@@ -70,7 +71,7 @@ pub fn table<T>(rows: &[T], columns: &[Column<T>], all: bool) -> String {
     for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, if at == last { 0 } else { 2 }));
     }
-    // Trailing blanks only confuse those who cut and paste.
+    // Trailing spaces get in the way of copy and paste.
     table
         .lines()
         .map(|line| line.trim_end().to_owned() + "\n")
@@ -88,21 +89,21 @@ pub fn json(value: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
-/// `text` with its further lines below the first, which begins after so many columns: no line of a value looks like one of its own.
+/// Indents all lines but the first, so that a line of a value cannot pass for a separate entry.
 pub fn hanging(text: &str, columns: usize) -> String {
     text.trim_end().replace('\n', &format!("\n{:columns$}", ""))
 }
 
-/// Writes to standard error, or nowhere if that is closed.
-pub fn tell(words: std::fmt::Arguments<'_>) {
+/// Writes to standard error, ignoring errors.
+pub fn eprint(text: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 
-    let _ = std::io::stderr().write_all(printable(&words.to_string()).as_bytes());
+    let _ = std::io::stderr().write_all(printable(&text.to_string()).as_bytes());
 }
 
-/// Writes to standard output. Where its reader has gone, as `head` goes, all is said: the process ends quietly.
-pub fn print(words: std::fmt::Arguments<'_>) {
-    write(&printable(&words.to_string()));
+/// Writes to standard output. On a closed pipe, as after `head`, the process exits quietly.
+pub fn print(text: std::fmt::Arguments<'_>) {
+    write(&printable(&text.to_string()));
 }
 
 /// Clears the terminal from its first line on (ECMA-48: CUP, ED).
@@ -114,8 +115,8 @@ fn write(text: &str) {
     use std::io::Write as _;
 
     match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if reader_is_gone(&error) => std::process::exit(0),
-        // A full disk behind `>`: whoever waits for the output must not take it for whole.
+        Err(error) if is_stdout_closed(&error) => std::process::exit(0),
+        // For example a full disk behind `>`: the caller must not take the output as complete.
         Err(error) => {
             eprintln!("quelea: cannot write to standard output: {error}");
             std::process::exit(1);
@@ -124,9 +125,9 @@ fn write(text: &str) {
     }
 }
 
-/// Whether an error says that nobody reads standard output any more, and not that some other connection broke.
+/// Whether the error means that standard output was closed, not some other connection.
 #[must_use]
-pub fn reader_is_gone(error: &std::io::Error) -> bool {
+pub fn is_stdout_closed(error: &std::io::Error) -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     if error.kind() != std::io::ErrorKind::BrokenPipe {
@@ -139,12 +140,12 @@ pub fn reader_is_gone(error: &std::io::Error) -> bool {
     poll(&mut fds, Some(&now)).is_ok() && fds.iter().any(|fd| fd.revents().intersects(gone))
 }
 
-/// Whether people are looking: standard error is a terminal and no wish for plain text was stated (<https://no-color.org>).
+/// Whether standard error is a terminal and `NO_COLOR` is unset (<https://no-color.org>).
 pub fn fancy() -> bool {
     std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
-/// A generation, where it is known.
+/// Formats a generation; `-` if it is unknown.
 #[must_use]
 pub fn generation(generation: u64) -> String {
     if generation == 0 { "-".into() } else { generation.to_string() }
@@ -165,7 +166,7 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// How long ago a moment was: `42s`, `5m`, `3h`, `2d`; `-` for none.
+/// Formats the time since `at_ms`: `42s`, `5m`, `3h`, `2d`; `-` for 0.
 pub fn age(at_ms: u64) -> String {
     if at_ms == 0 {
         return "-".into();
@@ -182,7 +183,8 @@ pub fn age(at_ms: u64) -> String {
 
 /// `2025-11-20T17:03:11Z`, UTC.
 pub fn time(at_ms: u64) -> String {
-    // Civil date from days since 1970, proleptic Gregorian (Howard Hinnant, "chrono-compatible low-level date algorithms").
+    // Civil date from days since 1970, proleptic Gregorian (Howard Hinnant, "chrono-compatible
+    // low-level date algorithms").
     let seconds = at_ms / 1000;
     let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
     let (era, day_of_era) = (days / 146_097, days % 146_097);

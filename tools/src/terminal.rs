@@ -1,4 +1,4 @@
-//! The terminal that an operator sits at: raw while a program in a pod has it, and as before afterwards.
+//! The operator's terminal: raw mode while it is attached to a pod, and password prompts.
 
 use std::io::IsTerminal as _;
 use std::os::fd::AsFd as _;
@@ -7,18 +7,18 @@ use anyhow::{Context as _, Result, bail};
 use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
-/// Standard input in raw mode; dropping it gives the old mode back.
+/// Standard input in raw mode. Dropping it restores the previous mode.
 pub struct Raw(Termios);
 
 impl Raw {
-    /// Every key goes to the program, Ctrl-C too.
+    /// Enters raw mode, in which every key, including Ctrl-C, goes to the remote command.
     ///
     /// # Errors
-    /// Standard input is no terminal.
+    /// Standard input is not a terminal.
     pub fn enter() -> Result<Self> {
         let stdin = std::io::stdin();
         if !stdin.is_terminal() {
-            bail!("standard input is no terminal: leave out -t, or run this in one");
+            bail!("standard input is not a terminal: omit -t, or run this in a terminal");
         }
         let before = tcgetattr(stdin.as_fd()).context("cannot read the terminal's mode")?;
         let mut raw = before.clone();
@@ -36,17 +36,17 @@ impl Drop for Raw {
     }
 }
 
-/// Whether somebody types at standard input.
+/// Whether standard input is a terminal.
 #[must_use]
-pub fn is_there() -> bool {
+pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// Asks for a line that the terminal does not show.
+/// Prompts for a line without echoing it.
 ///
 /// # Errors
-/// Standard input is no terminal, or ends.
-pub fn hidden(question: &str) -> Result<Zeroizing<String>> {
+/// Standard input is not a terminal, or cannot be read.
+pub fn prompt_hidden(question: &str) -> Result<Zeroizing<String>> {
     let stdin = std::io::stdin();
     let before = tcgetattr(stdin.as_fd()).context("cannot read the terminal's mode")?;
     let mut silent = before.clone();
@@ -61,7 +61,7 @@ pub fn hidden(question: &str) -> Result<Zeroizing<String>> {
     Ok(Zeroizing::new(line.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
-/// Columns and rows of the terminal at standard input; 80 by 24 where it does not say.
+/// Returns the terminal's columns and rows; 80 by 24 if unknown.
 #[must_use]
 pub fn size() -> (u16, u16) {
     match rustix::termios::tcgetwinsize(std::io::stdin().as_fd()) {

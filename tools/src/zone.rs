@@ -1,14 +1,13 @@
-//! What a time zone's clocks do, read from this machine's files: nodes have none.
+//! Time zone rules, read from the operator's machine because nodes have no zone database.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
-/// Where systems keep them.
 const ZONES: &str = "/usr/share/zoneinfo";
 
-/// The rule that applies from now on, as `TZ` of POSIX says it: `CET-1CEST,M3.5.0,M10.5.0/3`.
+/// Returns a zone's current rule as a POSIX `TZ` string: `CET-1CEST,M3.5.0,M10.5.0/3`.
 pub(crate) fn rule(zone: &str) -> Result<String> {
     rule_in(Path::new(ZONES), zone)
 }
@@ -24,19 +23,20 @@ fn rule_in(dir: &Path, zone: &str) -> Result<String> {
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
             bail!(
-                "this machine knows no time zones, and the spec names `{zone}`: apt-get install tzdata"
+                "the spec uses the time zone `{zone}`, but this machine has no zone database: apt-get install tzdata"
             )
         }
         other => other.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    let rule = footer(&bytes).with_context(|| format!("{} is no time zone", path.display()))?;
+    let rule =
+        footer(&bytes).with_context(|| format!("{} is not a time zone file", path.display()))?;
     if rule.is_empty() {
-        bail!("the clocks of `{zone}` follow no lasting rule; use a neighbour's zone, or UTC");
+        bail!("the time zone `{zone}` has no recurring rule; use a neighbouring zone or UTC");
     }
     Ok(rule.to_owned())
 }
 
-/// The last line of a file of time zones (RFC 8536, 3.3).
+/// Returns the footer of a TZif file (RFC 8536, 3.3).
 fn footer(bytes: &[u8]) -> Option<&str> {
     let line = bytes.starts_with(b"TZif").then_some(bytes)?.strip_suffix(b"\n")?;
     let at = line.iter().rposition(|byte| *byte == b'\n')?;
@@ -56,11 +56,11 @@ mod tests {
         write("Odd", b"TZif2\0\0\n\n");
         write("text", b"hello\n");
         assert_eq!(rule_in(&dir, "Europe/Berlin").unwrap(), "CET-1CEST,M3.5.0,M10.5.0/3");
-        let said = |zone: &str| format!("{:#}", rule_in(&dir, zone).unwrap_err());
-        assert!(said("Odd").contains("no lasting rule"));
-        assert!(said("text").contains("is no time zone"));
-        assert!(said("Europe/Paris").contains("there is no time zone `Europe/Paris`"));
+        let error = |zone: &str| format!("{:#}", rule_in(&dir, zone).unwrap_err());
+        assert!(error("Odd").contains("no recurring rule"));
+        assert!(error("text").contains("is not a time zone"));
+        assert!(error("Europe/Paris").contains("there is no time zone `Europe/Paris`"));
         std::fs::remove_dir_all(&dir).unwrap();
-        assert!(said("Odd").contains("apt-get install tzdata"));
+        assert!(error("Odd").contains("apt-get install tzdata"));
     }
 }

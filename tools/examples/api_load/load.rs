@@ -1,6 +1,8 @@
-//! Calls without end on one node of a dev flock, beside connections that say nothing: who waits, and for how long?
+//! Calls without end on one node of a dev flock, beside connections that say nothing: who waits,
+//! and for how long?
 //!
-//! The test of the flock and the bench both run this. Callers and silent connections come from different nodes' addresses.
+//! The test of the flock and the bench both run this. Callers and silent connections come from
+//! different nodes' addresses.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -43,7 +45,8 @@ pub(crate) struct Load {
 pub(crate) struct Measured {
     /// Calls answered in a second.
     pub(crate) calls_per_s: f64,
-    /// Of an operator who connects anew for each call, as `quelea` does, in milliseconds: half of the calls, 99 of a hundred, all.
+    /// Of an operator who connects anew for each call, as `quelea` does, in milliseconds: half of
+    /// the calls, 99 of a hundred, all.
     pub(crate) operator_ms: [f64; 3],
     /// CPU time of the longest turn of any node's core thread since its start, in milliseconds.
     pub(crate) longest_turn_ms: f64,

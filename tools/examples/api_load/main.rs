@@ -1,4 +1,5 @@
-//! `api_load DIRECTORY [CALLS]`: loads node n1 of the dev flock that has this directory, and prints JSON lines for `cargo xtask bench map`.
+//! `api_load DIRECTORY [CALLS]`: loads node n1 of the dev flock that has this directory, and prints
+//! JSON lines for `cargo xtask bench map`.
 
 mod load;
 

@@ -34,7 +34,7 @@ pub struct Apps {
     pub args: Vec<String>,
     /// Options for an app that is run from an image
     #[command(flatten)]
-    pub quick: ImageOptions,
+    pub options: ImageOptions,
     /// Options for Compose files
     #[command(flatten)]
     pub translation: ComposeOptions,

@@ -1,4 +1,4 @@
-//! What becomes of an app after `quelea run`: `start`, `restart`, `rollback`, `pause`, `resume`, `rm`, `spec`.
+//! Commands for a deployed app: `start`, `restart`, `rollback`, `pause`, `resume`, `rm`, `spec`.
 
 pub(super) mod changes;
 pub(super) mod history;
@@ -18,7 +18,7 @@ use records::{Key, Submission};
 use sched::spec::{Kind, schedule};
 use serde::Serialize;
 
-use self::history::older;
+use self::history::load_generation;
 use super::deploy::outcome::{End, Outcome};
 use super::deploy::submit::{newest, submit};
 use super::deploy::{gone, no_app, wait};
@@ -40,11 +40,11 @@ pub(super) async fn start(
         eprintln!("{namespace}/{app} is not stopped");
         return Outcome::unchanged(&submission).finish(context, format);
     }
-    carry_out(context, format, args, Submission { stopped: false, ..submission }).await
+    submit_and_wait(context, format, args, Submission { stopped: false, ..submission }).await
 }
 
-/// Submits, and waits if that is wanted.
-pub(super) async fn carry_out(
+/// Submits a change and, unless `--detach` is set, waits for it.
+pub(super) async fn submit_and_wait(
     context: &Context,
     format: Format,
     args: &cli::Start,
@@ -67,18 +67,18 @@ pub(super) async fn restart(
     let (namespace, app) = split_namespace(&args.app);
     let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
     if now.stopped {
-        bail!("{namespace}/{app} is stopped: `quelea start {namespace}/{app}` runs it again");
+        bail!("{namespace}/{app} is stopped: start it with `quelea start {namespace}/{app}`");
     }
     let spec = now.spec().ok();
     match spec.map(|spec| (spec.kind, spec.containers.is_empty())) {
         Some((Kind::Cron, _)) => bail!(
-            "{namespace}/{app} is a cron app: its next run begins anew anyway, `quelea run-now {namespace}/{app}` begins one now"
+            "{namespace}/{app} is a cron app, and each run starts new pods: trigger one with `quelea run-now {namespace}/{app}`"
         ),
-        Some((_, true)) => bail!("{namespace}/{app} is an address for others: it has no pods"),
+        Some((_, true)) => bail!("{namespace}/{app} is only a service address: it has no pods"),
         _ => {}
     }
     let submission = Submission { restarted_ms: setup::host::wall_ms(), paused: false, ..now };
-    carry_out(context, format, args, submission).await
+    submit_and_wait(context, format, args, submission).await
 }
 
 /// `quelea rollback`.
@@ -90,11 +90,13 @@ pub(super) async fn rollback(
     let (namespace, app) = split_namespace(&args.app.app);
     let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
     let (before, origin) = match args.generation {
-        Some(generation) => (older(context, namespace, app, generation, false).await?.1, 0),
+        Some(generation) => {
+            (load_generation(context, namespace, app, generation, false).await?.1, 0)
+        }
         None => {
             let before = previous(context, &now).await?.with_context(|| {
                 format!(
-                    "no earlier version of {namespace}/{app} is known to have served: choose one by `quelea history {namespace}/{app}` and --generation"
+                    "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea history {namespace}/{app}` and pass --generation"
                 )
             })?;
             let origin = original(&before);
@@ -103,17 +105,17 @@ pub(super) async fn rollback(
     };
     if before.document == now.document && before.digests() == now.digests() {
         bail!(
-            "{namespace}/{app} is what generation {} was; `quelea history {namespace}/{app}` lists the others",
+            "{namespace}/{app} is already the same as generation {}; `quelea history {namespace}/{app}` lists the others",
             before.generation
         );
     }
-    eprintln!("{namespace}/{app} goes back to generation {}", before.generation);
+    eprintln!("rolling {namespace}/{app} back to generation {}", before.generation);
     let (stopped, run) = (now.stopped, now.run);
     let submission = Submission { stopped, run, paused: false, origin, ..before };
-    carry_out(context, format, &args.app, submission).await
+    submit_and_wait(context, format, &args.app, submission).await
 }
 
-/// The generation whose version a submission is: a rollback brought back an older one.
+/// Returns the generation in which this version first appeared; a rollback restores an older one.
 fn original(submission: &Submission) -> u64 {
     match submission.origin {
         0 => submission.generation,
@@ -121,24 +123,25 @@ fn original(submission: &Submission) -> u64 {
     }
 }
 
-/// The last version that served before the present one. After a rollback that is older than what was brought back: never the
-/// version that the operator has just left.
+/// Returns the last healthy version before the current one. After a rollback this is older than the
+/// restored version, never the one that the operator has just left.
 async fn previous(context: &Context, now: &Submission) -> Result<Option<Submission>> {
     let mut from = now.clone();
     loop {
         if from.origin != 0 {
-            from = older(context, &now.namespace, &now.app, from.origin, false).await?.1;
+            from = load_generation(context, &now.namespace, &now.app, from.origin, false).await?.1;
         }
         let Some(before) = from.fallback()? else { return Ok(None) };
         if before.document != now.document || before.digests() != now.digests() {
             return Ok(Some(before));
         }
-        // Started anew, paused or brought back: the same version once more. Only its own record names what was before it.
+        // A restart, pause or rollback repeats a version. Only the original record names its
+        // predecessor.
         let earlier = original(&before);
         if earlier >= original(&from) {
             return Ok(None);
         }
-        from = older(context, &now.namespace, &now.app, earlier, false).await?.1;
+        from = load_generation(context, &now.namespace, &now.app, earlier, false).await?.1;
     }
 }
 
@@ -149,16 +152,16 @@ pub(super) async fn run_now(context: &Context, format: Format, app: &str) -> Res
     let spec = now.spec().ok();
     if spec.is_none_or(|spec| spec.kind != Kind::Cron) {
         bail!(
-            "{namespace}/{app} is no cron app; a job runs again by `quelea stop` and `quelea start`"
+            "{namespace}/{app} is not a cron app; to run a job again, use `quelea stop` and `quelea start`"
         );
     }
     if now.stopped {
-        bail!("{namespace}/{app} is stopped: `quelea start {namespace}/{app}` first");
+        bail!("{namespace}/{app} is stopped: run `quelea start {namespace}/{app}` first");
     }
     let run = schedule::minute(setup::host::wall_ms());
     let ours = submit(context, Submission { run, ..now }).await?;
     eprintln!(
-        "{namespace}/{app}.{run} begins; `quelea logs -f {namespace}/{app}` shows its output"
+        "{namespace}/{app}.{run} is starting; `quelea logs -f {namespace}/{app}` shows its output"
     );
     Outcome { run: Some(run), ..Outcome::of(&ours, End::Submitted) }.finish(context, format)
 }
@@ -174,13 +177,11 @@ pub(super) async fn pause(context: &Context, format: Format, app: &str) -> Resul
             Outcome::of(&ours, End::Submitted)
         }
     };
-    eprintln!(
-        "{namespace}/{app}: its update goes no further until `quelea resume {namespace}/{app}`"
-    );
+    eprintln!("{namespace}/{app}: rollout paused; continue with `quelea resume {namespace}/{app}`");
     outcome.finish(context, format)
 }
 
-/// `quelea resume`: also of an update that failed and was left where it was.
+/// `quelea resume`, which also resumes an update that paused after a failure.
 pub(super) async fn resume(
     context: &Context,
     format: Format,
@@ -188,43 +189,43 @@ pub(super) async fn resume(
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app);
     let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    carry_out(context, format, args, Submission { paused: false, ..now }).await
+    submit_and_wait(context, format, args, Submission { paused: false, ..now }).await
 }
 
-/// What `quelea rm` deleted, `NAMESPACE/NAME` each.
+/// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.
 #[derive(Debug, Default, Serialize)]
-struct Removed {
+struct Deletions {
     apps: Vec<String>,
     sealed: Vec<String>,
 }
 
 /// `quelea rm`.
 pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Result<()> {
-    let doomed = match (&args.namespace, &args.app) {
-        (Some(namespace), _) => doomed(context, namespace, args.yes).await?,
-        (None, Some(file)) if self::stack::is_file(file) => {
-            self::stack::records(context, file, &args.translation).await?
+    let targets = match (&args.namespace, &args.app) {
+        (Some(namespace), _) => namespace_records(context, namespace, args.yes).await?,
+        (None, Some(file)) if stack::is_file(file) => {
+            stack::records(context, file, &args.translation).await?
         }
         (None, Some(name)) => {
             let (namespace, app) = split_namespace(name);
             let last = context.record(&Key::App(namespace, app).to_string()).await?;
             match last.filter(|last| !last.is_tombstone()) {
                 Some(last) => vec![last],
-                None if self::stack::exists(context, name).await => {
+                None if stack::exists(context, name).await => {
                     return Err(missing(format!(
-                        "no app {namespace}/{app}; the stack is deleted by `quelea rm --namespace {name}`"
+                        "no app {namespace}/{app}; to delete the stack, use `quelea rm --namespace {name}`"
                     )));
                 }
                 None => return Err(no_app(namespace, app)),
             }
         }
-        (None, None) => bail!("which app? or which --namespace?"),
+        (None, None) => bail!("specify an app or --namespace"),
     };
     let operator = context.operator()?;
-    let mut removed = Removed::default();
-    for last in &doomed {
+    let mut removed = Deletions::default();
+    for last in &targets {
         context.submit(&operator.record(&last.key, Some(last), None)).await.with_context(|| {
-            format!("{} is not deleted; `quelea rm` again goes on from here", last.key)
+            format!("{} was not deleted; run `quelea rm` again to continue", last.key)
         })?;
         match Key::parse(&last.key) {
             Some(Key::Sealed(namespace, name)) => {
@@ -242,16 +243,16 @@ pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Res
         Format::Json => output::json(&removed),
         Format::Name | Format::Table | Format::Wide => {
             for name in removed.apps.iter().chain(&removed.sealed) {
-                let said = if format == Format::Name { "" } else { " is deleted" };
-                println!("{name}{said}");
+                let suffix = if format == Format::Name { "" } else { " is deleted" };
+                println!("{name}{suffix}");
             }
             Ok(())
         }
     }
 }
 
-/// All that operators keep in a namespace, once whoever asks has said that it may go.
-async fn doomed(context: &Context, namespace: &str, yes: bool) -> Result<Vec<Record>> {
+/// Returns all apps and secrets of a namespace, after the user has confirmed their deletion.
+async fn namespace_records(context: &Context, namespace: &str, yes: bool) -> Result<Vec<Record>> {
     let mut apps = context.records(&format!("s/{namespace}/")).await?;
     let mut sealed = context.records(&format!("x/{namespace}/")).await?;
     apps.retain(|record| !record.is_tombstone());
@@ -259,13 +260,13 @@ async fn doomed(context: &Context, namespace: &str, yes: bool) -> Result<Vec<Rec
     let count = (apps.len(), sealed.len());
     if count == (0, 0) {
         return Err(missing(format!(
-            "no app and no sealed value in the namespace {namespace}; see `quelea ps`"
+            "no apps or secrets in the namespace {namespace}; see `quelea ps`"
         )));
     }
-    let what = format!("{} apps and {} sealed values of {namespace}", count.0, count.1);
+    let what = format!("{} apps and {} secrets of {namespace}", count.0, count.1);
     if !yes {
         if !std::io::stdin().is_terminal() {
-            bail!("{what} would be deleted: say so by --yes");
+            bail!("{what} would be deleted: confirm with --yes");
         }
         eprint!("delete {what}? [y/N] ");
         std::io::stderr().flush()?;
@@ -275,7 +276,7 @@ async fn doomed(context: &Context, namespace: &str, yes: bool) -> Result<Vec<Rec
             bail!("nothing was deleted");
         }
     }
-    // Values last: what still runs may read them.
+    // Secrets go last, because running pods may still read them.
     Ok(apps.into_iter().chain(sealed).collect())
 }
 
@@ -305,7 +306,7 @@ impl SpecView {
     }
 }
 
-/// `quelea spec --help`: its options, then the keys of a spec; with `-o wide` the page of `docs/spec.md`.
+/// `quelea spec --help`: prints its options and the spec keys; with `-o wide`, `docs/spec.md`.
 pub(super) fn explain(format: Format, key: Option<&str>) -> Result<()> {
     if format == Format::Wide {
         print!("{}", sched::spec::keys::page());
@@ -326,7 +327,8 @@ pub(super) async fn spec(context: &Context, format: Format, args: &cli::Spec) ->
     let (namespace, app) = split_namespace(args.app.as_deref().unwrap_or_default());
     let view = match args.generation {
         Some(generation) => {
-            let (by, found) = older(context, namespace, app, generation, args.unverified).await?;
+            let (by, found) =
+                load_generation(context, namespace, app, generation, args.unverified).await?;
             SpecView::new(found, &by)
         }
         None if context.has_bundle() => {
@@ -340,7 +342,7 @@ pub(super) async fn spec(context: &Context, format: Format, args: &cli::Spec) ->
             })?;
             SpecView::new(Submission::from_body(body)?, &record.writer)
         }
-        // Root on the machine believes its own agent.
+        // Without a bundle nothing can be verified; root on a node trusts its own agent.
         None => {
             let path = format!("/v1/apps/{namespace}/{app}");
             let AppDetail { summary, document, images } = context.endpoint.get(&path).await?;
@@ -358,7 +360,7 @@ pub(super) async fn spec(context: &Context, format: Format, args: &cli::Spec) ->
     if format == Format::Json {
         return output::json(&view);
     }
-    // Byte for byte: it may be signed anew.
+    // Written unchanged, because the output may be submitted and signed again.
     std::io::stdout().write_all(view.document.as_bytes())?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `quelea run` and `quelea stop`: submit, wait, and say what became of it. What is signed is made in `run`.
+//! `quelea run` and `quelea stop`: submit, wait and report the outcome. `submit` builds the signed
+//! submission.
 
 pub(super) mod conflict;
 pub(super) mod constraints;
@@ -30,15 +31,15 @@ use specs::Source;
 pub(super) use wait::wait;
 
 use self::outcome::{End, Outcome};
-use self::submit::{current, meant, newest, submit};
-use super::app::watch::Watched;
+use self::submit::{current, newest, resolve, submit};
+use super::app::watch::AppWatcher;
 use crate::cli::{self, Format};
 use crate::context::{Context, split_namespace};
 use crate::exit::{missing, undecided};
 
-/// Without news the clock is looked at so often.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Lines shown of what a container wrote before it fell.
+/// How often timeouts are checked while the watch is idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of log lines shown for a crashed container.
 const LAST_LINES: usize = 10;
 
 /// `quelea run`.
@@ -47,17 +48,17 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
         return together::run(context, format, args).await;
     }
     let Source { document, spec, .. } = one(context, &args.apps).await?;
-    constraints::tell(context, &[&spec]).await?;
-    let submission = meant(context, &args.apps, document, &spec).await;
+    constraints::warn_unmet(context, &[&spec]).await?;
+    let submission = resolve(context, &args.apps, document, &spec).await;
     let submission = match from_image::is_spec(&args.apps.what) {
         true => submission?,
         false => submission.with_context(|| {
             let image = &args.apps.what;
-            format!("there is no file {image}, and as an image it cannot be run")
+            format!("{image} is not a file, and cannot be run as an image")
         })?,
     };
     let submission = match spec.kind {
-        Kind::Job => same_job(context, submission).await?,
+        Kind::Job => rerun_if_failed(context, submission).await?,
         _ => submission,
     };
     let ours = submit(context, submission).await?;
@@ -67,16 +68,16 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
         wait(context, &ours, Duration::from_secs(args.timeout)).await?
     };
     if outcome.outcome == End::Served {
-        reach::tell(context, &spec).await;
+        reach::print(context, &spec).await;
     }
     outcome.finish(context, format)
 }
 
-/// The specs that a command line names, or that an image alone makes.
+/// Returns the specs named on the command line, or the one generated for an image.
 pub(super) async fn sources(context: &Context, args: &cli::Apps) -> Result<Vec<Source>> {
     let all = args.all();
     if specs::are_several(&all) {
-        from_image::none_beside_a_spec(args)?;
+        from_image::reject_image_options(args)?;
         return specs::planned(args);
     }
     Ok(vec![one(context, args).await?])
@@ -89,11 +90,12 @@ async fn one(context: &Context, args: &cli::Apps) -> Result<Source> {
         parsed.map_err(|error| anyhow::anyhow!("{error}; nothing was submitted"))
     };
     if from_image::is_spec(&name) {
-        from_image::none_beside_a_spec(args)?;
+        from_image::reject_image_options(args)?;
         let document = specs::read(Path::new(&name))?;
         let spec = parse(&document).map_err(|error| match from_image::as_image(&name) {
-            Some(image) => error
-                .context(format!("{name} is a file here; if the image is meant, write {image}")),
+            Some(image) => error.context(format!(
+                "{name} is a local file; to run the image of that name, use {image}"
+            )),
             None => error,
         })?;
         return Ok(Source { name, document, spec, is_stale: false });
@@ -107,8 +109,8 @@ async fn one(context: &Context, args: &cli::Apps) -> Result<Source> {
     Ok(Source { name, document, spec, is_stale: false })
 }
 
-/// A job that is submitted once more without a change: it runs again if it has failed, and has done its part if it has completed.
-async fn same_job(context: &Context, submission: Submission) -> Result<Submission> {
+/// Handles an unchanged job: it runs again if it failed, but not if it completed.
+async fn rerun_if_failed(context: &Context, submission: Submission) -> Result<Submission> {
     let (namespace, app) = (&submission.namespace, &submission.app);
     let Some(last) = newest(context, namespace, app).await? else { return Ok(submission) };
     if last.document != submission.document || last.digests() != submission.digests() {
@@ -117,7 +119,7 @@ async fn same_job(context: &Context, submission: Submission) -> Result<Submissio
     let state = current(&mut context.endpoint.kept(), namespace, app).await?;
     match state.as_ref().map(|state| state.phase.as_str()) {
         Some("failed") => {
-            eprintln!("{namespace}/{app} has failed: it runs again");
+            eprintln!("{namespace}/{app} has failed: running it again");
             Ok(Submission { restarted_ms: setup::host::wall_ms(), ..submission })
         }
         Some("completed") => {
@@ -142,7 +144,7 @@ pub(super) async fn stop(context: &Context, format: Format, args: &cli::Stop) ->
     Outcome::of(&ours, end).finish(context, format)
 }
 
-/// Has an app stopped; the record that says so.
+/// Marks an app as stopped and returns its record.
 async fn stop_app(context: &Context, namespace: &str, app: &str) -> Result<Record> {
     let record = context.record(&Key::App(namespace, app).to_string()).await?;
     let last = record.filter(|record| record.body.is_some());
@@ -156,7 +158,7 @@ async fn stop_app(context: &Context, namespace: &str, app: &str) -> Result<Recor
     Ok(ours)
 }
 
-/// Has a program that ended well started no more.
+/// Stops an app whose program exited successfully, so that it is not restarted.
 async fn stop_program(
     context: &Context,
     (namespace, app): (&str, &str),
@@ -166,12 +168,12 @@ async fn stop_program(
     gone(context, namespace, Some(app), timeout.as_secs()).await?;
     eprintln!("{namespace}/{app} is stopped");
     eprintln!(
-        "{namespace}/{app}: its program has ended well; `quelea start {namespace}/{app}` runs it again, a spec with `kind = \"job\"` keeps it for good"
+        "{namespace}/{app}: its program exited successfully; `quelea start {namespace}/{app}` runs it again. For one-off tasks, write a spec with `kind = \"job\"`"
     );
     Ok(())
 }
 
-/// What is said of an app that does not exist.
+/// Returns the "not found" error for an app.
 pub(super) fn no_app(namespace: &str, app: &str) -> anyhow::Error {
     missing(format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
 }
@@ -184,7 +186,7 @@ pub(super) async fn gone(
     timeout_s: u64,
 ) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(timeout_s);
-    let mut watched = Watched::new(&context.endpoint, Some(namespace), app).await?;
+    let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), app).await?;
     loop {
         let left = watched.apps.values().flat_map(|of| &of.pods).filter(|pod| pod.node_alive);
         let left: Vec<&Pod> = left.collect();
@@ -195,27 +197,27 @@ pub(super) async fn gone(
             let names: Vec<String> =
                 left.iter().map(|pod| format!("{} on {}", pod.name, pod.node)).collect();
             return Err(undecided(format!(
-                "{namespace}/{}: still there after {timeout_s} s: {}; see `quelea events`",
+                "{namespace}/{}: still running after {timeout_s} s: {}; see `quelea events`",
                 app.unwrap_or("*"),
                 names.join(", ")
             )));
         }
-        watched.next(LOOK_EVERY).await?;
+        watched.next(POLL_INTERVAL).await?;
     }
 }
 
-/// The last lines of a replica, for the end of a message; empty where there are none to be had.
-async fn last_words(context: &Context, pod: &Pod) -> String {
+/// Formats a replica's last log lines, or a hint if there are none, for the end of a message.
+async fn log_excerpt(context: &Context, pod: &Pod) -> String {
     let name = format!("{}/{}", pod.namespace, pod.name);
     let lines = super::pod::logs::last_lines(context, pod, LAST_LINES).await.unwrap_or_default();
     match lines.is_empty() {
-        true => format!("\n`quelea logs {name}` prints what it wrote"),
+        true => format!("\n`quelea logs {name}` prints its output"),
         false => format!("\nIts last lines (`quelea logs {name}`):\n{lines}"),
     }
 }
 
-/// Whether a submission wants no replica: then there is nothing to become ready.
-fn wants_none(document: &str) -> bool {
+/// Whether the spec has zero replicas, so that nothing will become ready.
+fn has_zero_replicas(document: &str) -> bool {
     let spec = Spec::read_stored(document);
     spec.is_ok_and(|spec| spec.kind == Kind::Service && spec.replicas == 0)
 }

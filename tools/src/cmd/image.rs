@@ -1,4 +1,4 @@
-//! `quelea image`: pack, import, pull, inspect, list, remove. Push is a file of its own.
+//! `quelea image`: pack, import, pull, inspect, ls and rm. The other subcommands are submodules.
 
 pub(super) mod export;
 pub(super) mod push;
@@ -21,12 +21,12 @@ use imagefs::{ImageRecord, PackOptions};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use self::resolve::Meaning;
+use self::resolve::Resolver;
 use crate::cli::{self, Format};
 use crate::context::Context;
 use crate::output::{self, Column, column, wide};
 
-/// Bytes sent in one go.
+/// The chunk size of uploads.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 #[derive(Serialize)]
@@ -83,7 +83,7 @@ pub(super) fn pack(args: &cli::Pack, format: Format) -> Result<()> {
 }
 
 const COLUMNS: &[Column<Image>] = &[
-    // One that lost its name to a newer one goes by its digest, of which twelve digits tell it from others.
+    // An image whose tag has moved to a newer one is shown by its abbreviated digest.
     column("IMAGE", |i| match i.reference.strip_prefix("sha256:") {
         Some(hex) => format!("sha256:{}…", hex.get(..12).unwrap_or(hex)),
         None => i.reference.clone(),
@@ -110,7 +110,7 @@ pub(super) async fn ls(context: &Context, format: Format) -> Result<()> {
     output::list(format, &images, COLUMNS, |i| i.reference.clone())
 }
 
-/// `quelea image rm`. One that cannot be removed keeps no other from being removed.
+/// `quelea image rm`. A failure for one image does not stop the others.
 pub(super) async fn remove(
     context: &Context,
     format: Format,
@@ -124,7 +124,9 @@ pub(super) async fn remove(
                 match (format, image.nodes.len()) {
                     (Format::Json, _) => {}
                     (Format::Name, _) => println!("{}", image.reference),
-                    (_, 0) => println!("{} removed; its bytes have other names", image.reference),
+                    (_, 0) => {
+                        println!("{} removed; the image still has other names", image.reference)
+                    }
                     (_, 1) => println!("{} removed from the flock", image.reference),
                     (_, n) => println!("{} removed from the flock and {n} nodes", image.reference),
                 }
@@ -142,7 +144,7 @@ pub(super) async fn remove(
     Ok(code)
 }
 
-/// Takes one name, or an image by its digest under all its names, out of the flock.
+/// Removes one name, or for a digest all names of the image.
 async fn remove_one(context: &Context, name: &str) -> Result<Image> {
     let all: Vec<Image> = context.endpoint.get("/v1/images").await?;
     let reference = imagefs::reference(name).unwrap_or_else(|_| name.to_owned());
@@ -163,7 +165,7 @@ async fn remove_one(context: &Context, name: &str) -> Result<Image> {
     let mut image = (*first).clone();
     let left = all.iter().filter(|other| other.digest == image.digest).count() - named.len();
     if left > 0 {
-        // Its bytes stay for its other names.
+        // The data stays, because other names refer to it.
         image.nodes.clear();
     }
     Ok(image)
@@ -177,20 +179,22 @@ pub(super) async fn import(
     tag: Option<&str>,
 ) -> Result<()> {
     let file = open(path)?;
-    // An image in a layout may have only a tag; its name is then that of the layout.
-    let called = path.canonicalize().ok();
-    let called = called.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
-    let mut target = format!("/v1/images?file={}", escape(&called));
+    // An image in a layout may have only a tag; it is then named after the layout.
+    let layout_name = path.canonicalize().ok();
+    let layout_name =
+        layout_name.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+    let mut target = format!("/v1/images?file={}", escape(&layout_name));
     if let Some(tag) = tag {
         target.push_str(&format!("&reference={}", escape(tag)));
     }
-    // Asked for first: an upload takes long.
+    // Fail on a missing key before the long upload.
     let operator = context.operator()?;
     let image: Image = context.endpoint.json(Method::POST, &target, upload(file)?).await?;
     let key = records::Key::ImageName(&image.reference).to_string();
     let last = context.record(&key).await?;
     let record = identity::hex::decode(&image.record);
-    let record = record.with_context(|| format!("{} answers no image record", context.endpoint))?;
+    let record =
+        record.with_context(|| format!("{} returned no image record", context.endpoint))?;
     context.submit(&operator.record(&key, last.as_ref(), Some(record))).await?;
     match format {
         Format::Json => output::json(&image),
@@ -210,7 +214,7 @@ pub(super) async fn import(
     }
 }
 
-/// `quelea image pull`: what a registry has under a name becomes what the flock means by it.
+/// `quelea image pull`: points a name in the flock at the image that its registry has now.
 pub(super) async fn pull(context: &Context, format: Format, name: &str) -> Result<()> {
     let operator = context.operator()?;
     let key = records::Key::ImageName(&imagefs::reference(name)?).to_string();
@@ -218,21 +222,21 @@ pub(super) async fn pull(context: &Context, format: Format, name: &str) -> Resul
     let before =
         last.as_ref().and_then(|last| Some((name.to_owned(), last.body.as_ref()?.to_vec())));
     let before = before.into_iter().collect();
-    let mut meaning = Meaning::new(context, "default", cli::Pull::Always).after(before);
-    let image = ImageRecord::decode(&meaning.of(name).await?)?;
+    let mut resolver = Resolver::new(context, "default", cli::Pull::Always).with_previous(before);
+    let image = ImageRecord::decode(&resolver.resolve(name).await?)?;
     let record = name_record(&image);
     context.submit(&operator.record(&key, last.as_ref(), Some(record))).await?;
     show(&image, &[], format)
 }
 
-/// The body of an image's name. Where its platforms are too many for a record, the first stays.
+/// Encodes an image name's record. If all platforms do not fit, only the first is kept.
 pub(super) fn name_record(image: &ImageRecord) -> Vec<u8> {
     let body = image.encode();
     if body.len() <= gossip::BODY_MAX_BYTES || image.says.others.is_empty() {
         return body;
     }
     eprintln!(
-        "{}: there is room for its image for {} alone; specs that name it in full (HOST/NAME) get all",
+        "{}: too many platforms, so only {} is kept under this name; specs that use the full name (HOST/NAME) get all of them",
         image.reference, image.platform
     );
     let mut alone = image.clone();
@@ -240,8 +244,9 @@ pub(super) fn name_record(image: &ImageRecord) -> Vec<u8> {
     alone.encode()
 }
 
-/// Takes away the names of images whose last copies have made room for others: builds would leave them by the ten thousand.
-pub(super) async fn forget_gone(context: &Context) -> Result<()> {
+/// Deletes the names of images whose last copy was evicted. CI builds would leave tens of
+/// thousands.
+pub(super) async fn remove_evicted_names(context: &Context) -> Result<()> {
     let images: Vec<Image> = context.endpoint.get("/v1/images").await?;
     for image in images.iter().filter(|image| image.goes == GONE) {
         let key = records::Key::ImageName(&image.reference).to_string();
@@ -256,7 +261,8 @@ pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Re
     let path = format!("/v1/images/resolve?reference={}", escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);
-    let record = record.with_context(|| format!("{} answers no image record", context.endpoint))?;
+    let record =
+        record.with_context(|| format!("{} returned no image record", context.endpoint))?;
     let record = ImageRecord::decode(&record)?;
     show(&ImageRecord { reference: image.reference, ..record }, &image.nodes, format)
 }
@@ -293,7 +299,7 @@ fn show(image: &ImageRecord, nodes: &[String], format: Format) -> Result<()> {
     Ok(())
 }
 
-/// A layout in a directory becomes a tar; a file is sent as it is.
+/// Opens an image archive; a layout directory is packed into a temporary tar.
 fn open(path: &Path) -> Result<File> {
     let name = path.display();
     let metadata =
@@ -302,12 +308,14 @@ fn open(path: &Path) -> Result<File> {
         return File::open(path).with_context(|| format!("cannot read the image {name}"));
     }
     if !path.join("index.json").exists() {
-        bail!("{name} is no OCI layout: it has no index.json (make one with `quelea image pack`)");
+        bail!(
+            "{name} is not an OCI layout: it has no index.json (create one with `quelea image pack`)"
+        );
     }
     let file = unnamed_file()?;
     let mut builder = tar::Builder::new(file);
     builder.append_dir_all(".", path).with_context(|| format!("cannot read the image {name}"))?;
-    let mut file = builder.into_inner().context("cannot keep the image's tar")?;
+    let mut file = builder.into_inner().context("cannot write a temporary tar")?;
     file.flush()?;
     file.rewind()?;
     Ok(file)
@@ -323,10 +331,10 @@ fn unnamed_file() -> Result<File> {
         .custom_flags(nix::fcntl::OFlag::O_TMPFILE.bits())
         .mode(0o600)
         .open(&dir)
-        .with_context(|| format!("cannot keep the image's tar in {}", dir.display()))
+        .with_context(|| format!("cannot create a temporary file in {}", dir.display()))
 }
 
-/// A request body that reads a file as it is sent, with a bar on a terminal.
+/// Returns a request body that streams a file, with a progress bar on a terminal.
 pub(super) fn upload(mut file: File) -> Result<Body> {
     let length = file.metadata()?.len() - file.stream_position()?;
     let bar = if output::fancy() {
@@ -343,17 +351,17 @@ pub(super) fn upload(mut file: File) -> Result<Body> {
     }))
 }
 
-/// A body that reads as it is sent; `tell` hears how many bytes each time, 0 at the end.
+/// Returns a body that streams a reader. `progress` gets each chunk's size, and 0 at the end.
 pub(super) fn body(
     mut file: impl std::io::Read + Send + Sync + Unpin + 'static,
-    mut tell: impl FnMut(u64) + Send + Sync + Unpin + 'static,
+    mut progress: impl FnMut(u64) + Send + Sync + Unpin + 'static,
 ) -> Body {
     let next = move || {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         let limit = u64::try_from(CHUNK_BYTES).unwrap_or(u64::MAX);
         match (&mut file).take(limit).read_to_end(&mut chunk) {
             Ok(n) => {
-                tell(u64::try_from(n).unwrap_or(0));
+                progress(u64::try_from(n).unwrap_or(0));
                 (n > 0).then(|| Ok(Frame::data(Bytes::from(chunk))))
             }
             Err(error) => Some(Err(error)),
@@ -362,7 +370,7 @@ pub(super) fn body(
     StreamBody::new(Chunks(next)).boxed()
 }
 
-/// A stream of what a closure returns.
+/// A stream of the values that a closure returns.
 struct Chunks<F>(F);
 
 impl<T, F: FnMut() -> Option<T> + Unpin> futures_core::Stream for Chunks<F> {

@@ -11,7 +11,7 @@ use records::{IngressSettings, Key};
 use sched::spec::units;
 use tokio::task::JoinSet;
 
-use super::node::said;
+use super::node::print_result;
 use crate::cli::{Format, Ingress, IngressSet};
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
@@ -19,7 +19,7 @@ use crate::output::{self, Column, column, wide};
 
 const ROUTES: &str = "/v1/net/ingress";
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
-/// Nodes that are asked at once.
+/// The number of nodes queried in parallel.
 const PARALLEL_MAX: usize = 8;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `quelea run` waits for a certificate.
@@ -84,9 +84,9 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
             if let Some(secret) = args.eab_secret.as_deref().filter(|name| !name.is_empty()) {
                 let (namespace, name) = split_namespace(secret);
                 let record = context.record(&Key::Sealed(namespace, name).to_string()).await;
-                // The argument is not repeated: it may be the key itself.
+                // The error omits the argument, because the user may have passed the key itself.
                 record.ok().flatten().and_then(|record| record.body).context(
-                    "--eab-secret names no secret: store the HMAC key by `quelea secret set NAME`",
+                    "--eab-secret is not the name of a secret: store the HMAC key with `quelea secret set NAME`",
                 )?;
             }
             show(format, &update(context, |settings, _| apply(settings, args)).await?)
@@ -105,7 +105,7 @@ pub(super) async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
     for nodes in Vec::from_iter(nodes).chunks(PARALLEL_MAX) {
         let mut calls = JoinSet::new();
         for node in nodes.iter().cloned() {
-            // Root on a node has no key for the others.
+            // Root on a node has no credentials for other nodes.
             let Ok(endpoint) = context.way_to(&asked, &node) else { continue };
             calls.spawn(async move {
                 (node, tokio::time::timeout(NODE_TIMEOUT, endpoint.get(ROUTES)).await)
@@ -114,7 +114,7 @@ pub(super) async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
         for (node, answer) in calls.join_all().await {
             match answer {
                 Ok(Ok(answer)) => drop(answers.insert(node, answer)),
-                _ => eprintln!("{node} does not answer: its traffic and errors are left out"),
+                _ => eprintln!("{node} does not answer: its traffic and errors are omitted"),
             }
         }
     }
@@ -156,7 +156,7 @@ fn merge(route: &mut IngressRoute, answers: &BTreeMap<String, Vec<IngressRoute>>
     (route.expires_s, route.traffic) = (expiries.into_iter().min().flatten(), sum);
 }
 
-/// Waits briefly for an app's certificates, and prints what keeps browsers from trusting it.
+/// Waits briefly for an app's certificates, and prints any reason why browsers will not trust it.
 pub(super) async fn report(context: &Context, app: &str) {
     let pending =
         |r: &IngressRoute| r.tls != "none" && r.expires_s.is_none() && r.errors.is_empty();
@@ -196,11 +196,12 @@ async fn renew(context: &Context, format: Format, host: &str) -> Result<()> {
         Ok(())
     })
     .await?;
-    let words = "gets a new certificate unless the CA's rate limit holds; see `quelea ingress ls`";
-    said(format, host, words, &serde_json::json!({ "host": host }))
+    let message =
+        "will get a new certificate, subject to the CA's rate limit; see `quelea ingress ls`";
+    print_result(format, host, message, &serde_json::json!({ "host": host }))
 }
 
-/// `change` also gets a number that grows with each change.
+/// Edits the ingress settings. `change` also gets the next revision number.
 async fn update(
     context: &Context,
     change: impl FnOnce(&mut IngressSettings, u64) -> Result<()>,
@@ -233,7 +234,7 @@ fn apply(settings: &mut IngressSettings, args: &IngressSet) -> Result<()> {
         settings.eab_secret.insert_str(0, "default/");
     }
     let IngressSettings { email, dns_hook, .. } = &settings;
-    ensure!(email.is_empty() || email.contains('@'), "--email {email:?} is no mail address");
+    ensure!(email.is_empty() || email.contains('@'), "--email {email:?} is not an email address");
     ensure!(
         dns_hook.is_empty() || dns_hook.starts_with('/'),
         "--dns-hook needs the program's absolute path on the nodes"
@@ -248,7 +249,7 @@ fn apply(settings: &mut IngressSettings, args: &IngressSet) -> Result<()> {
             let pem =
                 std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
             settings.roots = ::ingress::x509::chain_pem(&pem);
-            ensure!(!settings.roots.is_empty(), "{} holds no certificate in PEM", path.display());
+            ensure!(!settings.roots.is_empty(), "{} contains no PEM certificate", path.display());
         }
         None => {}
     }
@@ -260,7 +261,10 @@ fn apply(settings: &mut IngressSettings, args: &IngressSet) -> Result<()> {
         Some("") => settings.client_timeout_ms = None,
         Some(text) => {
             let ms = units::duration_ms(text).map_err(|why| anyhow!("--client-timeout: {why}"))?;
-            ensure!((1000..=86_400_000).contains(&ms), "--client-timeout is between 1s and 24h");
+            ensure!(
+                (1000..=86_400_000).contains(&ms),
+                "--client-timeout must be between 1s and 24h"
+            );
             settings.client_timeout_ms = Some(ms);
         }
         None => {}
@@ -271,7 +275,9 @@ fn apply(settings: &mut IngressSettings, args: &IngressSet) -> Result<()> {
 fn range(text: &str) -> Result<(Ipv4Addr, u8)> {
     let (ip, len) = text.split_once('/').unwrap_or((text, "32"));
     let range = ip.parse().ok().zip(len.parse().ok().filter(|len| *len <= 32));
-    range.with_context(|| format!("--proxy-protocol: {text:?} is no IPv4 range like 10.0.0.0/24"))
+    range.with_context(|| {
+        format!("--proxy-protocol: {text:?} is not an IPv4 range such as 10.0.0.0/24")
+    })
 }
 
 fn show(format: Format, settings: &IngressSettings) -> Result<()> {

@@ -1,19 +1,19 @@
-//! Commands that ask and print: `nodes`, `ps`, `why`, `events`, `status`.
+//! Read-only commands: `nodes`, `ps`, `why`, `events` and `status`.
 
 use anyhow::Result;
 use client::only;
 use client::types::{App, Event, Node, Nodes, Pod, PublishedPort, Status, Why};
 use serde::Serialize;
 
-use super::app::watch::Watched;
+use super::app::watch::AppWatcher;
 use crate::cli::Format;
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
 use crate::output::{self, Column, column, wide};
 
-/// How often ages are shown anew on a terminal.
+/// How often `ps --watch` refreshes the ages on a terminal.
 const REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
-/// The shortest time between two looks at the events.
+/// The minimum interval between requests for events.
 const FOLLOW_EVERY: std::time::Duration = std::time::Duration::from_millis(300);
 
 fn cpus(milli: u64) -> String {
@@ -97,7 +97,7 @@ const POD_COLUMNS: &[Column<Pod>] = &[
 ];
 
 #[derive(Serialize)]
-struct Everything {
+struct PsView {
     apps: Vec<App>,
     pods: Vec<Pod>,
 }
@@ -134,14 +134,14 @@ pub(super) async fn ps(
 /// `quelea ps --watch`.
 async fn ps_watch(context: &Context, format: Format, app: Option<&str>) -> Result<()> {
     let (namespace, name) = app.map(split_namespace).unzip();
-    let mut watched = Watched::new(&context.endpoint, namespace, name).await?;
+    let mut watched = AppWatcher::new(&context.endpoint, namespace, name).await?;
     loop {
         let apps = watched.apps.values().filter_map(|of| of.app.clone()).collect();
         let mut pods: Vec<Pod> = watched.apps.values().flat_map(|of| of.pods.clone()).collect();
         pods.sort_by_cached_key(|pod| (pod.namespace.clone(), pod.app.clone(), slot(pod)));
         if format == Format::Json {
-            // One object a line: it has no end.
-            println!("{}", serde_json::to_string(&Everything { apps, pods })?);
+            // One object per line, because the stream has no end.
+            println!("{}", serde_json::to_string(&PsView { apps, pods })?);
         } else {
             if output::fancy() {
                 output::clear();
@@ -153,14 +153,14 @@ async fn ps_watch(context: &Context, format: Format, app: Option<&str>) -> Resul
     }
 }
 
-/// The slot in a pod's name, so that `web.10` comes after `web.9`.
+/// Returns a pod's slot, so that `web.10` sorts after `web.9`.
 fn slot(pod: &Pod) -> u32 {
     pod.name.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
 }
 
 fn show(format: Format, apps: Vec<App>, pods: Vec<Pod>) -> Result<()> {
     match format {
-        Format::Json => return output::json(&Everything { apps, pods }),
+        Format::Json => return output::json(&PsView { apps, pods }),
         Format::Name => {
             let name = |p: &Pod| output::name(&p.namespace, &p.name);
             return output::list(format, &pods, POD_COLUMNS, name);
@@ -168,7 +168,7 @@ fn show(format: Format, apps: Vec<App>, pods: Vec<Pod>) -> Result<()> {
         Format::Table | Format::Wide => {}
     }
     if apps.is_empty() {
-        println!("no apps; submit one with `quelea run FILE`");
+        println!("no apps; deploy one with `quelea run IMAGE` or `quelea run FILE`");
         return Ok(());
     }
     println!("{}", output::table(&apps, APP_COLUMNS, format == Format::Wide));
@@ -183,7 +183,7 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
     let (namespace, name) = split_namespace(app);
     let path = format!("/v1/apps/{namespace}/{name}/why");
     let mut why: Why = context.endpoint.get(&path).await?;
-    // The coordinator knows what it tried; others know what it wrote.
+    // Only the coordinator knows what it tried; other nodes know only what it published.
     if let Ok(endpoint) = context.reach(&why.coordinator).await
         && let Ok(better) = endpoint.get(&path).await
     {
@@ -209,13 +209,13 @@ const EVENT_COLUMNS: &[Column<Event>] = &[
 pub(super) async fn events(context: &Context, format: Format, follow: bool) -> Result<()> {
     let mut since = 0;
     loop {
-        let asked = std::time::Instant::now();
+        let requested = std::time::Instant::now();
         let path = format!("/v1/events?since={since}&wait={follow}");
         let events: Vec<Event> = context.endpoint.get(&path).await?;
         if follow || format == Format::Json {
             for event in &events {
                 match format {
-                    // One object a line, as `--follow` has no end.
+                    // One object per line, because `--follow` has no end.
                     Format::Json => println!("{}", serde_json::to_string(event)?),
                     _ => println!(
                         "{}  {}  {}",
@@ -232,8 +232,8 @@ pub(super) async fn events(context: &Context, format: Format, follow: bool) -> R
             return Ok(());
         }
         since = events.last().map_or(since, |event| event.cursor + 1);
-        if asked.elapsed() < FOLLOW_EVERY {
-            // Many came one after the other, or its build does not wait.
+        if requested.elapsed() < FOLLOW_EVERY {
+            // Events are arriving quickly, or the node is too old for long polling.
             tokio::time::sleep(FOLLOW_EVERY).await;
         }
     }

@@ -1,4 +1,4 @@
-//! `quelea monitor`: where logs and alerts go.
+//! `quelea monitor`: the destinations of logs and alerts.
 
 pub mod dashboard;
 pub(super) mod top;
@@ -51,7 +51,9 @@ pub(super) async fn run(context: &Context, format: Format, args: Monitor) -> Res
         context
             .submit(&context.operator()?.record(&key, last.as_ref(), Some(new.encode())))
             .await?;
-        eprintln!("nodes follow within 10 s; `quelea events` tells if a destination fails");
+        eprintln!(
+            "the nodes apply this within 10 s; `quelea events` reports a destination that fails"
+        );
     }
     let after_s = new.alert_after_s();
     if format == Format::Json {

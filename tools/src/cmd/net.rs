@@ -1,4 +1,4 @@
-//! `quelea net`: packets between pods.
+//! `quelea net`: inspects the pod network.
 
 use anyhow::Result;
 use client::escape;

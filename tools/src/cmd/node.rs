@@ -1,5 +1,5 @@
-//! Commands about one node and its machine: `node`, `label`, `cordon`, `uncordon`, `drain`, `reboot`, `poweroff`, `console`, `adopt`, `retry`,
-//! `forget`.
+//! Commands for one node: `node`, `label`, `cordon`, `uncordon`, `drain`, `reboot`, `poweroff`,
+//! `console`, `adopt`, `retry` and `forget`.
 
 pub(super) mod stranger;
 
@@ -21,12 +21,11 @@ use crate::cli::{self, Format};
 use crate::context::Context;
 use crate::output;
 
-/// What has not moved by then is explained.
+/// After this time a drain explains why pods have not moved.
 const WHY_AFTER: Duration = Duration::from_secs(10);
-/// Pause between two looks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a node is beside its membership, for people: `, draining`.
+/// Formats a node's states other than membership, as a suffix: `, draining`.
 pub(super) fn states(node: &Node) -> String {
     let mut text = String::new();
     if node.wish == DRAIN || node.draining && !in_maintenance(node) {
@@ -44,35 +43,35 @@ fn in_maintenance(node: &Node) -> bool {
     node.conditions.iter().any(|c| c.starts_with("maintenance: "))
 }
 
-/// A node as the node asked sees it.
+/// Returns a node as the connected node sees it.
 pub(super) async fn look(context: &Context, name: &str) -> Result<Node> {
     Ok(context.endpoint.get(&format!("/v1/nodes/{name}")).await?)
 }
 
-/// Waits until `so` says so of a node, asking whoever answers.
+/// Waits until `condition` holds for a node. Returns `None` on timeout.
 pub(super) async fn until(
     context: &Context,
     name: &str,
     timeout: Duration,
-    mut so: impl FnMut(&Node) -> bool,
+    mut condition: impl FnMut(&Node) -> bool,
 ) -> Result<Option<Node>> {
     let start = Instant::now();
     loop {
-        // The node asked may be the very one that is away.
+        // Errors are ignored: the connected node may be the one that is rebooting.
         if let Ok(node) = look(context, name).await
-            && so(&node)
+            && condition(&node)
         {
             return Ok(Some(node));
         }
         if start.elapsed() > timeout {
             return Ok(None);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Sends one JSON body to a node and reads the answer.
-async fn tell<A: serde::de::DeserializeOwned>(
+/// Sends a JSON request to a node and decodes the response.
+async fn call<A: serde::de::DeserializeOwned>(
     context: &Context,
     node: &str,
     method: Method,
@@ -122,56 +121,62 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     Ok(())
 }
 
-pub(super) fn said(format: Format, name: &str, words: &str, answer: &impl Serialize) -> Result<()> {
+/// Prints the result of a command that changed `name`: `answer` as JSON, or `message` as text.
+pub(super) fn print_result(
+    format: Format,
+    name: &str,
+    message: &str,
+    answer: &impl Serialize,
+) -> Result<()> {
     match format {
         Format::Json => output::json(answer)?,
         Format::Name => println!("{name}"),
-        Format::Table | Format::Wide => println!("{name} {words}"),
+        Format::Table | Format::Wide => println!("{name} {message}"),
     }
     Ok(())
 }
 
 async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Wish> {
     let wish = Wish { wish: wish.into() };
-    tell(context, name, Method::PUT, "/v1/node/wish", &wish).await
+    call(context, name, Method::PUT, "/v1/node/wish", &wish).await
 }
 
 /// `quelea cordon`, `quelea uncordon`.
 pub(super) async fn wish(context: &Context, format: Format, name: &str, wish: &str) -> Result<()> {
     let answer = set_wish(context, name, wish).await?;
-    let words = match wish {
-        "" => "takes new pods again",
-        _ => "takes no new pods; end that by `quelea uncordon`",
+    let message = match wish {
+        "" => "is uncordoned and takes new pods again",
+        _ => "is cordoned and takes no new pods; undo with `quelea uncordon`",
     };
-    said(format, name, words, &answer)
+    print_result(format, name, message, &answer)
 }
 
 /// `quelea drain`.
 pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) -> Result<()> {
     if args.detach {
         let answer = set_wish(context, &args.target, DRAIN).await?;
-        return said(format, &args.target, "is being drained", &answer);
+        return print_result(format, &args.target, "is being drained", &answer);
     }
     let answer = drained(context, &args.target, args.timeout).await?;
-    said(format, &args.target, "is drained; end that by `quelea uncordon`", &answer)
+    print_result(format, &args.target, "is drained; undo with `quelea uncordon`", &answer)
 }
 
-/// Drains a node until nothing but daemons is left there.
+/// Drains a node and waits until only daemons are left.
 ///
 /// # Errors
-/// What is left after so many seconds, and why.
+/// Pods remain after the timeout.
 pub(super) async fn drained(context: &Context, target: &str, timeout_s: u64) -> Result<Wish> {
     let answer = set_wish(context, target, DRAIN).await?;
     let start = Instant::now();
-    let mut told_why = false;
+    let mut reported_why = false;
     loop {
         let left = left_on(context, target).await?;
         if left.is_empty() {
             return Ok(answer);
         }
         let late = start.elapsed() > Duration::from_secs(timeout_s);
-        if !told_why && (late || start.elapsed() > WHY_AFTER) {
-            told_why = true;
+        if !reported_why && (late || start.elapsed() > WHY_AFTER) {
+            reported_why = true;
             let apps: BTreeSet<_> = left.iter().map(|p| (&p.namespace, &p.app)).collect();
             for (namespace, app) in apps {
                 let path = format!("/v1/apps/{namespace}/{app}/why");
@@ -183,15 +188,15 @@ pub(super) async fn drained(context: &Context, target: &str, timeout_s: u64) -> 
             let pod = |p: &Pod| format!("{}/{} ({})", p.namespace, p.name, p.state);
             let pods: Vec<String> = left.iter().map(pod).collect();
             bail!(
-                "{target} still has {} after {timeout_s} s; the drain goes on. `quelea why APP` says what a replica waits for, `quelea uncordon {target}` ends the drain",
+                "{target} still has {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea uncordon {target}` cancels the drain",
                 pods.join(", ")
             );
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Pods on a node that a drain moves: all but daemons.
+/// Returns the pods on a node that a drain must move: all except daemons.
 async fn left_on(context: &Context, name: &str) -> Result<Vec<Pod>> {
     let pods: Vec<Pod> = context.endpoint.get("/v1/pods").await?;
     let daemon = |p: &Pod| p.name == format!("{}.{}", p.app, p.node);
@@ -209,11 +214,11 @@ pub(super) async fn end(
     let before = look(context, &args.target).await?;
     let order = PowerOrder { power: power.into() };
     let answer: PowerOrder =
-        tell(context, &args.target, Method::POST, "/v1/node/power", &order).await?;
+        call(context, &args.target, Method::POST, "/v1/node/power", &order).await?;
     let reboot = power == "reboot";
     if !args.wait {
-        let words = if reboot { "is drained and rebooted" } else { "is drained and powered off" };
-        return said(format, &args.target, words, &answer);
+        let message = if reboot { "will drain and reboot" } else { "will drain and power off" };
+        return print_result(format, &args.target, message, &answer);
     }
     let timeout = Duration::from_secs(args.timeout);
     let done = |node: &Node| match reboot {
@@ -222,11 +227,13 @@ pub(super) async fn end(
     };
     match until(context, &args.target, timeout, done).await? {
         Some(node) if reboot => {
-            said(format, &args.target, &format!("is back, kernel {}", node.kernel), &node)
+            print_result(format, &args.target, &format!("is back, kernel {}", node.kernel), &node)
         }
-        Some(node) => said(format, &args.target, &format!("is off ({})", node.state), &node),
+        Some(node) => {
+            print_result(format, &args.target, &format!("is off ({})", node.state), &node)
+        }
         None => bail!(
-            "{} is not done after {} s; see `quelea node {}`",
+            "{} has not finished after {} s; see `quelea node {}`",
             args.target,
             args.timeout,
             args.target
@@ -248,32 +255,32 @@ pub(super) async fn console(context: &Context, format: Format, name: &str) -> Re
 /// `quelea retry`.
 pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Result<()> {
     let nothing = BTreeMap::<String, String>::new();
-    let answer: Wish = tell(context, name, Method::POST, "/v1/node/retry", &nothing).await?;
-    said(format, name, "starts its agent again", &answer)
+    let answer: Wish = call(context, name, Method::POST, "/v1/node/retry", &nothing).await?;
+    print_result(format, name, "is restarting its agent", &answer)
 }
 
 /// `quelea forget`.
 pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Result<()> {
     if !identity::name_is_valid(name) {
-        bail!("no node is named {name:?}: a name has a-z, 0-9 and `-`; see `quelea nodes`");
+        bail!("no node is named {name:?}: names consist of a-z, 0-9 and `-`; see `quelea nodes`");
     }
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     let Some(node) = nodes.nodes.iter().find(|node| node.name == name) else {
         if context.bundle()?.nodes()?.iter().any(|issued| issued == name) {
             revoke(context, name).await?;
-            let words = "never joined; its invite or its credentials let nobody in any more";
-            return said(format, name, words, &serde_json::json!({ "name": name }));
+            let message = "never joined; its invite or credentials are now revoked";
+            return print_result(format, name, message, &serde_json::json!({ "name": name }));
         }
         bail!("no node {name} in this flock; see `quelea nodes`");
     };
     if matches!(node.state.as_str(), "alive" | "suspect") {
         bail!(
-            "{name} is {}: only a dead or departed node is forgotten; one that is stolen is put out by `quelea keys rotate --evict {name}`",
+            "{name} is {}: only a dead or departed node can be forgotten; to lock out a stolen one, use `quelea keys rotate --evict {name}`",
             node.state
         );
     }
     revoke(context, name).await?;
-    said(format, name, "is forgotten; to return it needs new credentials", &node)
+    print_result(format, name, "is forgotten; it needs new credentials to rejoin", &node)
 }
 
 /// `quelea label`.
@@ -293,7 +300,7 @@ pub(super) async fn label(
             if given.labels.remove(label).is_none() {
                 match node.label_from.get(label) {
                     Some(from) => bail!(
-                        "{name} has the label {label} from {from}: change it there, or give it another value by `quelea label {name} {label}=VALUE`"
+                        "{name} has the label {label} from {from}: change it there, or override it with `quelea label {name} {label}=VALUE`"
                     ),
                     None => bail!("{name} has no label {label}; see `quelea node {name}`"),
                 }
@@ -303,11 +310,11 @@ pub(super) async fn label(
         given.labels.extend(labels(std::slice::from_ref(change))?);
     }
     if given.labels.contains_key("node") {
-        bail!("the label node is always the node's name");
+        bail!("the label `node` is reserved: it is always the node's name");
     }
     if given.labels.contains_key(defaults::LABEL) {
         bail!(
-            "the label {} says what the node's build can read: call yours otherwise",
+            "the label {} is reserved for the spec level of the node's build: choose another name",
             defaults::LABEL
         );
     }
@@ -315,21 +322,21 @@ pub(super) async fn label(
     let body = (!given.labels.is_empty()).then(|| given.encode());
     context.submit(&context.operator()?.record(&key, last.as_ref(), body)).await?;
     let pairs: Vec<String> = given.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    let words = match pairs.as_slice() {
-        [] => "has the labels of its own alone".to_owned(),
+    let message = match pairs.as_slice() {
+        [] => "has no labels from operators".to_owned(),
         pairs => format!("has {} from operators", pairs.join(", ")),
     };
-    said(format, name, &words, &given.labels)
+    print_result(format, name, &message, &given.labels)
 }
 
-/// Ends a node's key: what it signed is void everywhere, and nobody counts it any more.
+/// Revokes a node's key, which voids its records everywhere and drops it from the member count.
 pub(super) async fn revoke(context: &Context, name: &str) -> Result<()> {
     let bundle = context.bundle()?;
     let secrets = super::data::value::readable_by(context, name).await?;
     super::data::volume::keep_waiting(context, name).await?;
     let record = bundle.certify(Key::NodeKey(name), None)?;
     context.submit(&record).await?;
-    // A later machine of the name is another one.
+    // A later machine with this name must not inherit the labels.
     let labels = Key::Labels(name).to_string();
     if let Some(last) = context.record(&labels).await?.filter(|last| last.body.is_some()) {
         context.submit(&context.operator()?.record(&labels, Some(&last), None)).await?;
@@ -338,17 +345,17 @@ pub(super) async fn revoke(context: &Context, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// `KEY=VALUE`, each.
+/// Parses `KEY=VALUE` arguments.
 pub(super) fn labels(texts: &[String]) -> Result<BTreeMap<String, String>> {
     let pairs = texts.iter().map(|text| parse_label(text).map_err(anyhow::Error::msg));
     pairs.collect()
 }
 
-/// Whether no node has this name.
+/// Fails if a node already has this name.
 pub(super) fn is_free(nodes: &Nodes, name: &str) -> Result<()> {
     if nodes.nodes.iter().any(|n| n.name == name) {
         bail!(
-            "the flock has a node {name} already; choose another name, or forget it by `quelea forget {name}`"
+            "the flock has a node {name} already; choose another name, or run `quelea forget {name}`"
         );
     }
     Ok(())
@@ -364,12 +371,12 @@ pub(super) async fn adopt(context: &Context, format: Format, args: &cli::Adopt) 
     let files = issue(&context.bundle()?, &args.name)?;
     let given = Adopt { name: args.name.clone(), labels, join: Vec::new(), files };
     let answer: AdoptAnswer =
-        tell(context, &args.target, Method::POST, "/v1/node/adopt", &given).await?;
+        call(context, &args.target, Method::POST, "/v1/node/adopt", &given).await?;
     let timeout = Duration::from_secs(args.timeout);
-    // Its record comes a moment after itself.
+    // A node's record arrives shortly after its membership.
     let up = |n: &Node| n.state == "alive" && !n.version.is_empty() && !in_maintenance(n);
     match until(context, &args.name, timeout, up).await? {
-        Some(_) => said(format, &args.name, &format!("is up; {}", answer.kept), &answer),
+        Some(_) => print_result(format, &args.name, &format!("is up; {}", answer.kept), &answer),
         None => bail!(
             "{} was adopted as {} ({}), but is not up after {} s; see `quelea nodes -o wide`",
             args.target,
@@ -380,7 +387,7 @@ pub(super) async fn adopt(context: &Context, format: Format, args: &cli::Adopt) 
     }
 }
 
-/// New credentials, as `quelea init node` makes them. They touch this machine's memory only.
+/// Issues node credentials, like `quelea init node`, without writing them to this machine's disk.
 pub(super) fn issue(bundle: &Bundle, name: &str) -> Result<BTreeMap<String, String>> {
     let dir = std::path::Path::new("/dev/shm").join(format!("quelea-{}", std::process::id()));
     let issued = bundle.issue_node(name, &dir).and_then(|()| files_of(&dir));

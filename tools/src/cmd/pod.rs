@@ -1,4 +1,4 @@
-//! `quelea pod`: one replica and its containers, as its node sees them now.
+//! `quelea pod`: a replica and its containers, as reported by its node.
 
 pub(super) mod exec;
 pub(super) mod forward;

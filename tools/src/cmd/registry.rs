@@ -1,4 +1,4 @@
-//! `quelea registry`: logins, mirrors and authorities of registries, for the nodes and for this program.
+//! `quelea registry`: logins, mirrors and CAs, used by the nodes and by this program.
 
 pub(super) mod credentials;
 pub(super) mod serve;
@@ -12,28 +12,28 @@ use records::registry::{LOGIN, RegistryRoute, login_name, login_prefix};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use self::credentials::kept_here;
+use self::credentials::local_login;
 use super::data::value;
-use super::node::said;
+use super::node::print_result;
 use crate::cli::{Format, Registry, Source};
 use crate::context::Context;
 use crate::output::{self, Column, column};
 use crate::terminal;
 
-/// A login or a route, as listed.
+/// A login or a mirror setting, as listed.
 #[derive(Clone, Debug, Default, Serialize)]
 struct View {
     prefix: String,
-    /// For whose apps; of a route for all.
+    /// The namespace that it applies to; `default` means all.
     namespace: String,
-    /// The login's name, where this operator can read it.
+    /// The user name, if this operator can decrypt the login.
     user: String,
     mirrors: Vec<String>,
     only_mirrors: bool,
     own_authority: bool,
     /// Nodes that can read the login.
     readers: Vec<String>,
-    /// Whoever signed it: as `signed_by`.
+    /// The same as `signed_by`.
     by: String,
     signed_by: String,
     signed_ms: u64,
@@ -45,7 +45,7 @@ const COLUMNS: &[Column<View>] = &[
     column("LOGIN", |v| if v.user.is_empty() { "-".into() } else { v.user.clone() }),
     column("MIRRORS", |v| match (v.mirrors.as_slice(), v.only_mirrors) {
         ([], _) => "-".into(),
-        (mirrors, true) => format!("{} alone", mirrors.join(" ")),
+        (mirrors, true) => format!("{} only", mirrors.join(" ")),
         (mirrors, false) => mirrors.join(" "),
     }),
     column("AUTHORITY", |v| if v.own_authority { "own".into() } else { "-".into() }),
@@ -57,40 +57,41 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
     match action {
         Registry::Ls => ls(context, format).await,
         Registry::Login { prefix, user, source, namespace, to } => {
-            let prefix = normal(prefix)?;
-            // Asked for first: a password is typed for nothing else.
+            let prefix = normalize(prefix)?;
+            // Fail on a missing key before prompting for a password.
             context.operator()?;
             let given = match user {
                 Some(user) => password(user, &prefix, source)?,
-                None => kept_here(&prefix).with_context(|| {
-                    format!("neither docker nor podman has a login for {prefix} on this machine: give one by --user NAME")
+                None => local_login(&prefix).with_context(|| {
+                    format!("neither docker nor podman has a login for {prefix} on this machine: pass --user NAME")
                 })?,
             };
             let user = given.split_once(':').map(|(user, _)| user.to_owned()).unwrap_or_default();
-            try_out(context, &prefix, &given).await?;
+            verify_login(context, &prefix, &given).await?;
             let key = Key::Sealed(namespace, &login_name(&prefix)).to_string();
             let nodes = value::seal_for(context, &key, given.as_bytes(), value::circle(to)).await?;
             let answer = serde_json::json!({ "prefix": prefix, "user": user, "readers": nodes });
             let user = if user == IDENTITY { "the owner of an identity token" } else { &user };
-            let words = format!("is asked as {user} from now on, by {}", nodes.join(", "));
-            said(format, &prefix, &words, &answer)
+            let message =
+                format!("is now accessed as {user}; the login is readable on {}", nodes.join(", "));
+            print_result(format, &prefix, &message, &answer)
         }
         Registry::Logout { prefix, namespace } => {
-            let prefix = normal(prefix)?;
+            let prefix = normalize(prefix)?;
             let key = Key::Sealed(namespace, &login_name(&prefix)).to_string();
             let last = context.record(&key).await?.filter(|last| last.body.is_some());
             let last = last.with_context(|| {
                 format!("no login for {prefix} in {namespace}; see `quelea registry ls`")
             })?;
             value::delete(context, &last).await?;
-            said(format, &prefix, "has no login any more", &serde_json::json!({ "prefix": prefix }))
+            print_result(format, &prefix, "is logged out", &serde_json::json!({ "prefix": prefix }))
         }
         Registry::Set { prefix, mirrors, only_mirrors, ca } => {
-            let prefix = normal(prefix)?;
+            let prefix = normalize(prefix)?;
             let authorities = ca.as_deref().map(authorities).transpose()?.unwrap_or_default();
             ensure!(
                 !mirrors.is_empty() || !authorities.is_empty(),
-                "nothing to say of {prefix}: give --mirror URL or --ca FILE"
+                "nothing to set for {prefix}: pass --mirror URL or --ca FILE"
             );
             for mirror in mirrors {
                 Url::parse(mirror).map_err(anyhow::Error::msg)?;
@@ -100,7 +101,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
             let body = body.encode();
             ensure!(
                 body.len() <= gossip::BODY_MAX_BYTES,
-                "these are {} bytes, and a record of the flock holds {}: give the one certificate that signed the registry's",
+                "the settings are {} bytes, but the limit is {}: pass only the CA certificate that signed the registry's",
                 body.len(),
                 gossip::BODY_MAX_BYTES
             );
@@ -109,19 +110,24 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
             let record = context.operator()?.record(&key, last.as_ref(), Some(body));
             context.submit(&record).await?;
             let answer = serde_json::json!({ "prefix": prefix, "mirrors": mirrors });
-            said(format, &prefix, "is reached in another way from now on", &answer)
+            print_result(format, &prefix, "has new settings", &answer)
         }
-        // Done before: it runs until it is interrupted.
+        // Handled by the caller, because it runs until interrupted.
         Registry::Serve { .. } => Ok(()),
         Registry::Unset { prefix } => {
-            let prefix = normal(prefix)?;
+            let prefix = normalize(prefix)?;
             let key = Key::Registry(&prefix).to_string();
             let last = context.record(&key).await?.filter(|last| last.body.is_some());
             let last = last.with_context(|| {
-                format!("nothing was said of {prefix}; see `quelea registry ls`")
+                format!("there are no settings for {prefix}; see `quelea registry ls`")
             })?;
             context.submit(&context.operator()?.record(&key, Some(&last), None)).await?;
-            said(format, &prefix, "is asked itself again", &serde_json::json!({ "prefix": prefix }))
+            print_result(
+                format,
+                &prefix,
+                "has the default settings again",
+                &serde_json::json!({ "prefix": prefix }),
+            )
         }
     }
 }
@@ -148,7 +154,7 @@ async fn ls(context: &Context, format: Format) -> Result<()> {
         views.push(View {
             prefix,
             namespace,
-            user: user.map_or_else(|| "(not for you)".into(), |login| login.user),
+            user: user.map_or_else(|| "(not readable)".into(), |login| login.user),
             readers: value::readers(&record, &ring),
             by: record.writer.to_string(),
             signed_by: record.writer.to_string(),
@@ -160,7 +166,7 @@ async fn ls(context: &Context, format: Format) -> Result<()> {
     output::list(format, &views, COLUMNS, |v| v.prefix.clone())
 }
 
-/// Logins behind a key: namespace, prefix, record.
+/// Returns the logins under a key prefix, as (namespace, registry prefix, record).
 async fn logins(context: &Context, key: &str) -> Result<Vec<(String, String, Record)>> {
     let mut found = Vec::new();
     for record in context.records(key).await?.into_iter().filter(|record| record.body.is_some()) {
@@ -173,27 +179,28 @@ async fn logins(context: &Context, key: &str) -> Result<Vec<(String, String, Rec
     Ok(found)
 }
 
-/// A login's value, if this operator may read it.
+/// Decrypts a login, if this operator may read it.
 async fn opened(context: &Context, record: &Record) -> Option<Zeroizing<Vec<u8>>> {
     let pages = context.records(&format!("{}/", record.key)).await.ok()?;
     value::open(context, record, &pages).ok()
 }
 
-/// How this program asks the registry of an image: as the flock does, and with what docker and podman have on this machine.
+/// Returns this program's settings for an image's registry: the flock's, plus the local logins of
+/// docker and podman.
 pub(super) async fn settings(
     context: &Context,
     namespace: &str,
     reference: &str,
 ) -> Result<Settings> {
-    let mut settings = from_here()?;
+    let mut settings = environment_settings()?;
     let remote = imagefs::Remote::parse(reference)?;
     settings
         .logins
-        .extend(kept_here(&remote.origin()).and_then(|l| login(&remote.host, l.as_bytes())));
+        .extend(local_login(&remote.origin()).and_then(|l| login(&remote.host, l.as_bytes())));
     if !context.has_bundle() {
         return Ok(settings);
     }
-    // Nodes of before know no routes.
+    // Older nodes have no mirror settings.
     let routes = context.records("m/").await.unwrap_or_default();
     settings.routes = routes.iter().filter_map(route).collect();
     let mut namespaces = vec!["default", namespace];
@@ -207,8 +214,8 @@ pub(super) async fn settings(
     Ok(settings)
 }
 
-/// What this machine's environment says.
-fn from_here() -> Result<Settings> {
+/// Returns the proxy settings of the environment.
+fn environment_settings() -> Result<Settings> {
     let either = |lower: &str, upper: &str| {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         variable(lower).or_else(|| variable(upper))
@@ -219,33 +226,33 @@ fn from_here() -> Result<Settings> {
     Ok(Settings { proxy: proxy.map(|proxy| proxy.without(&except)), ..Settings::default() })
 }
 
-/// Asks the registry whether it takes a login. One that is out of reach from here may be in reach of the nodes.
-async fn try_out(context: &Context, prefix: &str, given: &str) -> Result<()> {
-    let mut settings = from_here()?;
+/// Tests a login. An unreachable registry is not an error, because the nodes may reach it.
+async fn verify_login(context: &Context, prefix: &str, given: &str) -> Result<()> {
+    let mut settings = environment_settings()?;
     let routes = context.records("m/").await.unwrap_or_default();
     settings.routes = routes.iter().filter_map(route).collect();
     settings.logins.extend(login(prefix, given.as_bytes()));
     match Client::new(settings).greet(prefix).await {
         Err(fault @ fetch::registry::Fault::Refused { .. }) => {
-            Err(fault).context("the registry does not take this login; nothing was changed")
+            Err(fault).context("the registry rejects this login; nothing was changed")
         }
         Err(fault) => {
-            eprintln!("the login is not tried out from here: {fault}");
+            eprintln!("cannot verify the login from this machine: {fault}");
             Ok(())
         }
         Ok(()) => Ok(()),
     }
 }
 
-/// `user:password`.
+/// Reads the password and returns `user:password`.
 fn password(user: &str, prefix: &str, source: &Source) -> Result<Zeroizing<String>> {
-    ensure!(!user.is_empty() && !user.contains(':'), "{user:?} is no user's name");
+    ensure!(!user.is_empty() && !user.contains(':'), "{user:?} is not a valid user name");
     let typed = source.from_file.is_none() && source.from_command.is_none();
-    let password = if typed && terminal::is_there() {
-        terminal::hidden(&format!("password of {user} at {prefix}: "))?
+    let password = if typed && terminal::is_interactive() {
+        terminal::prompt_hidden(&format!("password for {user} at {prefix}: "))?
     } else {
         let bytes = value::read(source)?;
-        let text = std::str::from_utf8(&bytes).context("the password is no text")?;
+        let text = std::str::from_utf8(&bytes).context("the password is not valid UTF-8")?;
         Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned())
     };
     ensure!(!password.is_empty(), "the password is empty; nothing was changed");
@@ -256,14 +263,14 @@ fn authorities(path: &std::path::Path) -> Result<String> {
     let text = std::fs::read_to_string(path);
     let text = text.with_context(|| format!("cannot read {}", path.display()))?;
     let found = text.contains("-----BEGIN CERTIFICATE-----");
-    ensure!(found, "{} has no certificate in PEM", path.display());
+    ensure!(found, "{} contains no PEM certificate", path.display());
     Ok(text)
 }
 
-/// The one spelling of a prefix: a host, and perhaps a folder.
-fn normal(text: &str) -> Result<String> {
+/// Normalizes a registry prefix: a host and an optional path.
+fn normalize(text: &str) -> Result<String> {
     let bare = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
-    // Names of hosts are the same in capitals.
+    // Host names are case-insensitive.
     let (host, folder) = bare.split_at(bare.find('/').unwrap_or(bare.len()));
     let lowered = format!("{}{folder}", host.to_ascii_lowercase());
     let bare = lowered.as_str();
@@ -276,7 +283,7 @@ fn normal(text: &str) -> Result<String> {
     let fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-:/".contains(c);
     if !known || !bare.chars().all(fine) || bare.contains("//") || bare.len() > 180 {
         bail!(
-            "{text:?} is no registry: give its host, and perhaps a folder there: docker.io, ghcr.io/acme, registry.example:5000"
+            "{text:?} is not a registry: pass a host and an optional path, such as docker.io, ghcr.io/acme or registry.example:5000"
         );
     }
     Ok(bare.to_owned())
@@ -287,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registry_has_one_spelling() {
+    fn registry_prefixes_are_normalized() {
         for (text, want) in [
             ("ghcr.io/acme", "ghcr.io/acme"),
             ("https://ghcr.io/", "ghcr.io"),
@@ -296,10 +303,10 @@ mod tests {
             ("localhost", "localhost"),
             ("GHCR.io/acme", "ghcr.io/acme"),
         ] {
-            assert_eq!(normal(text).unwrap(), want);
+            assert_eq!(normalize(text).unwrap(), want);
         }
         for bad in ["", "acme", "nginx/a", "ghcr.io/Acme", "a.b//c", "a.b/c+d"] {
-            assert!(normal(bad).is_err(), "{bad}");
+            assert!(normalize(bad).is_err(), "{bad}");
         }
     }
 }

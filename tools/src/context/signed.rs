@@ -1,4 +1,4 @@
-//! Records as operators read and write them: a body of any length is one, however many records of the map it takes.
+//! Reading and writing signed records. Long bodies are split into chunks and joined here.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ use records::chunks;
 use super::Context;
 use crate::cmd::escape;
 
-/// How often a list is read that changes meanwhile.
+/// Attempts to read a list that keeps changing.
 const READS_MAX: usize = 10;
-/// A second node that has not taken a value by then is passed over.
+/// How long to wait for a second node to accept a value.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nodes that are asked to take it.
+/// The number of nodes tried for that second copy.
 const COPIES_TRIED_MAX: usize = 3;
 
 impl Context {
-    /// The newest version of a record, if its signature is right: what it says orders what replaces it.
+    /// Returns the newest version of a record, verified. A replacement is ordered after it.
     ///
     /// # Errors
-    /// The node does not answer, or what it answers was signed by nobody who may.
+    /// The node does not answer, or the record has no authorized signature.
     pub async fn record(&self, key: &str) -> Result<Option<Record>> {
         let found = self.records(key).await?;
         Ok(found.into_iter().find(|record| *record.key == *key))
     }
 
-    /// All signed records whose keys start so, deletions too. One that nobody rightly signed is an error: the node that answers lies, or has
-    /// not heard of an operator.
+    /// Returns all records with this key prefix, including tombstones. A record without an
+    /// authorized signature is an error: the node is lying or has missed an operator change.
     ///
     /// # Errors
     /// As [`Context::record`].
@@ -39,7 +39,7 @@ impl Context {
         Ok(self.joined(prefix).await?.0)
     }
 
-    /// The same for what would go wrong with those of some namespaces alone.
+    /// Like [`Context::records`], for callers that need the records of all namespaces.
     ///
     /// # Errors
     /// As [`Context::record`]; or this operator may not read them all.
@@ -47,31 +47,31 @@ impl Context {
         let (found, partial) = self.joined(prefix).await?;
         if partial {
             bail!(
-                "this concerns all namespaces, and you may not read some: do it as another operator, or see `quelea operator grant --help` for --read-all"
+                "this needs read access to all namespaces: use another operator, or see --read-all in `quelea operator grant --help`"
             );
         }
         Ok(found)
     }
 
-    /// Records with all of their bodies, and whether some were left out that this operator may not read.
+    /// Returns records with their chunks joined, and whether any were withheld from this operator.
     async fn joined(&self, prefix: &str) -> Result<(Vec<Record>, bool)> {
-        // A long list comes in pieces, between which a record and its chunks may be replaced.
+        // A long list is paged, and a record and its chunks may be replaced between pages.
         for _ in 0..READS_MAX {
             let (found, partial) = self.verified(prefix).await?;
             if let Some(joined) = chunks::join(found) {
                 return Ok((joined, partial));
             }
         }
-        bail!("{} answers with parts of records: ask another node by --node", self.endpoint)
+        bail!("{} returned incomplete records: try another node with --node", self.endpoint)
     }
 
-    /// Records as they were signed.
+    /// Returns the verified records, with chunks not yet joined.
     async fn verified(&self, prefix: &str) -> Result<(Vec<Record>, bool)> {
         let trust = self.trust().await?;
         let (found, partial) = self.fetch(prefix).await?;
         if let Some(bad) = found.iter().find(|record| !trust.admits(record)) {
             bail!(
-                "{} answers with a record {} that no operator of this flock may have signed ({}): ask another node by --node",
+                "{} returned the record {}, which is not signed by an authorized operator ({}): try another node with --node",
                 self.endpoint,
                 bad.key,
                 bad.writer
@@ -96,33 +96,34 @@ impl Context {
         }
     }
 
-    /// The records of an answer. Nothing in them is verified.
+    /// Decodes the records of a response without verifying them.
     ///
     /// # Errors
-    /// They are none.
+    /// A record is malformed.
     pub fn decode(&self, answer: &Records) -> Result<Vec<Record>> {
         let decode = |text: &String| identity::hex::decode(text).and_then(|b| Record::decode(&b));
         let records: Option<Vec<Record>> = answer.records.iter().map(decode).collect();
-        records.with_context(|| format!("{} answers what is no record", self.endpoint))
+        records.with_context(|| format!("{} returned a malformed record", self.endpoint))
     }
 
-    /// Hands a signed record in.
+    /// Submits a signed record.
     ///
     /// # Errors
-    /// The node refuses it: why, and what to do.
+    /// The node refuses it.
     pub async fn submit(&self, record: &Record) -> Result<SubmitResponse> {
-        Ok(self.hand_in(record).await?.0)
+        Ok(self.submit_and_return(record).await?.0)
     }
 
-    /// The same; also the record as the flock has it, whose hash is another one where it has chunks.
+    /// Like [`Context::submit`], but also returns the stored record, whose hash differs if it was
+    /// split into chunks.
     ///
     /// # Errors
     /// As [`Context::submit`].
-    pub async fn hand_in(&self, record: &Record) -> Result<(SubmitResponse, Record)> {
+    pub async fn submit_and_return(&self, record: &Record) -> Result<(SubmitResponse, Record)> {
         let bytes = record.body.as_deref().map_or(0, <[u8]>::len);
         ensure!(
             bytes <= chunks::BODY_MAX_BYTES,
-            "{} has {bytes} bytes with all that belongs to it, {} are allowed",
+            "{} is {bytes} bytes including its metadata; the limit is {}",
             record.key.split_once('/').map_or(&*record.key, |(_, name)| name),
             chunks::BODY_MAX_BYTES
         );
@@ -139,7 +140,8 @@ impl Context {
         Ok((accepted, Record { body: record.body.clone(), ..own }))
     }
 
-    /// Hands a value in at a second node as well: nobody may have it but the flock, and the first node may be lost before others have heard it.
+    /// Submits a value to a second node too. The flock may hold the only copy, and the first node
+    /// could be lost before it has gossiped it.
     async fn copy(&self, records: &[Record]) {
         let Ok(nodes) = self.endpoint.get::<Nodes>("/v1/nodes").await else { return };
         let live =
@@ -154,16 +156,18 @@ impl Context {
         }
         if !others.is_empty() {
             let by = &nodes.answered_by;
-            eprintln!("no other node has confirmed it yet: keep it until {by} has told them");
+            eprintln!(
+                "no other node has confirmed the value yet: keep your copy until {by} has replicated it"
+            );
         }
     }
 }
 
-/// Hands signed records in at a node, one after the other; its answer to the last one.
+/// Submits records in order and returns the response to the last one.
 async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse> {
     let (mut node, mut accepted) = (endpoint.kept(), None);
     for record in records {
         accepted = Some(node.json(Method::POST, "/v1/records", record.encode().into()).await?);
     }
-    accepted.context("there is nothing to hand in")
+    accepted.context("there is nothing to submit")
 }

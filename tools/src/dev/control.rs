@@ -1,4 +1,4 @@
-//! The supervisor's control socket: one JSON request a connection, one JSON answer.
+//! The supervisor's control socket: one JSON request and one JSON response per connection.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -15,28 +15,28 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 /// How long the supervisor may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the supervisor is asked.
+/// A request to the supervisor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Cut a node's power.
+    /// Simulate a power failure of a node.
     Kill(String),
-    /// Give it back.
+    /// Start a killed node.
     Start(String),
 }
 
-/// What it answers: words for people, or why not.
+/// The supervisor's response: a message for the user, or an error.
 pub(super) type Answer = Result<String, String>;
 
-/// Where the socket is.
+/// Returns the path of the socket.
 pub(super) fn path() -> PathBuf {
     run_dir().join("control.sock")
 }
 
-/// Asks the supervisor and prints its answer.
-pub(super) fn ask(request: &Request) -> Result<()> {
+/// Sends a request and prints the response.
+pub(super) fn send(request: &Request) -> Result<()> {
     let path = path();
     let mut stream = UnixStream::connect(&path).with_context(|| {
-        format!("no dev flock runs here ({}); start one with `sudo quelea dev`", path.display())
+        format!("no dev flock is running ({}); start one with `sudo quelea dev`", path.display())
     })?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(&serde_json::to_vec(request)?)?;
@@ -46,16 +46,18 @@ pub(super) fn ask(request: &Request) -> Result<()> {
         .take(MESSAGE_BYTES_MAX)
         .read_to_end(&mut bytes)
         .context("the supervisor does not answer")?;
-    match serde_json::from_slice::<Answer>(&bytes).context("the supervisor's answer is odd")? {
-        Ok(words) => {
-            eprintln!("{words}");
+    match serde_json::from_slice::<Answer>(&bytes)
+        .context("the supervisor's response is invalid")?
+    {
+        Ok(message) => {
+            eprintln!("{message}");
             Ok(())
         }
-        Err(words) => bail!("{words}"),
+        Err(message) => bail!("{message}"),
     }
 }
 
-/// Reads a request and writes what `decide` answers.
+/// Reads a request and responds with the result of `decide`.
 pub(super) fn serve(mut stream: UnixStream, decide: impl FnOnce(Request) -> Answer) -> Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;

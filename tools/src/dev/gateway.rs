@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::registry::DevNode;
 
 const POLL: Duration = Duration::from_millis(250);
-/// A node without power answers nothing.
+/// A killed node does not even refuse connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Starts a thread in the caller's network, the flock's. `machine` is the machine's namespace.
@@ -61,7 +61,7 @@ async fn forward(mut client: TcpStream, port: u16, nodes: Arc<[DevNode]>) {
     for node in nodes.iter().filter(|node| has_ingress(node)) {
         let connect = TcpStream::connect((node.address.as_str(), port));
         if let Ok(Ok(mut ingress)) = timeout(CONNECT_TIMEOUT, connect).await {
-            // Either end may break off.
+            // Either side may disconnect at any time.
             let _ = (client.set_nodelay(true), ingress.set_nodelay(true));
             let _ = tokio::io::copy_bidirectional(&mut client, &mut ingress).await;
             return;

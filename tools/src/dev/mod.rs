@@ -2,16 +2,18 @@
 //!
 //! ```text
 //!  supervisor (its own network namespace: a bridge)
-//!    ├─ node thread n1 ── PID + mount + network + IPC + UTS namespace ── quelead init ── agent ── shims
+//!    ├─ node thread n1 ── PID, mount, net, IPC, UTS namespaces ── quelead init ── agent ── shims
 //!    ├─ node thread n2 ── ...                         eth0 ─ veth ─ bridge
 //!    └─ control socket: kill, start, stop
 //! ```
 //!
-//! The nodes have no way out of this machine but one: registries, through a proxy of the supervisor in the machine's own network.
+//! The nodes can reach only registries outside the flock, through the supervisor's proxy in the
+//! machine's own network.
 //!
-//! A node is a PID namespace: killing its PID 1 is a power cut. Everything a node makes (mounts, links, processes, addresses)
-//! lives in its namespaces and dies with them; only directories and cgroups remain, which the supervisor removes, or the next
-//! one if this one was killed. If the supervisor dies, the kernel kills the nodes (`PR_SET_PDEATHSIG`).
+//! A node is a PID namespace, so killing its PID 1 simulates a power failure. Everything that a
+//! node creates (mounts, links, processes, addresses) disappears with its namespaces. Only
+//! directories and cgroups remain; the supervisor removes them, or its successor if it was killed.
+//! If the supervisor dies, the kernel kills the nodes (`PR_SET_PDEATHSIG`).
 
 mod control;
 mod gateway;
@@ -30,12 +32,12 @@ use crate::cli::{Dev, DevAction};
 /// Runs `quelea dev`.
 ///
 /// # Errors
-/// What the machine lacks, or what failed, and what to do.
+/// The machine lacks a prerequisite, or a step failed.
 pub fn run(args: &Dev) -> Result<ExitCode> {
     match &args.action {
         Some(DevAction::Stop) => supervisor::stop()?,
-        Some(DevAction::Kill { node }) => control::ask(&control::Request::Kill(node.clone()))?,
-        Some(DevAction::Start { node }) => control::ask(&control::Request::Start(node.clone()))?,
+        Some(DevAction::Kill { node }) => control::send(&control::Request::Kill(node.clone()))?,
+        Some(DevAction::Start { node }) => control::send(&control::Request::Start(node.clone()))?,
         None => {
             preflight::check()?;
             if args.with_parent {
@@ -44,7 +46,7 @@ pub fn run(args: &Dev) -> Result<ExitCode> {
             let plan = supervisor::Plan {
                 nodes: args.nodes,
                 racks: args.racks.unwrap_or(args.nodes.min(3)).min(args.nodes),
-                // The supervisor works elsewhere.
+                // The supervisor has another working directory.
                 grants: args.grants.as_deref().map(std::path::absolute).transpose()?,
                 bundle: args.bundle.as_deref().map(std::path::absolute).transpose()?,
                 subnet: args.subnet,

@@ -17,36 +17,36 @@ use nix::unistd::Pid;
 use super::registry::DevNode;
 
 /// A running node.
-pub(super) struct Running {
+pub(super) struct NodeProcess {
     pid: Pid,
     thread: JoinHandle<()>,
 }
 
-impl Running {
-    /// Cuts its power: everything in its PID namespace is killed.
+impl NodeProcess {
+    /// Simulates a power failure by killing everything in the node's PID namespace.
     pub(super) fn kill(self) {
-        // Gone already is as good.
+        // It may have exited already.
         let _ = kill(self.pid, Signal::SIGKILL);
         let _ = self.thread.join();
     }
 
-    /// Whether its PID 1 has ended by itself.
+    /// Whether the node's PID 1 has exited by itself.
     pub(super) fn has_ended(&self) -> bool {
         self.thread.is_finished()
     }
 }
 
-/// Gives a node its power: namespaces, a cable to the bridge, `quelead init`.
-pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<Running> {
+/// Starts a node: its namespaces, a veth pair to the bridge and `quelead init`.
+pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<NodeProcess> {
     let run = node.dir().join("run");
-    // What was in memory is gone after a power cut.
+    // A power failure clears the run directory.
     match std::fs::remove_dir_all(&run) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(error).with_context(|| format!("cannot clear {}", run.display()));
         }
         _ => {}
     }
-    // The kernel takes a dead machine's network down when it has time: its cable may still be there.
+    // The kernel destroys network namespaces asynchronously, so the old veth may still exist.
     let _ = ip(&format!("link del {}\n", node.name));
     std::fs::create_dir_all(&run)?;
     std::fs::create_dir_all(node.state())?;
@@ -64,7 +64,7 @@ pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<Run
                 let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or(0));
                 let _ = std::fs::write(node.pid_path(), pid.to_string());
                 let _ = sender.send(Ok(pid));
-                // The kernel kills the child when this thread ends, so it stays until then.
+                // The kernel kills the child when this thread exits, so the thread must outlive it.
                 let _ = child.wait();
                 let _ = std::fs::remove_file(node.pid_path());
             }
@@ -74,10 +74,10 @@ pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<Run
         }
     })?;
     let pid = receiver.recv().context("the node's thread ended")??;
-    Ok(Running { pid, thread })
+    Ok(NodeProcess { pid, thread })
 }
 
-/// On the node's own thread: namespaces are a thread's.
+/// Runs on the node's own thread, because namespaces are per thread.
 fn spawn(
     node: &DevNode,
     quelead: &Path,
@@ -85,7 +85,7 @@ fn spawn(
     log: std::fs::File,
 ) -> Result<std::process::Child> {
     unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace")?;
-    cable(node)?;
+    add_veth(node)?;
     // From here on the first child is PID 1 of a new PID namespace.
     let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWPID
@@ -106,17 +106,18 @@ fn spawn(
     command.spawn().with_context(|| format!("cannot start {}", quelead.display()))
 }
 
-/// A child that is killed when the thread that started it ends, however that happens.
+/// Makes the kernel kill the child when the thread that started it exits.
 #[allow(unsafe_code)]
 pub(super) fn die_with_parent(command: &mut Command) {
-    // SAFETY: the closure runs between fork and exec and makes one prctl(2), which is async-signal-safe; it allocates nothing.
+    // SAFETY: the closure runs between fork and exec and makes one prctl(2), which is
+    // async-signal-safe; it allocates nothing.
     unsafe {
         command.pre_exec(|| set_pdeathsig(Signal::SIGKILL).map_err(Into::into));
     }
 }
 
-/// `eth0` here, its other end on the bridge in the supervisor's namespace.
-fn cable(node: &DevNode) -> Result<()> {
+/// Creates `eth0` here, with its peer in the supervisor's namespace.
+fn add_veth(node: &DevNode) -> Result<()> {
     let supervisor = std::process::id();
     let (name, address) = (&node.name, &node.address);
     ip(&format!(
@@ -125,7 +126,7 @@ fn cable(node: &DevNode) -> Result<()> {
          addr add {address}/16 dev eth0\n\
          link set eth0 up\n"
     ))
-    .with_context(|| format!("cannot cable {name} to the bridge"))
+    .with_context(|| format!("cannot connect {name} to the bridge"))
 }
 
 /// Runs `ip -batch` in the calling thread's network namespace.

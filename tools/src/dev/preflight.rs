@@ -1,11 +1,11 @@
-//! Whether this machine can run a dev flock: each thing that is missing, with what to do about it.
+//! Checks the prerequisites of a dev flock, with a fix for each one that is missing.
 
 use std::path::Path;
 
 use anyhow::{Result, bail};
 use containers::cgroup::Cgroups;
 
-/// Refuses, with every reason at once; says what is missing but can be done without.
+/// Fails with all missing prerequisites at once, and warns about optional ones.
 pub(super) fn check() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         let args: Vec<String> = std::env::args().collect();
@@ -46,7 +46,7 @@ fn load_module(name: &str) -> bool {
     std::process::Command::new(modprobe).arg("-q").arg(name).status().is_ok_and(|s| s.success())
 }
 
-/// A program by its name, in `PATH` and where root's programs are.
+/// Finds a program in `PATH` or the sbin directories.
 fn find_program(name: &str) -> Option<std::path::PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut dirs: Vec<_> = std::env::split_paths(&path).collect();

@@ -1,5 +1,6 @@
-//! The way of a dev flock's nodes to registries: an HTTP proxy (CONNECT) whose listener is on the flock's bridge, and whose thread is in
-//! the machine's own network. A network namespace is a thread's, so it is started before the supervisor leaves that one.
+//! The HTTP CONNECT proxy through which a dev flock's nodes reach registries. Its listener is on
+//! the flock's bridge, but its thread is in the machine's own network. Network namespaces are per
+//! thread, so it starts before the supervisor leaves that network.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc;
@@ -8,7 +9,7 @@ use anyhow::{Context as _, Result};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Where nodes find it.
+/// The port on the bridge.
 pub(super) const PROXY_PORT: u16 = 3128;
 /// The longest request that is read, in bytes.
 const HEAD_BYTES_MAX: usize = 8192;
@@ -17,7 +18,7 @@ const HEAD_BYTES_MAX: usize = 8192;
 pub(super) struct Proxy(mpsc::Sender<TcpListener>);
 
 impl Proxy {
-    /// Starts its thread in the network of who calls.
+    /// Starts the proxy's thread in the caller's network namespace.
     pub(super) fn start() -> Result<Self> {
         let (sender, receiver) = mpsc::channel::<TcpListener>();
         let run = move || {
@@ -32,7 +33,7 @@ impl Proxy {
         Ok(Self(sender))
     }
 
-    /// Listens in the network of who calls.
+    /// Binds the listener in the caller's network namespace.
     pub(super) fn listen(self, at: SocketAddr) -> Result<SocketAddr> {
         let listener = TcpListener::bind(at).with_context(|| format!("cannot listen on {at}"))?;
         listener.set_nonblocking(true)?;
@@ -45,12 +46,12 @@ async fn serve(listener: TcpListener) -> std::io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     loop {
         let (stream, _) = listener.accept().await?;
-        // Who goes away in the middle is its own affair.
-        tokio::spawn(async move { drop(carry(stream).await) });
+        // A broken connection concerns only its client.
+        tokio::spawn(async move { drop(tunnel(stream).await) });
     }
 }
 
-async fn carry(mut client: TcpStream) -> std::io::Result<()> {
+async fn tunnel(mut client: TcpStream) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
         head.push(client.read_u8().await?);

@@ -1,19 +1,19 @@
-//! Where a dev flock's things are on this machine, and which nodes it has: `flock.json`.
+//! The paths of a dev flock on this machine, and its node list in `flock.json`.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Names the dev flock meant, where several run on one machine.
+/// Selects the dev flock if several run on one machine.
 pub const NAME_VARIABLE: &str = "QUELEA_DEV";
 
-/// The name of the dev flock meant: `$QUELEA_DEV`, or `dev`. One that could not name a directory is not taken.
+/// Returns the dev flock's name: `$QUELEA_DEV` if it is a valid name, otherwise `dev`.
 pub fn name() -> String {
     let name = std::env::var(NAME_VARIABLE).unwrap_or_default();
     if identity::name_is_valid(&name) { name } else { "dev".into() }
 }
 
-/// Sockets, keys, logs: everything that need not outlive the flock.
+/// The directory for sockets, keys and logs, which need not outlive the flock.
 pub fn run_dir() -> PathBuf {
     Path::new("/run/quelea-dev").join(name())
 }
@@ -23,7 +23,7 @@ pub fn state_dir() -> PathBuf {
     Path::new("/var/lib/quelea-dev").join(name())
 }
 
-/// Held by the flock's supervisor as long as it lives.
+/// The lock that the supervisor holds while it runs.
 pub fn lock_path() -> PathBuf {
     Path::new("/run/lock").join(format!("quelea-{}.lock", name()))
 }
@@ -39,7 +39,7 @@ pub struct DevFlock {
     pub nodes: Vec<DevNode>,
 }
 
-/// One of its nodes.
+/// A node of a dev flock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DevNode {
     /// Its name.
@@ -58,7 +58,7 @@ impl DevFlock {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Writes it for others to read, as a whole.
+    /// Writes `flock.json` atomically.
     pub fn write(&self) -> std::io::Result<()> {
         let path = run_dir().join("flock.json");
         let new = run_dir().join("flock.json.new");
@@ -68,33 +68,34 @@ impl DevFlock {
 }
 
 impl DevNode {
-    /// Its directory for what a reboot clears.
+    /// The node's directory for data that a reboot clears.
     pub fn dir(&self) -> PathBuf {
         run_dir().join("nodes").join(&self.name)
     }
 
-    /// Its disk.
+    /// The node's state directory.
     pub fn state(&self) -> PathBuf {
         state_dir().join(&self.name)
     }
 
-    /// Its API.
+    /// The node's API socket.
     pub fn socket(&self) -> PathBuf {
         self.dir().join("run").join("api.sock")
     }
 
-    /// The file that holds its PID 1's PID while its power is on.
+    /// The file with the PID of the node's init while it runs.
     pub fn pid_path(&self) -> PathBuf {
         self.dir().join("pid")
     }
 
-    /// Whether its power is on.
+    /// Whether the node is running.
     pub fn is_up(&self) -> bool {
         // Without a number the path would be /proc/stat, which always exists.
         let pid = std::fs::read_to_string(self.pid_path()).unwrap_or_default();
         let Ok(pid) = pid.trim().parse::<u32>() else { return false };
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The state follows the name, which may hold anything in parentheses (proc(5)); a zombie has no power.
+        // The state follows the name, which may contain parentheses (proc(5)). A zombie counts as
+        // down.
         let state = stat.rsplit(')').next().unwrap_or_default().trim_start().chars().next();
         state.is_some_and(|state| state != 'Z')
     }

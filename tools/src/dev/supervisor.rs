@@ -1,4 +1,5 @@
-//! The supervisor of a dev flock: makes it, waits until it is up, serves its control socket, removes it.
+//! The supervisor of a dev flock: creates it, waits until it is up, serves its control socket and
+//! removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -28,7 +29,7 @@ use setup::config::{Capacity, NodeFile};
 use setup::host;
 
 use super::control::{self, Answer, Request};
-use super::node::{self, Running};
+use super::node::{self, NodeProcess};
 use super::proxy::{PROXY_PORT, Proxy};
 use super::registry::{self, DevFlock, DevNode, run_dir, state_dir};
 
@@ -36,26 +37,25 @@ use super::registry::{self, DevFlock, DevNode, run_dir, state_dir};
 const UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The supervisor must have removed everything by then.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause between two looks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The bridge in the supervisor's network namespace.
 const BRIDGE: &str = "flock0";
 
-/// What flock to make.
+/// The options of a new dev flock.
 pub(super) struct Plan {
-    /// Nodes.
+    /// The number of nodes.
     pub(super) nodes: u8,
-    /// Racks they stand in.
+    /// The number of racks.
     pub(super) racks: u8,
     /// A file whose text is the `[grants]` of every node.
     pub(super) grants: Option<PathBuf>,
-    /// The bundle that it has a copy of; a new one where there is none.
+    /// The bundle to copy; `None` creates new keys.
     pub(super) bundle: Option<PathBuf>,
-    /// Third number of the nodes' addresses.
+    /// The third octet of the nodes' addresses.
     pub(super) subnet: u8,
     /// Each image is kept on two nodes.
     pub(super) second_copies: bool,
-    /// Where else members are looked for.
+    /// Additional seed addresses.
     pub(super) join: Vec<std::net::SocketAddr>,
 }
 
@@ -64,8 +64,8 @@ impl Plan {
         let Some(path) = &self.grants else { return Ok(GrantsFile::default()) };
         let text = fs::read_to_string(path)
             .with_context(|| format!("cannot read the grants {}", path.display()))?;
-        let granted =
-            grants(&text).with_context(|| format!("{} holds no grants", path.display()))?;
+        let granted = grants(&text)
+            .with_context(|| format!("{} is not a valid grants file", path.display()))?;
         granted.check().map_err(|why| anyhow::anyhow!("{}: {why}", path.display()))?;
         Ok(granted)
     }
@@ -82,16 +82,17 @@ impl Plan {
     }
 }
 
-/// Reads a file of grants: the same lines, with or without the heading `[grants]` that they have in node.toml.
+/// Parses a grants file, with or without the `[grants]` heading of node.toml.
 fn grants(text: &str) -> Result<GrantsFile, toml::de::Error> {
     #[derive(serde::Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Headed {
+    struct GrantsSection {
         grants: GrantsFile,
     }
-    let headed = toml::from_str::<toml::Table>(text).is_ok_and(|file| file.contains_key("grants"));
-    match headed {
-        true => toml::from_str::<Headed>(text).map(|file| file.grants),
+    let has_heading =
+        toml::from_str::<toml::Table>(text).is_ok_and(|file| file.contains_key("grants"));
+    match has_heading {
+        true => toml::from_str::<GrantsSection>(text).map(|file| file.grants),
         false => toml::from_str(text),
     }
 }
@@ -101,7 +102,7 @@ pub(super) fn detach(plan: &Plan) -> Result<()> {
     let start = Instant::now();
     let lock = lock()?;
     make_dir(&run_dir())?;
-    // A supervisor that was killed leaves its socket, which would look like a flock that is up.
+    // A killed supervisor leaves its socket behind, which would look like a running flock.
     let _ = fs::remove_file(control::path());
     drop(lock);
     let log_path = run_dir().join("supervisor.log");
@@ -129,7 +130,7 @@ pub(super) fn detach(plan: &Plan) -> Result<()> {
             break;
         }
         if let Some(status) = child.try_wait()? {
-            // The file itself may be gone: the supervisor removes what it made.
+            // Read through the open handle: the supervisor may have removed the file.
             let mut text = String::new();
             let mut log = &log;
             log.rewind()?;
@@ -139,17 +140,17 @@ pub(super) fn detach(plan: &Plan) -> Result<()> {
         if start.elapsed() > UP_TIMEOUT + Duration::from_secs(5) {
             bail!("the flock is not up after {:?}; see {}", start.elapsed(), log_path.display());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    say_up(plan, start);
+    print_ready(plan, start);
     eprintln!("stop it with: quelea dev stop");
     Ok(())
 }
 
-/// Makes a flock and keeps it until a signal; removes everything then.
+/// Creates a flock, runs it until a signal arrives and then removes it.
 pub(super) fn supervise(plan: &Plan, background: bool) -> Result<()> {
     let start = Instant::now();
-    // Before any thread, so that all inherit it: the signals are read from a descriptor.
+    // Block the signals before starting any thread, so that all inherit the mask for signalfd.
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         signals.add(signal);
@@ -158,19 +159,19 @@ pub(super) fn supervise(plan: &Plan, background: bool) -> Result<()> {
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
         .context("cannot make a signalfd")?;
     if background {
-        // Its own session: a closed terminal is no reason to stop.
+        // Start a new session, so that closing the terminal does not stop the flock.
         let _ = nix::unistd::setsid();
     }
     let _lock = lock()?;
-    // What a supervisor left that was killed.
+    // Clean up after a supervisor that was killed.
     clear(&registry::read().map(|flock| flock.nodes).unwrap_or_default())?;
-    let mut flock = Supervised::new(plan)?;
+    let mut flock = Supervisor::new(plan)?;
     let result = flock.run(plan, start, &signals, background);
     let cleared = flock.remove();
     result.and(cleared)
 }
 
-/// Stops the supervisor that runs, or clears what a killed one left.
+/// Stops the running supervisor, or cleans up after a killed one.
 pub(super) fn stop() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("removing namespaces and mounts needs root; run\n  sudo quelea dev stop");
@@ -184,7 +185,11 @@ pub(super) fn stop() -> Result<()> {
         remove_dir(&run_dir())?;
         eprintln!(
             "{}",
-            if there { "removed what a former dev flock left" } else { "no dev flock runs here" }
+            if there {
+                "removed the leftovers of an earlier dev flock"
+            } else {
+                "no dev flock is running"
+            }
         );
         return Ok(());
     }
@@ -199,14 +204,14 @@ pub(super) fn stop() -> Result<()> {
         if start.elapsed() > STOP_TIMEOUT {
             bail!("the supervisor (PID {pid}) is still busy after {STOP_TIMEOUT:?}");
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     remove_dir(&run_dir())?;
     eprintln!("stopped");
     Ok(())
 }
 
-/// Held as long as a supervisor lives, however it ends.
+/// Takes the lock that a supervisor holds until it exits, however it exits.
 fn lock() -> Result<Flock<File>> {
     let path = registry::lock_path();
     make_dir(path.parent().unwrap_or(Path::new("/")))?;
@@ -217,7 +222,9 @@ fn lock() -> Result<Flock<File>> {
         .open(&path)
         .with_context(|| format!("cannot open {}", path.display()))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| {
-        anyhow::anyhow!("a dev flock runs on this machine already; stop it with `quelea dev stop`")
+        anyhow::anyhow!(
+            "a dev flock is already running on this machine; stop it with `quelea dev stop`"
+        )
     })
 }
 
@@ -238,7 +245,7 @@ fn remove_dir(dir: &Path) -> Result<()> {
     }
 }
 
-/// Removes everything of a flock that does not run: directories and cgroups.
+/// Removes the directories and cgroups of a stopped flock.
 fn clear(nodes: &[DevNode]) -> Result<()> {
     for dir in ["nodes", "flock"] {
         remove_dir(&run_dir().join(dir))?;
@@ -257,10 +264,10 @@ fn clear(nodes: &[DevNode]) -> Result<()> {
     Ok(())
 }
 
-/// The cgroups of a flock's nodes, also of those that were adopted under other names.
+/// Returns the cgroups of a flock's nodes, including those adopted under other names.
 fn cgroup_names(root: &Path, nodes: &[DevNode]) -> BTreeSet<String> {
     let mut names: BTreeSet<String> = nodes.iter().map(|node| node.cgroup.clone()).collect();
-    // All of a flock begin alike, with its identity.
+    // All cgroups of a flock start with its id.
     if let Some(flock) = nodes.first().and_then(|node| node.cgroup.strip_suffix(&node.name)) {
         let there = fs::read_dir(root).into_iter().flatten().flatten();
         let there = there.filter_map(|entry| entry.file_name().into_string().ok());
@@ -269,24 +276,24 @@ fn cgroup_names(root: &Path, nodes: &[DevNode]) -> BTreeSet<String> {
     names
 }
 
-struct Supervised {
+struct Supervisor {
     nodes: Vec<DevNode>,
-    running: BTreeMap<String, Running>,
+    running: BTreeMap<String, NodeProcess>,
     quelead: PathBuf,
 }
 
-impl Supervised {
-    /// The bridge, the keys and the configurations; no node runs yet.
+impl Supervisor {
+    /// Creates the bridge, the keys and the configurations, without starting a node.
     fn new(plan: &Plan) -> Result<Self> {
         let quelead = std::env::current_exe()?.with_file_name("quelead");
         if !quelead.exists() {
-            bail!("{} is missing: it belongs beside `quelea`", quelead.display());
+            bail!("{} is missing: it must be next to `quelea`", quelead.display());
         }
         make_dir(&run_dir())?;
         fs::write(run_dir().join("supervisor.pid"), std::process::id().to_string())?;
         let proxy = Proxy::start()?;
         let machine = fs::File::open("/proc/thread-self/ns/net")?;
-        // From here on the machine's own network is out of reach, and nothing of ours is in it.
+        // From here on, this thread cannot reach or affect the machine's own network.
         unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace")?;
         node::ip(&format!(
             "link set lo up\nlink add {BRIDGE} type bridge\nlink set {BRIDGE} up\naddr add 10.77.{}.254/16 dev {BRIDGE}\n",
@@ -334,7 +341,7 @@ impl Supervised {
             UnixListener::bind(control::path()).context("cannot make the control socket")?;
         listener.set_nonblocking(true)?;
         if !background {
-            say_up(plan, start);
+            print_ready(plan, start);
             eprintln!("stop it with Ctrl-C");
         }
         loop {
@@ -380,19 +387,19 @@ impl Supervised {
             Request::Kill(name) => match self.running.remove(name) {
                 Some(running) => {
                     running.kill();
-                    Ok(format!("{name} has no power"))
+                    Ok(format!("{name} is powered off"))
                 }
-                None => Err(self.unknown(name, "has no power already")),
+                None => Err(self.unknown(name, "is already powered off")),
             },
             Request::Start(name) if self.running.contains_key(name) => {
-                Err(format!("{name} runs already"))
+                Err(format!("{name} is already running"))
             }
             Request::Start(name) => {
                 if !self.nodes.iter().any(|node| node.name == *name) {
                     return Err(self.unknown(name, ""));
                 }
                 self.start(name).map_err(|error| format!("{error:#}"))?;
-                Ok(format!("{name} has power again"))
+                Ok(format!("{name} is powered on"))
             }
         }
     }
@@ -412,7 +419,7 @@ impl Supervised {
         node::ip(&format!("link set {name} master {BRIDGE}\nlink set {name} up\n"))
     }
 
-    /// Whether every node knows every other and has addresses for pods; false if a signal came first.
+    /// Waits until every node knows all others and has a pod range. Returns false on a signal.
     fn wait_up(&mut self, signals: &SignalFd) -> Result<bool> {
         let start = Instant::now();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -433,17 +440,17 @@ impl Supervised {
                 return Ok(false);
             }
             if let Some((name, _)) = self.running.iter().find(|(_, r)| r.has_ended()) {
-                bail!("{name} ended at once:\n{}", log_tail(name));
+                bail!("{name} exited during startup:\n{}", log_tail(name));
             }
             if start.elapsed() > UP_TIMEOUT {
                 let name = waiting.first().map(|node| node.name.clone()).unwrap_or_default();
                 bail!("not up after {UP_TIMEOUT:?}: {}\n{}", reasons.join("; "), log_tail(&name));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Cuts every node's power and removes everything.
+    /// Kills all nodes and removes everything.
     fn remove(self) -> Result<()> {
         for running in self.running.into_values() {
             running.kill();
@@ -453,9 +460,9 @@ impl Supervised {
     }
 }
 
-/// The flock's own copy: what it issues and what is removed with it does not touch the one given.
+/// Copies the bundle, so that issuing credentials and cleaning up do not touch the original.
 fn copy_bundle(from: &Path, to: &Path) -> Result<Bundle> {
-    Bundle::open(from).with_context(|| format!("{} holds no flock", from.display()))?;
+    Bundle::open(from).with_context(|| format!("{} is not a flock bundle", from.display()))?;
     make_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -475,7 +482,7 @@ fn log_tail(name: &str) -> String {
 async fn is_up(node: &DevNode, expected: usize) -> Result<(), String> {
     let endpoint = Endpoint::Unix(node.socket());
     let status: Status =
-        endpoint.get("/v1/status").await.map_err(|_| "its API is not there yet".to_owned())?;
+        endpoint.get("/v1/status").await.map_err(|_| "its API is not up yet".to_owned())?;
     if usize::try_from(status.alive).unwrap_or(0) < expected {
         return Err(format!("sees {} of {expected} nodes", status.alive));
     }
@@ -510,7 +517,7 @@ fn config(dev: &DevNode, all: &[DevNode], granted: &GrantsFile) -> Result<NodeFi
         ]
         .into(),
         capacity: Capacity {
-            // The nodes share the machine: memory is divided, CPU is what the scheduler makes of it.
+            // The nodes share the machine: memory is divided among them, and CPU keeps its default.
             cpu: None,
             memory_mib: Some((host::memory_bytes() >> 20) / count),
             ..Capacity::default()
@@ -520,16 +527,14 @@ fn config(dev: &DevNode, all: &[DevNode], granted: &GrantsFile) -> Result<NodeFi
     })
 }
 
-fn say_up(plan: &Plan, start: Instant) {
+fn print_ready(plan: &Plan, start: Instant) {
     eprintln!(
         "{} nodes in {} racks are up after {:.2} s",
         plan.nodes,
         plan.racks,
         start.elapsed().as_secs_f64()
     );
-    eprintln!(
-        "look around: quelea nodes; run an app: quelea run nginx --port 80, or quelea run FILE"
-    );
+    eprintln!("next: `quelea nodes` lists the nodes, `quelea run nginx --port 80` deploys an app");
 }
 
 #[cfg(test)]
@@ -539,9 +544,9 @@ mod tests {
     #[test]
     fn a_file_of_grants_may_have_their_heading() {
         let lines = "host_paths = [\"/srv\"]\n[devices]\nkvm = [\"/dev/kvm\"]\n";
-        let headed = "[grants]\nhost_paths = [\"/srv\"]\ndevices = { kvm = [\"/dev/kvm\"] }\n";
-        assert_eq!(grants(lines).unwrap(), grants(headed).unwrap());
-        assert_eq!(grants(headed).unwrap().host_paths, [PathBuf::from("/srv")]);
+        let has_heading = "[grants]\nhost_paths = [\"/srv\"]\ndevices = { kvm = [\"/dev/kvm\"] }\n";
+        assert_eq!(grants(lines).unwrap(), grants(has_heading).unwrap());
+        assert_eq!(grants(has_heading).unwrap().host_paths, [PathBuf::from("/srv")]);
         assert!(grants("[grants]\npaths = []").unwrap_err().to_string().contains("paths"));
         assert!(grants("name = \"n1\"\n[grants]").unwrap_err().to_string().contains("name"));
     }

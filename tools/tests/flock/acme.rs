@@ -71,7 +71,7 @@ fn one_order_serves_all_nodes_through_reboots_and_an_eviction_replaces_it() {
 }
 
 #[test]
-fn tls_alpn_steps_in_where_port_80_is_shut() {
+fn tls_alpn_is_used_when_port_80_is_closed() {
     let flock = Flock::up("alpn", 2);
     let pebble = pebble(&flock, &[("httpPort", 81.into())]);
     pebble.point(SHOP, "10.77.0.2").unwrap();
@@ -80,7 +80,7 @@ fn tls_alpn_steps_in_where_port_80_is_shut() {
 }
 
 #[test]
-fn a_wildcard_takes_a_dns_hook_and_this_ca_an_external_account() {
+fn wildcard_is_issued_with_a_dns_hook_and_an_external_account() {
     const KEY: &str = "c2hhcmVkLXdpdGgtdGhlLWNhLWZvci10aGlzLXRlc3Qtb25seQ";
     let flock = Flock::up("wildcard", 1);
     let accounts = ("externalAccountMACKeys", json!({ "kid-1": KEY }));

@@ -1,12 +1,12 @@
-//! Nobody keeps a node from its work, or others from the node, by asking much or by saying nothing.
+//! Request floods and idle connections delay neither a node's work nor other clients.
 
 use crate::support::Flock;
 
 #[path = "../../examples/api_load/load.rs"]
 mod load;
 
-/// The bench holds a release build to 20 ms; a turn of this build takes several times that, and on a virtual machine what its host
-/// took away counts as well. A loop that takes calls until there are none works for seconds.
+/// The benchmark holds a release build to 20 ms. A debug build takes several times that, plus any
+/// steal time on a virtual machine. A loop that drains the whole request queue would take seconds.
 const TURN_MS: f64 = 500.0;
 
 #[test]

@@ -1,4 +1,4 @@
-//! What becomes of an app after `quelea run`: its spec and its history, a rollback, a deletion and what comes after it.
+//! An app after `quelea run`: its spec, history, rollback, deletion and re-creation.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -21,9 +21,9 @@ fn changes(flock: &Flock, app: &str) -> Vec<(u64, String)> {
     history.as_array().unwrap().iter().map(line).collect()
 }
 
-/// Both hand in their spec at the same moment, each at another node.
+/// Two operators submit a spec at the same moment, to different nodes.
 #[test]
-fn of_two_operators_at_once_one_is_told_that_the_other_won() {
+fn loser_of_concurrent_submissions_is_notified() {
     let flock = Flock::up("race", 3);
     run_text(&flock, &hello_spec(1, ""));
     for round in 0..8 {
@@ -37,14 +37,14 @@ fn of_two_operators_at_once_one_is_told_that_the_other_won() {
         let told = said.map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
         assert_eq!(won.iter().filter(|won| **won).count(), 1, "round {round}: {told:?}");
         let (winner, loser) = if won[0] { ("n1", &told[1]) } else { ("n2", &told[0]) };
-        assert!(loser.contains("that one counts"), "{loser}");
+        assert!(loser.contains("theirs won"), "{loser}");
         assert!(loser.contains(&format!("+ # {round} by {winner}")), "{loser}");
         assert!(flock.ok(&["spec", "hello"]).contains(&format!("by {winner}")));
     }
 }
 
 #[test]
-fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
+fn app_is_rolled_back_stopped_started_deleted_and_recreated() {
     let flock = Flock::up("apps", 3);
     let first = format!("# As submitted: \u{fc}, and  two blanks.\n{}", hello_spec(1, ""));
     run_text(&flock, &first);
@@ -64,23 +64,23 @@ fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
     let plan = |text: &str| flock.say(&["plan", &flock.file("plan.toml", text)]);
     eventually("the second replica is gone", || flock.pods("n1", "hello").len() == 1);
     let same = plan(&first);
-    assert!(same.out.contains("those of now\n1 pods stay, 0 start, 0 end"), "{same:?}");
+    assert!(same.out.contains("are unchanged\n1 pods stay, 0 start, 0 end"), "{same:?}");
     let more = plan(&hello_spec(3, ""));
     assert!(more.out.contains("+ replicas = 3\n1 pods stay, 2 start"), "{more:?}");
     let large = hello_spec(3, "").replace("16Mi", "7Gi");
     let large = plan(&format!("{large}[place]\nunique = \"host\"\nrequire = [\"rack == r1\"]\n"));
     assert!(large.out.contains("1 start (1 on n1), 1 end") && large.code == 1, "{large:?}");
-    assert!(large.err.contains("2 replicas would have no place: slot 1 pending"), "{large:?}");
+    assert!(large.err.contains("2 replicas cannot be placed: slot 1 pending"), "{large:?}");
     assert_eq!(flock.pods("n1", "hello").len(), 1, "nothing was changed");
 
     let said = flock.say(&["rollback", "hello"]);
-    assert!(said.code == 0 && said.err.contains("goes back to generation 2"), "{said:?}");
+    assert!(said.code == 0 && said.err.contains("back to generation 2"), "{said:?}");
     assert_eq!(flock.ok(&["spec", "hello"]), hello_spec(2, ""));
     let said = flock.say(&["rollback", "hello"]);
-    assert!(said.err.contains("goes back to generation 1"), "not to what it has left: {said:?}");
+    assert!(said.err.contains("back to generation 1"), "not to what it has left: {said:?}");
     assert_eq!(flock.ok(&["spec", "hello"]), first);
     let same = flock.say(&["rollback", "hello", "--generation", "3"]);
-    assert!(same.code == 1 && same.err.contains("is what generation 3 was"), "{same:?}");
+    assert!(same.code == 1 && same.err.contains("is already the same as generation 3"), "{same:?}");
 
     flock.ok(&["stop", "hello"]);
     assert_eq!(flock.pods("n1", "hello").len(), 0);
@@ -99,7 +99,7 @@ fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
     ];
     eventually("the history is written", || changes(&flock, "hello") == expected);
 
-    // One node of three is away while the app is deleted and made anew.
+    // One of three nodes is down while the app is deleted and recreated.
     flock.ok(&["dev", "kill", "n2"]);
     flock.ok(&["--node", "n1", "rm", "hello"]);
     let ps = flock.json(&["--node", "n1", "ps"]);
@@ -112,7 +112,7 @@ fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
     run_text(&flock, &hello_spec(1, "# anew"));
     flock.ok(&["dev", "start", "n2"]);
     eventually("n2 knows the new one, and all of it runs", || {
-        // Its API comes a moment after its power.
+        // A node's API comes up shortly after the node starts.
         let said = flock.say(&["--node", "n2", "ps", "-o", "json"]);
         let ps: Value = serde_json::from_str(&said.out).unwrap_or_default();
         let app = &ps["apps"][0];
@@ -139,23 +139,23 @@ fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
     flock.ok(&["scale", "hello", "1"]);
     assert!(only().is_some());
     assert_eq!(flock.ok(&["spec", "hello"]), hello_spec(1, "# anew"));
-    // An image whose program has an end.
+    // An image whose program exits.
     let url = format!("http://{}:8080/", flock.pods("n1", "hello")[0]["ip"].as_str().unwrap());
     let once = flock.say(&["run", "hello", "--name", "once", "--", "get", &url]);
     assert!(once.code == 0 && once.out.starts_with("hello from hello.0"), "{once:?}");
     flock.ok(&["rm", "once"]);
 
-    // A namespace goes as a whole, and only when that is meant.
+    // A whole namespace is deleted, but only after confirmation.
     run_text(&flock, &hello_spec(1, "").replace("\"hello\"\nreplicas", "\"shop/hello\"\nreplicas"));
     let asked = flock.say(&["rm", "--namespace", "shop"]);
-    assert!(asked.err.contains("1 apps and 0 sealed values of shop"), "{}", asked.err);
+    assert!(asked.err.contains("1 apps and 0 secrets of shop"), "{}", asked.err);
     assert!(asked.err.contains("--yes"), "{}", asked.err);
     let removed = flock.json(&["rm", "--namespace", "shop", "--yes"]);
     assert_eq!(removed["apps"], serde_json::json!(["shop/hello"]));
     let ps = flock.json(&["ps"]);
     assert_eq!(ps["apps"].as_array().unwrap().len(), 1, "the other namespace is as it was: {ps}");
 
-    // Who did all that is written down where it was taken.
+    // The audit log of the receiving node records all of that.
     flock.ok(&["--node", "n2", "cordon", "n2"]);
     let done = |verb: &str, what: &str, before: u64, after: u64| {
         let log = flock.json(&["audit"]);
@@ -177,7 +177,7 @@ fn an_app_is_rolled_back_stopped_started_and_deleted_and_made_anew() {
     assert!(log.contains("dev") && log.contains("unix socket (root)"), "{log}");
 }
 
-/// Who watches sees what becomes of apps, also when the node that he watches starts again.
+/// A watch reports every change, also across a restart of the watched node.
 #[test]
 fn a_watch_sees_each_change_and_outlives_an_agent_restart() {
     let flock = Flock::up("watch", 3);

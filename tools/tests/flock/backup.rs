@@ -1,4 +1,4 @@
-//! A flock that is lost, restored on blank machines; then the old ones are switched on.
+//! A lost flock is restored on blank machines, and then the old machines are switched on.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -34,7 +34,7 @@ fn ip(args: &str) {
     assert!(output.status.success(), "ip {args}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// One cable between the bridges of two flocks: their nodes are on one network.
+/// Connects the bridges of two flocks, so that their nodes share one network.
 fn join_networks(one: &Flock, other: &Flock) {
     let plug = "link set cable master flock0 up";
     beside_bridge(one, || {
@@ -57,8 +57,8 @@ fn whole(flock: &Flock, subnet: u8) -> bool {
     ["n1", "n2", "n3"].iter().all(|node| members(flock, node) == expected)
 }
 
-/// What a node with these credentials is told by the API at an address, asked from the flock's n1.
-fn told(flock: &Flock, credentials: &Path, address: &str) -> u16 {
+/// Returns the HTTP status that these node credentials get at an address, requested from n1.
+fn status_for(flock: &Flock, credentials: &Path, address: &str) -> u16 {
     let addr: SocketAddr = address.parse().unwrap();
     beside_n1(flock, |runtime| {
         let reached = TcpStream::connect_timeout(&addr, Duration::from_secs(5));
@@ -73,13 +73,13 @@ fn told(flock: &Flock, credentials: &Path, address: &str) -> u16 {
 }
 
 #[test]
-fn a_restored_flock_and_the_old_machines_do_not_hear_each_other() {
+fn restored_flock_is_isolated_from_the_old_machines() {
     let old = Flock::named("lost");
-    // Both flocks look for members at the other's addresses, too.
+    // Each flock has the other's addresses as seeds too.
     let start = ["dev", "--nodes", "3", "--detach"];
     old.ok(&[&start[..], &["--join", "10.77.1.1:7400"]].concat());
     old.import_hello();
-    // Sealed for machines that will be no more.
+    // Sealed for machines that the restored flock will not have.
     old.ok(&["secret", "set", "db", "--from-command", "echo hunter2"]);
     let spec = hello_spec(3, "secrets = [{ name = \"db\" }]\n");
     old.ok(&["run", &old.file("hello.toml", &spec)]);
@@ -110,7 +110,7 @@ fn a_restored_flock_and_the_old_machines_do_not_hear_each_other() {
         old.ok(&["dev", "start", node]);
     }
     eventually("the old machines are a flock again", || whole(&old, 0));
-    // Several rounds of probes and of looking for members.
+    // Wait for several rounds of probes and seed lookups.
     std::thread::sleep(Duration::from_secs(5));
     assert!(
         whole(&old, 0) && whole(&new, 1),
@@ -118,11 +118,11 @@ fn a_restored_flock_and_the_old_machines_do_not_hear_each_other() {
         members(&old, "n1"),
         members(&new, "n1")
     );
-    // Nor does the old n1's certificate open anything at the new nodes, or the new one's at the old.
+    // Neither flock accepts the certificate of the other's n1.
     let credentials = |flock: &Flock| flock.run_dir().join("nodes/n1/credentials");
-    assert_eq!(told(&old, &credentials(&old), "10.77.1.1:7402"), 403);
-    assert_eq!(told(&new, &credentials(&new), "10.77.0.1:7402"), 403);
-    assert_eq!(told(&new, &credentials(&new), "10.77.1.1:7402"), 200);
+    assert_eq!(status_for(&old, &credentials(&old), "10.77.1.1:7402"), 403);
+    assert_eq!(status_for(&new, &credentials(&new), "10.77.0.1:7402"), 403);
+    assert_eq!(status_for(&new, &credentials(&new), "10.77.1.1:7402"), 200);
     new.ok(&["rm", "hello"]);
     let apps = |flock: &Flock| flock.json(&["ps"])["apps"].as_array().unwrap().len();
     assert_eq!((apps(&new), apps(&old)), (0, 1));

@@ -1,4 +1,4 @@
-//! Bad input gets a clear error, a code that is not zero, and loses nothing.
+//! Bad input gets a clear error and a non-zero exit code, and loses nothing.
 
 use crate::support::{Flock, Said, hello_spec};
 
@@ -38,7 +38,10 @@ fn specs_images_and_names_that_are_wrong() {
     refused(&flock.say(&["dev"]), &["already", "quelea dev stop"]);
 
     let directory = flock.dir.join("root").display().to_string();
-    refused(&flock.say(&["image", "import", &directory]), &["no OCI layout", "quelea image pack"]);
+    refused(
+        &flock.say(&["image", "import", &directory]),
+        &["not an OCI layout", "quelea image pack"],
+    );
     let file = flock.file("noise", "this is no image");
     refused(
         &flock.say(&["image", "import", &file]),
@@ -51,7 +54,7 @@ fn specs_images_and_names_that_are_wrong() {
 }
 
 #[test]
-fn what_cannot_be_placed_is_explained() {
+fn unplaceable_app_is_explained() {
     let flock = Flock::up("why", 2);
     let more = "[place]\nrequire = [\"disk == ssd\"]\n";
     let spec = flock.file("hello.toml", &hello_spec(1, more));
@@ -97,7 +100,7 @@ fn a_port_in_use_and_a_missing_privilege_say_what_to_do() {
         );
     let other = flock.file("node.toml", &other);
     let quelead = std::path::Path::new(crate::support::QUELEA).with_file_name("quelead");
-    // In the node's network namespace, where its agent has the ports.
+    // In the node's network namespace, where its agent holds the ports.
     let output = std::process::Command::new("nsenter")
         .args(["-t", pid.trim(), "-n"])
         .arg(&quelead)

@@ -50,15 +50,15 @@ fn containers_start_in_order_and_share_what_they_should() {
         ]
         .concat(),
     );
-    // The volume is written before a main container and what stands in a table comes last in TOML.
+    // The volume is written before a main container starts. In TOML, tables must come last.
     run(&flock, "multi", &text);
     assert_eq!(sh(&flock, "multi", "side", "cat /data/order"), "init\nside\nmain\n");
     assert_eq!(flock.ok(&["logs", "multi.0", "-c", "main"]).lines().next(), Some("77"));
-    // All containers, in the order of their lines, each with its name.
+    // The logs of all containers, merged by time and prefixed with their names.
     let logs = flock.ok(&["logs", "multi"]);
     assert!(logs.starts_with("multi.0/setup from-init\n"), "{logs}");
     assert!(logs.contains("multi.0/main multi.0\n"), "{logs}");
-    // What the volume and the tmpfs may hold is all that can be written.
+    // Writes are limited to the sizes of the volume and the tmpfs.
     let fill = |container: &str, file: &str| {
         let script = format!("cat /dev/zero > {file}");
         let said = flock.say(&["exec", "multi", "-c", container, "--", "/bin/sh", "-c", &script]);
@@ -75,7 +75,7 @@ fn containers_start_in_order_and_share_what_they_should() {
 fn probes_gate_restart_and_wait() {
     let flock = Flock::up("probes", 1);
     flock.import_tools();
-    // Readiness comes and goes with a file; nothing is started again for it.
+    // Readiness follows a file, without any restart.
     let script = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
     let probe = "ready = { exec = [\"/bin/cat\", \"/up\"], every = \"100ms\", fail = 2 }";
     start(&flock, "flap", &app("flap", &shell("c", script, probe)));
@@ -98,7 +98,7 @@ fn probes_gate_restart_and_wait() {
     assert_eq!(pods[0]["restarts"], 0);
     flock.ok(&["stop", "flap"]);
 
-    // Liveness fails: the container is started again in the same pod, and says why.
+    // A failed liveness probe restarts the container in the same pod, with the reason.
     let probe = "live = { exec = [\"/bin/cat\", \"/none\"], every = \"100ms\", fail = 2, start_grace = \"300ms\" }\nbackoff = { first = \"10ms\", max = \"50ms\" }";
     start(&flock, "sick", &app("sick", &shell("c", script, probe)));
     let said = flock.reason("sick", &["given up"]);
@@ -110,13 +110,13 @@ fn probes_gate_restart_and_wait() {
     assert_eq!(flock.pods("n1", "sick")[0]["claim"], claim);
     flock.ok(&["stop", "sick"]);
 
-    // A start probe holds the others back, and gives up after every × fail.
+    // A start probe delays the other probes, and gives up after every × fail.
     let probe = "start = { tcp = \":9\", every = \"100ms\", fail = 3 }";
     start(&flock, "slow", &app("slow", &shell("c", script, probe)));
     flock.reason("slow", &["given up", "`start` probe", "refused"]);
     flock.ok(&["stop", "slow"]);
 
-    // A pod whose work is done is not born again under its identity.
+    // A pod that has ended for good is not restarted under its identity.
     let text = app("done", &shell("c", "exit 3", "restart = \"never\""));
     start(&flock, "done", &text);
     let said = flock.reason("done", &["failed", "exited with code 3"]);
@@ -155,7 +155,7 @@ fn a_host_tool_runs_where_it_is_granted_only() {
 }
 
 #[test]
-fn what_a_node_grants_by_name_reaches_the_container_that_asks() {
+fn named_grants_reach_the_requesting_container() {
     let flock = Flock::named("grants");
     let filter = flock.file("mine", "base default\ndeny unlink unlinkat\n");
     let grants =
@@ -186,7 +186,7 @@ fn what_a_node_grants_by_name_reaches_the_container_that_asks() {
 }
 
 #[test]
-fn the_image_says_by_which_signal_its_program_ends() {
+fn stop_signal_of_the_image_is_used() {
     let flock = Flock::up("signal", 1);
     flock.import_tools();
     let path = |name: &str| flock.dir.join(name).display().to_string();
@@ -206,7 +206,7 @@ fn the_image_says_by_which_signal_its_program_ends() {
 fn a_container_that_fills_its_layer_is_ended_and_the_disk_given_back() {
     let flock = Flock::up("layer", 1);
     flock.import_tools();
-    // Both write 24 MiB and wait; one of them may.
+    // Both write 24 MiB and wait; only one is allowed to.
     let script = "(ulimit -f 49152; cat /dev/zero > /big); exec sleep 1000";
     start(&flock, "room", &app("room", &shell("c", script, "disk = \"64Mi\"")));
     start(&flock, "fills", &app("fills", &shell("c", script, "disk = \"8Mi\"")));

@@ -1,5 +1,5 @@
-//! An agent is gone at each step of a pod's launch and of its end: the next one finishes or cleans up, says so, and leaves
-//! nothing behind.
+//! The agent crashes at each step of a pod's launch and teardown. Its successor finishes or cleans
+//! up, reports it, and leaves nothing behind.
 
 use std::path::PathBuf;
 
@@ -9,12 +9,12 @@ fn node(flock: &Flock) -> PathBuf {
     flock.run_dir().join("nodes/n2")
 }
 
-/// The next agent of n2 that comes to this step is gone.
+/// Makes the agent of n2 crash when it next reaches this step.
 fn arm(flock: &Flock, step: &str) {
     std::fs::write(node(flock).join("run/fall"), step).unwrap();
 }
 
-fn fell(flock: &Flock, step: &str) {
+fn crashed(flock: &Flock, step: &str) {
     eventually(&format!("the agent of n2 fell at {step}"), || {
         !node(flock).join("run/fall").exists()
     });
@@ -44,7 +44,7 @@ fn names(dir: PathBuf) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Everything on n2 that belongs to a pod.
+/// Lists all pod resources on n2.
 fn traces(flock: &Flock) -> Vec<String> {
     let mut found = names(node(flock).join("run/pods"));
     found
@@ -106,14 +106,15 @@ fn nothing_is_left(flock: &Flock, step: &str) {
 }
 
 #[test]
-fn a_fetch_that_was_broken_off_is_taken_up_again() {
+fn interrupted_fetch_is_resumed() {
     let flock = Flock::up("fetches", 2);
     flock.import_tools();
-    // The first pod of an image on n2 fetches it. `tools` has no `hello` in it: that it is tried shows that all of it is there.
+    // The first pod of an image on n2 fetches it. `tools` has no `hello`, so the attempt to start
+    // it shows that the fetch completed.
     for (step, app, image) in [("fetching", "first", "hello"), ("fetched", "second", "tools")] {
         arm(&flock, step);
         start(&flock, app, image);
-        fell(&flock, step);
+        crashed(&flock, step);
         if image == "hello" {
             ready(&flock, app);
             let why = flock.ok(&["--node", "n1", "why", app]);
@@ -126,13 +127,14 @@ fn a_fetch_that_was_broken_off_is_taken_up_again() {
     }
 }
 
-/// At each of these steps an agent falls; four at most, as after five falls a minute its PID 1 starts it in maintenance.
+/// Crashes the agent at each step. At most four, because five crashes in a minute start maintenance
+/// mode.
 fn launches(flock: &Flock, steps: &[&str], words: &str) {
     assert!(steps.len() <= 4);
     for step in steps {
         arm(flock, step);
         start(flock, step, "hello");
-        fell(flock, step);
+        crashed(flock, step);
         ready(flock, step);
         let why = flock.ok(&["--node", "n1", "why", step]);
         assert!(why.contains(words), "{step}: {why}");
@@ -149,31 +151,31 @@ fn launches(flock: &Flock, steps: &[&str], words: &str) {
 }
 
 #[test]
-fn a_launch_that_was_broken_off_before_its_mounts_is_cleaned_up_and_told_of() {
+fn launch_interrupted_before_its_mounts_is_cleaned_up() {
     let flock = Flock::up("early", 2);
     launches(&flock, &["files", "userns"], "ended while it started it");
 }
 
 #[test]
-fn a_launch_that_was_broken_off_before_its_shim_is_cleaned_up_and_told_of() {
+fn launch_interrupted_before_its_shim_is_cleaned_up() {
     let flock = Flock::up("late", 2);
     launches(&flock, &["root", "network", "overlay"], "ended while it started it");
 }
 
 #[test]
-fn a_pod_whose_shim_lives_goes_on() {
+fn pod_with_a_live_shim_keeps_running() {
     let flock = Flock::up("lives", 2);
     launches(&flock, &["shim", "prepared", "running"], "");
 }
 
 #[test]
-fn an_offer_that_was_only_just_taken_is_placed_again() {
+fn offer_accepted_just_before_a_crash_is_placed_again() {
     let flock = Flock::up("offer", 2);
-    // Whether its claim had come to the disk, or to n1, nobody knows.
+    // The claim may or may not have reached the disk or n1.
     for step in ["admitted", "directory"] {
         arm(&flock, step);
         start(&flock, step, "hello");
-        fell(&flock, step);
+        crashed(&flock, step);
         ready(&flock, step);
         flock.ok(&["--node", "n1", "stop", step]);
         nothing_is_left(&flock, step);
@@ -181,14 +183,14 @@ fn an_offer_that_was_only_just_taken_is_placed_again() {
 }
 
 #[test]
-fn an_agent_that_is_gone_in_mid_teardown_leaves_nothing_behind() {
+fn crash_during_teardown_leaves_nothing_behind() {
     let flock = Flock::up("ends", 2);
     for step in ["teardown", "killed", "unmounted"] {
         start(&flock, step, "hello");
         ready(&flock, step);
         arm(&flock, step);
         flock.ok(&["--node", "n1", "stop", "--detach", step]);
-        fell(&flock, step);
+        crashed(&flock, step);
         eventually(&format!("{step} is gone"), || flock.pods("n1", step).is_empty());
         nothing_is_left(&flock, step);
     }

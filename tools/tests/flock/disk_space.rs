@@ -1,4 +1,4 @@
-//! A node whose disk is nearly full: the reserve stays free, and what is refused for it says so.
+//! A node with a nearly full disk keeps its reserve free, and explains what it refuses.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +9,7 @@ const MIB: i64 = 1 << 20;
 
 /// A small ext4 as the state of one node, mounted where only that node sees it.
 struct SmallDisk {
-    /// As others see it.
+    /// The path from outside the node.
     at: PathBuf,
 }
 
@@ -19,7 +19,7 @@ fn sh(program: &str, args: &[&str]) {
 }
 
 impl SmallDisk {
-    /// The node's agent starts again on it, with nothing of before.
+    /// Restarts the node's agent on the new, empty disk.
     fn new(flock: &Flock, node: &str, mib: u64) -> Self {
         let image = flock.dir.join(format!("{node}.img"));
         let run = flock.run_dir().join("nodes").join(node);
@@ -37,7 +37,7 @@ impl SmallDisk {
         Self { at }
     }
 
-    /// What the node keeps of it.
+    /// The reserve that the node keeps free.
     fn reserve_bytes(&self) -> u64 {
         let seen = rustix::fs::statvfs(&self.at).unwrap();
         imagefs::Limits::reserve_of(seen.f_blocks * seen.f_frsize)
@@ -48,7 +48,7 @@ impl SmallDisk {
         seen.f_bavail * seen.f_frsize
     }
 
-    /// Leaves so much beside the reserve, or less than that.
+    /// Fills the disk until `more_bytes` beyond the reserve are free; it may be negative.
     fn leave(&self, more_bytes: i64) {
         let bytes = self.reserve_bytes().checked_add_signed(more_bytes).unwrap();
         let filler = std::fs::File::create(self.at.join("filler")).unwrap();
@@ -62,7 +62,7 @@ impl SmallDisk {
     }
 }
 
-/// Three nodes, the last of them with a disk of 256 MiB, of which about 30 are kept.
+/// Three nodes; the last has a disk of 256 MiB with a reserve of about 30.
 fn nearly(test: &str) -> (Flock, SmallDisk) {
     let flock = Flock::up(test, 3);
     let disk = SmallDisk::new(&flock, "n3", 256);
@@ -79,7 +79,7 @@ fn on_n3(app: &str) -> String {
         .replace("app = \"hello\"", &format!("app = \"{app}\""))
 }
 
-fn told(flock: &Flock, app: &str, words: &[&str]) {
+fn assert_reported(flock: &Flock, app: &str, words: &[&str]) {
     for command in [&["ps", app][..], &["ps", app, "-o", "json"], &["why", app]] {
         let mut last = String::new();
         eventually(&format!("{command:?} says {words:?}"), || {
@@ -106,11 +106,11 @@ fn images_and_layers_stop_before_the_reserve() {
     disk.leave(MIB / 2);
     let spec = flock.file("late.toml", &on_n3("late"));
     flock.ok(&["run", "--detach", &spec]);
-    // The image would take what is kept.
+    // The image would use the reserve.
     let kept = ["this node's disk of", "and keeps", "in reserve", "more do not fit"];
-    told(&flock, "late", &kept);
-    told(&flock, "late", &["image hello:latest", "quelea image rm"]);
-    // An operator who brings one to it is told as well.
+    assert_reported(&flock, "late", &kept);
+    assert_reported(&flock, "late", &["image hello:latest", "quelea image rm"]);
+    // A direct upload is refused with the same reason.
     disk.empty();
     disk.leave(-4 * MIB);
     let layout = flock.dir.join("hello.oci").display().to_string();
@@ -120,18 +120,18 @@ fn images_and_layers_stop_before_the_reserve() {
     disk.empty();
     ready(&flock, "late");
 
-    // With the image here it is the layer that finds no room.
+    // Once the image is there, the writable layer has no room.
     flock.ok(&["stop", "late"]);
     disk.leave(-4 * MIB);
     let spec = flock.file("later.toml", &on_n3("later"));
     flock.ok(&["run", "--detach", &spec]);
-    told(&flock, "later", &["container hello: no room to write", "in reserve"]);
+    assert_reported(&flock, "later", &["container hello: no room to write", "in reserve"]);
     disk.empty();
     ready(&flock, "later");
 }
 
 #[test]
-fn an_image_that_nobody_needs_gives_way() {
+fn unused_image_is_evicted() {
     let (flock, disk) = nearly("gives");
     // Every node has `tools`, so the third need not keep it.
     flock.import_tools();
@@ -146,7 +146,7 @@ fn an_image_that_nobody_needs_gives_way() {
     };
     eventually("all have it", || holders(&tools()) == 3);
 
-    // What `hello` takes, less what `tools` gives back.
+    // The size of `hello` minus what evicting `tools` frees.
     let hello = std::fs::metadata(Path::new(crate::support::QUELEA).with_file_name("hello"));
     disk.leave(i64::try_from(hello.unwrap().len()).unwrap() + MIB);
     flock.ok(&["run", "--detach", &flock.file("late.toml", &on_n3("late"))]);

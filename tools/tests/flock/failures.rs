@@ -1,11 +1,12 @@
-//! Real containers that are wrong in each way there is: `quelea ps` and `quelea why` say what was tried, on what, why it failed and
-//! what to do. (Processes and memory need cgroup controllers: `qemu-tests`.)
+//! Real containers that fail in every way. `quelea ps` and `quelea why` must say what was
+//! attempted, why it failed and what to do. Process and memory limits need cgroup controllers and
+//! are tested in `qemu-tests`.
 
 use std::time::{Duration, Instant};
 
 use crate::support::{Flock, eventually, hello_spec};
 
-/// How long words may take to be said.
+/// How long a message may take to appear.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A container of the image `tools`.
@@ -15,7 +16,7 @@ fn container(command: &str, more: &str) -> String {
     )
 }
 
-/// One that runs a shell script.
+/// A container that runs a shell script.
 fn shell(script: &str, more: &str) -> String {
     container("/bin/sh", &format!("args = [\"-c\", '''{script}''']\n{more}"))
 }
@@ -25,12 +26,12 @@ fn start(flock: &Flock, name: &str, containers: &str) {
     flock.ok(&["run", "--detach", &file]);
 }
 
-/// `ps` in both forms and `why` have these words, which name the container.
-fn told(flock: &Flock, name: &str, words: &[&str]) {
+/// Asserts that both forms of `ps`, and `why`, contain these words and name the container.
+fn assert_reported(flock: &Flock, name: &str, words: &[&str]) {
     for command in [&["ps", name][..], &["ps", name, "-o", "json"], &["why", name]] {
         let start = Instant::now();
         loop {
-            // In JSON a quote has a backslash.
+            // JSON escapes quotes.
             let said = flock.ok(command).replace("\\\"", "\"");
             if words.iter().all(|word| said.contains(word)) {
                 assert!(said.contains("container c"), "{said}");
@@ -60,7 +61,7 @@ fn programs_that_cannot_be_started_say_why() {
         ("file", container("/bin/sh", "workdir = \"/bin/sh\""), &["no directory", "set `workdir`"]),
     ] {
         start(&flock, name, &text);
-        told(&flock, name, words);
+        assert_reported(&flock, name, words);
         flock.ok(&["stop", name]);
     }
 }
@@ -71,22 +72,30 @@ fn programs_that_end_badly_say_how() {
     flock.import_tools();
     let args = "args = [\"/none\"]";
     start(&flock, "code", &container("/bin/cat", args));
-    told(&flock, "code", &["exited with code 1", "starts again in"]);
-    // Without an init of ours it is PID 1 of its namespace and ends by the limit alone.
+    assert_reported(&flock, "code", &["exited with code 1", "starts again in"]);
+    // Without the built-in init the program is PID 1 of its namespace, and only the limit ends it.
     start(&flock, "killed", &shell("ulimit -t 1; while :; do :; done", "init = false"));
-    told(&flock, "killed", &["was killed by SIG", "starts again in"]);
+    assert_reported(&flock, "killed", &["was killed by SIG", "starts again in"]);
     start(&flock, "forks", &shell("sleep 1000 & exit 0", ""));
-    told(&flock, "forks", &["exited with code 0", "left processes behind", "in the foreground"]);
+    assert_reported(
+        &flock,
+        "forks",
+        &["exited with code 0", "left processes behind", "in the foreground"],
+    );
     start(&flock, "chatty", &shell("while :; do echo $PATH; done", "log = { rate = \"1Ki\" }"));
-    told(&flock, "chatty", &["part of its output is not in its log", "raise `log.rate`"]);
-    tells_how_much_is_missing(&flock);
+    assert_reported(
+        &flock,
+        "chatty",
+        &["part of its output is not in its log", "raise `log.rate`"],
+    );
+    assert_dropped_bytes_are_shown(&flock);
     for app in ["code", "killed", "forks", "chatty"] {
         flock.ok(&["stop", app]);
     }
 }
 
-/// How many bytes, of now: it writes on.
-fn tells_how_much_is_missing(flock: &Flock) {
+/// The count is a snapshot, because the container keeps writing.
+fn assert_dropped_bytes_are_shown(flock: &Flock) {
     let dropped = || {
         let shown = flock.ok(&["pod", "chatty.0", "-o", "json"]);
         let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
@@ -104,15 +113,15 @@ fn tells_how_much_is_missing(flock: &Flock) {
 }
 
 #[test]
-fn who_is_deaf_to_its_signal_is_killed_and_said_to_be() {
+fn container_that_ignores_its_stop_signal_is_killed() {
     let flock = Flock::up("deaf", 1);
     flock.import_tools();
     let script = "trap : TERM; while :; do sleep 0.05; done";
-    // Given up by its probe it has to end, too. By the time it is, its trap is set.
+    // A failed probe must kill it too. Its trap is set by then.
     let probe = "live = { exec = [\"/bin/cat\", \"/none\"], every = \"100ms\", fail = 2, start_grace = \"2s\" }";
     start(&flock, "sick", &shell(script, &format!("stop = {{ grace = \"200ms\" }}\n{probe}")));
     let words = ["was given up", "did not end within 0.2 s of SIGTERM (15)", "set `stop`"];
-    told(&flock, "sick", &words);
+    assert_reported(&flock, "sick", &words);
     flock.ok(&["stop", "sick"]);
 
     start(&flock, "deaf", &shell(script, "stop = { grace = \"6s\" }"));
@@ -120,7 +129,7 @@ fn who_is_deaf_to_its_signal_is_killed_and_said_to_be() {
         flock.pods("n1", "deaf").first().is_some_and(|p| p["state"] == "running")
     });
     flock.ok(&["stop", "--detach", "deaf"]);
-    // While it is waited for, that is what it says.
+    // The state during the grace period.
     for command in [&["ps", "deaf"][..], &["ps", "deaf", "-o", "json"], &["why", "deaf"]] {
         eventually(&format!("{command:?} says what is waited for"), || {
             let said = flock.ok(command);
@@ -134,7 +143,7 @@ fn who_is_deaf_to_its_signal_is_killed_and_said_to_be() {
 }
 
 #[test]
-fn what_a_node_lacks_is_refused_where_it_is_insisted_on() {
+fn required_feature_that_a_node_lacks_is_refused() {
     let flock = Flock::up("lacks", 1);
     flock.import_tools();
     for (name, more, words) in [
@@ -152,7 +161,7 @@ fn what_a_node_lacks_is_refused_where_it_is_insisted_on() {
     }
 }
 
-/// A spec has less room for variables than a program, an image may have more.
+/// A spec's limit for variables is below the kernel's, but an image can exceed it.
 #[test]
 fn an_environment_over_the_limit_says_where_it_stands() {
     let flock = Flock::up("env", 1);
@@ -170,13 +179,17 @@ fn an_environment_over_the_limit_says_where_it_stands() {
     let (root, [a, b]) = (root.display().to_string(), &variables);
     flock.ok(&["image", "pack", &root, "--out", &out, "--tag", "large", "--env", a, "--env", b]);
     flock.ok(&["image", "import", &out]);
-    // With a small stack there is less room for them, too.
+    // A small stack lowers the limit too.
     let text = container("/bin/sh", "rlimits = { stack = \"524288\" }");
     start(&flock, "large", &text.replace("image = \"tools\"", "image = \"large\""));
-    told(&flock, "large", &["\"/bin/sh\"", "larger than the kernel", "make `env` and `args`"]);
+    assert_reported(
+        &flock,
+        "large",
+        &["\"/bin/sh\"", "larger than the kernel", "make `env` and `args`"],
+    );
 }
 
-/// An image whose program nobody has named is no reason to try it for ever.
+/// An image without an entrypoint is not retried forever.
 #[test]
 fn an_image_without_a_program_says_so() {
     let flock = Flock::up("empty", 1);

@@ -1,4 +1,4 @@
-//! A new gossip key while the flock runs, and a node that does not get it.
+//! Gossip key rotation in a running flock, and eviction of a node.
 
 use client::Endpoint;
 use hyper::Method;
@@ -36,7 +36,7 @@ fn files_with(dir: &std::path::Path, bytes: &[u8]) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
+fn key_rotates_without_downtime_and_locks_out_an_evicted_node() {
     let flock = Flock::up("keys", 4);
     let spec = flock.file("hello.toml", &hello_spec(2, ""));
     flock.ok(&["run", &spec]);
@@ -47,7 +47,7 @@ fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
         assert_eq!((stand["accepts"][0].as_u64(), stand["uses"].as_u64()), (Some(2), Some(2)));
         assert_eq!(stand["accepts"].as_array().unwrap().len(), 1);
     }
-    // Nobody fell, nothing moved.
+    // No node failed and no pod moved.
     assert!(all_alive(&flock, 4));
     for node in ["n1", "n2", "n3", "n4"] {
         let events = flock.ok(&["--node", node, "events", "-o", "json"]);
@@ -74,15 +74,16 @@ fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
     flock.ok(&["dev", "start", "n4"]);
     eventually("n4 is back", || all_alive(&flock, 4));
 
-    // One that has credentials and never came would have to be given others.
+    // A node that has credentials but never joined would need new ones.
     let bundle = flock.run_dir().join("flock");
     bundle::Bundle::open(&bundle).unwrap().issue_node("n5", &flock.run_dir().join("n5")).unwrap();
     let refused = flock.say(&["keys", "rotate"]);
-    assert!(refused.err.contains("does not know it"), "{}", refused.err);
+    assert!(refused.err.contains("is unknown to"), "{}", refused.err);
     assert!(flock.ok(&["keys", "rotate", "--without", "n5"]).contains("n5 was left behind"));
     bundle::Bundle::open(&bundle).unwrap().certify(records::Key::NodeKey("n5"), None).unwrap();
 
-    // Broken off after one node was told: the same command goes on, and whom it may have told cannot be evicted by it.
+    // Interrupted after one node got the key: the same command resumes, but cannot evict a node
+    // that may have it.
     let next = bundle::Bundle::open(&bundle).unwrap().keys().unwrap().next([]).unwrap();
     next.write(&bundle.join(identity::rotation::NEXT_FILE)).unwrap();
     let n2 = Endpoint::Unix(flock.run_dir().join("nodes/n2/run/api.sock"));
@@ -93,10 +94,10 @@ fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
     let late = flock.say(&["keys", "rotate", "--evict", "n3"]);
     assert!(late.err.contains("may have given n3 the new key"), "{}", late.err);
     let on = flock.ok(&["keys", "rotate"]);
-    assert!(on.contains("going on"), "{on}");
+    assert!(on.contains("resuming"), "{on}");
 
     let said = flock.ok(&["--node", "n1", "keys", "rotate", "--evict", "n3"]);
-    assert!(said.contains("n3 is out"), "{said}");
+    assert!(said.contains("n3 is evicted"), "{said}");
     let names = |node: &str| -> Vec<String> {
         states(&flock, node).into_iter().map(|(name, _)| name).collect()
     };
@@ -106,14 +107,14 @@ fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
     eventually("n3 sees nobody", || {
         states(&flock, "n3").iter().filter(|(_, state)| state == "alive").count() == 1
     });
-    // What it writes reaches nobody, and what others write does not reach it.
+    // No records flow to or from the evicted node.
     flock.ok(&["stop", "hello", "--detach"]);
     eventually("the others know", || {
         flock.json(&["--node", "n2", "ps"])["apps"][0]["stopped"] == true
     });
     assert_eq!(flock.json(&["--node", "n3", "ps"])["apps"][0]["stopped"], false);
 
-    // The newest key is in three nodes' own files and the bundle: not with n3, and in nobody's map.
+    // The newest key is in the files of three nodes and the bundle, but not on n3 or in any map.
     let ring = std::fs::read_to_string(flock.run_dir().join("flock/gossip.ring")).unwrap();
     let key = ring.lines().find(|line| line.ends_with(" used")).unwrap();
     let key = key.split_whitespace().nth(2).unwrap();
@@ -128,7 +129,7 @@ fn a_flock_gets_a_new_key_while_it_runs_and_an_evicted_node_is_out() {
         assert!(holders.iter().all(|path| path.ends_with("gossip.ring")), "{holders:?}");
         assert!(files_with(&state, &raw).is_empty(), "{node}");
     }
-    // Nor does its certificate open anything.
+    // Its certificate is refused too.
     let stolen = flock.run_dir().join("nodes/n3/credentials");
     let fellow = flock.run_dir().join("nodes/n2/credentials");
     beside_n1(&flock, |runtime| {

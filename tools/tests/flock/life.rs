@@ -1,4 +1,4 @@
-//! Apps come, move, change and go; nodes and agents die.
+//! Apps are deployed, moved, updated and deleted while nodes and agents fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -30,7 +30,7 @@ fn replicas_answer_across_nodes_and_move_off_a_dead_one() {
     let flock = Flock::up("life", 3);
     let spec = flock.file("hello.toml", &hello_spec(6, SPREAD));
     flock.ok(&["--node", "n1", "run", &spec]);
-    // Every node tells the same, though only n1 was told.
+    // Every node reports the same, although only n1 received the spec.
     eventually("n3 knows what n1 knows", || ready(&flock.pods("n3", "hello")) == 6);
     let pods = flock.pods("n2", "hello");
     assert_eq!(
@@ -114,13 +114,13 @@ fn a_restarting_agent_refuses_no_connection_to_a_published_port() {
     });
 }
 
-/// Does something while n1 has no agent.
+/// Runs `meanwhile` while n1 has no agent.
 fn without_agent(flock: &Flock, meanwhile: impl FnOnce()) {
     let node = flock.run_dir().join("nodes/n1");
     let init = std::fs::read_to_string(node.join("pid")).unwrap();
     let init = Pid::from_raw(init.trim().parse().unwrap());
     let agent = format!("agent --config {}", node.join("node.toml").display());
-    // PID 1 stands still, so that no other agent comes.
+    // PID 1 is stopped, so that it starts no new agent.
     kill(init, Signal::SIGSTOP).unwrap();
     kill(Pid::from_raw(pids_with(&agent)[0]), Signal::SIGKILL).unwrap();
     eventually("no agent", || pids_with(&agent).is_empty());
@@ -130,7 +130,7 @@ fn without_agent(flock: &Flock, meanwhile: impl FnOnce()) {
 }
 
 #[test]
-fn what_has_a_cgroup_and_no_directory_is_ended() {
+fn cgroup_without_a_pod_directory_is_killed() {
     let flock = Flock::up("lost", 1);
     let spec = flock.file("hello.toml", &hello_spec(1, ""));
     flock.ok(&["run", &spec]);
@@ -149,7 +149,7 @@ fn what_has_a_cgroup_and_no_directory_is_ended() {
 }
 
 #[test]
-fn a_pod_that_ended_while_there_was_no_agent_says_how() {
+fn pod_exit_without_an_agent_is_reported() {
     let flock = Flock::up("unheard", 1);
     flock.import_tools();
     let spec = "app = \"brief\"\n[[container]]\nname = \"c\"\nimage = \"tools\"\ncommand = [\"/bin/sh\", \"-c\", \"sleep 98317; exit 3\"]\ncpu = 0.02\nmemory = \"16Mi\"\nrestart = \"never\"\n";
@@ -185,7 +185,7 @@ fn a_new_generation_replaces_the_old_and_scales() {
     let second: BTreeSet<String> =
         flock.pods("n1", "hello").iter().map(|p| p["claim"].to_string()).collect();
     assert!(second.len() == 4 && second.is_superset(&first), "{first:?} {second:?}");
-    // Another environment is another pod.
+    // A changed environment replaces the pods.
     let text = hello_spec(4, watch).replace("cpu = 0.05", "cpu = 0.05\nenv = { COLOUR = \"red\" }");
     let spec = flock.file("hello.toml", &text);
     flock.ok(&["run", &spec]);
@@ -194,12 +194,16 @@ fn a_new_generation_replaces_the_old_and_scales() {
         pods.len() == 4 && pods.iter().all(|p| !second.contains(&p["claim"].to_string()))
     });
 
-    // One whose program ends: undone, the reason told, and the exit code says so.
+    // A version whose program exits is rolled back, with the reason and an exit code.
     let third = flock.pods("n1", "hello");
     let bad = text.replace("ready =", "command = [\"/hello\", \"nonsense\"]\n#");
     let said = flock.say(&["run", &flock.file("bad.toml", &bad)]);
     assert_eq!(said.code, 3, "{said:?}");
-    assert!(said.err.contains("exited with code") && said.err.contains("undone"), "{}", said.err);
+    assert!(
+        said.err.contains("exited with code") && said.err.contains("rolled back"),
+        "{}",
+        said.err
+    );
     eventually("what was there before is all there is", || {
         let pods = flock.pods("n1", "hello");
         pods.len() == 4 && pods.iter().all(|p| third.iter().any(|t| t["claim"] == p["claim"]))
@@ -210,7 +214,7 @@ fn a_new_generation_replaces_the_old_and_scales() {
 }
 
 #[test]
-fn a_program_that_exits_is_started_again_and_told_of() {
+fn exited_program_is_restarted_and_reported() {
     let flock = Flock::up("exit", 1);
     let text = hello_spec(1, "").replace("ready =", "command = [\"/hello\", \"nonsense\"]\n#");
     let spec = flock.file("hello.toml", &text);
@@ -238,7 +242,7 @@ fn a_killed_supervisor_takes_its_nodes_along_and_the_next_one_cleans_up() {
     // A process that is being killed may still have its socket for a moment.
     eventually("`quelea nodes` says what to do", || {
         let said = flock.say(&["nodes"]);
-        said.code == 1 && said.err.contains("no node with power")
+        said.code == 1 && said.err.contains("no running node")
     });
     flock.ok(&["dev", "--nodes", "1", "--detach"]);
     assert_eq!(flock.json(&["nodes"])["nodes"].as_array().unwrap().len(), 1);

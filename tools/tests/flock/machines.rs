@@ -1,4 +1,5 @@
-//! Nodes as machines: cordon, drain, power, restarts in order, maintenance, adoption, and machines that stood still.
+//! Node operations: cordon, drain, power, graceful restarts, maintenance, adoption and paused
+//! machines.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,7 +84,7 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
     flock.ok(&["run", &spec]);
     assert_eq!(count_on(&flock.pods("n1", "hello"), "n3"), 3);
 
-    // Nowhere to go: it says what is left, and goes on.
+    // With no other node to move to, the drain lists what is left and continues.
     flock.ok(&["cordon", "n1"]);
     flock.ok(&["cordon", "n2"]);
     let said = flock.say(&["drain", "n3", "--timeout", "1"]);
@@ -96,7 +97,7 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
 }
 
 #[test]
-fn an_agent_ended_in_order_says_goodbye_and_its_pods_run_on() {
+fn graceful_agent_exit_leaves_its_pods_running() {
     let flock = Flock::up("goodbye", 3);
     let spec = flock.file("hello.toml", &hello_spec(6, ""));
     flock.ok(&["run", &spec]);
@@ -133,7 +134,7 @@ fn a_machine_that_is_powered_off_is_drained_first() {
 }
 
 #[test]
-fn an_agent_that_keeps_falling_is_reachable_in_maintenance_and_says_why() {
+fn crash_looping_agent_enters_maintenance_with_a_reason() {
     let flock = Flock::up("falls", 2);
     let spec = flock.file("hello.toml", &hello_spec(2, ""));
     flock.ok(&["run", &spec]);
@@ -162,7 +163,7 @@ fn an_agent_that_keeps_falling_is_reachable_in_maintenance_and_says_why() {
     let n2 = node(&flock, "n1", "n2");
     assert_eq!((n2["cpu_milli"].as_u64(), n2["memory_bytes"].as_u64()), (Some(0), Some(0)));
     eventually("both replicas are on n1", || ready_on(&flock.pods("n1", "hello"), Some("n1")) == 2);
-    // Reachable itself: it tells of itself what others tell of it.
+    // The node itself is reachable and reports the same state as its peers.
     assert_eq!(node(&flock, "n2", "n2")["name"], "n2");
     let said = flock.say(&["adopt", "n2", "--name", "n1"]);
     assert!(said.code == 1 && said.err.contains("already"), "{said:?}");
@@ -199,14 +200,14 @@ fn a_machine_in_maintenance_is_adopted() {
     assert_eq!(node(&flock, "n1", "n2")["state"], "left");
     flock.ok(&["--node", "n1", "forget", "n2"]);
     eventually("n2 is forgotten", || node(&flock, "n1", "n2").is_null());
-    // A later machine of the name is another one: it has no labels of this one.
+    // A later machine with this name does not inherit the labels.
     eventually("its labels go", || flock.ok(&["--node", "n1", "audit"]).contains("unlabel"));
     let said = flock.say(&["--node", "n1", "forget", "a/b"]);
     assert!(said.err.contains("no node is named \"a/b\""), "{}", said.err);
     let said = flock.say(&["--node", "n1", "forget", "n7"]);
     assert!(said.code == 1 && said.err.contains("is alive"), "{said:?}");
 
-    // Its cgroup is named for what it is called now, and goes with the flock.
+    // Its cgroup has its new name and is removed with the flock.
     let text = std::fs::read_to_string(flock.run_dir().join("flock.json")).unwrap();
     let known: serde_json::Value = serde_json::from_str(&text).unwrap();
     let n1 = known["nodes"][0]["cgroup"].as_str().unwrap().to_owned();
@@ -223,7 +224,7 @@ fn a_machine_in_maintenance_is_adopted() {
 }
 
 #[test]
-fn an_agent_waits_for_an_address_and_takes_what_the_network_says() {
+fn agent_waits_for_its_network_configuration() {
     let flock = Flock::up("address", 2);
     let path = node_toml(&flock, "n2");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -270,7 +271,7 @@ fn processes(flock: &Flock, node: &str) -> Vec<Pid> {
         let name = entry.file_name().into_string().unwrap_or_default();
         // A pod's own PID namespace is a child of the node's.
         if let Ok(pid) = name.parse::<i32>()
-            && namespace(&name).is_some_and(|ns| ns == ours || below(&name, init.trim()))
+            && namespace(&name).is_some_and(|ns| ns == ours || is_descendant(&name, init.trim()))
         {
             pids.push(Pid::from_raw(pid));
         }
@@ -279,7 +280,7 @@ fn processes(flock: &Flock, node: &str) -> Vec<Pid> {
 }
 
 /// Whether one process descends from another.
-fn below(pid: &str, ancestor: &str) -> bool {
+fn is_descendant(pid: &str, ancestor: &str) -> bool {
     let mut pid = pid.to_owned();
     for _ in 0..32 {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -294,7 +295,7 @@ fn below(pid: &str, ancestor: &str) -> bool {
 }
 
 #[test]
-fn a_node_that_stood_still_does_not_serve_what_others_took_over() {
+fn paused_node_does_not_serve_replaced_pods() {
     let flock = Flock::up("frozen", 3);
     let spec = flock.file("hello.toml", &hello_spec(6, ""));
     flock.ok(&["run", &spec]);
@@ -313,7 +314,7 @@ fn a_node_that_stood_still_does_not_serve_what_others_took_over() {
     for pid in &frozen {
         kill(*pid, Signal::SIGCONT).unwrap();
     }
-    // Whoever asks whom: no slot is ready twice for longer than the flock needs to tell.
+    // On no node is a slot ready twice for longer than gossip takes.
     let mut twice_since: Option<Instant> = None;
     let resumed = Instant::now();
     loop {
@@ -351,7 +352,7 @@ fn an_app_goes_where_an_operator_has_put_a_label() {
     assert!(said.contains("n2 has disk=ssd, zone=b from operators"), "{said}");
     let on_n2 = || flock.pods("n1", "hello").iter().any(|pod| pod["node"] == "n2");
     eventually("it runs on n2", on_n2);
-    // It outlives the agent, and goes as it came.
+    // The label survives an agent restart and can be removed again.
     flock.ok(&["dev", "kill", "n2"]);
     flock.ok(&["dev", "start", "n2"]);
     let shown = || flock.say(&["--node", "n1", "node", "n2"]).out;

@@ -1,7 +1,8 @@
-//! The thin path on real input, through `quelea` as a user types it: real nodes in namespaces, real mounts, real packets.
+//! End-to-end tests through `quelea` as a user types it: real nodes in namespaces, real mounts,
+//! real packets.
 //!
-//! These tests need root, `ip`, and the binaries `quelead` and `hello` beside `quelea`; `cargo nextest run --workspace`
-//! builds them all. Each test has a dev flock of its own name.
+//! These tests need root, `ip`, and the binaries `quelead` and `hello` beside `quelea`;
+//! `cargo nextest run --workspace` builds them all. Each test has a dev flock of its own name.
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
@@ -9,11 +10,12 @@ mod acme;
 mod api;
 mod apps;
 mod backup;
-mod bad;
 mod bad_input;
 mod compose;
 mod containers;
-mod falls;
+mod crashes;
+mod disk_space;
+mod failures;
 mod images;
 mod ingress;
 mod join;
@@ -25,7 +27,6 @@ mod network;
 mod operators;
 mod parity;
 mod registry;
-mod room;
 mod sessions;
 mod several;
 mod support;

@@ -10,7 +10,7 @@ use crate::support::{Flock, Said, eventually, hello_spec};
 
 const RULES: &str = include_str!("../../../docs/prometheus/rules.yml");
 const CONFIG: &str = include_str!("../../../docs/prometheus/prometheus.yml");
-/// Prints what is posted to it.
+/// A webhook receiver that prints each request.
 const RECEIVER: &str = "import http.server as h, socketserver
 class R(h.BaseHTTPRequestHandler):
     def do_POST(s):
@@ -18,7 +18,7 @@ class R(h.BaseHTTPRequestHandler):
         s.send_response_only(204); s.end_headers()
 socketserver.TCPServer(('', 4318), R).serve_forever()";
 
-/// A command on the nodes' link.
+/// Returns a command that runs on the nodes' network.
 fn beside(flock: &Flock, script: &str) -> Command {
     let mut command = in_netns(&flock.run_dir().join("supervisor.pid"), "sh");
     command.args(["-c", script]).current_dir(&flock.dir);

@@ -1,4 +1,4 @@
-//! What a pod finds by name, and what it reaches.
+//! Name resolution, network policies, published ports and services.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ fn get(flock: &Flock, pod: &str, url: &str) -> String {
 }
 
 #[test]
-fn pods_find_each_other_by_name_and_nothing_of_their_hosts() {
+fn pods_resolve_each_other_and_cannot_reach_their_hosts() {
     let flock = Flock::up("names", 2);
     let db = flock.file("db.toml", &named("shop/db", 2, ""));
     let web = flock.file(
@@ -34,7 +34,7 @@ fn pods_find_each_other_by_name_and_nothing_of_their_hosts() {
         ("0.db.shop.quelea", "hello from db.0 "),
         ("old.example", "hello from web.0 "),
     ] {
-        // The newest replicas are heard of within a moment.
+        // New replicas take a moment to propagate.
         eventually(name, || {
             get(&flock, web, &format!("http://{name}:8080/")).starts_with(expected)
         });
@@ -54,7 +54,7 @@ fn pods_find_each_other_by_name_and_nothing_of_their_hosts() {
 }
 
 #[test]
-fn an_app_speaks_with_whom_its_rules_name() {
+fn network_policy_admits_only_the_named_peers() {
     let flock = Flock::up("rules", 2);
     let db = "[allow]\nfrom = [\"app == web\"]\n";
     for (name, more) in [("shop/db", db), ("shop/web", ""), ("shop/other", "")] {
@@ -72,7 +72,7 @@ fn an_app_speaks_with_whom_its_rules_name() {
     let trace = flock.json(&["net", "trace", "shop/web", "shop/db.1"]);
     assert_eq!(trace["passes"], true, "{trace}");
 
-    // The namespace is closed: the web app has no rule of its own, and the database goes on with its own.
+    // The namespace is closed: the web app has no rule of its own, and the database keeps its own.
     let closed = flock.file("closed.toml", "from = []\n");
     flock.ok(&["config", "set", "shop/network", "--from-file", &closed]);
     eventually("the namespace is closed", || {
@@ -91,7 +91,7 @@ fn an_app_speaks_with_whom_its_rules_name() {
     assert_eq!(flock.json(&["net", "peers"]).as_array().unwrap().len(), 1);
 }
 
-/// Runs a program beside the nodes, on their link but in no node: 10.77.0.254.
+/// Runs a program on the nodes' network but outside any node, at 10.77.0.254.
 fn outside(flock: &Flock, program: &[&str]) -> String {
     let pid = std::fs::read_to_string(flock.run_dir().join("supervisor.pid")).unwrap();
     let output = Command::new("nsenter").args(["-t", pid.trim(), "-n"]).args(program).output();
@@ -105,7 +105,7 @@ fn parsed(text: &str) -> Value {
 }
 
 #[test]
-fn the_world_asks_any_node_and_a_lost_one_costs_a_second() {
+fn published_port_works_on_every_node_and_fails_over_in_a_second() {
     let flock = Flock::up("serve", 3);
     let publish = "[[publish]]\nport = 80\nto = 8080\n";
     let spread = "[place]\nspread = [{ by = \"rack\", max_skew = 1, mode = \"hard\" }]\n";
@@ -121,7 +121,7 @@ fn the_world_asks_any_node_and_a_lost_one_costs_a_second() {
             said.starts_with("hello from web.")
         });
     }
-    // A line may come to its log after the answer that it tells of.
+    // A log line may be written after the response that it describes.
     eventually("each asked by its own address", || {
         flock.ok(&["logs", "web"]).matches("from ::ffff:10.77.0.254").count() == 3
     });
@@ -135,7 +135,7 @@ fn the_world_asks_any_node_and_a_lost_one_costs_a_second() {
     let refused = flock.say(&["run", &other]);
     assert!(refused.err.contains("80/tcp is published by default/web"), "{}", refused.err);
 
-    // Of a client on a third node nobody notices more than a second when a replica's node loses its power.
+    // When a replica's node loses power, a client on a third node sees at most a second of errors.
     let client = flock.file("client.toml", &named("client", 3, spread));
     flock.ok(&["run", &client]);
     let pods = flock.pods("n1", "web");
@@ -157,7 +157,7 @@ fn the_world_asks_any_node_and_a_lost_one_costs_a_second() {
     assert!(seen["from"].as_object().unwrap().len() >= 2, "both had served: {seen}");
 }
 
-/// `0` or `1` of the database says that it is the one that writes: the one whose `lead-N` answers.
+/// Replica 0 or 1 of the database is the primary: the one whose `lead-N` answers.
 #[test]
 fn a_service_follows_its_primary_and_names_others() {
     let flock = Flock::up("roles", 2);
@@ -179,14 +179,14 @@ fn a_service_follows_its_primary_and_names_others() {
         let from = format!("hello from db.{slot} ");
         eventually(&from, || get("db-read").starts_with(&from));
     }
-    // Nobody writes: refused at once, and whoever reads goes on.
+    // Without a primary, writes are refused at once and reads continue.
     flock.ok(&["stop", "lead-0"]);
     eventually("there is no primary", || get("db").contains("cannot connect"));
     assert!(get("db-read").starts_with("hello from db."));
     run(&named("lead-1", 1, ""));
     eventually("the other is the primary", || get("db").starts_with("hello from db.1 "));
 
-    // What is beside the flock has a name in it, and the port that people expect.
+    // An external service gets a name in the flock, and the expected port.
     let pid = std::fs::read_to_string(flock.run_dir().join("supervisor.pid")).unwrap();
     let hello = std::path::Path::new(QUELEA).with_file_name("hello");
     let mut beside = Command::new("nsenter")

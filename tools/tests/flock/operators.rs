@@ -1,4 +1,4 @@
-//! Operators that come and go while the flock runs.
+//! Operators are added, restricted and removed while the flock runs.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ fn operators_come_go_and_do_what_they_are_granted() {
         assert!(refused.err.contains("has no ca.key"), "{}", refused.err);
     }
 
-    // Over the network its certificate opens what it was granted, and shows what is in its namespace.
+    // Over the network, the certificate allows what was granted and shows only its namespace.
     let ask = |method: Method, path: &str| {
         beside_n1(&flock, |runtime| {
             let caller: Endpoint = https(Path::new(ci), "operator", "n1");
@@ -47,13 +47,13 @@ fn operators_come_go_and_do_what_they_are_granted() {
     let (status, why) = ask(Method::POST, "/v1/images").unwrap_err();
     assert!(status == 403 && why.contains("needs the grant `image`"), "{why}");
     assert_eq!(ask(Method::POST, "/v1/pods/shop/hello.0/exec").unwrap_err().0, 403);
-    // Allowed; there is no body that says what to run.
+    // Allowed, but the request has no body.
     assert_eq!(ask(Method::POST, "/v1/pods/ci/hello.0/exec").unwrap_err().0, 400);
 
-    // What it signed stays when it may no longer sign it, and when it goes: nothing restarts.
+    // The operator's records survive a narrower grant and removal, and nothing restarts.
     let before = flock.pods("n1", "ci/hello");
     let narrowed = flock.ok(&["operator", "grant", "ci", "--verb", "exec"]);
-    assert!(narrowed.contains("signed by you now: 1 record"), "{narrowed}");
+    assert!(narrowed.contains("1 record of theirs is now signed by you"), "{narrowed}");
     let image = flock.say(&["--flock", ci, "stop", "ci/hello"]);
     assert_ne!(image.code, 0);
     flock.ok(&["operator", "grant", "ci", "--verb", "deploy"]);
@@ -78,5 +78,5 @@ fn operators_come_go_and_do_what_they_are_granted() {
     let gone = flock.say(&["--flock", ci, "stop", "ci/hello"]);
     assert!(gone.err.contains("operator ci"), "{}", gone.err);
     let me = flock.say(&["operator", "rm", "dev"]);
-    assert!(me.err.contains("dev is you"), "{}", me.err);
+    assert!(me.err.contains("cannot remove yourself (dev)"), "{}", me.err);
 }

@@ -1,4 +1,5 @@
-//! What people know from Docker and podman, as they would try it here: programs that end, jobs of cron, odd paths, own networks.
+//! Behaviour that users expect from Docker and podman: programs that exit, cron jobs, unusual
+//! paths, private networks.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -43,7 +44,8 @@ impl Flock {
     }
 }
 
-/// An image that has only a tag in its layout, as skopeo and buildah write them, is called as its directory is.
+/// An image with only a tag in its layout, as skopeo and buildah write it, is named after its
+/// directory.
 fn named_by_its_directory(flock: &Flock) {
     let (from, to) = (flock.dir.join("box.oci"), flock.dir.join("db"));
     let mut copy = Command::new("cp");
@@ -55,12 +57,12 @@ fn named_by_its_directory(flock: &Flock) {
 }
 
 #[test]
-fn programs_that_end_and_programs_that_fall() {
+fn programs_that_complete_or_crash() {
     let flock = flock("ends", 2);
-    // Once, and it is done.
+    // It runs once and completes.
     let said = flock.run(&spec("once", "echo ran", "", "restart = \"never\""), &[]);
     assert!(said.code == 0 && said.err.contains("1 of 1 completed"), "{said:?}");
-    // Failed: the exit code says so, the last line says why, and the log is there although the pod is not.
+    // On failure the exit code and the last line say why, and the log outlives the pod.
     let said = flock.run(
         &spec("falls", "echo first; echo why; sleep 0.3; exit 3", "", "restart = \"never\""),
         &[],
@@ -71,7 +73,7 @@ fn programs_that_end_and_programs_that_fall() {
     );
     assert_eq!(flock.ok(&["logs", "falls.0"]), "first\nwhy\n");
     assert!(flock.ok(&["ps", "falls"]).contains("it said last: why"));
-    // Good replicas stay when what is to replace them falls at once.
+    // Healthy replicas stay when their replacement crashes at once.
     let good = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
     assert_eq!(flock.run(&spec("web", good, "replicas = 2", ""), &[]).code, 0);
     let before: Vec<_> = flock.pods("n1", "web").iter().map(|pod| pod["claim"].clone()).collect();
@@ -84,7 +86,7 @@ fn programs_that_end_and_programs_that_fall() {
     let ready =
         pods.iter().filter(|pod| pod["ready"] == true && before.contains(&pod["claim"])).count();
     assert_eq!(ready, 2, "{pods:?}");
-    // While an update runs a name means the pod that stays.
+    // During an update, a replica's name refers to the pod that stays.
     let slow = |v| {
         let script = "trap 'sleep 2; exit 0' TERM; while :; do sleep 0.1; done";
         spec(
@@ -98,11 +100,11 @@ fn programs_that_end_and_programs_that_fall() {
         assert_eq!(flock.run(&slow(v), &[]).code, 0);
         assert_eq!(flock.ok(&["exec", "slow.0", "--", "sh", "-c", "echo $V"]), format!("{v}\n"));
     }
-    // All this time nothing of the first came back.
+    // The first app was never restarted.
     let pods = flock.pods("n1", "once");
     assert!(pods.len() == 1 && pods[0]["state"] == "completed", "{pods:?}");
     assert_eq!(flock.ok(&["logs", "once.0"]), "ran\n");
-    // A reader that has seen enough is no error.
+    // A closed pipe is not an error.
     let line = format!(
         "{0} ps -o json | head -1; {0} events | head -1; {0} logs web | head -1",
         crate::support::QUELEA
@@ -117,7 +119,7 @@ fn programs_that_end_and_programs_that_fall() {
 }
 
 #[test]
-fn what_runs_elsewhere_runs_here() {
+fn common_docker_idioms_work() {
     let flock = flock("runs", 1);
     named_by_its_directory(&flock);
     let script = "(crond -f &); exec httpd -f -p $QUELEA_POD_IP:8000 -h /etc";
@@ -148,12 +150,12 @@ fn what_runs_elsewhere_runs_here() {
         ]),
         "33\n7\n/etc\nb c\n"
     );
-    // What jobs of cron do to be seen.
+    // Cron jobs commonly write to PID 1's output.
     sh("echo from a job > /proc/1/fd/1");
     eventually("PID 1 has the container's output", || {
         flock.ok(&["logs", "all.0"]).contains("from a job")
     });
-    // A server for itself alone is not ready, whoever asks it.
+    // A server that listens only on loopback never becomes ready.
     let alone = spec(
         "alone",
         "exec httpd -f -p 127.0.0.1:8000 -h /etc",
@@ -181,7 +183,7 @@ fn what_runs_elsewhere_runs_here() {
 }
 
 #[test]
-fn work_that_ends_and_work_that_comes_again() {
+fn jobs_and_cron_apps_run_and_retry() {
     let flock = flock("work", 2);
     let cron = "kind = \"cron\"\nschedule = \"* * * * *\"\nzone = \"Europe/Berlin\"";
     let said = flock.run(&spec("tick", "echo minute $QUELEA_SLOT", cron, ""), &[]);
@@ -198,7 +200,7 @@ fn work_that_ends_and_work_that_comes_again() {
     assert!(said.code == 0 && said.err.contains("`quelea restart default/sums`"), "{said:?}");
     let logs = flock.ok(&["logs", "sums"]);
     assert!((0..3).all(|part| logs.contains(&format!("part {part}\n"))), "{logs}");
-    // What fails each time is given up after so many tries.
+    // A job that always fails is given up after its retries.
     let job = "kind = \"job\"\nretries = 2";
     let more = format!("{more}\nbackoff = {{ first = \"50ms\" }}");
     let never = spec("never", "echo try; exit 4", job, &more);
@@ -207,12 +209,12 @@ fn work_that_ends_and_work_that_comes_again() {
     let failed = flock.pods("n1", "never")[0]["claim"].clone();
     assert_eq!(flock.ok(&["logs", "never"]).matches("try\n").count(), 3);
     let said = flock.run(&never, &[]);
-    assert!(said.code == 1 && said.err.contains("it runs again"), "{said:?}");
+    assert!(said.code == 1 && said.err.contains("running it again"), "{said:?}");
     assert_ne!(flock.pods("n1", "never")[0]["claim"], failed, "not the old failure once more");
-    // Neither keeps a drain from ending.
+    // Neither blocks a drain.
     flock.ok(&["drain", "n1", "--timeout", "20"]);
     flock.ok(&["uncordon", "n1"]);
-    // By hand, at once; a run of the schedule may come first.
+    // A manual run starts at once; a scheduled one may come first.
     flock.run(&spec("night", "echo run $QUELEA_SLOT", &cron.replace("* * *", "3 3 29"), ""), &[]);
     let said = flock.say(&["run-now", "night"]);
     let run = said.err.split_once("night.").unwrap().1.split_once(' ').unwrap().0.to_owned();

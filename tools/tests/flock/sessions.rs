@@ -1,4 +1,4 @@
-//! Exec, attach, logs and port-forward as an operator has them, through a node that has not the pod.
+//! Exec, attach, logs and port-forward, through a node that does not run the pod.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Flock, eventually, hello_spec, pids_with};
 
-/// How long a thing that must be shown may take.
+/// How long expected output may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// `quelea` at a terminal of its own, which the test types at.
+/// `quelea` on a pseudo-terminal that the test types into.
 struct Seat {
     child: Child,
     keys: std::fs::File,
@@ -27,7 +27,7 @@ impl Seat {
         let mut command: Command = flock.command(args);
         command.env("TERM", "vt100").stdin(end()).stdout(end()).stderr(end()).process_group(0);
         let child = command.spawn().unwrap();
-        // Its copies of the terminal go with it.
+        // Dropping it closes its copies of the terminal.
         drop(command);
         drop(pty.slave);
         let keys = std::fs::File::from(pty.master);
@@ -77,7 +77,7 @@ fn apart(test: &str, more: &str) -> Flock {
     );
     flock.ok(&["--node", "n1", "run", &spec]);
     assert_eq!(flock.pods("n1", "box")[0]["node"], "n2");
-    // Who attaches sees what is written from then on: the program has to have said its first word.
+    // Attach shows only new output, so wait until the program has printed its first line.
     eventually("the program runs", || flock.ok(&["logs", "box"]).contains("ready"));
     flock
 }
@@ -88,11 +88,11 @@ fn a_terminal_in_a_pod_of_another_node() {
     let args = ["--node", "n1", "exec", "-it", "box", "--", "/bin/sh"];
     let mut seat = Seat::take(&flock, &args, 101, 37);
     seat.sees("# ");
-    // The terminal's size is ours, its echo is the program's, and its name is in the environment.
+    // The remote terminal has our size and `TERM`, and the program does the echo.
     seat.types("stty size; echo $TERM-$((6*7))\n");
     seat.sees("37 101");
     seat.sees("vt100-42");
-    // It changes with ours.
+    // A resize is passed on.
     let size = rustix::termios::Winsize { ws_row: 50, ws_col: 132, ws_xpixel: 0, ws_ypixel: 0 };
     rustix::termios::tcsetwinsize(&seat.keys, size).unwrap();
     let pid = nix::unistd::Pid::from_raw(i32::try_from(seat.child.id()).unwrap());
@@ -116,7 +116,7 @@ fn a_terminal_in_a_pod_of_another_node() {
 }
 
 #[test]
-fn input_through_a_pipe_and_who_goes_away_takes_the_program_along() {
+fn exec_reads_a_pipe_and_ends_when_the_client_disconnects() {
     let flock = apart("pipe", "");
     let mut child = flock
         .command(&["--node", "n1", "exec", "-i", "box", "--", "/bin/cat"])
@@ -140,7 +140,7 @@ fn input_through_a_pipe_and_who_goes_away_takes_the_program_along() {
         .command(&["--node", "n1", "exec", "box", "--", "/bin/sleep", "98761"])
         .spawn()
         .unwrap();
-    // Itself, and the program in the pod.
+    // `quelea` itself, and the program in the pod.
     eventually("the program runs", || count() >= 2);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -164,7 +164,7 @@ fn attached_operators_see_and_feed_the_program_itself() {
     assert_eq!(&bytes[..n], b"got one\n");
     child.kill().unwrap();
     child.wait().unwrap();
-    // The program goes on, and its log has it.
+    // The program keeps running, and its log has the line.
     eventually("the log has it", || flock.ok(&["logs", "box"]).contains("got one"));
     let pods = flock.pods("n1", "box");
     assert_eq!((pods[0]["restarts"].as_u64(), &pods[0]["ready"]), (Some(0), &true.into()));
@@ -172,7 +172,7 @@ fn attached_operators_see_and_feed_the_program_itself() {
 
 #[test]
 fn logs_follow_across_rotation_and_know_times() {
-    // A line on its input has it write far more than its files hold.
+    // A line of input makes it write far more than its log files hold.
     let lines = 3000;
     let script = format!(
         "echo ready; trap 'exit 0' TERM; read go; i=0; while [ $i -lt {lines} ]; do i=$((i+1)); echo line $i of a log that is rotated again and again; [ $((i % 100)) = 0 ] && sleep 0.15; done; exec sleep 1000"
@@ -218,13 +218,13 @@ fn logs_follow_across_rotation_and_know_times() {
     for i in 1..=lines {
         assert!(seen.contains(&format!("line {i} of")), "line {i} is lost");
     }
-    // What is kept is less: the oldest went.
+    // Less is retained, because the oldest lines were rotated out.
     let kept = flock.ok(&["logs", "box"]);
     assert!(!kept.contains("line 1 of") && kept.ends_with(&last));
     let stamped = flock.ok(&["logs", "box", "--tail", "1", "--timestamps"]);
     let time = stamped.split(' ').next().unwrap().to_owned();
     assert!(time.ends_with('Z') && time.len() > 20, "{stamped}");
-    // Lines that were written together have one time.
+    // Lines that were written together share a timestamp.
     let since = flock.ok(&["logs", "box", "--since", &time]);
     assert!(since.ends_with(&last) && since.len() < kept.len(), "{} bytes", since.len());
     assert_eq!(flock.ok(&["logs", "box", "--since", "1h"]), kept);
@@ -233,7 +233,7 @@ fn logs_follow_across_rotation_and_know_times() {
 }
 
 #[test]
-fn ports_of_a_pod_on_another_node_are_ports_here() {
+fn port_forward_reaches_a_pod_on_another_node() {
     let flock = Flock::up("forward", 2);
     let spec = flock.file("hello.toml", &hello_spec(1, "[place]\nrequire = [\"rack == r2\"]\n"));
     flock.ok(&["--node", "n1", "run", &spec]);
@@ -255,7 +255,7 @@ fn ports_of_a_pod_on_another_node_are_ports_here() {
         let text = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(text.as_bytes()).unwrap();
         let mut answer = Vec::new();
-        // A connection that is cut is one without an answer.
+        // A reset connection counts as one without a response.
         let _ = stream.read_to_end(&mut answer);
         String::from_utf8(answer).unwrap()
     };
@@ -263,7 +263,7 @@ fn ports_of_a_pod_on_another_node_are_ports_here() {
         let answer = ask(open, "/info");
         assert!(answer.contains("hello.0") && answer.contains("n2"), "{answer}");
     }
-    // A port where nobody listens: that connection ends with a reason, the others go on.
+    // A connection to a closed port fails with a reason, and the others continue.
     assert_eq!(ask(closed, "/"), "");
     assert!(ask(open, "/healthz").contains("200 OK"));
     child.kill().unwrap();

@@ -1,4 +1,4 @@
-//! Several specs as one change, and what programs are told of it: JSON, exit codes, the history.
+//! Several specs as one change, and the output for scripts: JSON, exit codes and history.
 
 use serde_json::Value;
 
@@ -12,14 +12,14 @@ fn parse(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
-/// Each app with one field of what became of it.
+/// Returns each app with one field of its outcome.
 fn each(outcomes: &Value, field: &str) -> Vec<(String, Value)> {
     let outcomes = outcomes.as_array().unwrap().iter();
     outcomes.map(|o| (o["app"].as_str().unwrap().to_owned(), o[field].clone())).collect()
 }
 
 #[test]
-fn a_directory_is_one_change_that_is_right_as_a_whole_or_not_begun() {
+fn directory_is_validated_as_a_whole_before_submission() {
     let flock = Flock::up("several", 1);
     std::fs::create_dir(flock.dir.join("specs")).unwrap();
     let dir = flock.dir.join("specs").display().to_string();
@@ -51,13 +51,13 @@ fn a_directory_is_one_change_that_is_right_as_a_whole_or_not_begun() {
     assert_eq!(each(&again, "outcome"), all("unchanged"), "{again}");
     assert_eq!(each(&again, "generation"), names.map(|name| (name.to_owned(), 1.into())));
 
-    // One takes the port that another gives up in the same change, though it comes before it.
+    // An app takes the port that a later app of the same change releases.
     let (first, third) = (spec("first", port), spec("third", ""));
     let files = [flock.file("a.toml", &first), flock.file("c.toml", &third)];
     let moved = flock.json(&["run", &files[0], &files[1]]);
     assert_eq!(each(&moved, "outcome").len(), 2, "{moved}");
     assert!(each(&moved, "outcome").iter().all(|(_, outcome)| outcome == "served"), "{moved}");
-    // A port of an app outside of the change stops all of it.
+    // A port conflict with an app outside the change stops the whole change.
     let files = [
         flock.file("b.toml", &spec("second", port)),
         flock.file("c.toml", &third.replace("0.05", "0.06")),
@@ -68,7 +68,7 @@ fn a_directory_is_one_change_that_is_right_as_a_whole_or_not_begun() {
 }
 
 #[test]
-fn programs_are_told_what_became_of_an_app() {
+fn outcomes_are_reported_as_json_and_exit_codes() {
     let flock = Flock::up("outcomes", 1);
     let file = |more: &str| flock.file("hello.toml", &hello_spec(1, more));
     let told = |args: &[&str]| {

@@ -1,4 +1,4 @@
-//! A dev flock of a test's own, removed whatever happens.
+//! A dev flock for one test, removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -9,7 +9,7 @@ use serde_json::Value;
 /// `quelea`, and beside it `quelead` and `hello`.
 pub(crate) const QUELEA: &str = env!("CARGO_BIN_EXE_quelea");
 
-/// What a command did.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Said {
     pub(crate) code: i32,
@@ -67,7 +67,8 @@ impl Flock {
         self.ok(&["--node", "n1", "image", "import", &out]);
     }
 
-    /// An image `tools` with programs of this machine and what they are linked with, `sh` among them.
+    /// An image `tools` with programs of this machine and what they are linked with, `sh` among
+    /// them.
     pub(crate) fn import_tools(&self) {
         let out = self.pack_tools();
         self.ok(&["--node", "n1", "image", "import", &out]);
@@ -94,10 +95,10 @@ impl Flock {
         std::fs::create_dir_all(root.join("etc")).unwrap();
         let passwd = "root:x:0:0::/:/bin/sh\nweb:x:33:33::/:/bin/sh\n";
         std::fs::write(root.join("etc/passwd"), passwd).unwrap();
-        // What a build for another machine, a script and a data file look like.
+        // A binary for another architecture, a script and a data file.
         let mut foreign = std::fs::read(root.join("bin/sh")).unwrap();
         foreign[18..20].copy_from_slice(&183_u16.to_le_bytes());
-        // The same with another loader's name, as long as its own.
+        // The same binary with another loader name of equal length.
         let mut unloaded = std::fs::read(root.join("bin/sh")).unwrap();
         let own = b"/lib64/ld-linux-x86-64.so.2\0";
         let at = unloaded.windows(own.len()).position(|w| w == own).expect("a dynamic program");
@@ -121,7 +122,7 @@ impl Flock {
         out
     }
 
-    /// Waits until `quelea ps` says something of the only replica of an app.
+    /// Waits until the reason of an app's only replica contains these words.
     pub(crate) fn reason(&self, app: &str, words: &[&str]) -> String {
         let mut last = String::new();
         eventually(&format!("{app} says {words:?}"), || {
@@ -139,7 +140,7 @@ impl Flock {
         command
             .args(args)
             .env("QUELEA_DEV", &self.name)
-            // No test asks the world's registries.
+            // Tests never contact public registries.
             .env("QUELEA_PULL", "never")
             .env_remove("QUELEA_NODE")
             .env_remove("QUELEA_FLOCK");
@@ -162,7 +163,8 @@ impl Flock {
         serde_json::from_str(&self.ok(&[args, &["-o", "json"]].concat())).unwrap()
     }
 
-    /// Writes a file into the test's directory and returns its path. A spec that does not say how long it is watched is watched shortly.
+    /// Writes a file into the test's directory and returns its path. A spec without `update` gets a
+    /// short watch period.
     pub(crate) fn file(&self, name: &str, text: &str) -> String {
         let path = self.dir.join(name);
         let watch = text.contains("[[container]]") && !text.contains("update");
@@ -196,17 +198,17 @@ fn beside(program: &str) -> PathBuf {
 
 /// The spec of an app of `hello`s.
 pub(crate) fn hello_spec(replicas: u32, more: &str) -> String {
-    // Nobody waits ten seconds for each first version.
+    // Avoid the default watch period of ten seconds for each first version.
     let watch = if more.contains("[update") { "" } else { "update = { watch = \"200ms\" }\n" };
     format!(
         "app = \"hello\"\nreplicas = {replicas}\n{watch}[[container]]\nname = \"hello\"\nimage = \"hello\"\ncpu = 0.05\nmemory = \"16Mi\"\nports = {{ http = 8080 }}\nready = {{ http = \":8080/healthz\", every = \"200ms\" }}\n{more}"
     )
 }
 
-/// Waits until something is so.
-pub(crate) fn eventually(what: &str, mut so: impl FnMut() -> bool) {
+/// Waits until a condition holds.
+pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !so() {
+    while !condition() {
         assert!(start.elapsed() < Duration::from_secs(30), "not so after 30 s: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -1,4 +1,4 @@
-//! What a stolen node or a stranger may not do.
+//! The limits on a stolen node and on a client without credentials.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -62,7 +62,7 @@ fn operators_nodes_and_strangers_over_https() {
             let error = runtime.block_on(peer.send(Method::GET, path, empty())).unwrap_err();
             assert_eq!(status_of(&error), 403, "{path}");
         }
-        // Nor does it carry a node's bytes to another one, nor an operator's to where no node is.
+        // A node relays neither another node's traffic nor an operator's to an unknown address.
         let relayed = |who: &Endpoint, node: &str| {
             let path = client::paths::relay(node);
             let sent = who.upgrade(&path, empty(), client::paths::RELAY_PROTOCOL);
@@ -71,7 +71,8 @@ fn operators_nodes_and_strangers_over_https() {
         assert_eq!(relayed(&peer, "n1"), Err(403));
         assert_eq!(relayed(&operator, "n9"), Err(404));
         assert_eq!(relayed(&operator, "127.0.0.1:22"), Err(404));
-        // What goes through a relay is the operator's own TLS: the far end knows the operator, or nobody.
+        // Relayed traffic is the operator's own TLS, so the far end authenticates the operator
+        // itself.
         let via = |dir: &Path, who: &str| Endpoint::Via {
             through: Box::new(https(&bundle, "operator", "n1")),
             node: "n1".into(),
@@ -81,7 +82,7 @@ fn operators_nodes_and_strangers_over_https() {
         let as_node = runtime.block_on(via(&node, "node").send(Method::GET, "/v1/nodes", empty()));
         assert_eq!(status_of(&as_node.unwrap_err()), 403);
         assert!(runtime.block_on(via(&foreign, "operator").get::<Status>("/v1/status")).is_err());
-        // Whom another authority vouches for is not talked to, nor is a node that is not who it should be.
+        // Certificates from another CA are refused, and so is a node with the wrong name.
         let stranger = https(&foreign, "operator", "n1");
         assert!(runtime.block_on(stranger.send(Method::GET, "/v1/status", empty())).is_err());
         let wrong = https(&bundle, "operator", "n2");

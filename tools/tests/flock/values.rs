@@ -1,4 +1,4 @@
-//! Secrets and configs: what pods are given, who can read it, and where it must never be.
+//! Secrets and configs: what pods receive, who can read them, and where they must never appear.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -64,7 +64,8 @@ fn secrets_and_configs_reach_pods_and_no_disk() {
         assert_ne!(denied.code, 0, "{denied:?}");
     }
 
-    // A new version is there at once, whole, and the program is told; a path of its own keeps the old one.
+    // A new version appears atomically and the program is signalled; a custom path keeps the old
+    // one.
     let new = "a-second-one";
     set(&flock, &["secret", "set", "db"], new);
     eventually("both pods have the new secret", || {
@@ -75,7 +76,8 @@ fn secrets_and_configs_reach_pods_and_no_disk() {
     set(&flock, &["config", "set", "site"], "second\n");
     eventually("the new config", || sh("web.1", "cat /run/configs/site") == "second\n");
 
-    // A certificate bundle is longer than a record, and has a name as in a Compose file. Once it is taken, two nodes have it.
+    // A certificate bundle is longer than one record and has a Compose-style name. Two nodes have
+    // it once it is accepted.
     let line = "0123456789abcdef\n";
     let long = line.repeat((1 << 20) / line.len());
     for (kind, name) in [("secret", "CA_bundle"), ("config", "ca.pem")] {
@@ -95,7 +97,7 @@ fn secrets_and_configs_reach_pods_and_no_disk() {
     assert_eq!(flock.ok(&["config", "get", "ca.pem"]), "short\n");
     flock.ok(&["rm", "ca"]);
 
-    // Neither disks nor logs nor answers have it; what was put into `env` is found by the same search.
+    // No disk, log or response contains the secret; the same search does find a value from `env`.
     set(&flock, &["secret", "set", "db"], CANARY);
     let control = flock.file("open.toml", &spec("open", "env = { PW = \"control-77c1\" }\n"));
     flock.ok(&["run", &control, "--timeout", "30"]);
@@ -104,7 +106,7 @@ fn secrets_and_configs_reach_pods_and_no_disk() {
         |text: &str| [files_with(&state, text), files_with(&flock.run_dir(), text)].concat();
     assert_eq!(holds(CANARY), "");
     assert_ne!(holds("control-77c1"), "");
-    // A pod beside those that have it has none.
+    // Another pod on the same node does not get it.
     assert_eq!(sh("open.0", "test -e /run/secrets || echo none"), "none\n");
     for args in
         [&["events"][..], &["spec", "web"], &["pod", "web.0"], &["ps", "-o", "json"], &["audit"]]
@@ -183,7 +185,8 @@ fn a_secret_for_one_node_runs_there_alone() {
     assert!(unknown.code != 0 && unknown.err.contains("n9"), "{unknown:?}");
 }
 
-/// What a database does: its files are there again after a crash of its node, an update and a deletion of the app; nobody else has them.
+/// A database's files survive a node crash, an update and the app's deletion, and no other app gets
+/// them.
 #[test]
 fn files_of_a_local_volume_outlive_pods() {
     let flock = Flock::up("volume", 2);

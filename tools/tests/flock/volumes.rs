@@ -1,8 +1,9 @@
-//! Files of local volumes: moved with their pod, never started empty because their node is away, given up and restored by name.
+//! Local volumes move with their pod, never start empty because their node is down, and can be
+//! abandoned and restored.
 
 use crate::support::{Flock, eventually};
 
-/// Counts up in a file, one line at a time, and goes on where it stopped.
+/// Appends increasing numbers to a file, continuing after a restart.
 const WRITER: &str = "i=0; test -f /data/log && while read -r n; do i=$n; done < /data/log; trap 'exit 0' TERM; \
                       while :; do i=$((i+1)); echo $i >> /data/log; sleep 0.01; done";
 
@@ -22,7 +23,7 @@ fn home(flock: &Flock, asked: &str) -> Option<String> {
     Some(ready["node"].as_str().unwrap().to_owned())
 }
 
-/// The last number that was written, if all before it are there.
+/// Returns the last number written, checking that none before it is missing.
 fn counted(flock: &Flock, asked: &str) -> u64 {
     let log = flock.ok(&["--node", asked, "exec", "db.0", "--", "/bin/cat", "/data/log"]);
     let mut last = 0;
@@ -53,7 +54,7 @@ fn files_move_with_their_pod() {
     let listed = flock.ok(&["volume", "ls"]);
     assert!(listed.contains(&format!("an old copy: they were moved to {other}")), "{listed}");
 
-    // A drain takes them along, and tells when it has.
+    // A drain moves the volumes too, and reports when it is done.
     flock.ok(&["drain", other, "--timeout", "60"]);
     eventually("it runs elsewhere", || home(&flock, "n1").is_some_and(|node| node != other));
     let last = counted(&flock, "n1");
@@ -62,7 +63,7 @@ fn files_move_with_their_pod() {
 }
 
 #[test]
-fn files_of_a_lost_node_are_waited_for_until_an_operator_speaks() {
+fn replica_waits_for_a_lost_volume_until_an_operator_decides() {
     let flock = Flock::up("lost", 3);
     flock.import_tools();
     flock.ok(&["run", &spec(&flock), "--timeout", "30"]);
@@ -81,7 +82,7 @@ fn files_of_a_lost_node_are_waited_for_until_an_operator_speaks() {
     assert_ne!(home(&flock, asked).unwrap(), first);
     eventually("it writes", || counted(&flock, asked) > 5);
 
-    // The node returns: what it has is older by an operator's word, and is kept.
+    // The node returns. The operator's decision made its files older, and they are kept.
     flock.ok(&["dev", "start", &first]);
     eventually("its old files are listed", || {
         let volumes = flock.json(&["--node", asked, "volume", "ls"]);
@@ -98,9 +99,9 @@ fn files_of_a_lost_node_are_waited_for_until_an_operator_speaks() {
     assert!(kept, "what was written meanwhile ({new} lines) is not thrown away: {volumes}");
 }
 
-/// A copy is of files that stand still, or of a dump that a program has finished; nothing else is offered.
+/// Only consistent copies are offered: of a stopped replica, or of a finished dump.
 #[test]
-fn a_copy_is_whole_and_comes_back() {
+fn copy_is_consistent_and_can_be_restored() {
     let flock = Flock::up("copies", 3);
     flock.import_tools();
     let file = spec(&flock);
@@ -118,7 +119,7 @@ fn a_copy_is_whole_and_comes_back() {
     assert!(refused.code != 0 && refused.err.contains("make no copy"), "{refused:?}");
     let failing = ["--volume", "dump", "--", "/bin/sh", "-c", "exit 3"];
     let refused = flock.say(&[&copy[..], &failing].concat());
-    assert!(refused.code != 0 && refused.err.contains("nothing is copied"), "{refused:?}");
+    assert!(refused.code != 0 && refused.err.contains("nothing was copied"), "{refused:?}");
     let listed = flock.ok(&["volume", "ls"]);
     assert!(!listed.contains("a copy of"), "{listed}");
 
@@ -138,7 +139,7 @@ fn a_copy_is_whole_and_comes_back() {
     assert_eq!(flock.ok(&cat), "all of it\n");
 }
 
-/// A volume is copied by itself, to another node or to a directory that nodes grant; whoever reads `ps` learns that a copy fails.
+/// Scheduled copies go to another node or a granted directory, and `ps` shows a failed copy.
 #[test]
 fn copies_are_made_on_a_schedule_and_say_their_age() {
     let flock = Flock::named("scheduled");
@@ -194,7 +195,7 @@ fn copies_are_made_on_a_schedule_and_say_their_age() {
     let copy = std::fs::read_dir(&all).unwrap().flatten().next().unwrap().path();
     assert_eq!(std::fs::read_to_string(copy.join("list/all")).unwrap(), "all\n");
 
-    // Another program to run is no reason to restart; one that fails is told of.
+    // Changing the dump command does not restart the replica; a failing one is reported.
     let before = counted(&flock, "n1");
     flock.ok(&["run", &with("cat /nowhere", ""), "--timeout", "30"]);
     eventually("the failure is told", || {
@@ -203,7 +204,7 @@ fn copies_are_made_on_a_schedule_and_say_their_age() {
     });
     assert!(counted(&flock, "n1") > before, "it ran on");
     let late = flock.say(&["volume", "restore", "db.0", "--from", other, "--max-age", "1s"]);
-    assert!(late.code != 0 && late.err.contains("older than asked for"), "{late:?}");
+    assert!(late.code != 0 && late.err.contains("older than --max-age"), "{late:?}");
 
     flock.ok(&["stop", "db"]);
     let path = copy.display().to_string();

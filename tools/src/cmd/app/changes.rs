@@ -1,21 +1,21 @@
-//! What changed between two specs, key by key.
+//! The difference between two specs, key by key.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use toml::{Table, Value};
 
-/// A longer value is cut for people.
+/// Longer values are truncated in the summary.
 const VALUE_MAX: usize = 32;
-/// Changes told in one line.
+/// The number of changes in a one-line summary.
 const CHANGES_MAX: usize = 4;
 
-/// One key of a spec that has another value.
+/// A spec key whose value changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Change {
     /// `replicas`, `container.web.env.MODE`.
     key: String,
-    /// As TOML has it; nothing where the key is new.
+    /// The value in TOML syntax; `None` if the key is new.
     before: Option<String>,
     after: Option<String>,
 }
@@ -26,7 +26,7 @@ impl Change {
     }
 }
 
-/// The keys that differ; `None` where one of the texts is no TOML.
+/// Returns the keys that differ; `None` if either text is not TOML.
 pub(crate) fn changes(before: &str, now: &str) -> Option<Vec<Change>> {
     let (before, now) = (flat(before)?, flat(now)?);
     let mut keys: Vec<&String> = before.keys().chain(now.keys()).collect();
@@ -39,7 +39,7 @@ pub(crate) fn changes(before: &str, now: &str) -> Option<Vec<Change>> {
     Some(keys.into_iter().filter_map(change).collect())
 }
 
-/// All values of a spec by the path of their keys.
+/// Flattens a spec into values by dotted key.
 fn flat(text: &str) -> Option<BTreeMap<String, String>> {
     let mut flat = BTreeMap::new();
     add(&mut flat, "", &Value::Table(text.parse::<Table>().ok()?));
@@ -64,7 +64,8 @@ fn add(flat: &mut BTreeMap<String, String>, path: &str, value: &Value) {
     }
 }
 
-/// By what people know an element of a list: one that is put in between changes no other.
+/// Returns the field that identifies a list element, so that an insertion does not shift the
+/// others.
 fn name(item: &Value) -> Option<String> {
     ["name", "volume", "port", "path", "by"].into_iter().find_map(|key| match item.get(key)? {
         Value::String(name) => Some(name.clone()),
@@ -73,13 +74,13 @@ fn name(item: &Value) -> Option<String> {
     })
 }
 
-/// For one line: `replicas 2 → 3, env.MODE = "fast"`.
-pub(crate) fn words(changes: &[Change]) -> String {
+/// Formats a one-line summary: `replicas 2 → 3, env.MODE = "fast"`.
+pub(crate) fn summary(changes: &[Change]) -> String {
     let short = |text: &String| match text.char_indices().nth(VALUE_MAX) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.clone(),
     };
-    let container = the_container(changes);
+    let container = common_prefix(changes);
     let word = |change: &Change| {
         let key = change.key.strip_prefix(&container).unwrap_or(&change.key);
         match (&change.before, &change.after) {
@@ -88,15 +89,15 @@ pub(crate) fn words(changes: &[Change]) -> String {
             (_, None) => format!("no {key}"),
         }
     };
-    let mut words: Vec<String> = changes.iter().take(CHANGES_MAX).map(word).collect();
+    let mut summary: Vec<String> = changes.iter().take(CHANGES_MAX).map(word).collect();
     if changes.len() > CHANGES_MAX {
-        words.push(format!("{} more", changes.len() - CHANGES_MAX));
+        summary.push(format!("{} more", changes.len() - CHANGES_MAX));
     }
-    words.join(", ")
+    summary.join(", ")
 }
 
-/// `container.NAME.` where all that changed in containers changed in one: that goes without saying.
-fn the_container(changes: &[Change]) -> String {
+/// Returns the prefix to omit: `container.NAME.` if only one container changed.
+fn common_prefix(changes: &[Change]) -> String {
     let mut names = changes.iter().filter_map(|change| {
         let (name, _) = change.key.strip_prefix("container.")?.split_once('.')?;
         Some(name)
@@ -116,21 +117,21 @@ mod tests {
         let spec = |top: &str, more: &str| {
             format!("app = \"a\"\n{top}\n[[container]]\nname = \"c\"\nimage = \"i:1\"\n{more}")
         };
-        let said = |before: &str, now: &str| words(&changes(before, now).unwrap());
+        let summarize = |before: &str, now: &str| summary(&changes(before, now).unwrap());
         let old = spec("replicas = 2", "env = { A = 1, B = \"x\" }");
-        assert_eq!(said(&old, &old.replace("= 2", "= 3 # more")), "replicas 2 → 3");
+        assert_eq!(summarize(&old, &old.replace("= 2", "= 3 # more")), "replicas 2 → 3");
         let new = spec("", "env = { A = 2 }\nports = { web = 80 }");
-        assert_eq!(said(&old, &new), "env.A 1 → 2, no env.B, ports.web = 80, no replicas");
+        assert_eq!(summarize(&old, &new), "env.A 1 → 2, no env.B, ports.web = 80, no replicas");
         let more = old.replace("i:1", &"i".repeat(40))
             + "\n[[container]]\nname = \"log\"\nimage = \"l\"\n";
-        let told = said(&old, &more);
-        assert!(told.starts_with("c.image \"i:1\" → \"iii") && told.contains("…"), "{told}");
-        assert!(told.ends_with("log.image = \"l\", log.name = \"log\""), "{told}");
+        let text = summarize(&old, &more);
+        assert!(text.starts_with("c.image \"i:1\" → \"iii") && text.contains("…"), "{text}");
+        assert!(text.ends_with("log.image = \"l\", log.name = \"log\""), "{text}");
         assert_eq!(changes(&old, "app ="), None);
     }
 
     #[test]
-    fn an_element_in_between_changes_no_other() {
+    fn inserted_element_does_not_change_the_others() {
         let publish = |ports: &[u16]| -> String {
             ports.iter().map(|port| format!("[[publish]]\nport = {port}\n")).collect()
         };

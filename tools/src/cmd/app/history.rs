@@ -1,4 +1,4 @@
-//! `quelea history`: what operators did to an app, and how that ended.
+//! `quelea history`: the changes to an app and the result of each.
 
 use anyhow::{Result, bail};
 use client::types::{App, Records};
@@ -6,16 +6,16 @@ use gossip::{Record, Trust};
 use records::Submission;
 use serde::Serialize;
 
-use super::changes::{Change, changes, words};
+use super::changes::{Change, changes, summary};
 use crate::cli::Format;
-use crate::cmd::deploy::conflict::is_same_but_blanks;
+use crate::cmd::deploy::conflict::differs_only_in_whitespace;
 use crate::cmd::deploy::submit::{current, serves};
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
 use crate::output::{self, Column, column, wide};
 
-/// A version that the map does not hold any more. Signing it anew makes it run: it has to be what an operator signed.
-pub(crate) async fn older(
+/// Returns an earlier generation. It is verified, because signing it again makes it run.
+pub(crate) async fn load_generation(
     context: &Context,
     namespace: &str,
     app: &str,
@@ -26,13 +26,13 @@ pub(crate) async fn older(
     let mut known = versions.iter().rev().filter_map(|record| Some((record, read(record)?)));
     let Some((record, submission)) = known.find(|(_, s)| s.generation == generation) else {
         return Err(missing(format!(
-            "{} has no generation {generation} of {namespace}/{app}: see `quelea history {namespace}/{app}`, or ask another node by --node",
+            "{} has no generation {generation} of {namespace}/{app}: see `quelea history {namespace}/{app}`, or try another node with --node",
             context.endpoint
         )));
     };
     if !unverified && !context.trust().await?.admits(record) {
         bail!(
-            "nobody vouches for generation {generation} of {namespace}/{app}: {}, who is said to have signed it, is no operator any more, or has another key. --unverified prints it; read it before you run it",
+            "cannot verify generation {generation} of {namespace}/{app}: its signer {} is no longer an operator, or has a new key. --unverified prints it anyway; review it before you run it",
             record.writer
         );
     }
@@ -43,7 +43,7 @@ fn read(record: &Record) -> Option<Submission> {
     Submission::from_body(record.body.as_deref()?).ok()
 }
 
-/// The versions that the node asked remembers, the oldest first.
+/// Returns the versions in the connected node's history, oldest first.
 async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
     let path = format!("/v1/apps/{namespace}/{app}/history");
     context.decode(&context.endpoint.get::<Records>(&path).await?)
@@ -55,33 +55,34 @@ struct Version {
     generation: u64,
     at_ms: u64,
     operator: String,
-    /// In words: `spec, images`.
+    /// The kinds of change, such as `spec, images`.
     change: String,
-    /// Whether its signature is that of a present operator; nothing where there was no bundle to check it with.
+    /// Whether a current operator signed it; `None` without a bundle to verify it with.
     verified: Option<bool>,
     signed_by: String,
     signed_ms: u64,
-    /// `served`; `unserved`: it was replaced before it had served in all replicas; `undone`, `paused`, `stopped`, `completed`, `failed`,
-    /// `scheduled`, `deleted`. Of the newest version what it does now: also a phase. Empty where it is not known.
+    /// The result: `served`, `unserved` (replaced before all replicas were ready), `undone`,
+    /// `paused`, `stopped`, `completed`, `failed`, `scheduled` or `deleted`. The newest version may
+    /// show its current phase instead. Empty if unknown.
     ended: String,
-    /// What of it failed.
+    /// The reason for a failure.
     fault: String,
-    /// Keys of the spec that have another value than before.
+    /// The spec keys that changed.
     changes: Vec<Change>,
-    /// For people, in place of `change`.
+    /// The summary that tables show instead of `change`.
     #[serde(skip)]
-    words: String,
+    description: String,
 }
 
 const COLUMNS: &[Column<Version>] = &[
     column("GENERATION", |v| output::generation(v.generation)),
     column("TIME", |v| output::time(v.at_ms)),
     column("BY", |v| match v.verified {
-        Some(false) => format!("{} (no operator now)", v.operator),
+        Some(false) => format!("{} (former operator)", v.operator),
         _ => v.operator.clone(),
     }),
     column("ENDED", |v| if v.ended.is_empty() { "-".into() } else { v.ended.clone() }),
-    column("WHAT CHANGED", |v| v.words.clone()),
+    column("WHAT CHANGED", |v| v.description.clone()),
     wide("AGE", |v| output::age(v.at_ms)),
     wide("WHAT FAILED", |v| v.fault.clone()),
 ];
@@ -92,7 +93,7 @@ pub(crate) async fn history(context: &Context, format: Format, app: &str) -> Res
     let versions = versions(context, namespace, app).await?;
     if versions.is_empty() {
         return Err(missing(format!(
-            "{} remembers nothing of {namespace}/{app}; see `quelea ps`, or ask another node by --node",
+            "{} has no history of {namespace}/{app}; see `quelea ps`, or try another node with --node",
             context.endpoint
         )));
     }
@@ -109,10 +110,10 @@ pub(crate) async fn history(context: &Context, format: Format, app: &str) -> Res
     output::list(format, &lines, COLUMNS, |v| v.generation.to_string())
 }
 
-/// What the newest version does, in a word.
+/// Returns the current state of the newest version.
 fn ended(version: &Submission, app: &App) -> String {
     let whole = app.ready >= app.desired && app.desired > 0;
-    // An update that the flock has watched to its end has served, whatever became of its replicas since.
+    // An update that passed its watch period has served, whatever happened to its replicas later.
     let is_settled = !app.on_trial && (whole || !version.fallback.is_empty());
     let word = match app.phase.as_str() {
         _ if app.undone => "undone",
@@ -120,14 +121,14 @@ fn ended(version: &Submission, app: &App) -> String {
         _ if version.stopped => "stopped",
         phase @ ("completed" | "failed" | "scheduled") => phase,
         _ if is_settled => "served",
-        // An update that is watched, too.
+        // This includes an update that is still in its watch period.
         "steady" => "starting",
         phase => phase,
     };
     word.to_owned()
 }
 
-/// What becomes of a version that is replaced now, in a word.
+/// Returns the result to record for a version that is being replaced.
 pub(crate) fn replaced(version: &Submission, app: &App) -> String {
     match ended(version, app).as_str() {
         word @ ("undone" | "paused" | "stopped" | "completed" | "failed" | "scheduled") => word,
@@ -142,13 +143,13 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
     let mut lines: Vec<Version> = Vec::new();
     for record in versions {
         let now = read(record);
-        let (change, changes, words) = match (&before, &now) {
-            (_, None) if record.is_tombstone() => told("deleted"),
-            (_, None) => told("not readable by this version of quelea"),
+        let (change, changes, description) = match (&before, &now) {
+            (_, None) if record.is_tombstone() => entry("deleted"),
+            (_, None) => entry("not readable by this version of quelea"),
             (None, Some(now)) if lines.is_empty() && now.generation > 1 => {
-                told("the oldest that is remembered")
+                entry("the oldest that is remembered")
             }
-            (None, Some(_)) => told("made"),
+            (None, Some(_)) => entry("made"),
             (Some(before), Some(now)) => difference(before, now),
         };
         match (lines.last_mut(), &now, &before) {
@@ -168,7 +169,7 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
             signed_by: record.writer.to_string(),
             signed_ms: record.at_ms,
             changes,
-            words,
+            description,
             ..Version::default()
         });
         before = now;
@@ -176,11 +177,12 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
     lines
 }
 
-fn told(words: &str) -> (String, Vec<Change>, String) {
-    (words.to_owned(), Vec::new(), words.to_owned())
+fn entry(text: &str) -> (String, Vec<Change>, String) {
+    (text.to_owned(), Vec::new(), text.to_owned())
 }
 
-/// How a version ended, as the next says. One of an earlier build says which it may go back to: that is the last that served.
+/// Returns a version's result as recorded by its successor. Older builds record only the fallback,
+/// which is the last version that served.
 fn ended_before<'a>(before: &Submission, now: &'a Submission) -> &'a str {
     match now.fallback().ok().flatten() {
         _ if !now.ended.is_empty() => &now.ended,
@@ -210,22 +212,22 @@ fn difference(before: &Submission, now: &Submission) -> (String, Vec<Change>, St
     let change = all.into_iter().flatten().collect::<Vec<_>>().join(", ");
     if change.is_empty() {
         let same = before.generation == now.generation;
-        return told(if same { "signed anew" } else { "nothing" });
+        return entry(if same { "signed anew" } else { "nothing" });
     }
     let changes = changes(&before.document, &now.document).unwrap_or_default();
     let keys = match (spec, changes.as_slice()) {
         (None, _) => None,
-        (_, []) if is_same_but_blanks(&before.document, &now.document) => {
-            Some("blanks or line ends".to_owned())
+        (_, []) if differs_only_in_whitespace(&before.document, &now.document) => {
+            Some("whitespace".to_owned())
         }
         (_, []) => Some("comments".into()),
-        (_, changes) => Some(words(changes)),
+        (_, changes) => Some(summary(changes)),
     };
-    // A changed name of an image says it better than its digest.
+    // A changed image name is more informative than a changed digest.
     let images = images.filter(|_| !changes.iter().any(Change::is_image));
     let rest = [stopped, paused, restarted, images].into_iter().flatten().map(str::to_owned);
-    let words = rest.chain(keys).collect::<Vec<_>>().join(", ");
-    (change, changes, words)
+    let description = rest.chain(keys).collect::<Vec<_>>().join(", ");
+    (change, changes, description)
 }
 
 #[cfg(test)]
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn history_says_what_changed() {
+    fn history_lists_the_changes() {
         let versions = [
             record(1, Some(submission(1, "a = 1", false))),
             record(2, Some(submission(2, "a = 2", false))),
@@ -261,9 +263,9 @@ mod tests {
             record(8, Some(submission(2, "a = 3\r\n", false))),
             record(9, Some(submission(3, "a = 3 # three", false))),
         ];
-        let said = |versions: &[Record]| -> Vec<(u64, String, String)> {
+        let rows = |versions: &[Record]| -> Vec<(u64, String, String)> {
             let lines = lines(versions, None).into_iter();
-            lines.map(|line| (line.generation, line.change, line.words)).collect()
+            lines.map(|line| (line.generation, line.change, line.description)).collect()
         };
         let expected = [
             (1, "made", "made"),
@@ -273,16 +275,18 @@ mod tests {
             (4, "signed anew", "signed anew"),
             (0, "deleted", "deleted"),
             (1, "made", "made"),
-            (2, "spec", "blanks or line ends"),
+            (2, "spec", "whitespace"),
             (3, "spec", "comments"),
         ];
-        let own = |(n, change, words): (u64, &str, &str)| (n, change.to_owned(), words.to_owned());
-        assert_eq!(said(&versions), expected.map(own));
-        assert_eq!(said(&versions[1..])[0].1, "the oldest that is remembered");
+        let own = |(n, change, description): (u64, &str, &str)| {
+            (n, change.to_owned(), description.to_owned())
+        };
+        assert_eq!(rows(&versions), expected.map(own));
+        assert_eq!(rows(&versions[1..])[0].1, "the oldest that is remembered");
     }
 
     #[test]
-    fn history_says_how_each_version_ended() {
+    fn history_lists_each_result() {
         let first = submission(1, "a", false);
         let second = submission(2, "b", false).or_else(Some(first.clone()));
         let third = submission(3, "c", false).or_else(Some(first.clone()));
@@ -293,13 +297,13 @@ mod tests {
         let lines = lines(&versions, None);
         let ended: Vec<&str> = lines.iter().map(|line| line.ended.as_str()).collect();
         assert_eq!(ended, ["served", "unserved", "served", "stopped", ""]);
-        // What an operator's `quelea` saw as it replaced each.
-        let told = |generation, ended: &str, fault: &str| Submission {
+        // The results that `quelea` recorded when it replaced each version.
+        let entry = |generation, ended: &str, fault: &str| Submission {
             ended: ended.into(),
             fault: fault.into(),
             ..submission(generation, "a", false)
         };
-        let versions = [told(1, "", ""), told(2, "failed", "it fell"), told(3, "completed", "")];
+        let versions = [entry(1, "", ""), entry(2, "failed", "it fell"), entry(3, "completed", "")];
         let versions = (1..).zip(versions).map(|(rev, version)| record(rev, Some(version)));
         let lines = self::lines(&versions.chain([record(4, None)]).collect::<Vec<_>>(), None);
         let ended = lines.iter().map(|line| (line.ended.as_str(), line.fault.as_str()));
@@ -308,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_told_by_what_it_did_when_it_was_replaced() {
+    fn replaced_version_records_its_last_state() {
         let app = |phase: &str, ready, generation| App {
             phase: phase.into(),
             ready,

@@ -1,4 +1,4 @@
-//! `quelea scale`: another number of replicas in a spec that stays as it was written.
+//! `quelea scale`: changes `replicas` and leaves the rest of the spec's text as it is.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use sched::Spec;
 use sched::spec::Kind;
 use toml::de::DeTable;
 
-use super::carry_out;
+use super::submit_and_wait;
 use crate::cli::{self, Format};
 use crate::cmd::deploy::no_app;
 use crate::cmd::deploy::outcome::{End, Outcome};
@@ -28,47 +28,47 @@ pub(crate) async fn scale(
         .spec()
         .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
     if let Some(instead) = instead_of_replicas(&spec) {
-        bail!("{name} {instead}: change that in the spec that `quelea spec {name}` prints");
+        bail!("{name} {instead}: edit the spec that `quelea spec {name}` prints");
     }
     let state = current(&mut context.endpoint.kept(), namespace, app).await?;
     if state.is_some_and(|state| state.undone && state.generation == now.generation) {
         bail!(
-            "the last update of {name} failed and is undone, but its spec is still the newest: `quelea rollback {name}` first, or submit a better one"
+            "the last update of {name} failed and was rolled back, but its spec is still the newest: run `quelea rollback {name}` first, or submit a corrected spec"
         );
     }
     let document = with_replicas(&now.document, args.replicas)?;
     let submission = Submission { document, origin: 0, ..now };
     if !submission.stopped {
-        return carry_out(context, format, &args.app, submission).await;
+        return submit_and_wait(context, format, &args.app, submission).await;
     }
     let ours = submit(context, submission).await?;
-    eprintln!("{name} is stopped: `quelea start {name}` runs it so");
+    eprintln!("{name} is stopped: the change takes effect with `quelea start {name}`");
     Outcome::of(&ours, End::Stopped).finish(context, format)
 }
 
-/// What says how many pods an app has, where `replicas` does not.
+/// Explains what sets the number of pods for apps that do not use `replicas`.
 fn instead_of_replicas(spec: &Spec) -> Option<&'static str> {
     match spec.kind {
         _ if spec.containers.is_empty() => {
-            Some("is an address for others and has no pods; `[service]` says whose it is")
+            Some("is only a service address and has no pods; `[service]` selects its backends")
         }
         Kind::Service => None,
-        Kind::Daemon => Some("is a daemon, with one pod on each node that `[place]` admits"),
+        Kind::Daemon => Some("is a daemon, with one pod on each node that matches `[place]`"),
         Kind::Job | Kind::Cron => Some(
-            "runs to its end: `completions` says how often, `parallelism` how many pods at once",
+            "is a job: `completions` sets the number of runs and `parallelism` the number of pods at once",
         ),
     }
 }
 
-/// The same text with another number of replicas.
+/// Returns the spec's text with a new number of replicas.
 fn with_replicas(document: &str, replicas: u32) -> Result<String> {
-    let table = DeTable::parse(document).context("the spec that is stored is no TOML")?;
+    let table = DeTable::parse(document).context("the stored spec is not valid TOML")?;
     let table = table.get_ref();
     let (span, text) = match table.get("replicas") {
         Some(value) => (value.span(), replicas.to_string()),
         None => {
-            // `app` is above all tables, and so is the line after it.
-            let app = table.get("app").context("the spec that is stored has no `app`")?.span();
+            // `app` precedes all tables, so the line after it is at the top level too.
+            let app = table.get("app").context("the stored spec has no `app`")?.span();
             let rest = document.get(app.end..).unwrap_or_default();
             let line = rest.split_inclusive('\n').next().unwrap_or_default();
             let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };
@@ -83,7 +83,7 @@ fn with_replicas(document: &str, replicas: u32) -> Result<String> {
     let mut changed = document.to_owned();
     changed.replace_range(span, &text);
     let right = Spec::read_stored(&changed).is_ok_and(|spec| spec.replicas == replicas);
-    ensure!(right, "the spec does not take {replicas} replicas: `quelea spec` prints it");
+    ensure!(right, "the spec is not valid with {replicas} replicas: `quelea spec` prints it");
     Ok(changed)
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_replicas_is_told_what_to_change() {
+    fn daemons_and_jobs_get_a_hint_instead() {
         let instead = |text: &str| {
             let spec = Spec::read_stored(&format!("app = \"a\"\n{text}{CONTAINER}")).unwrap();
             instead_of_replicas(&spec).unwrap_or_default()

@@ -65,7 +65,8 @@ pub(crate) fn is_file(argument: &str) -> bool {
     argument.contains('.') && Path::new(argument).exists()
 }
 
-/// The live records that `quelea run FILE` has made; apps first, since they read the values.
+/// Returns the live records created by `quelea run FILE`. Apps come first, because they read the
+/// secrets and configs.
 pub(crate) async fn records(
     context: &Context,
     file: &str,
@@ -87,7 +88,7 @@ pub(crate) async fn records(
     }
     if records.is_empty() {
         return Err(missing(format!(
-            "nothing of {file} is in the namespace {}; see `quelea ls`",
+            "nothing from {file} exists in the namespace {}; see `quelea ls`",
             stack.namespace
         )));
     }

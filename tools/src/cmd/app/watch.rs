@@ -1,4 +1,4 @@
-//! Apps and their replicas, kept as a node tells their changes.
+//! A local view of apps and their replicas, kept current by a node's watch stream.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,29 +8,28 @@ use client::types::{App, News, Pod};
 use client::{Endpoint, Watch, escape};
 use identity::Error;
 
-/// Between two questions to a node of a build that cannot be watched, and between two tries to watch one that ended.
-const AGAIN: Duration = Duration::from_millis(50);
+/// The polling interval for nodes without the watch API, and the delay before reconnecting.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Apps that are watched.
-pub(crate) struct Watched {
+pub(crate) struct AppWatcher {
     endpoint: Endpoint,
     query: String,
-    /// None: its build cannot be watched.
+    /// `None` if the node is too old for the watch API.
     watch: Option<Watch>,
     cursor: String,
-    /// What there is, by namespace and name.
-    pub(crate) apps: BTreeMap<(String, String), Of>,
+    /// The current state, by namespace and name.
+    pub(crate) apps: BTreeMap<(String, String), AppState>,
 }
 
 #[derive(Default)]
-pub(crate) struct Of {
-    /// None: it is deleted, and some of its replicas are left.
+pub(crate) struct AppState {
+    /// `None` if the app is deleted but some replicas remain.
     pub(crate) app: Option<App>,
     pub(crate) pods: Vec<Pod>,
 }
 
-impl Watched {
-    /// All apps, or those of a namespace, or one; what there is now is known when this returns.
+impl AppWatcher {
+    /// Watches all apps, one namespace or one app. Returns once the current state is loaded.
     pub(crate) async fn new(
         endpoint: &Endpoint,
         namespace: Option<&str>,
@@ -53,9 +52,9 @@ impl Watched {
         Ok(watched)
     }
 
-    /// Waits for changes, no longer than this; false: there were none.
+    /// Waits up to `at_most` for changes. Returns false if there were none.
     pub(crate) async fn next(&mut self, at_most: Duration) -> Result<bool> {
-        // A change is taken whole or not at all, so it may be given up at any time.
+        // Each change is applied atomically, so the future is safe to cancel.
         tokio::time::timeout(at_most, self.news())
             .await
             .map_or(Ok(false), |news| news.map(|()| true))
@@ -64,11 +63,11 @@ impl Watched {
     async fn news(&mut self) -> Result<()> {
         let mut silent = Instant::now();
         loop {
-            let Some(watch) = &mut self.watch else { return self.ask().await };
+            let Some(watch) = &mut self.watch else { return self.poll().await };
             match watch.next().await {
                 Ok(Some(News::Resync)) => self.apps.clear(),
                 Ok(Some(News::App { namespace, app, summary, pods })) => {
-                    let of = Of { app: summary.map(|app| *app), pods };
+                    let of = AppState { app: summary.map(|app| *app), pods };
                     if of.app.is_none() && of.pods.is_empty() {
                         self.apps.remove(&(namespace, app));
                     } else {
@@ -79,14 +78,16 @@ impl Watched {
                     self.cursor = cursor;
                     return Ok(());
                 }
-                // Its agent has ended; the next one tells all again.
+                // The agent has exited; its successor sends the full state again.
                 Ok(None) | Err(_) => {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                     let sign = if self.query.is_empty() { '?' } else { '&' };
                     let query = format!("{}{sign}since={}", self.query, escape(&self.cursor));
                     match self.endpoint.watch(&query).await {
                         Ok(watch) => (self.watch, silent) = (Some(watch), Instant::now()),
-                        Err(error) if silent.elapsed() > PATIENCE => return Err(error.into()),
+                        Err(error) if silent.elapsed() > RECONNECT_TIMEOUT => {
+                            return Err(error.into());
+                        }
                         Err(_) => {}
                     }
                 }
@@ -94,8 +95,8 @@ impl Watched {
         }
     }
 
-    async fn ask(&mut self) -> Result<()> {
-        tokio::time::sleep(AGAIN).await;
+    async fn poll(&mut self) -> Result<()> {
+        tokio::time::sleep(RETRY_INTERVAL).await;
         let mut node = self.endpoint.kept();
         let apps: Vec<App> = node.get(&format!("/v1/apps{}", self.query)).await?;
         let pods: Vec<Pod> = node.get(&format!("/v1/pods{}", self.query)).await?;
@@ -112,5 +113,5 @@ impl Watched {
     }
 }
 
-/// A node that does not answer for so long is given up.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The watch fails if the node is unreachable for this long.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);

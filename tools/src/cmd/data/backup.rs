@@ -1,14 +1,15 @@
-//! `quelea backup`: all that operators decided, the keys behind it, and the images that it names, in a directory.
+//! `quelea backup`: writes the operators' records, the flock's keys and the referenced images to a
+//! directory.
 //!
 //! ```text
 //! DIR/backup.toml  version, date, flock and kinds of record
 //!     flock/     the flock's bundle without its gossip keys
-//!     records    all of [`records::LASTING`] as it was signed, one a line, hex
-//!     completed  keys and revisions of apps that had ended well, one a line
+//!     records    the signed records of [`records::LASTING`], one per line, in hex
+//!     completed  keys and revisions of completed apps, one per line
 //!     blobs/     manifests, configs and layers of images, by SHA-256
 //! ```
 //!
-//! `records` is written last: a backup that breaks off leaves the one of before whole.
+//! `records` is written last, so an interrupted backup leaves the previous one intact.
 
 mod manifest;
 
@@ -34,10 +35,10 @@ use crate::cli::Format;
 use crate::context::Context;
 use crate::output;
 
-/// A node that sends nothing for this long is given up.
-const SILENCE: std::time::Duration = std::time::Duration::from_secs(20);
+/// A download fails if the node sends nothing for this long.
+const READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// What ended well is not done again on the flock that is restored.
+/// Lists the completed apps, which a restore must not run again.
 const COMPLETED: &str = "completed";
 
 pub(crate) struct Backup(PathBuf);
@@ -55,7 +56,7 @@ impl Backup {
         self.0.join("blobs").join(blob.digest.hex())
     }
 
-    /// Keys and revisions of apps that had ended well; none in a backup of an earlier build.
+    /// Returns the keys and revisions of completed apps; empty for a backup from an older build.
     pub(crate) fn completed(&self) -> Result<BTreeSet<(String, u64)>> {
         let path = self.0.join(COMPLETED);
         let text = match std::fs::read_to_string(&path) {
@@ -72,12 +73,12 @@ impl Backup {
         completed.with_context(|| format!("{} is damaged", path.display()))
     }
 
-    /// The records of kinds that this build knows, each with a signature that counts.
+    /// Returns the verified records of all kinds that this build knows.
     pub(crate) fn records(&self) -> Result<Vec<Record>> {
-        let made = Manifest::read(&self.0)?;
+        let manifest = Manifest::read(&self.0)?;
         let path = self.0.join("records");
         let text = std::fs::read_to_string(&path).with_context(|| {
-            format!("{} holds no backup: cannot read {}", self.0.display(), path.display())
+            format!("{} is not a backup: cannot read {}", self.0.display(), path.display())
         })?;
         let decode =
             |line: &str| identity::hex::decode(line).and_then(|bytes| Record::decode(&bytes));
@@ -87,9 +88,9 @@ impl Backup {
         records.retain(|record| Key::parse(&record.key).is_some());
         if records.len() < all {
             eprintln!(
-                "{} of {all} records are of kinds that only a later build knows, and are left out: quelea {}, which made the backup, restores them",
+                "{} of {all} records need a later build and are skipped: restore them with quelea {}, which made the backup",
                 all - records.len(),
-                made.quelea
+                manifest.quelea
             );
         }
         let trust =
@@ -98,13 +99,13 @@ impl Backup {
             trust.learn(record);
         }
         if let Some(bad) = records.iter().find(|record| !trust.admits(record)) {
-            bail!("{}: {} was signed by nobody who may: it was altered", path.display(), bad.key);
+            bail!("{}: {} has no valid signature: it was altered", path.display(), bad.key);
         }
         Ok(records)
     }
 }
 
-/// The images that records mean, by manifest digest.
+/// Returns the images that the records refer to, by manifest digest.
 pub(crate) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>> {
     let mut images = BTreeMap::new();
     for record in records {
@@ -122,7 +123,7 @@ pub(crate) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>
             }
             _ => continue,
         };
-        // What nodes of other platforms run comes from its registry, where it has one.
+        // Images for other platforms are pulled from their registry, if they have one.
         let others = found.iter().flat_map(|image| image.says.others.clone());
         let others: Vec<ImageRecord> = others.filter(|other| other.origin.is_empty()).collect();
         let all = found.into_iter().chain(others);
@@ -131,37 +132,42 @@ pub(crate) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>
     Ok(images)
 }
 
-/// What `quelea backup` did.
+/// The result of `quelea backup`.
 #[derive(Debug, Default, Serialize)]
-struct Kept {
+struct Summary {
     apps: usize,
     sealed: usize,
     images: usize,
     fetched_bytes: u64,
-    /// Images of which a part is with no node that answers, and why.
+    /// Incomplete images, each with the reason.
     missing: Vec<String>,
 }
 
 /// `quelea backup`.
 pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Result<()> {
     let bundle = context.bundle()?;
-    // Without it nothing could be restored.
+    // A backup without the CA key could not be restored.
     bundle.authority()?;
     let backup = Backup::at(dir);
     let mut records = Vec::new();
     for kind in LASTING {
         let mut found = context.all_records(kind).await?;
-        // A new flock has nothing that a deletion would have to hold down; whose key was ended stays ended.
+        // A new flock needs no tombstones, except that revoked keys must stay revoked.
         found.retain(|record| *kind == "k/" || !record.is_tombstone());
         records.extend(found);
     }
     let count = |kind: &str| records.iter().filter(|r| r.key.starts_with(kind)).count();
     let wanted = images(&records)?;
-    let mut kept =
-        Kept { apps: count("s/"), sealed: count("x/"), images: wanted.len(), ..Kept::default() };
+    let mut summary = Summary {
+        apps: count("s/"),
+        sealed: count("x/"),
+        images: wanted.len(),
+        ..Summary::default()
+    };
     bundle.keep_in(&backup.flock())?;
     let blobs = dir.join("blobs");
-    std::fs::create_dir_all(&blobs).with_context(|| format!("cannot make {}", blobs.display()))?;
+    std::fs::create_dir_all(&blobs)
+        .with_context(|| format!("cannot create {}", blobs.display()))?;
     let mut source = Source::new(context).await?;
     for (digest, image) in &wanted {
         for blob in image.blobs() {
@@ -169,9 +175,9 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
                 continue;
             }
             match source.fetch(digest, &blob, &backup).await {
-                Ok(()) => kept.fetched_bytes += blob.size_bytes,
+                Ok(()) => summary.fetched_bytes += blob.size_bytes,
                 Err(error) => {
-                    kept.missing.push(format!("{}: {error:#}", image.reference));
+                    summary.missing.push(format!("{}: {error:#}", image.reference));
                     break;
                 }
             }
@@ -180,11 +186,11 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     let lines: String =
         records.iter().map(|record| identity::hex::encode(&record.encode()) + "\n").collect();
     replace(&dir.join(COMPLETED), completed(context).await?.as_bytes())?;
-    let made = Manifest::new(&bundle.info, output::time(wall_ms()), LASTING);
-    replace(&dir.join(manifest::FILE), toml::to_string(&made)?.as_bytes())?;
+    let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), LASTING);
+    replace(&dir.join(manifest::FILE), toml::to_string(&manifest)?.as_bytes())?;
     replace(&dir.join("records"), lines.as_bytes())?;
     remove_others(&blobs, wanted.values())?;
-    tell(format, dir, &kept)
+    print_summary(format, dir, &summary)
 }
 
 /// The lines of [`COMPLETED`].
@@ -195,30 +201,30 @@ async fn completed(context: &Context) -> Result<String> {
     Ok(completed.map(line).collect())
 }
 
-fn tell(format: Format, dir: &Path, kept: &Kept) -> Result<()> {
+fn print_summary(format: Format, dir: &Path, summary: &Summary) -> Result<()> {
     match format {
-        Format::Json => output::json(kept)?,
+        Format::Json => output::json(summary)?,
         Format::Name => println!("{}", dir.display()),
         Format::Table | Format::Wide => println!(
-            "{}: {} apps, {} sealed values, {} images ({} fetched)\nto restore: quelea restore {} --out NEWDIR",
+            "{}: {} apps, {} secrets, {} images ({} fetched)\nto restore: quelea restore {} --out NEWDIR",
             dir.display(),
-            kept.apps,
-            kept.sealed,
-            kept.images,
-            output::bytes(kept.fetched_bytes),
+            summary.apps,
+            summary.sealed,
+            summary.images,
+            output::bytes(summary.fetched_bytes),
             dir.display()
         ),
     }
-    if !kept.missing.is_empty() {
+    if !summary.missing.is_empty() {
         bail!(
-            "all else is kept, but these images are not whole:\n  {}\nbring back the nodes that hold them, then do this again",
-            kept.missing.join("\n  ")
+            "everything else is backed up, but these images are incomplete:\n  {}\nbring back the nodes that store them, then run the backup again",
+            summary.missing.join("\n  ")
         );
     }
     Ok(())
 }
 
-/// Blobs that no record names any more.
+/// Deletes the blobs that no record refers to.
 fn remove_others<'a>(dir: &Path, images: impl Iterator<Item = &'a ImageRecord>) -> Result<()> {
     let named: BTreeSet<String> =
         images.flat_map(ImageRecord::blobs).map(|blob| blob.digest.hex()).collect();
@@ -259,49 +265,49 @@ impl<'a> Source<'a> {
         Ok(Self { context, asked: nodes.answered_by, live, images })
     }
 
-    /// Gets one blob of an image from the first holder that has it and answers.
+    /// Downloads a blob from the first node that can deliver it.
     async fn fetch(&mut self, digest: &str, blob: &BlobRef, backup: &Backup) -> Result<()> {
         let mut holders: BTreeSet<&String> =
             self.images.iter().filter(|i| i.digest == digest).flat_map(|i| &i.nodes).collect();
         holders.retain(|name| self.live.contains(*name));
         let mut tried = Vec::new();
-        let mut silent = Vec::new();
+        let mut unreachable = Vec::new();
         for name in holders {
             let endpoint = self.context.way_to(&self.asked, name)?;
             match download(&endpoint, blob, &backup.blob(blob)).await {
                 Ok(()) => return Ok(()),
                 Err(error) => {
                     if matches!(error.downcast_ref(), Some(identity::Error::Unreachable { .. })) {
-                        silent.push(name.clone());
+                        unreachable.push(name.clone());
                     }
                     tried.push(format!("{name}: {error:#}"));
                 }
             }
         }
-        // Nobody waits for it again.
-        self.live.retain(|name| !silent.contains(name));
+        // Skip unreachable nodes for the remaining blobs.
+        self.live.retain(|name| !unreachable.contains(name));
         let tried =
             if tried.is_empty() { "no live node holds it".into() } else { tried.join("; ") };
         bail!("{} {}: {tried}", blob.kind, blob.digest)
     }
 }
 
-/// Writes a blob to a file that has its name only once its bytes hashed to it.
+/// Downloads a blob. The file gets its final name only after the digest is verified.
 async fn download(endpoint: &Endpoint, blob: &BlobRef, path: &Path) -> Result<()> {
     let mut body = endpoint.send(Method::GET, &paths::blob(blob), empty()).await?.into_body();
     let new = path.with_extension("new");
     let mut file = File::create(&new).with_context(|| format!("cannot write {}", new.display()))?;
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
     loop {
-        let frame = tokio::time::timeout(SILENCE, body.frame()).await;
-        let Some(frame) = frame.context("it sends nothing")? else { break };
-        if let Ok(bytes) = frame.context("the download broke off")?.into_data() {
+        let frame = tokio::time::timeout(READ_TIMEOUT, body.frame()).await;
+        let Some(frame) = frame.context("the download timed out")? else { break };
+        if let Ok(bytes) = frame.context("the download was interrupted")?.into_data() {
             hash.update(&bytes);
             file.write_all(&bytes).with_context(|| format!("cannot write {}", new.display()))?;
         }
     }
     if identity::hex::encode(hash.finish().as_ref()) != blob.digest.hex() {
-        bail!("what it sent does not hash to that");
+        bail!("the data does not match the digest");
     }
     file.sync_all()?;
     std::fs::rename(&new, path).with_context(|| format!("cannot write {}", path.display()))

@@ -1,4 +1,4 @@
-//! `quelea restore`: a flock on new machines from its backup. Two steps, each of which says the next.
+//! `quelea restore`: rebuilds a flock on new machines from a backup, in two steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -21,20 +21,19 @@ use crate::cmd::image::upload;
 use crate::context::Context;
 use crate::output;
 
-/// Pause between two looks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The nodes for a daemon are known by then.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// By then a daemon's eligible nodes have been counted.
 const COUNTED_AFTER: Duration = Duration::from_secs(10);
-/// How often a node may lose parts of an image that it was just sent: it collects what has no name when its disk is full.
+/// Upload attempts per image. A node with a full disk may collect blobs that have no name yet.
 const ROUNDS_MAX: usize = 3;
 
-/// `quelea restore DIR --out NEWDIR`: the keys of the new flock.
+/// `quelea restore DIR --out NEWDIR`: creates the keys of the new flock.
 pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
     let backup = Backup::at(dir);
     let mut known = backup.records()?;
     known.retain(|record| record.key.starts_with("k/"));
     let old = Bundle::open(&backup.flock())
-        .with_context(|| format!("{} holds no backup", dir.display()))?;
+        .with_context(|| format!("{} is not a backup", dir.display()))?;
     let new = old.succeed(&known, out)?;
     let (dir, out) = (dir.display(), out.display());
     match format {
@@ -45,7 +44,7 @@ pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
         }
         Format::Table | Format::Wide => {
             println!(
-                "{out} holds the keys of the new flock; machines of the old one neither hear it nor are heard\n\
+                "{out} holds the keys of the new flock; machines of the old one cannot communicate with it\n\
                  next:\n  \
                  export QUELEA_FLOCK={out}\n  \
                  quelea init node NAME --out NAME    for each machine, or `quelea boot`, `quelea adopt`; start them\n  \
@@ -56,68 +55,68 @@ pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
     }
 }
 
-/// What `quelea restore` gave the flock.
+/// The result of `quelea restore`.
 #[derive(Debug, Default, Serialize)]
-struct Given {
+struct Summary {
     records: usize,
-    /// Records of which the flock has a newer version, or this one.
+    /// Records that the flock already had, in the same or a newer version.
     had: usize,
     images: usize,
 }
 
-/// `quelea restore DIR`: all else, for the flock that runs.
+/// `quelea restore DIR`: restores everything else to the running flock.
 pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Restore) -> Result<()> {
     let backup = Backup::at(&args.dir);
     let records = backup.records()?;
     let bundle = context.bundle()?;
     if identity::tls::authority(bundle.dir())? != identity::tls::authority(&backup.flock())? {
         bail!(
-            "{} is the bundle of another flock than the one kept in {}: make the right one by `quelea restore {} --out NEWDIR`, then give it by --flock",
+            "{} is the bundle of another flock than the backup {}: create the right one with `quelea restore {} --out NEWDIR`, then pass it with --flock",
             bundle.dir().display(),
             args.dir.display(),
             args.dir.display()
         );
     }
     let completed = backup.completed()?;
-    let mut given = Given::default();
-    // Whose keys have ended, the old machines' among them. The nodes of the new flock brought their own.
+    let mut summary = Summary::default();
+    // Operator keys and revocations, including the old machines'. New nodes bring their own keys.
     let mut keys = bundle.keyring()?;
     keys.retain(|record| record.is_tombstone() || record.key.starts_with("k/o/"));
-    give(context, "k/", &keys, &completed, &mut given).await?;
+    restore_kind(context, "k/", &keys, &completed, &mut summary).await?;
     for (digest, image) in images(&records)? {
         send(context, &backup, &image).await.with_context(|| {
-            format!("image {} ({digest}); do this again to go on", image.reference)
+            format!("image {} ({digest}); run the restore again to continue", image.reference)
         })?;
-        given.images += 1;
+        summary.images += 1;
     }
     for kind in kinds() {
-        give(context, kind, &records, &completed, &mut given).await?;
+        restore_kind(context, kind, &records, &completed, &mut summary).await?;
         if kind == "x/" {
             seal_for_new_machines(context).await?;
         }
     }
-    eprintln!("{} records and {} images are restored", given.records, given.images);
+    eprintln!("{} records and {} images are restored", summary.records, summary.images);
     if !args.detach {
         all_ready(context, Duration::from_secs(args.timeout)).await?;
     }
     match format {
-        Format::Json => output::json(&given),
+        Format::Json => output::json(&summary),
         _ => Ok(()),
     }
 }
 
-/// What is given after the keys. Specs last: what they need is there then.
+/// Returns the record kinds to restore after the keys. Specs come last, after their dependencies.
 fn kinds() -> impl Iterator<Item = &'static str> {
     let needed = LASTING.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
     needed.chain(["s/"])
 }
 
-/// Secrets were sealed for machines that are no more.
+/// Seals all secrets again, because they were sealed for the old machines.
 async fn seal_for_new_machines(context: &Context) -> Result<()> {
     for last in context.records("x/").await? {
         let page = last.key.matches('/').count() > 2;
         if last.body.is_some() && !page {
-            let record = super::value::seal_anew(context, &last).await;
+            let record = super::value::reseal(context, &last).await;
             let record = record.with_context(|| format!("{} is not readable here", last.key))?;
             context.submit(&record).await?;
         }
@@ -125,48 +124,49 @@ async fn seal_for_new_machines(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Hands records of one kind in as they were signed, but for those that the flock has already, and for what apps say of the old one.
-async fn give(
+/// Submits the records of one kind unchanged, skipping those that the flock has. Specs that refer
+/// to the old flock are rewritten.
+async fn restore_kind(
     context: &Context,
     kind: &str,
     records: &[Record],
     completed: &BTreeSet<(String, u64)>,
-    given: &mut Given,
+    summary: &mut Summary,
 ) -> Result<()> {
     let held = context.records(kind).await?;
     let held: BTreeMap<&str, u64> = held.iter().map(|held| (&*held.key, held.rev)).collect();
     for record in records.iter().filter(|record| record.key.starts_with(kind)) {
         if held.get(&*record.key).is_some_and(|rev| *rev >= record.rev) {
-            given.had += 1;
+            summary.had += 1;
             continue;
         }
         let ended = completed.contains(&(record.key.to_string(), record.rev));
-        let anew = match (Key::parse(&record.key), record.body.as_deref()) {
+        let rewritten = match (Key::parse(&record.key), record.body.as_deref()) {
             (Some(Key::App(..)), Some(body)) => for_new_flock(Submission::from_body(body)?, ended)?,
             _ => None,
         };
-        let anew = match anew {
+        let rewritten = match rewritten {
             Some(app) => {
                 let body = Some(app.to_body()?);
                 Some(context.operator()?.record(&record.key, Some(record), body))
             }
             None => None,
         };
-        let submitted = context.submit(anew.as_ref().unwrap_or(record)).await;
-        submitted.with_context(|| format!("{} is not restored", record.key))?;
-        given.records += 1;
+        let submitted = context.submit(rewritten.as_ref().unwrap_or(record)).await;
+        submitted.with_context(|| format!("{} was not restored", record.key))?;
+        summary.records += 1;
         if ended {
             let name = record.key.trim_start_matches("s/");
             eprintln!(
-                "{name} had ended well and stays stopped; `quelea start {name}` runs it again"
+                "{name} had completed and stays stopped; `quelea start {name}` runs it again"
             );
         }
     }
     Ok(())
 }
 
-/// What an app says on new machines, where that is something else: nobody chose files there, or asked for a run, and what had ended well is not
-/// done again.
+/// Adapts an app to new machines: clears volume decisions and manual runs, and stops it if it had
+/// completed. Returns `None` if nothing changes.
 fn for_new_flock(app: Submission, ended: bool) -> Result<Option<Submission>> {
     let fallback = app.fallback()?;
     let old = |app: &Submission| app.run > 0 || !app.files.is_empty();
@@ -178,7 +178,7 @@ fn for_new_flock(app: Submission, ended: bool) -> Result<Option<Submission>> {
     Ok(Some(app.or_else(fallback.map(renewed))))
 }
 
-/// Sends what the node asked lacks of an image.
+/// Uploads an image's missing blobs from the backup.
 async fn send(context: &Context, backup: &Backup, image: &ImageRecord) -> Result<()> {
     let open = |blob: &BlobRef| {
         let file = backup.blob(blob);
@@ -190,7 +190,7 @@ async fn send(context: &Context, backup: &Backup, image: &ImageRecord) -> Result
     send_missing(context, image, open).await.map(drop)
 }
 
-/// Sends the blobs of an image that the node asked lacks, as they are in a store; how many bytes.
+/// Uploads the blobs of an image that the connected node lacks. Returns the bytes sent.
 pub(crate) async fn send_missing(
     context: &Context,
     image: &ImageRecord,
@@ -214,24 +214,24 @@ pub(crate) async fn send_missing(
             context.endpoint.json::<RestoreResponse>(Method::PUT, path, upload(file)?).await?;
         }
     }
-    bail!("{} does not keep what it is sent: is its disk full?", context.endpoint)
+    bail!("{} keeps losing the uploaded data: is its disk full?", context.endpoint)
 }
 
-/// Whether nothing more is to be waited for: all replicas are there, or have ended; work is under way, or begins at its time. `late`: all nodes
-/// have been counted.
+/// Whether the wait for an app is over: its replicas are ready or have ended, or it is a running or
+/// scheduled job. `late` means that all nodes have been counted.
 fn is_up(app: &App, late: bool) -> bool {
     let work = matches!(app.kind.as_str(), "job" | "cron");
     match app.phase.as_str() {
         _ if app.stopped => true,
         "completed" | "failed" | "scheduled" => true,
         "running" if work => true,
-        // A service that wants none, or a daemon that no node is for.
+        // A service with zero replicas, or a daemon that matches no node.
         "steady" if app.desired == 0 => late || app.kind == "service",
         _ => app.ready >= app.desired && app.desired > 0,
     }
 }
 
-/// Waits until each app runs as it is wanted.
+/// Waits until every app is up.
 async fn all_ready(context: &Context, timeout: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -247,7 +247,7 @@ async fn all_ready(context: &Context, timeout: Duration) -> Result<()> {
             let failed: Vec<_> =
                 apps.iter().filter(|app| app.phase == "failed").map(name).collect();
             if !failed.is_empty() {
-                eprintln!("{} failed, as `quelea why` says; all others are up", failed.join(", "));
+                eprintln!("{} failed, see `quelea why`; all others are up", failed.join(", "));
             }
             eprintln!(
                 "all {} apps are ready after {:.1} s",
@@ -258,12 +258,12 @@ async fn all_ready(context: &Context, timeout: Duration) -> Result<()> {
         }
         if start.elapsed() > timeout {
             bail!(
-                "everything is restored, but these apps are not ready after {} s: {}; `quelea why APP` says what they wait for",
+                "everything is restored, but these apps are not ready after {} s: {}; `quelea why APP` shows what they wait for",
                 timeout.as_secs(),
                 waiting.join(", ")
             );
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -300,19 +300,19 @@ mod tests {
 
     #[test]
     fn all_that_lasts_is_restored_and_specs_come_last() {
-        let given: Vec<&str> = kinds().collect();
-        assert_eq!(given.last(), Some(&"s/"));
-        assert!(LASTING.iter().all(|kind| *kind == "k/" || given.contains(kind)), "{given:?}");
+        let summary: Vec<&str> = kinds().collect();
+        assert_eq!(summary.last(), Some(&"s/"));
+        assert!(LASTING.iter().all(|kind| *kind == "k/" || summary.contains(kind)), "{summary:?}");
     }
 
     #[test]
-    fn an_app_says_nothing_of_the_old_machines_on_a_new_flock() {
+    fn restored_app_does_not_refer_to_the_old_machines() {
         let plain = Submission { app: "db".into(), document: "x".into(), ..Submission::default() };
         assert_eq!(for_new_flock(plain.clone(), false).unwrap(), None, "it goes as it was signed");
         let files = BTreeMap::from([(0, (7, "n3".to_owned()))]);
         let chosen = Submission { files, run: 29_000_000, ..plain.clone() };
         assert_eq!(for_new_flock(chosen.clone(), false).unwrap(), Some(plain.clone()));
-        // What an update may be undone to says it, too.
+        // The rollback target is cleared too.
         let updated = plain.clone().or_else(Some(chosen));
         let new = for_new_flock(updated, false).unwrap().unwrap();
         assert_eq!(new.fallback().unwrap(), Some(plain.clone()));

@@ -1,4 +1,4 @@
-//! `quelea secret` and `quelea config`: what containers are given that no image should hold.
+//! `quelea secret` and `quelea config`: values for containers that do not belong in an image.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
@@ -17,18 +17,18 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::cli::{Config, Format, Secret, Source};
-use crate::cmd::node::said;
+use crate::cmd::node::print_result;
 use crate::context::{Context, split_namespace};
 use crate::output::{self, Column, column};
 
-/// A secret or a config object, as listed. Never its value.
+/// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
 struct View {
     name: String,
     bytes: usize,
     since_ms: u64,
     by: String,
-    /// Nodes that can read it; of a config object all.
+    /// The nodes that can read a secret; `None` for a config, which all can read.
     #[serde(skip_serializing_if = "Option::is_none")]
     readers: Option<Vec<String>>,
 }
@@ -72,12 +72,12 @@ pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -
             let nodes = seal_for(context, &key, &value, circle(to)).await?;
             if is_ended_line(&value) {
                 eprintln!(
-                    "{name} ends with a newline, which is part of it, in a variable too: a password without one comes by `printf %s`, or --from-command"
+                    "{name} ends with a newline, which stays part of the value, also in a variable: to omit it, use `printf %s` or --from-command"
                 );
             }
-            tell_of_restarts(context, namespace, "secret", object).await?;
+            print_restart_hints(context, namespace, "secret", object).await?;
             let answer = serde_json::json!({ "name": name, "readers": nodes });
-            said(format, name, &format!("is sealed for {}", nodes.join(", ")), &answer)
+            print_result(format, name, &format!("is sealed for {}", nodes.join(", ")), &answer)
         }
         Secret::Get { name } => {
             let (namespace, name) = split_namespace(name);
@@ -112,9 +112,14 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
             let body = ConfigObject { bytes: value.to_vec() }.to_body();
             let record = context.operator()?.record(&key, last.as_ref(), Some(body));
             context.submit(&record).await?;
-            tell_of_restarts(context, namespace, "config", object).await?;
+            print_restart_hints(context, namespace, "config", object).await?;
             let answer = serde_json::json!({ "name": name, "bytes": value.len() });
-            said(format, name, &format!("has a new version of {} bytes", value.len()), &answer)
+            print_result(
+                format,
+                name,
+                &format!("has a new version of {} bytes", value.len()),
+                &answer,
+            )
         }
         Config::Get { name } => {
             let (namespace, name) = split_namespace(name);
@@ -127,9 +132,9 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
     }
 }
 
-/// The rules of a namespace's apps: a mistake in them would close it.
+/// Validates a namespace's network policy, because an invalid one would block all traffic.
 fn check_rules(name: &str, value: &[u8]) -> Result<()> {
-    let text = std::str::from_utf8(value).map_err(|_| "error: this is no text".to_owned());
+    let text = std::str::from_utf8(value).map_err(|_| "error: not valid UTF-8".to_owned());
     let rules = text.and_then(|text| {
         Allow::parse(text).map_err(|mistakes| {
             let mistakes: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
@@ -138,14 +143,14 @@ fn check_rules(name: &str, value: &[u8]) -> Result<()> {
     });
     if let Err(mistakes) = rules {
         bail!(
-            "the name `{reserved}` is reserved for the rules of a namespace: who may speak with its apps (`from`, `to`). For settings of a program take another name, as `quelea config set {name}-settings`\n{mistakes}\nnothing was changed",
+            "the name `{reserved}` is reserved for the network rules of a namespace (`from`, `to`). For a program's settings, choose another name, as in `quelea config set {name}-settings`\n{mistakes}\nnothing was changed",
             reserved = Allow::DEFAULTS
         );
     }
     Ok(())
 }
 
-/// The namespace and the registry's prefix of a login, by its key.
+/// Returns the namespace and registry prefix of a login's key.
 pub(crate) fn login(key: &str) -> Option<(String, String)> {
     match Key::parse(key)? {
         Key::Sealed(namespace, name) => Some((namespace.to_owned(), login_prefix(name)?)),
@@ -165,7 +170,7 @@ fn view(record: &Record) -> Option<View> {
     Some(View { name, bytes, since_ms, by, readers: None })
 }
 
-/// The nodes that the signed circle of a secret admits.
+/// Returns the nodes that a secret's signed reader list admits.
 pub(crate) fn readers(record: &Record, ring: &Keyring) -> Vec<String> {
     let sealed = record.body.as_deref().and_then(|body| SealedValue::decode(body).ok());
     let circle = sealed.map(|sealed| sealed.circle()).unwrap_or_default();
@@ -173,11 +178,11 @@ pub(crate) fn readers(record: &Record, ring: &Keyring) -> Vec<String> {
     nodes.map(|(name, _)| name.to_string()).collect()
 }
 
-/// What a node could read: it is to be changed at its source when the machine is lost.
+/// The secrets that a node could read, which must be rotated if the machine is lost.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Readable {
     secrets: Vec<String>,
-    /// Of registries.
+    /// Registry prefixes.
     logins: Vec<String>,
 }
 
@@ -202,27 +207,27 @@ pub(crate) async fn readable_by(context: &Context, node: &str) -> Result<Readabl
     Ok(Readable::of(&secrets))
 }
 
-/// What an operator is told of the secrets of a machine that is lost.
+/// Warns about the secrets of a lost machine.
 pub(crate) fn warn_of(node: &str, Readable { secrets, logins }: &Readable) {
     if !secrets.is_empty() {
         eprintln!(
-            "{node} could read these secrets: {}. If others have its disk, change them at their source, then `quelea secret set`.",
+            "{node} could read these secrets: {}. If someone else has its disk, rotate them at their source, then run `quelea secret set`.",
             secrets.join(", ")
         );
     }
     if !logins.is_empty() {
         eprintln!(
-            "{node} could read the logins for {}. If others have its disk, change their passwords there, then `quelea registry login`.",
+            "{node} could read the logins for {}. If someone else has its disk, change those passwords, then run `quelea registry login`.",
             logins.join(", ")
         );
     }
 }
 
-/// Whether there can be apps in a namespace.
+/// Validates a namespace name.
 fn check_namespace(namespace: &str) -> Result<()> {
     ensure!(
         identity::name_is_valid(namespace),
-        "{namespace:?} can be no namespace of apps: a-z, 0-9 and -, at most 63 of them"
+        "{namespace:?} is not a valid namespace: use at most 63 of a-z, 0-9 and -"
     );
     Ok(())
 }
@@ -230,24 +235,25 @@ fn check_namespace(namespace: &str) -> Result<()> {
 fn named(key: Key<'_>, name: &str) -> Result<String> {
     ensure!(
         is_value_name(name),
-        "{name:?} is no name: letters, digits, `-`, `_` and `.`, at most 63 of them, with a namespace and a slash before it if it is not for `default`"
+        "{name:?} is not a valid name: use at most 63 letters, digits, `-`, `_` and `.`, optionally prefixed with NAMESPACE/"
     );
     if let Key::Sealed(namespace, _) | Key::Config(namespace, _) = key {
         check_namespace(namespace)?;
     }
     ensure!(
         !name.starts_with(LOGIN) || matches!(key, Key::Config(..)),
-        "{name:?}: names that begin with `{LOGIN}` are those of logins; see `quelea registry login --help`"
+        "{name:?}: names that begin with `{LOGIN}` are reserved for registry logins; see `quelea registry login --help`"
     );
     Ok(key.to_string())
 }
 
-/// One line and its end, as `echo` writes a password. Keys and certificates have several.
+/// Whether the value is one line with a newline, as `echo` writes. Keys and certificates have
+/// several.
 fn is_ended_line(value: &[u8]) -> bool {
     value.iter().position(|byte| *byte == b'\n').is_some_and(|at| at + 1 == value.len())
 }
 
-/// The value as it is: also its last newline, which a program may or may not want.
+/// Reads a value. A file or standard input keeps its final newline, which a program may need.
 pub(crate) fn read(source: &Source) -> Result<Zeroizing<Vec<u8>>> {
     let mut value = Zeroizing::new(Vec::new());
     let most = VALUE_BYTES_MAX as u64 + 1;
@@ -266,7 +272,7 @@ pub(crate) fn read(source: &Source) -> Result<Zeroizing<Vec<u8>>> {
             output.status
         );
         value = Zeroizing::new(output.stdout);
-        // Password managers end their line; no password ends with one.
+        // Password managers print a final newline that is not part of the password.
         if value.last() == Some(&b'\n') {
             value.pop();
             if value.last() == Some(&b'\r') {
@@ -281,12 +287,12 @@ pub(crate) fn read(source: &Source) -> Result<Zeroizing<Vec<u8>>> {
     }
     ensure!(
         value.len() <= VALUE_BYTES_MAX,
-        "the value has more than {VALUE_BYTES_MAX} bytes, which every node would keep in memory: put it into an image or a volume"
+        "the value is larger than {VALUE_BYTES_MAX} bytes, and every node would keep it in memory: put it in an image or a volume"
     );
     Ok(value)
 }
 
-/// Who is meant by `--to`.
+/// Converts `--to` into a reader list.
 pub(crate) fn circle(nodes: &[String]) -> Circle {
     match nodes {
         [] => Circle(vec![Rule::Labels(Default::default())]),
@@ -300,7 +306,7 @@ pub(crate) fn circle(nodes: &[String]) -> Circle {
     }
 }
 
-/// Seals a value for a circle and hands it in; the nodes that can read it.
+/// Seals a value for its readers and submits it. Returns the nodes that can read it.
 pub(crate) async fn seal_for(
     context: &Context,
     key: &str,
@@ -318,7 +324,8 @@ pub(crate) async fn seal_for(
     Ok(nodes)
 }
 
-/// The next version of a secret, sealed for those who are in its circle now. Pages with further keys are handed in first.
+/// Seals the next version of a secret for its current readers. Overflow pages of wrapped keys are
+/// submitted first.
 async fn sealed(
     context: &Context,
     ring: &Keyring,
@@ -327,7 +334,9 @@ async fn sealed(
     value: &[u8],
     circle: Circle,
 ) -> Result<Record> {
-    let Some(Key::Sealed(namespace, name)) = Key::parse(key) else { bail!("{key} is no secret") };
+    let Some(Key::Sealed(namespace, name)) = Key::parse(key) else {
+        bail!("{key} is not a secret")
+    };
     let operator = context.operator()?;
     let readers = circle.readers(namespace, ring)?;
     let generation = operator.next_rev(last);
@@ -347,7 +356,7 @@ pub(crate) fn open(
     pages: &[Record],
 ) -> Result<Zeroizing<Vec<u8>>> {
     let Some(Key::Sealed(namespace, name)) = Key::parse(&record.key) else {
-        bail!("{} is no secret", record.key)
+        bail!("{} is not a secret", record.key)
     };
     let me: SealingSecret = context.operator()?.sealing_secret()?;
     let pages = pages.iter().filter_map(|page| WrappedKeys::decode(page.body.as_deref()?).ok());
@@ -357,8 +366,8 @@ pub(crate) fn open(
     Ok(Zeroizing::new(opened.as_bytes().to_vec()))
 }
 
-/// Seals a secret anew for who is in its circle now: new machines, after a flock was restored; or under another operator's name.
-pub(crate) async fn seal_anew(context: &Context, last: &Record) -> Result<Record> {
+/// Seals a secret again for its current readers: after a restore, or under another operator's key.
+pub(crate) async fn reseal(context: &Context, last: &Record) -> Result<Record> {
     let ring = context.trust().await?;
     let pages = context.records(&format!("{}/", last.key)).await?;
     let value = open(context, last, &pages)?;
@@ -366,13 +375,13 @@ pub(crate) async fn seal_anew(context: &Context, last: &Record) -> Result<Record
     sealed(context, &ring, &last.key, Some(last), &value, circle).await
 }
 
-async fn existing(context: &Context, word: &str, key: &str) -> Result<Record> {
+async fn existing(context: &Context, kind: &str, key: &str) -> Result<Record> {
     let record = context.record(key).await?.filter(|record| record.body.is_some());
     let name = key.split_once('/').map_or(key, |(_, name)| name);
-    record.with_context(|| format!("no {word} {name} in this flock; see `quelea {word} ls`"))
+    record.with_context(|| format!("no {kind} {name} in this flock; see `quelea {kind} ls`"))
 }
 
-/// Deletes a value and its further keys.
+/// Deletes a value and its pages of wrapped keys.
 pub(crate) async fn delete(context: &Context, last: &Record) -> Result<()> {
     let operator = context.operator()?;
     context.submit(&operator.record(&last.key, Some(last), None)).await?;
@@ -383,64 +392,64 @@ pub(crate) async fn delete(context: &Context, last: &Record) -> Result<()> {
     Ok(())
 }
 
-async fn remove(context: &Context, format: Format, word: &str, name: &str) -> Result<()> {
+async fn remove(context: &Context, format: Format, kind: &str, name: &str) -> Result<()> {
     let (namespace, object) = split_namespace(name);
-    let key = match word {
+    let key = match kind {
         "secret" => Key::Sealed(namespace, object).to_string(),
         _ => Key::Config(namespace, object).to_string(),
     };
-    let last = existing(context, word, &key).await?;
-    let users = users(context, namespace, word, |given| given.name == object).await?;
+    let last = existing(context, kind, &key).await?;
+    let users = users(context, namespace, kind, |given| given.name == object).await?;
     ensure!(
         users.is_empty(),
-        "{name} is used by {}: without it their next pods would not start; change or delete these apps first",
+        "{name} is used by {}, whose new pods could not start without it; change or delete these apps first",
         users.join(", ")
     );
     delete(context, &last).await?;
-    said(format, name, "is deleted", &serde_json::json!({ "name": name }))
+    print_result(format, name, "is deleted", &serde_json::json!({ "name": name }))
 }
 
-/// Says which apps go on with the value of before until their containers start again.
-async fn tell_of_restarts(
+/// Lists the apps that keep the old value until their containers restart.
+async fn print_restart_hints(
     context: &Context,
     namespace: &str,
-    word: &str,
+    kind: &str,
     name: &str,
 ) -> Result<()> {
     let at_start = |given: &ValueMount| given.name == name && given.is_read_at_start();
-    for app in users(context, namespace, word, at_start).await? {
+    for app in users(context, namespace, kind, at_start).await? {
         eprintln!(
-            "{app} has it as a variable or at a path of its own: its containers get the new value when they start again. `quelea restart {app}` does that now"
+            "{app} reads it from a variable or a custom path, so its containers get the new value only when they restart. `quelea restart {app}` does that now"
         );
     }
     Ok(())
 }
 
-/// Apps whose newest spec gives a container such a secret or config object.
+/// Returns the apps whose newest spec mounts a matching secret or config.
 async fn users(
     context: &Context,
     namespace: &str,
-    word: &str,
-    is_meant: impl Fn(&ValueMount) -> bool,
+    kind: &str,
+    is_match: impl Fn(&ValueMount) -> bool,
 ) -> Result<Vec<String>> {
     let mut users = Vec::new();
     for record in context.records(&format!("s/{namespace}/")).await? {
         let Some(body) = record.body.as_deref() else { continue };
         let Ok(submission) = records::Submission::from_body(body) else { continue };
         let Ok(spec) = submission.spec() else { continue };
-        let given = spec.containers.iter().flat_map(|c| match word {
+        let given = spec.containers.iter().flat_map(|c| match kind {
             "secret" => &c.secrets,
             _ => &c.configs,
         });
-        if given.into_iter().any(&is_meant) {
+        if given.into_iter().any(&is_match) {
             users.push(format!("{namespace}/{}", submission.app));
         }
     }
     Ok(users)
 }
 
-/// What a spec's secrets and configs ask of nodes, in the words of `place.require`. One that is not there is an error: its pods would
-/// wait for it without a word from here.
+/// Returns the `place.require` constraints that a spec's secrets imply. A missing secret or config
+/// is an error, because the pods would wait for it silently.
 pub(crate) async fn requirements(context: &Context, spec: &Spec) -> Result<Vec<String>> {
     let mut conditions = Vec::new();
     let namespace = spec.namespace.as_str();
@@ -472,21 +481,21 @@ mod tests {
     fn a_value_that_cannot_be_read_is_named() {
         let folder = std::env::temp_dir();
         let source = Source { from_file: Some(folder.clone()), from_command: None };
-        let said = format!("{:#}", read(&source).unwrap_err());
-        assert!(said.starts_with(&format!("cannot read {}", folder.display())), "{said}");
+        let error = format!("{:#}", read(&source).unwrap_err());
+        assert!(error.starts_with(&format!("cannot read {}", folder.display())), "{error}");
     }
 
     #[test]
     fn a_value_for_a_namespace_that_no_app_can_have_is_refused() {
         for namespace in ["..", "Shop", ""] {
             let error = named(Key::Sealed(namespace, "db"), "db").unwrap_err().to_string();
-            assert!(error.contains("no namespace of apps"), "{namespace}: {error}");
+            assert!(error.contains("not a valid namespace"), "{namespace}: {error}");
         }
         assert_eq!(named(Key::Config("shop", "db.pw"), "db.pw").unwrap(), "c/shop/db.pw");
     }
 
     #[test]
-    fn a_password_with_a_newline_is_told_from_a_key_file() {
+    fn password_with_a_newline_differs_from_a_key_file() {
         assert!(is_ended_line(b"pw\n") && is_ended_line(b"pw\r\n"));
         for fine in [&b"pw"[..], b"", b"-----BEGIN-----\nAA\n-----END-----\n"] {
             assert!(!is_ended_line(fine));
@@ -502,11 +511,11 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_a_program_named_network_are_told_another_name() {
+    fn settings_named_network_are_refused_with_a_hint() {
         for settings in [&b"mtu = 1500\n"[..], b"mtu: 1500\n", b"[allow]\nmtu = 1\n", b"\xff"] {
-            let said = format!("{:#}", check_rules("shop/network", settings).unwrap_err());
-            let reserved = said.starts_with("the name `network` is reserved");
-            assert!(reserved && said.contains(" set shop/network-settings`"), "{said}");
+            let error = format!("{:#}", check_rules("shop/network", settings).unwrap_err());
+            let reserved = error.starts_with("the name `network` is reserved");
+            assert!(reserved && error.contains(" set shop/network-settings`"), "{error}");
         }
         check_rules("network", b"from = []\nto = []").unwrap();
     }

@@ -1,4 +1,4 @@
-//! `quelea volume`: files that outlive their pods.
+//! `quelea volume`: persistent volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -13,15 +13,14 @@ use sched::spec::units::{duration_ms, show_size};
 
 use crate::cli::{self, Format, VolumeAction};
 use crate::cmd::deploy::submit::{newest, submit};
-use crate::cmd::node::said;
+use crate::cmd::node::print_result;
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
 use crate::output::{self, Column, column};
 
-/// Pause between two looks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Begins the advice for a replica whose files are out of reach.
+/// The start of the hint that `quelea why` gives for a replica whose volumes are unreachable.
 const RESTORE: &str = "`quelea volume restore ";
 
 const COLUMNS: &[Column<Volume>] = &[
@@ -39,13 +38,13 @@ const COLUMNS: &[Column<Volume>] = &[
     column("NOTE", |v| v.note.clone()),
 ];
 
-/// The oldest of the last copies of its volumes: what would be lost.
+/// Formats the oldest of the volumes' latest copies, which bounds the possible data loss.
 fn copied(volume: &Volume) -> String {
     let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
     oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
 }
 
-/// How long ago, in its largest unit.
+/// Formats the time since `at_ms` in its largest unit.
 fn age(at_ms: u64) -> String {
     let seconds = setup::host::wall_ms().saturating_sub(at_ms) / 1000;
     match seconds {
@@ -64,7 +63,7 @@ fn name(volume: &Volume) -> String {
     named(&volume.namespace, &volume.app, volume.slot)
 }
 
-/// One replica, as it is typed.
+/// A replica, parsed from `[NAMESPACE/]APP.SLOT`.
 struct Slot<'a> {
     namespace: &'a str,
     app: &'a str,
@@ -76,7 +75,7 @@ impl<'a> Slot<'a> {
         let (namespace, pod) = split_namespace(text);
         let parts = pod.split_once('.').and_then(|(app, slot)| Some((app, slot.parse().ok()?)));
         let (app, slot) = parts.with_context(|| {
-            format!("{text} names no replica: APP.SLOT is needed, as `quelea ps` shows it")
+            format!("{text} is not a replica: expected APP.SLOT, as `quelea ps` shows it")
         })?;
         Ok(Self { namespace, app, slot })
     }
@@ -89,7 +88,7 @@ impl<'a> Slot<'a> {
         (&*volume.namespace, &*volume.app, volume.slot) == (self.namespace, self.app, self.slot)
     }
 
-    /// Has it go on with other files, and signs that.
+    /// Restores the replica's volumes on the node `from`, and signs that decision.
     async fn restore(
         &self,
         context: &Context,
@@ -103,7 +102,7 @@ impl<'a> Slot<'a> {
         Ok(answer)
     }
 
-    /// Signs which files count for it, if there is such an app.
+    /// Signs which epoch and node hold the replica's volumes, if the app exists.
     async fn choose(&self, context: &Context, epoch: u64, node: &str) -> Result<()> {
         let Some(last) = newest(context, self.namespace, self.app).await? else { return Ok(()) };
         let files = BTreeMap::from([(self.slot, (epoch, node.to_owned()))]);
@@ -115,9 +114,9 @@ impl<'a> Slot<'a> {
 pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<()> {
     match action {
         VolumeAction::Ls => {
-            let (found, silent) = all(context).await?;
-            for node in silent {
-                eprintln!("{node} does not answer: what it has is not listed");
+            let (found, unreachable) = all(context).await?;
+            for node in unreachable {
+                eprintln!("{node} does not answer: its volumes are not listed");
             }
             output::list(format, &found, COLUMNS, name)
         }
@@ -135,11 +134,11 @@ pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction
             let wanted = RestoreFiles { path: Some(path.clone()), ..RestoreFiles::default() };
             let slot = Slot::parse(name)?;
             let answer = slot.restore(context, from, &wanted).await?;
-            said(format, name, &format!("has the files of {path} on {from}"), &answer)
+            print_result(format, name, &format!("is restored from {path} on {from}"), &answer)
         }
         VolumeAction::Restore { path: Some(_), .. } => {
             bail!(
-                "--max-age is for copies that nodes keep: directories say their time by their names"
+                "--max-age applies only to copies on nodes: a copy in a directory has its time in its name"
             )
         }
         VolumeAction::Restore { name, from, kept, path: None, max_age } => {
@@ -151,59 +150,63 @@ pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction
             let files: FilesOf = context.endpoint.get(&slot.path()).await?;
             if newest(context, slot.namespace, slot.app).await?.is_none() {
                 return Err(missing(format!(
-                    "no app {}/{} in this flock: nothing waits for these files",
+                    "no app {}/{} in this flock: no replica waits for these volumes",
                     slot.namespace, slot.app
                 )));
             }
             slot.choose(context, files.newest.saturating_add(1), "").await?;
             let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
-            let mut words = match nodes.as_slice() {
-                [] => "starts without files; there were none".to_owned(),
+            let mut message = match nodes.as_slice() {
+                [] => "starts with new volumes; it had none".to_owned(),
                 nodes => {
-                    format!("starts without files; what {} has is kept there", nodes.join(", "))
+                    format!(
+                        "starts with new volumes; the old ones are kept on {}",
+                        nodes.join(", ")
+                    )
                 }
             };
             let (found, _) = all(context).await?;
             if let Some(copy) = newest_kept(&found, &slot) {
-                words.push_str(&format!(". {}", way_back(copy)));
+                message.push_str(&format!(". {}", restore_hint(copy)));
             }
-            said(format, name, &words, &files)
+            print_result(format, name, &message, &files)
         }
     }
 }
 
-/// The newest files of a replica that a node has kept beside.
+/// Returns the newest retained copy of a replica's volumes on any node.
 fn newest_kept<'a>(found: &'a [Volume], slot: &Slot<'_>) -> Option<&'a Volume> {
     let kept = found.iter().filter(|volume| volume.kept.is_some() && slot.owns(volume));
     kept.max_by_key(|volume| volume.since_ms)
 }
 
-/// Where a kept copy is, how old it is, and the command that goes back to it.
-fn way_back(copy: &Volume) -> String {
+/// Formats a copy's location and age, and the command that restores it.
+fn restore_hint(copy: &Volume) -> String {
     let Volume { node, volumes, since_ms, .. } = copy;
     format!(
-        "{node} keeps {} from {} ago: `quelea volume restore {} --from {node}` goes back to that",
+        "{node} keeps {} from {} ago: restore it with `quelea volume restore {} --from {node}`",
         volumes.join(", "),
         age(*since_ms),
         name(copy)
     )
 }
 
-/// The newest copy of each replica that waits for its files, by the words of `quelea why`: nodes do not tell each other of copies.
+/// Returns a restore hint for each replica that, according to `why`, waits for its volumes. The
+/// client collects this because nodes do not gossip their copies.
 pub(crate) async fn copies_for(context: &Context, why: &str) -> Vec<String> {
     if !why.contains(RESTORE) {
         return Vec::new();
     }
-    // An operator who may not see volumes still has the words.
+    // An operator who may not list volumes still gets the rest of the explanation.
     let Ok(mut nodes) = context.endpoint.get::<Nodes>("/v1/nodes").await else {
         return Vec::new();
     };
     // Each dead node would take seconds.
     nodes.nodes.retain(|node| node.state == "alive");
-    ways_back(why, &volumes_on(context, &nodes).await.0)
+    restore_hints(why, &volumes_on(context, &nodes).await.0)
 }
 
-fn ways_back(why: &str, found: &[Volume]) -> Vec<String> {
+fn restore_hints(why: &str, found: &[Volume]) -> Vec<String> {
     let waits = |v: &&Volume| why.contains(&format!("{RESTORE}{} ", name(v)));
     let slots: BTreeMap<String, Slot<'_>> = found
         .iter()
@@ -211,37 +214,37 @@ fn ways_back(why: &str, found: &[Volume]) -> Vec<String> {
         .map(|v| (name(v), Slot { namespace: &v.namespace, app: &v.app, slot: v.slot }))
         .collect();
     let newest = slots.iter().filter_map(|(pod, slot)| Some((pod, newest_kept(found, slot)?)));
-    newest.map(|(pod, copy)| format!("{pod}: {}", way_back(copy))).collect()
+    newest.map(|(pod, copy)| format!("{pod}: {}", restore_hint(copy))).collect()
 }
 
-/// What all nodes have, and the nodes that did not say.
+/// Returns the volumes of all nodes, and the nodes that did not answer.
 async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     Ok(volumes_on(context, &nodes).await)
 }
 
 async fn volumes_on(context: &Context, nodes: &Nodes) -> (Vec<Volume>, Vec<String>) {
-    let (mut found, mut silent) = (Vec::new(), Vec::new());
+    let (mut found, mut unreachable) = (Vec::new(), Vec::new());
     for node in &nodes.nodes {
-        let asked = async {
+        let response = async {
             let endpoint = context.way_to(&nodes.answered_by, &node.name)?;
             anyhow::Ok(endpoint.get::<Vec<Volume>>("/v1/volumes").await?)
         };
-        match asked.await {
+        match response.await {
             Ok(volumes) => found.extend(volumes),
-            Err(_) => silent.push(node.name.clone()),
+            Err(_) => unreachable.push(node.name.clone()),
         }
     }
     found.sort_by_key(|v| (name(v), v.kept.clone(), v.node.clone()));
-    (found, silent)
+    (found, unreachable)
 }
 
-fn no_files(target: &str, silent: &[String]) -> Error {
-    let words = format!("no node has files of {target}; see `quelea volume ls`");
-    match silent {
-        [] => missing(words),
-        // They may have some.
-        silent => anyhow::anyhow!("{words}; {} did not answer", silent.join(", ")),
+fn no_files(target: &str, unreachable: &[String]) -> Error {
+    let message = format!("no node has volumes of {target}; see `quelea volume ls`");
+    match unreachable {
+        [] => missing(message),
+        // The unreachable nodes may have them.
+        unreachable => anyhow::anyhow!("{message}; {} did not answer", unreachable.join(", ")),
     }
 }
 
@@ -253,16 +256,16 @@ async fn move_files(
     detach: bool,
 ) -> Result<()> {
     let slot = Slot::parse(target)?;
-    let (found, silent) = all(context).await?;
+    let (found, unreachable) = all(context).await?;
     let live = found.iter().filter(|v| slot.owns(v) && v.live);
     let from = live.max_by_key(|v| v.epoch).map(|v| v.node.clone());
-    let from = from.ok_or_else(|| no_files(target, &silent))?;
+    let from = from.ok_or_else(|| no_files(target, &unreachable))?;
     let endpoint = context.reach(&from).await?;
     let path = format!("{}/move", slot.path());
     let answer: MoveFiles = endpoint.post(&path, &MoveFiles { to }).await?;
     let to = answer.to.clone().unwrap_or_default();
     if detach {
-        return said(format, target, &format!("moves from {from} to {to}"), &answer);
+        return print_result(format, target, &format!("is moving from {from} to {to}"), &answer);
     }
     let mut note = String::new();
     loop {
@@ -280,16 +283,16 @@ async fn move_files(
             }
             _ => break,
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut node = context.endpoint.kept();
     loop {
         let pods: Vec<Pod> = node.get(&only("/v1/pods", slot.namespace, slot.app)).await?;
         let name = format!("{}.{}", slot.app, slot.slot);
         if pods.iter().any(|pod| pod.name == name && pod.node == to && pod.ready) {
-            return said(format, target, &format!("is on {to}"), &answer);
+            return print_result(format, target, &format!("is on {to}"), &answer);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -313,12 +316,12 @@ async fn copy(
             argv: command.to_vec(),
         };
         if crate::cmd::pod::exec::exec(context, &dump).await? != ExitCode::SUCCESS {
-            bail!("{target}: {} failed, so nothing is copied", command.join(" "));
+            bail!("{target}: {} failed, so nothing was copied", command.join(" "));
         }
     }
-    let (found, silent) = all(context).await?;
+    let (found, unreachable) = all(context).await?;
     let live = found.iter().filter(|v| slot.owns(v) && v.live).max_by_key(|v| v.epoch);
-    let from = live.ok_or_else(|| no_files(target, &silent))?;
+    let from = live.ok_or_else(|| no_files(target, &unreachable))?;
     if let Some(volume) = wanted.volume.as_ref().filter(|name| !from.volumes.contains(name)) {
         return Err(missing(format!(
             "{target} has no volume {volume}; it has: {}",
@@ -331,9 +334,16 @@ async fn copy(
         let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
         let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
         match own {
-            Some(own) if !own.fault.is_empty() => bail!("{target} is not copied: {}", own.fault),
-            Some(own) if !own.note.is_empty() => tokio::time::sleep(LOOK_EVERY).await,
-            _ => return said(format, target, &format!("has a copy on {}", wanted.to), wanted),
+            Some(own) if !own.fault.is_empty() => bail!("{target} was not copied: {}", own.fault),
+            Some(own) if !own.note.is_empty() => tokio::time::sleep(POLL_INTERVAL).await,
+            _ => {
+                return print_result(
+                    format,
+                    target,
+                    &format!("has a copy on {}", wanted.to),
+                    wanted,
+                );
+            }
         }
     }
 }
@@ -353,19 +363,24 @@ async fn restore(
     own.retain(|v| kept.is_none() || v.kept == kept);
     own.sort_by_key(|v| v.written_ms);
     let chosen = own.pop().ok_or_else(|| {
-        missing(format!("{from} has no such files of {target}; see `quelea volume ls`"))
+        missing(format!("{from} has no such copy of {target}; see `quelea volume ls`"))
     })?;
     let age_ms = setup::host::wall_ms().saturating_sub(chosen.since_ms);
     if max_age_ms.is_some_and(|max| age_ms > max) {
         bail!(
-            "the newest files of {target} on {from} are from {} ago, older than asked for: `quelea volume ls` shows what other nodes have",
+            "the newest copy of {target} on {from} is from {} ago, older than --max-age: `quelea volume ls` shows the copies on other nodes",
             age(chosen.since_ms)
         );
     }
     let wanted = RestoreFiles { kept: chosen.kept.clone(), ..RestoreFiles::default() };
     let answer = slot.restore(context, from, &wanted).await?;
     let written = output::time(chosen.written_ms);
-    said(format, target, &format!("has the files on {from}, last written {written}"), &answer)
+    print_result(
+        format,
+        target,
+        &format!("is restored on {from}, with data last written {written}"),
+        &answer,
+    )
 }
 
 async fn remove(context: &Context, format: Format, target: &str, now: bool) -> Result<()> {
@@ -374,43 +389,44 @@ async fn remove(context: &Context, format: Format, target: &str, now: bool) -> R
         Some((app, slot)) => (app, Some(slot.parse::<u32>()?)),
         None => (pod, None),
     };
-    let (found, silent) = all(context).await?;
-    let meant = |v: &&Volume| {
+    let (found, unreachable) = all(context).await?;
+    let is_selected = |v: &&Volume| {
         let old = v.kept.is_some() && !now;
         !old && v.namespace == namespace && v.app == app && slot.is_none_or(|slot| slot == v.slot)
     };
-    let doomed = once_a_node(found.iter().filter(meant));
-    if doomed.is_empty() {
-        return Err(no_files(target, &silent));
+    let targets = one_per_node(found.iter().filter(is_selected));
+    if targets.is_empty() {
+        return Err(no_files(target, &unreachable));
     }
-    for volume in &doomed {
+    for volume in &targets {
         let endpoint = context.reach(&volume.node).await?;
         let slot = Slot { namespace, app, slot: volume.slot };
         let path = format!("{}?now={now}", slot.path());
         endpoint.json::<()>(Method::DELETE, &path, client::empty()).await?;
-        let words = match now {
-            true => format!("has no files on {} any more", volume.node),
+        let message = match now {
+            true => format!("has no volumes on {} any more", volume.node),
             false => format!(
-                "has no files on {} any more; `quelea volume restore` brings them back for a while",
+                "has no volumes on {} any more; `quelea volume restore` can bring them back until `retain` ends",
                 volume.node
             ),
         };
-        said(format, &name(volume), &words, volume)?;
+        print_result(format, &name(volume), &message, volume)?;
     }
     Ok(())
 }
 
-/// One of each slot and node: a node removes all that it has of a slot at once, however many copies it keeps.
-fn once_a_node<'a>(found: impl Iterator<Item = &'a Volume>) -> Vec<&'a Volume> {
+/// Keeps one entry per slot and node, because a node removes all copies of a slot at once.
+fn one_per_node<'a>(found: impl Iterator<Item = &'a Volume>) -> Vec<&'a Volume> {
     let mut seen = BTreeSet::new();
     found.filter(|volume| seen.insert((volume.slot, &volume.node))).collect()
 }
 
-/// The slots whose only files are on a node that is put out wait for an operator's word on them: they do not start without.
+/// Makes the slots whose only volumes are on a revoked node wait for an operator's decision,
+/// instead of starting empty.
 pub(crate) async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
-    let asked = context.endpoint.get(&format!("/v1/nodes/{}/files", escape(node))).await;
-    let only: Vec<FilesOf> = match asked {
-        // A node of an earlier build knows of no such files.
+    let response = context.endpoint.get(&format!("/v1/nodes/{}/files", escape(node))).await;
+    let only: Vec<FilesOf> = match response {
+        // An older node lacks this route.
         Err(identity::Error::Refused { status: 404, .. }) => return Ok(()),
         only => only?,
     };
@@ -419,7 +435,7 @@ pub(crate) async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
         slot.choose(context, files.newest, node).await?;
         let name = named(&files.namespace, &files.app, files.slot);
         eprintln!(
-            "{name} has its files on {node} and waits for them: `quelea volume restore {name} --from NODE` takes older ones, `quelea volume abandon {name}` starts it without"
+            "{name} has its volumes on {node} and waits for them: `quelea volume restore {name} --from NODE` uses an older copy, `quelea volume abandon {name}` starts it with new ones"
         );
     }
     Ok(())
@@ -455,11 +471,11 @@ mod tests {
             copy(11, "n2", Some("1"), 3),
         ];
         let why = "shop/db.1: its files are on n2. `quelea volume restore shop/db.1 --from NODE` goes on with that";
-        let named = ways_back(why, &found);
+        let named = restore_hints(why, &found);
         assert_eq!(named.len(), 1, "{named:?}");
         assert!(named[0].starts_with("shop/db.1: n3 keeps data from "), "{named:?}");
         assert!(named[0].contains("`quelea volume restore shop/db.1 --from n3`"), "{named:?}");
-        assert!(ways_back("shop/db.1 runs", &found).is_empty());
+        assert!(restore_hints("shop/db.1 runs", &found).is_empty());
         let kept = [
             copy(0, "n1", None, 1),
             copy(1, "n1", None, 1),
@@ -467,7 +483,7 @@ mod tests {
             copy(0, "n1", Some("1"), 1),
             copy(0, "n2", Some("0"), 1),
         ];
-        let told = once_a_node(kept.iter()).into_iter().map(|v| (v.slot, v.node.as_str()));
+        let told = one_per_node(kept.iter()).into_iter().map(|v| (v.slot, v.node.as_str()));
         assert_eq!(told.collect::<Vec<_>>(), [(0, "n1"), (1, "n1"), (0, "n2")]);
     }
 }

@@ -1,4 +1,4 @@
-//! `quelea convert`: Compose files as specs, to keep.
+//! `quelea convert`: prints Compose and Kubernetes files as specs.
 
 use std::path::{Path, PathBuf};
 
@@ -10,23 +10,23 @@ use super::specs::foreign;
 use crate::cli::{Convert, Format};
 use crate::output;
 
-/// Prints specs on standard output, and what is to be known of them on standard error.
+/// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
     ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
     let converted = foreign::convert(&files, &args.translation)?;
     match format {
-        Format::Json => output::json(&whole(&converted))?,
+        Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {
             converted.apps.iter().for_each(|app| println!("{}/{}", converted.namespace, app.name))
         }
         Format::Table | Format::Wide => print!("{}", text(&files, &converted)),
     }
-    foreign::tell(&converted);
+    foreign::print_notes(&converted);
     Ok(())
 }
 
-fn whole(converted: &Conversion) -> serde_json::Value {
+fn to_json(converted: &Conversion) -> serde_json::Value {
     let apps = converted.apps.iter().map(|app| json!({ "app": app.name, "spec": app.text }));
     let notes = converted.notes.iter().map(
         |note| json!({ "key": note.key, "of": note.of, "text": note.text, "forced": note.force }),
@@ -38,7 +38,7 @@ fn whole(converted: &Conversion) -> serde_json::Value {
     })
 }
 
-/// All specs as one file, with what has to be there before it is run.
+/// Formats all specs as one file, headed by the commands to run first.
 fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let mut out =
@@ -62,7 +62,7 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
     out
 }
 
-/// The command that gives the flock a value.
+/// Returns the command that stores a secret or config.
 fn command(value: &ValueObject) -> String {
     let word = if value.is_secret { "secret" } else { "config" };
     let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
@@ -75,14 +75,14 @@ fn command(value: &ValueObject) -> String {
     }
 }
 
-/// A path as it is from here, where that is shorter.
+/// Formats a path relative to the working directory, if it is inside it.
 fn shown(path: &Path) -> String {
     let here = std::env::current_dir().ok();
     let inner = here.as_ref().and_then(|here| path.strip_prefix(here).ok());
     inner.unwrap_or(path).display().to_string()
 }
 
-/// A word as a shell takes it.
+/// Quotes a word for the shell.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_to_be_there_first_stands_above_the_specs() {
+    fn prerequisites_precede_the_specs() {
         let value = |is_secret, name: &str, source| ValueObject {
             is_secret,
             namespace: "shop".into(),

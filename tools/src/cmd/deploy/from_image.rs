@@ -1,4 +1,4 @@
-//! `quelea run IMAGE`: the spec of an app that is an image and little else.
+//! `quelea run IMAGE`: generates a spec from an image and command-line options.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -9,10 +9,10 @@ use toml::{Table, Value};
 use crate::cli::{Apps, ImageOptions, PortMapping};
 use crate::context::split_namespace;
 
-/// So much of a file tells text from a program.
+/// The bytes read to tell a text file from a binary.
 const PEEK_BYTES: u64 = 4096;
 
-/// Whether an argument of `quelea run` names a spec and no image.
+/// Whether an argument of `quelea run` is a spec file rather than an image.
 pub(crate) fn is_spec(what: &str) -> bool {
     let path = Path::new(what);
     if what == "-" || path.extension().is_some_and(|e| e == "toml") {
@@ -20,28 +20,29 @@ pub(crate) fn is_spec(what: &str) -> bool {
     }
     match path.metadata() {
         Ok(file) if file.is_file() => is_text(path),
-        // A pipe, as shells make of `<(...)`.
+        // A pipe, such as the shell's `<(...)`.
         Ok(file) => !file.is_dir(),
         Err(_) => false,
     }
 }
 
-/// A compiled program lies beside the image of its name in many folders. What cannot be read is left to the reader of specs.
+/// A directory often holds a binary with the same name as its image. An unreadable file counts as
+/// text, so that the spec reader reports the error.
 fn is_text(path: &Path) -> bool {
     let mut start = Vec::new();
     let read = std::fs::File::open(path).map(|file| file.take(PEEK_BYTES).read_to_end(&mut start));
     !matches!(read, Ok(Ok(_))) || !start.contains(&0)
 }
 
-/// The tag that makes an image of a word that also names a file.
+/// Returns the tagged reference that selects the image when a file has the same name.
 pub(crate) fn as_image(what: &str) -> Option<String> {
     let image = format!("{what}:latest");
     let is_spec = what.ends_with(".toml");
     (!is_spec && imagefs::reference(&image).is_ok()).then_some(image)
 }
 
-/// Refuses what is written as a file and is none: an image of that name could be a stranger's.
-fn none_of_a_file(what: &str) -> Result<()> {
+/// Rejects an argument that looks like a missing file: an image of that name could be anyone's.
+fn reject_missing_file(what: &str) -> Result<()> {
     let path = Path::new(what);
     let name = what.to_ascii_lowercase();
     let has_ending = name.contains(".toml.")
@@ -54,23 +55,23 @@ fn none_of_a_file(what: &str) -> Result<()> {
     let Some(image) = as_image(what).filter(|_| has_ending || specs().is_some()) else {
         return Ok(());
     };
-    bail!("there is no file {what}; if an image is meant, write {image}")
+    bail!("there is no file {what}; to run the image of that name, use {image}")
 }
 
-/// What the command line says of an image, a spec says itself.
-pub(crate) fn none_beside_a_spec(args: &Apps) -> Result<()> {
-    let quick = &args.quick;
+/// Rejects image options next to a spec, which has its own keys for them.
+pub(crate) fn reject_image_options(args: &Apps) -> Result<()> {
+    let options = &args.options;
     let given = [
-        ("--name", quick.name.is_some()),
-        ("--replicas", quick.replicas.is_some()),
-        ("--port", !quick.port.is_empty()),
-        ("--publish", !quick.publish.is_empty()),
-        ("--env", !quick.env.is_empty()),
+        ("--name", options.name.is_some()),
+        ("--replicas", options.replicas.is_some()),
+        ("--port", !options.port.is_empty()),
+        ("--publish", !options.publish.is_empty()),
+        ("--env", !options.env.is_empty()),
         ("-- ARGUMENTS", !args.args.is_empty()),
     ];
     match given.iter().find(|(_, given)| *given) {
         Some((flag, _)) => {
-            bail!("{flag} is for an image: {} is a spec, write it there", &args.what)
+            bail!("{flag} is for an image: {} is a spec, so set it there", &args.what)
         }
         None => Ok(()),
     }
@@ -83,7 +84,7 @@ fn repository(image: &str) -> &str {
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
-/// The app's name where none is given: the last part of the image's, as far as a name may have it.
+/// Returns the default app name: the last part of the repository, made a valid name.
 fn name_of(image: &str) -> String {
     let name = repository(image);
     let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
@@ -92,16 +93,16 @@ fn name_of(image: &str) -> String {
 
 pub(crate) fn spec(args: &Apps) -> Result<String> {
     let image = args.what.as_str();
-    none_of_a_file(image)?;
+    reject_missing_file(image)?;
     if let Err(error) = imagefs::reference(image) {
         let path = Path::new(image);
-        ensure!(!path.exists(), "{image} is neither text, as specs are, nor the name of an image");
-        bail!("there is no file {image}, and no image has such a name: {error}");
+        ensure!(!path.exists(), "{image} is neither a text file nor a valid image name");
+        bail!("there is no file {image}, and it is not a valid image name: {error}");
     }
-    write(image, &args.args, &args.quick)
+    write(image, &args.args, &args.options)
 }
 
-/// What made an app, if that was a command line: its image, its arguments and its options.
+/// Recovers the image, arguments and options from a spec that a command line generated.
 fn command_line(document: &str) -> Option<(String, Vec<String>, ImageOptions)> {
     let mut table: Table = document.parse().ok()?;
     table.entry("replicas").or_insert(1.into());
@@ -117,56 +118,56 @@ fn command_line(document: &str) -> Option<(String, Vec<String>, ImageOptions)> {
     port.sort_by_key(|port| first != Some(&format!(":{port}")));
     let env = entries("env").filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)));
     let publish = table.get("publish").and_then(Value::as_array).into_iter().flatten();
-    // By way of the text, which drops keys that no command line can give.
+    // The round trip through text drops keys that no command line can set.
     let publish =
         publish.filter_map(|entry| PortMapping(entry.as_table()?.clone()).to_string().parse().ok());
-    let quick = ImageOptions {
+    let options = ImageOptions {
         publish: publish.collect(),
         name: text(table.get("app")?),
         replicas: u32::try_from(table.get("replicas")?.as_integer()?).ok(),
         port,
         env: env.collect(),
     };
-    let again = write(&image, &args, &quick).ok()?;
+    let again = write(&image, &args, &options).ok()?;
     let has_comments = || document.lines().any(|line| line.trim_start().starts_with('#'));
     let same = again == document || again.parse::<Table>().ok()? == table && !has_comments();
-    same.then_some((image, args, quick))
+    same.then_some((image, args, options))
 }
 
-/// Whether a command line made an app that serves nobody: its program may have an end.
+/// Whether the app was generated from a command line without ports, so its program may exit.
 pub(crate) fn may_end(document: &str) -> bool {
-    command_line(document).is_some_and(|(image, args, quick)| {
-        quick.port.is_empty()
-            && quick.publish.is_empty()
-            && write(&image, &args, &quick).is_ok_and(|text| text == document)
+    command_line(document).is_some_and(|(image, args, options)| {
+        options.port.is_empty()
+            && options.publish.is_empty()
+            && write(&image, &args, &options).is_ok_and(|text| text == document)
     })
 }
 
-/// Refuses to replace an app by a bare image: `now` is its spec, of which this command line may change what it names and no more.
+/// Refuses a command line that would silently drop settings from `now`, the app's current spec.
 pub(crate) fn check_replacement(args: &Apps, name: &str, now: &str) -> Result<()> {
     let Some((image, arguments, before)) = command_line(now) else {
         bail!(
-            "there is an app {name} with a spec of its own, which this would replace by a bare image: give the new app another name by --name, or change the spec that `quelea spec {name}` prints"
+            "the app {name} exists with its own spec, which this would replace with a bare image: choose another name with --name, or edit the spec that `quelea spec {name}` prints"
         );
     };
     let known = |image: &str| imagefs::reference(image).map(|image| repository(&image).to_owned());
-    if args.quick.name.is_none() && known(&image).ok() != known(&args.what).ok() {
+    if args.options.name.is_none() && known(&image).ok() != known(&args.what).ok() {
         bail!(
-            "there is an app {name} of another image, {image}: give the new app another name by --name, or replace that one by --name {name}; `quelea spec {name}` prints its spec"
+            "the app {name} exists with another image, {image}: choose another name with --name, or replace it with --name {name}; `quelea spec {name}` prints its spec"
         );
     }
     let mut lost = Vec::new();
-    if let Some(replicas) = before.replicas.filter(|n| *n != 1 && args.quick.replicas.is_none()) {
+    if let Some(replicas) = before.replicas.filter(|n| *n != 1 && args.options.replicas.is_none()) {
         lost.push(format!("--replicas {replicas}"));
     }
-    if args.quick.port.is_empty() {
+    if args.options.port.is_empty() {
         lost.extend(before.port.iter().map(|port| format!("--port {port}")));
     }
-    if args.quick.publish.is_empty() {
+    if args.options.publish.is_empty() {
         lost.extend(before.publish.iter().map(|mapping| format!("-p {mapping}")));
     }
     let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_owned();
-    let given: Vec<String> = args.quick.env.iter().map(|pair| key(pair)).collect();
+    let given: Vec<String> = args.options.env.iter().map(|pair| key(pair)).collect();
     let unset = before.env.iter().map(|pair| key(pair)).filter(|key| !given.contains(key));
     lost.extend(unset.map(|key| format!("--env {key}=...")));
     if args.args.is_empty() && !arguments.is_empty() {
@@ -174,14 +175,14 @@ pub(crate) fn check_replacement(args: &Apps, name: &str, now: &str) -> Result<()
     }
     ensure!(
         lost.is_empty(),
-        "there is an app {name}, which would lose {}: say that again, or give the new app another name by --name; `quelea spec {name}` prints its spec",
+        "the app {name} exists and would lose {}: repeat those options, or choose another name with --name; `quelea spec {name}` prints its spec",
         lost.join(" ")
     );
     Ok(())
 }
 
-fn write(image: &str, args: &[String], quick: &ImageOptions) -> Result<String> {
-    let name = quick.name.clone().unwrap_or_else(|| name_of(image));
+fn write(image: &str, args: &[String], options: &ImageOptions) -> Result<String> {
+    let name = options.name.clone().unwrap_or_else(|| name_of(image));
     let (_, app) = split_namespace(&name);
     let mut container = Table::new();
     container.insert("name".into(), app.into());
@@ -189,17 +190,17 @@ fn write(image: &str, args: &[String], quick: &ImageOptions) -> Result<String> {
     if !args.is_empty() {
         container.insert("args".into(), args.to_vec().into());
     }
-    if !quick.port.is_empty() {
+    if !options.port.is_empty() {
         let port = |port: &u16| (format!("p{port}"), Value::from(i64::from(*port)));
-        container.insert("ports".into(), quick.port.iter().map(port).collect::<Table>().into());
+        container.insert("ports".into(), options.port.iter().map(port).collect::<Table>().into());
     }
-    let published = quick.publish.iter().filter_map(PortMapping::tcp_port);
-    if let Some(first) = quick.port.iter().copied().chain(published).next() {
+    let published = options.publish.iter().filter_map(PortMapping::tcp_port);
+    if let Some(first) = options.port.iter().copied().chain(published).next() {
         let ready = Table::from_iter([("tcp".to_owned(), Value::from(format!(":{first}")))]);
         container.insert("ready".into(), ready.into());
     }
     let mut env = Table::new();
-    for pair in &quick.env {
+    for pair in &options.env {
         let Some((key, value)) = pair.split_once('=') else {
             bail!("--env {pair:?} is not KEY=VALUE");
         };
@@ -210,10 +211,10 @@ fn write(image: &str, args: &[String], quick: &ImageOptions) -> Result<String> {
     }
     let mut spec = Table::new();
     spec.insert("app".into(), name.as_str().into());
-    spec.insert("replicas".into(), i64::from(quick.replicas.unwrap_or(1)).into());
+    spec.insert("replicas".into(), i64::from(options.replicas.unwrap_or(1)).into());
     spec.insert("container".into(), vec![Value::from(container)].into());
-    if !quick.publish.is_empty() {
-        let entries: Vec<Table> = quick.publish.iter().map(|mapping| mapping.0.clone()).collect();
+    if !options.publish.is_empty() {
+        let entries: Vec<Table> = options.publish.iter().map(|mapping| mapping.0.clone()).collect();
         spec.insert("publish".into(), entries.into());
     }
     Ok(toml::to_string(&spec)?)
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_alone_is_a_whole_app() {
+    fn image_and_options_make_a_complete_spec() {
         let line = "nginx --replicas 3 --port 80 --port 443 --name shop/web --env A=b=c -- -v x";
         let text = spec(&args(line)).unwrap();
         let spec = sched::Spec::parse(&text, "test").unwrap();
@@ -261,13 +262,13 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_is_told_from_an_image() {
+    fn specs_and_images_are_distinguished() {
         assert!(is_spec("-") && is_spec("nothere.toml") && is_spec("/proc/self/status"));
         assert!(!is_spec("nginx") && !is_spec("ghcr.io/acme/web:2"));
         assert!(!is_spec("/proc/self/exe"), "a compiled program");
-        let error = none_beside_a_spec(&args("web.toml --port 80")).unwrap_err().to_string();
+        let error = reject_image_options(&args("web.toml --port 80")).unwrap_err().to_string();
         assert!(error.contains("--port") && error.contains("web.toml"), "{error}");
-        none_beside_a_spec(&args("web.toml --detach")).unwrap();
+        reject_image_options(&args("web.toml --detach")).unwrap();
         assert_eq!(args("a.toml b.toml").all(), ["a.toml", "b.toml"]);
     }
 
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_replaces_no_app_with_more_than_its_command_line_names() {
+    fn image_does_not_replace_an_app_with_more_settings() {
         let check = |line: &str, now: &str| {
             check_replacement(&args(line), "default/hello", now).map_err(|error| error.to_string())
         };

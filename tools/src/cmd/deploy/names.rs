@@ -1,8 +1,9 @@
-//! App names from Compose files, where `shop_db` is one.
+//! App names with underscores, which Compose allows (`shop_db`).
 
 use toml::de::DeTable;
 
-/// The same text with dashes in the app's name, which is a part of host names, in place of underscores. Others find it by either name.
+/// Replaces underscores in the app's name with dashes, because it is part of host names. DNS
+/// resolves both forms.
 pub(super) fn with_dashes(mut document: String) -> String {
     let Ok(table) = DeTable::parse(&document) else { return document };
     let Some(app) = table.get_ref().get("app").filter(|app| app.get_ref().is_str()) else {
@@ -15,7 +16,7 @@ pub(super) fn with_dashes(mut document: String) -> String {
     let dashed = text.replace('_', "-");
     document.replace_range(span, &dashed);
     let name = written.replace('_', "-");
-    eprintln!("{written} is called {name} here; apps that ask for {written} find it");
+    eprintln!("{written} is renamed to {name}; other apps can still look it up as {written}");
     document
 }
 

@@ -1,4 +1,4 @@
-//! What became of an app that was submitted: for people on standard error, for programs by `-o json`, for shells as an exit code.
+//! The outcome of a submission: as text on standard error, as JSON, and as an exit code.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -14,29 +14,29 @@ use crate::context::Context;
 use crate::exit::Code;
 use crate::output;
 
-/// How it ended, as JSON has it.
+/// The `outcome` field of the JSON output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum End {
-    /// The flock has it, and nobody waited for more.
+    /// The flock accepted it, and the command did not wait.
     #[default]
     Submitted,
-    /// It was so already.
+    /// The app already had this spec.
     Unchanged,
     /// All replicas are ready.
     Served,
-    /// All replicas have done their part.
+    /// All replicas have completed.
     Completed,
     /// A cron app, which runs later.
     Scheduled,
-    /// None of it runs, as it was wanted.
+    /// No replica runs, as requested.
     Stopped,
     Failed,
-    /// An update failed, and the version before it runs.
+    /// The update failed and was rolled back.
     Undone,
-    /// An update failed, and waits for its operator.
+    /// The update failed and is paused.
     Paused,
-    /// Not there yet after `--timeout`, and still on its way.
+    /// Still in progress after `--timeout`.
     Undecided,
 }
 
@@ -44,43 +44,43 @@ fn text<S: serde::Serializer>(bytes: &Option<Vec<u8>>, to: S) -> Result<S::Ok, S
     to.serialize_some(&String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()))
 }
 
-/// What became of one app.
+/// The outcome for one app.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) namespace: String,
     pub(crate) app: String,
-    /// The submission; 0 where there was none.
+    /// 0 if nothing was submitted.
     pub(crate) generation: u64,
     pub(crate) outcome: End,
-    /// Replicas that are ready, of those that are wanted; nothing where nobody looked.
+    /// Ready and desired replicas; `None` if the command did not wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ready: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) desired: Option<u32>,
-    /// What failed, or what it waits for.
+    /// The reason for the failure or the delay.
     pub(crate) reason: String,
-    /// Of a cron app: when it runs next.
+    /// A cron app's next run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next_run: Option<String>,
-    /// Of `quelea run-now`: the run that begins, as the minute since 1970 when it was asked for.
+    /// For `quelea run-now`: the run's number, the time of the request in minutes since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<u32>,
-    /// Of an image whose program has ended by itself.
+    /// The exit code of an image whose program exited by itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) exit_code: Option<u8>,
-    /// What that program wrote.
+    /// That program's output.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "text")]
     pub(crate) output: Option<Vec<u8>>,
-    /// An update that the flock still decides on.
+    /// Whether the update is still in its watch period.
     #[serde(skip)]
     pub(crate) on_trial: bool,
-    /// Of an error.
+    /// The exit code of an error.
     #[serde(skip)]
     pub(crate) code: Option<Code>,
 }
 
 impl Outcome {
-    /// Of a record that was handed in.
+    /// Returns the outcome for a submitted record.
     pub(crate) fn of(record: &Record, outcome: End) -> Self {
         let (namespace, app) = match Key::parse(&record.key) {
             Some(Key::App(namespace, app)) => (namespace.to_owned(), app.to_owned()),
@@ -91,7 +91,7 @@ impl Outcome {
         Self { namespace, app, generation, outcome, ..Self::default() }
     }
 
-    /// Of an app that is so already.
+    /// Returns the outcome for an app that needed no change.
     pub(crate) fn unchanged(submission: &Submission) -> Self {
         Self {
             namespace: submission.namespace.clone(),
@@ -102,13 +102,13 @@ impl Outcome {
         }
     }
 
-    /// The same with what a node says of it.
-    pub(crate) fn seen(self, status: &App) -> Self {
+    /// Adds the replica counts that a node reports.
+    pub(crate) fn with_status(self, status: &App) -> Self {
         let (ready, desired) = (Some(status.ready), Some(status.desired));
         Self { ready, desired, on_trial: status.on_trial, ..self }
     }
 
-    /// Of an app whose submission or whose watch ended with an error.
+    /// Returns the outcome for an error while submitting or waiting.
     pub(crate) fn failed(namespace: &str, app: &str, error: &anyhow::Error) -> Self {
         let code = Code::of(error);
         let outcome = if code == Code::Undecided { End::Undecided } else { End::Failed };
@@ -121,8 +121,8 @@ impl Outcome {
         format!("{}/{}", self.namespace, self.app)
     }
 
-    /// In one line.
-    pub(crate) fn words(&self) -> String {
+    /// Formats a one-line summary.
+    pub(crate) fn summary(&self) -> String {
         let (ready, desired) = (self.ready.unwrap_or(0), self.desired.unwrap_or(0));
         match self.outcome {
             End::Submitted => "submitted".into(),
@@ -133,21 +133,21 @@ impl Outcome {
                 .next_run
                 .as_ref()
                 .map_or_else(String::new, |next| format!("runs next at {next}")),
-            End::Stopped => "none of it runs, as it was wanted".into(),
+            End::Stopped => "stopped, as requested".into(),
             End::Failed if self.generation == 0 => "not submitted".into(),
             End::Failed => "failed".into(),
-            End::Undone => format!("failed and undone: {}", self.reason),
+            End::Undone => format!("failed and rolled back: {}", self.reason),
             End::Paused => format!("failed and paused: {}", self.reason),
-            End::Undecided => format!("not there yet, {ready} of {desired} ready; it goes on"),
+            End::Undecided => format!("still in progress, {ready} of {desired} ready"),
         }
     }
 
-    /// The number that `quelea` ends with.
+    /// Returns the exit code.
     pub(crate) fn number(&self, context: &Context) -> u8 {
         let code = match self.outcome {
             End::Undone => Code::Undone,
             End::Paused => Code::Paused,
-            // An update goes on without its operator: that was never a failure.
+            // An undecided update has its own code even without `--detailed-exitcode`.
             End::Undecided if self.on_trial => return Code::Undecided as u8,
             End::Undecided => Code::Undecided,
             End::Failed => self.code.unwrap_or(Code::Failed),
@@ -156,9 +156,9 @@ impl Outcome {
         self.exit_code.unwrap_or_else(|| code.number(context.detailed_exitcode))
     }
 
-    /// Tells programs, and ends with its code. People have heard it already, but for a failure.
+    /// Prints the result and returns the exit code. Progress was printed earlier, except failures.
     pub(crate) fn finish(self, context: &Context, format: Format) -> Result<ExitCode> {
-        self.complain();
+        self.print_failure();
         match format {
             Format::Json => output::json(&self)?,
             Format::Name => println!("{}", self.name()),
@@ -172,8 +172,8 @@ impl Outcome {
         Ok(self.number(context).into())
     }
 
-    /// Says on standard error what failed, where nothing else has.
-    pub(crate) fn complain(&self) {
+    /// Prints a failure that has not been reported yet.
+    pub(crate) fn print_failure(&self) {
         if matches!(self.outcome, End::Failed | End::Undecided) {
             eprintln!("quelea: {}", self.reason);
         }

@@ -1,4 +1,4 @@
-//! `quelea plan`: what specs would change.
+//! `quelea plan`: previews the effect of specs.
 
 use anyhow::{Result, bail};
 use client::full;
@@ -11,7 +11,7 @@ use super::conflict::difference;
 use super::constraints;
 use super::sources;
 use super::specs::{self, Source};
-use super::submit::{meant, newest};
+use super::submit::{newest, resolve};
 use crate::cli::{Apps, Format};
 use crate::cmd::app::changes::{Change, changes};
 use crate::context::Context;
@@ -24,19 +24,22 @@ struct View {
     namespace: String,
     app: String,
     is_new: bool,
-    /// Keys of the spec that have another value than now.
+    /// The spec keys that would change.
     changes: Vec<Change>,
-    /// What is said of that to people.
+    /// The same as text.
     #[serde(skip)]
-    words: String,
+    description: String,
 }
 
-/// `quelea plan`. Each app is looked at as if it were the only one.
+/// `quelea plan`. Each app is planned independently of the others.
 pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Result<()> {
     let mut views = Vec::new();
     let sources = sources(context, args).await?;
-    constraints::tell(context, &sources.iter().map(|source| &source.spec).collect::<Vec<_>>())
-        .await?;
+    constraints::warn_unmet(
+        context,
+        &sources.iter().map(|source| &source.spec).collect::<Vec<_>>(),
+    )
+    .await?;
     for source in sources {
         views.push(of(context, args, source).await?);
     }
@@ -48,21 +51,27 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
         }
         (Format::Table | Format::Wide, views) => {
             for view in views {
-                println!("{}/{}{}\n{}", view.namespace, view.app, view.words, pods(&view.plan));
+                println!(
+                    "{}/{}{}\n{}",
+                    view.namespace,
+                    view.app,
+                    view.description,
+                    pods(&view.plan)
+                );
             }
         }
     }
-    let homeless = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
+    let unplaced = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
         let View { plan, namespace, app, .. } = view;
         let why = plan.why.as_ref().map(ToString::to_string).unwrap_or_default();
         let of = if views.len() > 1 { format!("{namespace}/{app}: ") } else { String::new() };
-        format!("{of}{} replicas would have no place: {why}", plan.pending)
+        format!("{of}{} replicas cannot be placed: {why}", plan.pending)
     });
-    // An app of the same change may give its port up.
+    // Another app of the same change may release its port.
     let is_planned = |app: &str| views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app));
     let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
     let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
-    let errors: Vec<String> = homeless.chain(conflicts).collect();
+    let errors: Vec<String> = unplaced.chain(conflicts).collect();
     if !errors.is_empty() {
         bail!("{}", errors.join("\n"));
     }
@@ -71,16 +80,16 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
 
 async fn of(context: &Context, args: &Apps, source: Source) -> Result<View> {
     let Source { document, spec, .. } = source;
-    let submission = meant(context, args, document, &spec).await?;
+    let submission = resolve(context, args, document, &spec).await?;
     let now = newest(context, &spec.namespace, &spec.app).await?;
     let plan: Plan =
         context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await?;
     let same = |now: &Submission| {
         now.document == submission.document && now.digests() == submission.digests()
     };
-    let words = match &now {
+    let description = match &now {
         None => " is new".to_owned(),
-        Some(now) if same(now) => ": the spec and its images are those of now".into(),
+        Some(now) if same(now) => ": the spec and its images are unchanged".into(),
         Some(now) => format!(":{}", difference(&now.document, &submission.document)),
     };
     let changes = now.as_ref().and_then(|now| changes(&now.document, &submission.document));
@@ -90,7 +99,7 @@ async fn of(context: &Context, args: &Apps, source: Source) -> Result<View> {
         app: spec.app,
         is_new: now.is_none(),
         changes: changes.unwrap_or_default(),
-        words,
+        description,
     })
 }
 

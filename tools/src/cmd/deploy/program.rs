@@ -1,26 +1,26 @@
-//! An image whose program ends by itself, as `hello-world` or a migration: its output and its exit code are the result, and a service
-//! that starts it for ever is not meant. Who wants that nevertheless says so in a spec.
+//! Tracks an image whose program exits by itself, such as `hello-world` or a migration. The user
+//! wants its output and exit code, not a service that restarts it forever; that needs a spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::types::{Container, Pod};
 
-/// A program that has only failed for so long is given up. Until then, what it needs may still come.
+/// How long a program may keep failing, in case its dependencies are still starting.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Program {
-    /// Claims whose program has ended well.
+    /// The claims whose program exited successfully.
     done: BTreeSet<String>,
-    /// Since when it only fails, and the exit code that it had last.
+    /// The time of the first failure in a row, and the latest exit code.
     failing: Option<(Duration, u8)>,
 }
 
 impl Program {
-    /// Takes in how its replicas are now, with the container of each that has ended, by its claim; those whose program has ended well since
-    /// the last look.
-    pub(super) fn look<'a>(
+    /// Updates the state and returns the pods that exited successfully since the last call.
+    /// `containers` holds the exited container of each claim.
+    pub(super) fn observe<'a>(
         &mut self,
         now: Duration,
         pods: &'a [Pod],
@@ -39,40 +39,40 @@ impl Program {
         ended
     }
 
-    /// Whether each of so many replicas has ended well.
+    /// Whether all replicas have exited successfully.
     pub(super) fn is_done(&self, replicas: u32) -> bool {
         replicas > 0 && self.done.len() >= replicas as usize
     }
 
-    /// The exit code with which it keeps failing.
+    /// Returns the latest exit code while the program keeps failing.
     pub(super) fn failing(&self) -> Option<u8> {
         self.failing.map(|(_, code)| code)
     }
 
-    /// Its exit code, once waiting for another one has no sense.
+    /// Returns the exit code once the program has failed for too long.
     pub(super) fn failure(&self, now: Duration, timeout: Duration) -> Option<u8> {
         let (since, code) = self.failing?;
         (now >= (since + FAILING_MAX).min(timeout)).then_some(code)
     }
 }
 
-/// How the program of a replica with one container ended; none while it runs, or where a signal ended it.
+/// Returns the exit code of a single-container replica; `None` if it runs or was killed.
 fn exit_code(pod: &Pod, container: Option<&Container>) -> Option<u8> {
     if pod.state != "exited" {
         return None;
     }
     match container {
-        // What went to the background was a server, and its node says what to do.
+        // A program that left background processes is a daemonizing server; its node reports that.
         Some(ended) if ended.exit_code.is_some() => {
             ended.exit_code.filter(|_| !ended.left_processes)?.try_into().ok()
         }
         Some(Container { signal: Some(_), .. }) => None,
-        _ => told_code(&pod.reason),
+        _ => code_from_reason(&pod.reason),
     }
 }
 
-/// The same in the words of a node of an earlier build, which has no field for it.
-fn told_code(reason: &str) -> Option<u8> {
+/// Parses the exit code from the reason text of an older node, which lacks the field.
+fn code_from_reason(reason: &str) -> Option<u8> {
     let (container, how) = reason.split_once(" exited with code ")?;
     let is_own = container.starts_with("container ") && !how.contains("left processes behind");
     let code = how.split(|c: char| !c.is_ascii_digit()).next()?;
@@ -89,23 +89,23 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_done_once_it_has_ended_well_in_each_replica() {
+    fn program_is_done_when_every_replica_exits_with_zero() {
         let mut program = Program::default();
         let (one, two) = (exited("a", 0), exited("b", 0));
         let running = Pod { state: "running".into(), ..two.clone() };
         let none = BTreeMap::new();
-        assert_eq!(program.look(Duration::ZERO, &[one.clone(), running], &none).len(), 1);
+        assert_eq!(program.observe(Duration::ZERO, &[one.clone(), running], &none).len(), 1);
         assert!(program.is_done(1) && !program.is_done(2));
-        assert_eq!(program.look(Duration::ZERO, &[one, two], &none).len(), 1, "the other one");
+        assert_eq!(program.observe(Duration::ZERO, &[one, two], &none).len(), 1, "the other one");
         assert!(program.is_done(2));
 
         let mut server = exited("c", 0);
         server.reason = "container web exited with code 0 and left processes behind".into();
-        assert!(program.look(Duration::ZERO, &[server], &none).is_empty());
+        assert!(program.observe(Duration::ZERO, &[server], &none).is_empty());
     }
 
     #[test]
-    fn the_exit_code_is_the_one_of_the_container_and_not_of_its_words() {
+    fn exit_code_field_takes_precedence_over_the_reason() {
         let pod = Pod { reason: "it is over".into(), ..exited("a", 7) };
         let ended = |code| Container { exit_code: Some(code), ..Container::default() };
         assert_eq!(exit_code(&pod, Some(&ended(3))), Some(3));
@@ -120,12 +120,12 @@ mod tests {
     #[test]
     fn a_program_that_only_fails_is_given_up_with_its_exit_code() {
         let (mut program, s) = (Program::default(), Duration::from_secs);
-        program.look(s(1), &[exited("a", 7)], &BTreeMap::new());
-        program.look(s(8), &[exited("a", 3)], &BTreeMap::new());
+        program.observe(s(1), &[exited("a", 7)], &BTreeMap::new());
+        program.observe(s(8), &[exited("a", 3)], &BTreeMap::new());
         assert_eq!(program.failure(s(10), s(120)), None, "what it needs may come");
         assert_eq!(program.failure(s(11), s(120)), Some(3));
         assert_eq!(program.failure(s(5), s(5)), Some(3));
-        program.look(s(12), &[Pod { ready: true, ..Pod::default() }], &BTreeMap::new());
+        program.observe(s(12), &[Pod { ready: true, ..Pod::default() }], &BTreeMap::new());
         assert_eq!(program.failure(s(30), s(120)), None);
     }
 }

@@ -1,4 +1,4 @@
-//! How an app is reached: what `quelea run` ends with.
+//! The last lines of `quelea run`: how to reach the app.
 
 use client::Endpoint;
 use client::types::{Node, Nodes, Why};
@@ -8,13 +8,13 @@ use sched::spec::{Check, Publish};
 use crate::context::Context;
 use crate::dev::registry;
 
-/// Nodes whose addresses are named.
+/// The number of node addresses listed.
 const NAMED_MAX: usize = 3;
-/// Ports below need a privilege on the machine of whoever types.
-const FREE_PORTS: u16 = 1024;
+/// Binding a lower port on the operator's machine needs privileges.
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 
-/// Tells how an app is reached that serves now; nothing where no node answers.
-pub(super) async fn tell(context: &Context, spec: &Spec) {
+/// Prints the addresses of a running app; nothing if the node does not answer.
+pub(super) async fn print(context: &Context, spec: &Spec) {
     let name = format!("{}/{}", spec.namespace, spec.app);
     let nodes = context.endpoint.get::<Nodes>("/v1/nodes").await;
     let why = context.endpoint.get::<Why>(&format!("/v1/apps/{name}/why")).await;
@@ -29,8 +29,9 @@ pub(super) async fn tell(context: &Context, spec: &Spec) {
     }
 }
 
-/// One line for each way to an app, after its name: for other apps, from outside, and from this machine. None where it listens nowhere, as far as its
-/// spec says. `dev`: the nodes have a network of their own on this machine.
+/// Returns one line per way to reach the app: from other apps, from outside and from this machine.
+/// Empty if the spec names no port. `dev` means that the nodes are in their own network on this
+/// machine.
 fn ways(spec: &Spec, nodes: &[Node], why: &str, dev: bool) -> Vec<String> {
     let Some(port) = port(spec) else { return Vec::new() };
     let Spec { namespace, app, .. } = spec;
@@ -42,32 +43,32 @@ fn ways(spec: &Spec, nodes: &[Node], why: &str, dev: bool) -> Vec<String> {
     ways.extend(spec.publish.iter().map(|publish| published(publish, nodes, why, dev)));
     if spec.publish.is_empty() || dev {
         let name = if namespace == "default" { app.clone() } else { format!("{namespace}/{app}") };
-        let local = if port < FREE_PORTS { 8_000 + port } else { port };
+        let local = if port < UNPRIVILEGED_PORT_MIN { 8_000 + port } else { port };
         let more = if spec.publish.is_empty() {
-            "; `[[publish]]` in its spec opens a port of the nodes"
+            "; to open a port on the nodes, add `[[publish]]` to its spec"
         } else {
             ""
         };
         ways.push(format!(
-            "`quelea port-forward {name} {local}:{port}` brings it to this machine{more}"
+            "`quelea port-forward {name} {local}:{port}` forwards it to this machine{more}"
         ));
     }
     ways
 }
 
-/// The port that an app is known by: where its probe asks, else the first that its spec names.
+/// Returns the app's main port: that of its readiness check, or else the first in its spec.
 fn port(spec: &Spec) -> Option<u16> {
-    let asked = |check: &Check| match check {
+    let port_of = |check: &Check| match check {
         Check::Http { port, .. } | Check::Tcp { port } | Check::Grpc { port, .. } => Some(*port),
         _ => None,
     };
     let ready = spec.containers.iter().filter_map(|container| container.ready.as_ref());
-    let ready = ready.filter_map(|probe| asked(&probe.check)).next();
+    let ready = ready.filter_map(|probe| port_of(&probe.check)).next();
     let named = || spec.ports().into_values().min();
     ready.or_else(named).or_else(|| spec.publish.first().map(|publish| publish.to))
 }
 
-/// Where a published port is asked; `why` says which are published nowhere.
+/// Describes where a port is published. `why` lists the ports that no node publishes.
 fn published(publish: &Publish, nodes: &[Node], why: &str, dev: bool) -> String {
     let name = publish.name();
     let nowhere = format!("{name} is published nowhere");
@@ -82,34 +83,34 @@ fn published(publish: &Publish, nodes: &[Node], why: &str, dev: bool) -> String 
         let urls = urls.join(", ");
         if dev {
             return format!(
-                "this machine reaches it at {urls} if the name leads to 127.0.0.1, as *.localhost does, and no other program has ports 80 and 443"
+                "this machine reaches it at {urls} if the name resolves to 127.0.0.1, as *.localhost does, and no other program uses ports 80 and 443"
             );
         }
         let (nodes, more) = hosts(publish, nodes);
         let more = if more == 0 { String::new() } else { format!(" or {more} more nodes") };
-        return format!("the world reaches it at {urls} once DNS leads there to {nodes}{more}");
+        return format!("it is published at {urls} once DNS points to {nodes}{more}");
     }
     match publish.address {
         Some(ip) if ip.is_loopback() => {
-            return format!("each node reaches it at {ip}:{port}, and nobody else does");
+            return format!("each node reaches it at {ip}:{port}, on loopback only");
         }
-        Some(ip) => return format!("the world reaches it at {ip}:{port}"),
+        Some(ip) => return format!("it is published at {ip}:{port}"),
         None => {}
     }
     let (named, more) = hosts(publish, nodes);
     let named: Vec<String> = named.split(", ").map(|host| format!("{host}:{port}")).collect();
     let named = named.join(", ");
     match more {
-        0 => format!("the world reaches it at {named}"),
-        more => format!("the world reaches it at {named} and at {more} more nodes"),
+        0 => format!("it is published at {named}"),
+        more => format!("it is published at {named} and at {more} more nodes"),
     }
 }
 
-/// The addresses of some nodes that publish it, and how many more there are.
+/// Returns some addresses of the publishing nodes, and the number of further ones.
 fn hosts(publish: &Publish, nodes: &[Node]) -> (String, usize) {
     let live = nodes.iter().filter(|node| matches!(&*node.state, "alive" | "suspect"));
     let live = live.filter(|node| publish.nodes.iter().all(|expr| expr.holds(&node.labels)));
-    // The address of its API is its machine's.
+    // The host part of the API address is the machine's address.
     let all: Vec<&str> =
         live.filter_map(|node| node.api.rsplit_once(':').map(|(host, _)| host)).collect();
     let named = all.get(..NAMED_MAX).unwrap_or(&all).join(", ");
@@ -120,7 +121,7 @@ fn hosts(publish: &Publish, nodes: &[Node]) -> (String, usize) {
 mod tests {
     use super::*;
 
-    fn told(more: &str, dev: bool) -> String {
+    fn describe(more: &str, dev: bool) -> String {
         let node = |n: u8, role: &str| Node {
             state: "alive".into(),
             api: format!("10.0.0.{n}:7402"),
@@ -137,40 +138,42 @@ mod tests {
     }
 
     #[test]
-    fn an_unpublished_app_is_brought_here_by_a_command() {
-        let told = told("", false);
-        assert!(told.starts_with("other apps reach it at web:80, in other namespaces web.shop:80"));
-        assert!(told.contains("`quelea port-forward shop/web 8080:80`"), "{told}");
-        assert!(told.contains("`[[publish]]`"), "{told}");
+    fn unpublished_app_suggests_port_forward() {
+        let describe = describe("", false);
+        assert!(
+            describe.starts_with("other apps reach it at web:80, in other namespaces web.shop:80")
+        );
+        assert!(describe.contains("`quelea port-forward shop/web 8080:80`"), "{describe}");
+        assert!(describe.contains("`[[publish]]`"), "{describe}");
     }
 
     #[test]
-    fn a_published_port_is_told_with_addresses_that_have_it() {
+    fn published_port_lists_its_addresses() {
         for (publish, way) in [
             (
                 "port = 8000",
-                "the world reaches it at 10.0.0.1:8000, 10.0.0.2:8000, 10.0.0.3:8000 and at 1 more nodes",
+                "it is published at 10.0.0.1:8000, 10.0.0.2:8000, 10.0.0.3:8000 and at 1 more nodes",
             ),
-            ("port = 8000, nodes = [\"ingress == yes\"]", "the world reaches it at 10.0.0.1:8000"),
-            ("port = 8000, address = \"203.0.113.2\"", "the world reaches it at 203.0.113.2:8000"),
+            ("port = 8000, nodes = [\"ingress == yes\"]", "it is published at 10.0.0.1:8000"),
+            ("port = 8000, address = \"203.0.113.2\"", "it is published at 203.0.113.2:8000"),
             (
                 "host = \"shop.test\", tls = \"internal\"",
-                "the world reaches it at https://shop.test/ once DNS leads there to 10.0.0.1, 10.0.0.2, 10.0.0.3 or 1 more nodes",
+                "it is published at https://shop.test/ once DNS points to 10.0.0.1, 10.0.0.2, 10.0.0.3 or 1 more nodes",
             ),
             (
                 "port = 8000, address = \"127.0.0.1\"",
-                "each node reaches it at 127.0.0.1:8000, and nobody else does",
+                "each node reaches it at 127.0.0.1:8000, on loopback only",
             ),
             (
                 "port = 8000, address = \"10.9.9.9\"",
                 "8000/tcp is published nowhere: no node has 10.9.9.9",
             ),
         ] {
-            let told = told(&format!("publish = [{{ {publish}, to = 80 }}]"), false);
-            assert_eq!(told.lines().nth(1), Some(way), "{publish}");
-            assert!(!told.contains("port-forward"), "{told}");
+            let describe = describe(&format!("publish = [{{ {publish}, to = 80 }}]"), false);
+            assert_eq!(describe.lines().nth(1), Some(way), "{publish}");
+            assert!(!describe.contains("port-forward"), "{describe}");
         }
-        let told = told("publish = [{ port = 8000, to = 80 }]", true);
-        assert!(told.contains("`quelea port-forward shop/web 8080:80`"), "{told}");
+        let describe = describe("publish = [{ port = 8000, to = 80 }]", true);
+        assert!(describe.contains("`quelea port-forward shop/web 8080:80`"), "{describe}");
     }
 }

@@ -1,4 +1,4 @@
-//! The specs that a command line names: files, directories, standard input; and Compose files, which become specs.
+//! Loads the specs of a command line from files, directories, standard input and Compose files.
 
 pub(crate) mod foreign;
 mod parts;
@@ -18,18 +18,18 @@ use super::names;
 use crate::cli::{Apps, ComposeOptions};
 use crate::context::Context;
 
-/// A spec larger than this is not read at all.
+/// The size limit of a spec file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Files of a directory that are named as no specs.
+/// The number of skipped files listed for a directory.
 const OTHERS_MAX: usize = 8;
 
-/// A spec, and where it was.
+/// A spec and its origin.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) document: String,
     pub(crate) spec: Spec,
-    /// A value that it reads as it starts is another now.
+    /// Whether a secret or config that the app reads only at start has changed.
     pub(crate) is_stale: bool,
 }
 
@@ -44,11 +44,11 @@ impl Source {
 #[derive(Debug, Default)]
 struct Change {
     sources: Vec<Source>,
-    /// What Compose files bring along for them.
+    /// The images, secrets and configs that Compose files add.
     stack: Option<compose::Conversion>,
 }
 
-/// Whether a command line names several specs, and is answered with a list.
+/// Whether the command line names several specs, in which case the output is a list.
 pub(crate) fn are_several(what: &[String]) -> bool {
     let holds_several = |word: &String| {
         let text = if from_image::is_spec(word) { text(Path::new(word)).ok() } else { None };
@@ -57,7 +57,7 @@ pub(crate) fn are_several(what: &[String]) -> bool {
     what.len() > 1 || what.first().is_some_and(|word| is_directory(word) || holds_several(word))
 }
 
-/// Whether a word names a directory of specs. One that holds none may lie beside the image of its name.
+/// Whether an argument is a directory of specs. One without specs may share an image's name.
 fn is_directory(what: &str) -> bool {
     let path = Path::new(what);
     let is_path = what.starts_with(['.', '/']) || what.ends_with('/');
@@ -75,7 +75,7 @@ fn is_directory(what: &str) -> bool {
             })
 }
 
-/// The files `*.toml` of a directory in the order of their names, and the names of all else.
+/// Returns a directory's `*.toml` files, sorted, and the names of its other entries.
 fn entries(dir: &Path) -> Result<(Vec<PathBuf>, Vec<String>)> {
     let read = std::fs::read_dir(dir).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let mut found = read.with_context(|| format!("cannot read {}", dir.display()))?;
@@ -94,21 +94,21 @@ fn entries(dir: &Path) -> Result<(Vec<PathBuf>, Vec<String>)> {
     Ok((specs, others))
 }
 
-/// What is said of files in a directory that are not read.
+/// Formats the notice about skipped files.
 fn note(dir: &Path, others: &[String]) -> String {
     let mut names = others.iter().take(OTHERS_MAX).cloned().collect::<Vec<_>>().join(", ");
     if others.len() > OTHERS_MAX {
         names.push_str(&format!(" and {} more", others.len() - OTHERS_MAX));
     }
-    let mut note = format!("of {} only *.toml is read, not: {names}", dir.display());
+    let mut note = format!("only *.toml is read from {}; skipped: {names}", dir.display());
     if let Some(folder) = others.iter().find(|name| name.ends_with('/')) {
         let folder = dir.join(folder);
-        note.push_str(&format!("; name a directory to have it, too: {}", folder.display()));
+        note.push_str(&format!("; to include a subdirectory, name it too: {}", folder.display()));
     }
     note
 }
 
-/// The files that are meant, each once.
+/// Expands the arguments to files, without duplicates.
 fn files(what: &[String]) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for word in what {
@@ -116,7 +116,7 @@ fn files(what: &[String]) -> Result<Vec<PathBuf>> {
         if word == "-" || !path.is_dir() {
             ensure!(
                 from_image::is_spec(word),
-                "{word} is no spec, and of an image only one is run at a time: `quelea run {word}`"
+                "{word} is not a spec, and images are run one at a time: `quelea run {word}`"
             );
             found.push(path.to_owned());
             continue;
@@ -127,7 +127,7 @@ fn files(what: &[String]) -> Result<Vec<PathBuf>> {
             found.extend(stack);
             continue;
         }
-        ensure!(!specs.is_empty(), "{word} has no spec: no file *.toml is in it");
+        ensure!(!specs.is_empty(), "{word} contains no *.toml spec");
         if !others.is_empty() {
             eprintln!("{}", note(path, &others));
         }
@@ -138,30 +138,30 @@ fn files(what: &[String]) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// All that a command line names, to look at: nothing of it is handed in.
+/// Loads the specs for `quelea plan`, without submitting anything.
 ///
 /// # Errors
 /// As [`change`].
 pub(crate) fn planned(args: &Apps) -> Result<Vec<Source>> {
     let Change { mut sources, stack } = change(&args.all(), &args.translation)?;
     if let Some(stack) = &stack {
-        foreign::tell(stack);
-        // They come with the apps.
+        foreign::print_notes(stack);
+        // These values would be submitted together with the apps.
         sources.iter_mut().for_each(|source| stack::leave_out(&mut source.spec, stack));
     }
     Ok(sources)
 }
 
-/// All that a command line names, to submit. What Compose files bring along is in the flock by then.
+/// Loads the specs for `quelea run`, and stores the images and values of Compose files.
 ///
 /// # Errors
-/// As [`change`]; or an image cannot be had, or a value is refused.
+/// As [`change`]; or an image is unavailable, or a value is refused.
 pub(crate) async fn prepared(context: &Context, args: &Apps) -> Result<Vec<Source>> {
     let Change { mut sources, stack } = change(&args.all(), &args.translation)?;
     if let Some(stack) = &stack {
-        foreign::tell(stack);
+        foreign::print_notes(stack);
         stack::build(context, stack).await?;
-        // A mistake in a name is found before anything is handed in.
+        // Catch a misspelled image before any value is stored.
         stack::check_images(context, args.pull, &sources).await?;
         let changed = stack::store(context, stack).await?;
         for source in &mut sources {
@@ -171,12 +171,12 @@ pub(crate) async fn prepared(context: &Context, args: &Apps) -> Result<Vec<Sourc
     Ok(sources)
 }
 
-/// Reads all that a command line names, in an order in which they can be submitted.
+/// Reads all specs, in the order in which to submit them.
 ///
 /// # Errors
-/// A file cannot be read, or has a mistake: all of them are told, not the first alone.
+/// A file is unreadable or invalid. All errors are reported, not only the first.
 fn change(what: &[String], args: &ComposeOptions) -> Result<Change> {
-    let (mut sources, mut wrong, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     for file in files(what)? {
         let name = file.display().to_string();
         let text = match text(&file) {
@@ -186,27 +186,27 @@ fn change(what: &[String], args: &ComposeOptions) -> Result<Change> {
             }
             Ok(text) => text,
             Err(error) => {
-                wrong.push(format!("{error:#}"));
+                errors.push(format!("{error:#}"));
                 continue;
             }
         };
         for part in parts::split(&text) {
             let document = names::with_dashes(part.text.to_owned());
-            // Its mistakes have the lines of the file.
+            // The padding makes errors show line numbers of the whole file.
             match parse(&format!("{}{document}", "\n".repeat(part.lines_before)), &name) {
                 Ok(spec) => {
                     sources.push(Source { name: name.clone(), document, spec, is_stale: false })
                 }
-                Err(error) => wrong.push(format!("{error:#}")),
+                Err(error) => errors.push(format!("{error:#}")),
             }
         }
     }
     let stack = match foreign.is_empty() {
         true => None,
         false => {
-            Some(foreign::convert(&foreign, args).map_err(|error| match wrong.is_empty() {
+            Some(foreign::convert(&foreign, args).map_err(|error| match errors.is_empty() {
                 true => anyhow::anyhow!("{error}\nnothing was submitted"),
-                false => anyhow::anyhow!("{}\n{error}; nothing was submitted", wrong.join("\n")),
+                false => anyhow::anyhow!("{}\n{error}; nothing was submitted", errors.join("\n")),
             })?)
         }
     };
@@ -218,16 +218,16 @@ fn change(what: &[String], args: &ComposeOptions) -> Result<Change> {
     let mut apps: BTreeMap<String, &str> = BTreeMap::new();
     for source in &sources {
         if let Some(other) = apps.insert(source.app(), &source.name) {
-            wrong.push(format!("{} is in {other} and in {}", source.app(), source.name));
+            errors.push(format!("{} is in {other} and in {}", source.app(), source.name));
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}; nothing was submitted", wrong.join("\n"));
+    if !errors.is_empty() {
+        bail!("{}; nothing was submitted", errors.join("\n"));
     }
     Ok(Change { sources: in_order(sources), stack })
 }
 
-/// Jobs that others wait for (`before`) come first: their new version counts, not the one that has ended.
+/// Puts jobs named by `before` first, so that apps wait for the new version and not the old run.
 fn in_order(sources: Vec<Source>) -> Vec<Source> {
     let awaited: BTreeSet<(String, String)> = sources
         .iter()
@@ -245,12 +245,12 @@ fn in_order(sources: Vec<Source>) -> Vec<Source> {
     first
 }
 
-/// The text of a spec; `-` is standard input.
+/// Reads a spec; `-` is standard input.
 pub(crate) fn read(file: &Path) -> Result<String> {
     text(file).map(names::with_dashes)
 }
 
-/// The text of a file as it is. Standard input and pipes can be read once, and are looked at twice.
+/// Reads a file unchanged. Standard input and pipes are cached, because they are read twice.
 fn text(file: &Path) -> Result<String> {
     static READ: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
     let is_stream = file == Path::new("-") || !file.is_file();
@@ -274,7 +274,7 @@ fn text(file: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// The spec that a text is. Its mistakes are told on standard error.
+/// Parses a spec and prints its errors on standard error.
 pub(crate) fn parse(document: &str, name: &str) -> Result<Spec> {
     Spec::parse(document, name).map_err(|diagnostics| {
         let count = diagnostics.len();
@@ -335,12 +335,12 @@ mod tests {
         );
         let (_, others) = entries(&dir).unwrap();
         let note = note(&dir, &others);
-        assert!(note.contains("README.md, later/; name a directory"), "{note}");
+        assert!(note.contains("README.md, later/; to include a subdirectory"), "{note}");
         std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn all_mistakes_are_told_and_one_app_comes_from_one_file() {
+    fn all_errors_and_duplicate_apps_are_reported() {
         let dir = dir(
             "wrong",
             &[

@@ -1,4 +1,4 @@
-//! The signed submission of an app: made from its spec, and handed in. `deploy` waits for what becomes of it.
+//! Builds, signs and submits an app's record. `wait` follows the rollout.
 
 mod level;
 
@@ -19,12 +19,12 @@ use level::level;
 
 use crate::cli;
 use crate::cmd::app::history::replaced;
-use crate::cmd::image::resolve::{Meaning, architectures};
+use crate::cmd::image::resolve::{Resolver, architectures};
 use crate::context::Context;
 use crate::zone;
 
-/// What is to be signed of a spec: its text, and what its names of images, secrets and time zones mean now.
-pub(crate) async fn meant(
+/// Builds a submission from a spec, resolving its images, secrets and time zone.
+pub(crate) async fn resolve(
     context: &Context,
     args: &cli::Apps,
     document: String,
@@ -32,13 +32,13 @@ pub(crate) async fn meant(
 ) -> Result<Submission> {
     let last = newest(context, &spec.namespace, &spec.app).await.ok().flatten();
     let last = last.map(|last| last.images).unwrap_or_default();
-    let mut meaning = Meaning::new(context, &spec.namespace, args.pull).after(last);
+    let mut resolver = Resolver::new(context, &spec.namespace, args.pull).with_previous(last);
     let (mut images, mut records) = (BTreeMap::new(), Vec::new());
     for container in spec.containers.iter().filter(|c| c.exec.is_none()) {
-        let record = meaning.of(&container.image).await?;
+        let record = resolver.resolve(&container.image).await?;
         let image = ImageRecord::decode(&record)?;
-        for forgotten in forgotten(container, &image.says) {
-            eprintln!("{}: {forgotten}", container.image);
+        for warning in ignored_settings(container, &image.says) {
+            eprintln!("{}: {warning}", container.image);
         }
         crate::cmd::image::signature::enforce(context, &spec.namespace, &image).await?;
         crate::cmd::image::scan::enforce(context, &spec.namespace, &image, &args.gate).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn meant(
         images.insert(container.image.clone(), record);
     }
     let mut require = crate::cmd::data::value::requirements(context, spec).await?;
-    require.extend(fitting(&architectures(context, &[]).await, &records));
+    require.extend(architecture_constraint(&architectures(context, &[]).await, &records));
     Ok(Submission {
         namespace: spec.namespace.clone(),
         app: spec.app.clone(),
@@ -62,8 +62,11 @@ pub(crate) async fn meant(
     })
 }
 
-/// Where the nodes have several architectures, a condition that keeps pods from those that one of these images is not for.
-fn fitting(architectures: &BTreeSet<String>, images: &[ImageRecord]) -> Option<String> {
+/// In a flock of mixed architectures, returns a constraint to those that all images support.
+fn architecture_constraint(
+    architectures: &BTreeSet<String>,
+    images: &[ImageRecord],
+) -> Option<String> {
     let runs = |architecture: &&String| {
         let machine = Platform::newest(architecture);
         images.iter().all(|image| image.for_machine(&machine).is_some())
@@ -73,7 +76,8 @@ fn fitting(architectures: &BTreeSet<String>, images: &[ImageRecord]) -> Option<S
     some.then(|| format!("arch in [{}]", fit.join(", ")))
 }
 
-/// Whether an image is another one on machines of some platforms alone: pods are known by the first, and would stay as they are.
+/// Whether an image changed only on secondary platforms. A pod's identity uses the first platform,
+/// so the pods would not be replaced by themselves.
 fn others_changed(before: &Submission, now: &Submission) -> bool {
     let (Ok(before), Ok(now)) = (before.image_records(), now.image_records()) else { return false };
     now.iter().any(|(name, image)| {
@@ -88,8 +92,8 @@ fn others_changed(before: &Submission, now: &Submission) -> bool {
     })
 }
 
-/// What an image says of itself and a container's spec does not follow.
-fn forgotten(container: &Container, says: &Says) -> Vec<String> {
+/// Returns warnings about an image's volumes and health check that the spec ignores.
+fn ignored_settings(container: &Container, says: &Says) -> Vec<String> {
     let kept = container.mounts.iter().map(|mount| &mount.path);
     let kept: Vec<&String> = kept.chain(container.tmpfs.iter().map(|tmpfs| &tmpfs.path)).collect();
     let lost = says.volumes.iter().filter(|volume| {
@@ -98,14 +102,14 @@ fn forgotten(container: &Container, says: &Says) -> Vec<String> {
     });
     let lost = lost.map(|volume| {
         format!(
-            "it keeps data in {volume}, and the spec gives it no volume there: they are gone with the next update. See `quelea spec --help volume`"
+            "the image keeps data in {volume}, but the spec mounts no volume there: the data is lost with the next update. See `quelea spec --help volume`"
         )
     });
     let check = !says.healthcheck.is_empty();
     let unchecked = (check && container.ready.is_none() && container.live.is_none()).then(|| {
         let check = says.healthcheck.iter().skip(1).map(String::as_str).collect::<Vec<_>>();
         format!(
-            "its own check ({}) is not run: `ready` and `live` in the spec are",
+            "the image's health check ({}) is not run: set `ready` or `live` in the spec",
             check.join(" ")
         )
     });
@@ -121,7 +125,7 @@ pub(crate) async fn current(
     Ok(apps.into_iter().find(|a| a.namespace == namespace && a.app == app))
 }
 
-/// The newest submission of an app that is not deleted.
+/// Returns an app's newest submission; `None` if it is deleted or never existed.
 pub(crate) async fn newest(
     context: &Context,
     namespace: &str,
@@ -132,13 +136,13 @@ pub(crate) async fn newest(
     Ok(body.map(|body| Submission::from_body(&body)).transpose()?)
 }
 
-/// Whether an app is what this submission says, in all replicas: then it is what an update that fails goes back to.
+/// Whether all replicas of this submission are ready, which makes it the rollback target.
 pub(crate) fn serves(app: &App, submission: &Submission) -> bool {
     let whole = app.ready >= app.desired && app.desired > 0;
     whole && app.fault.is_empty() && !app.stopped && app.generation == submission.generation
 }
 
-/// What of a failed version is kept with the next, in bytes.
+/// The length limit of the failure reason that the next version records.
 const FAULT_BYTES_MAX: usize = 512;
 
 fn shortened(mut text: String) -> String {
@@ -146,12 +150,12 @@ fn shortened(mut text: String) -> String {
     text
 }
 
-/// Whether nodes with an earlier build would not understand what was handed in.
+/// Whether the submission was refused because older nodes would not understand it.
 fn is_for_later_builds(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(identity::Error::Refused { status: 426, .. }))
 }
 
-/// Signs a submission as the next of its app and hands it in; its record.
+/// Signs a submission as the app's next generation, submits it and returns its record.
 pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<Record> {
     let (namespace, app) = (submission.namespace.clone(), submission.app.clone());
     let key = Key::App(&namespace, &app).to_string();
@@ -163,10 +167,10 @@ pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<
         Some(before) if !before.address.is_empty() => (before.address.clone(), before.since_ms),
         _ => (address(context, &namespace, &app).await?, setup::host::wall_ms()),
     };
-    // What an operator said of files holds until another says otherwise.
+    // An operator's decisions about volumes carry over until they are replaced.
     let mut files = before.as_ref().map(|before| before.files.clone()).unwrap_or_default();
     files.extend(submission.files.clone());
-    // Else the next change of the spec would replace all pods once more.
+    // Otherwise the next spec change would replace all pods once more.
     let restarted_ms = before.as_ref().map_or(0, |before| before.restarted_ms);
     let restarted_ms = match &before {
         Some(before) if others_changed(before, &submission) => setup::host::wall_ms(),
@@ -200,14 +204,12 @@ pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<
     let operator = context.operator()?;
     let body = submission.clone().or_else(fallback).to_body()?;
     let record = operator.record(&key, last.as_ref(), Some(body));
-    let (accepted, record) = match context.hand_in(&record).await {
+    let (accepted, record) = match context.submit_and_return(&record).await {
         Err(error) if is_for_later_builds(&error) => {
-            // The text alone may fit.
+            // The submission may be accepted without its fallback.
             let record = operator.record(&key, last.as_ref(), Some(submission.to_body()?));
-            let handed_in = context.hand_in(&record).await?;
-            eprintln!(
-                "if this update fails, it stays where it is instead of being undone: {error:#}"
-            );
+            let handed_in = context.submit_and_return(&record).await?;
+            eprintln!("if this update fails, it will pause instead of rolling back: {error:#}");
             handed_in
         }
         handed_in => handed_in?,
@@ -216,11 +218,11 @@ pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<
     Ok(record)
 }
 
-/// An address that no other app has, as far as the node asked knows.
+/// Picks a service address that no other app has, as far as the connected node knows.
 async fn address(context: &Context, namespace: &str, app: &str) -> Result<String> {
     let range = context.bundle()?.info.pods()?;
     let taken: Vec<String> = match context.endpoint.get("/v1/addresses").await {
-        // A node of an earlier build: it shows all apps.
+        // An older node lacks this route, but lists all apps.
         Err(identity::Error::Refused { status: 404, .. }) => {
             let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
             apps.into_iter().map(|app| app.address).collect()
@@ -230,7 +232,9 @@ async fn address(context: &Context, namespace: &str, app: &str) -> Result<String
     let taken = taken.iter().filter_map(|address| address.parse().ok()).collect();
     let address = identity::range::service_address(range, (namespace, app), &taken);
     let none = || {
-        format!("all addresses for services in {range} are taken: delete apps that nobody needs")
+        format!(
+            "all service addresses in {range} are in use: delete apps that are no longer needed"
+        )
     };
     Ok(address.with_context(none)?.to_string())
 }
@@ -261,19 +265,22 @@ mod tests {
     }
 
     #[test]
-    fn pods_stay_on_the_nodes_that_their_images_are_for() {
+    fn pods_are_constrained_to_supported_architectures() {
         let both = BTreeSet::from(["amd64".to_owned(), "arm64".to_owned()]);
         let (amd64, arm64) = (("linux/amd64", "a"), ("linux/arm64", "b"));
         let multi = image(&[amd64, arm64]);
-        assert_eq!(fitting(&both, std::slice::from_ref(&multi)), None);
-        let condition = fitting(&both, &[multi, image(&[arm64])]).unwrap();
+        assert_eq!(architecture_constraint(&both, std::slice::from_ref(&multi)), None);
+        let condition = architecture_constraint(&both, &[multi, image(&[arm64])]).unwrap();
         assert_eq!(condition, "arch in [arm64]");
         assert!(sched::spec::Expr::parse(&condition).is_ok());
-        assert_eq!(fitting(&BTreeSet::from(["amd64".to_owned()]), &[image(&[amd64])]), None);
+        assert_eq!(
+            architecture_constraint(&BTreeSet::from(["amd64".to_owned()]), &[image(&[amd64])]),
+            None
+        );
     }
 
     #[test]
-    fn an_image_that_is_new_on_some_machines_alone_replaces_pods() {
+    fn change_on_a_secondary_platform_replaces_pods() {
         let with = |arm64: &str| Submission {
             images: [(
                 "web:1".into(),

@@ -1,4 +1,5 @@
-//! Several apps as one change: nothing is submitted while one of them is wrong, and one summary tells what became of all.
+//! Deploys several apps as one change: nothing is submitted if one is invalid, and one summary
+//! covers all.
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
@@ -17,9 +18,9 @@ use sched::spec::Kind;
 
 use super::constraints;
 use super::outcome::{End, Outcome};
-use super::same_job;
+use super::rerun_if_failed;
 use super::specs::{self, Source};
-use super::submit::{current, meant, submit};
+use super::submit::{current, resolve, submit};
 use super::wait::wait_with;
 use crate::cli::{self, Format};
 use crate::context::Context;
@@ -32,7 +33,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
         submissions.iter().filter_map(|submission| submission.spec().ok()).collect();
     let (mut outcomes, taken) = submit_all(context, submissions).await;
     let names: BTreeSet<String> = taken.iter().map(app_of).collect();
-    // What waits for a job goes on only after it, and not at all if that fails.
+    // An app that waits for a job proceeds only after it, and not at all if the job fails.
     let (later, first): (Vec<Record>, Vec<Record>) =
         taken.into_iter().partition(|record| awaited(record).any(|job| names.contains(&job)));
     outcomes.extend(wait_for(context, args, first).await);
@@ -59,7 +60,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
             (&o.namespace, &o.app) == (&spec.namespace, &spec.app) && o.outcome == End::Served
         };
         if outcomes.iter().any(is_served) {
-            super::reach::tell(context, spec).await;
+            super::reach::print(context, spec).await;
         }
     }
     match format {
@@ -74,14 +75,14 @@ fn app_of(record: &Record) -> String {
     Outcome::of(record, End::Submitted).name()
 }
 
-/// Whether an app is an address for others, which is there at once.
+/// Whether an app is only a service address, which is ready at once.
 fn has_no_pods(record: &Record) -> bool {
     let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
     let spec = submission.and_then(|submission| submission.spec().ok());
     spec.is_some_and(|spec| spec.serve.is_for_others())
 }
 
-/// The jobs that an app waits for before its new version begins.
+/// Returns the jobs that must finish before the app's new version starts.
 fn awaited(record: &Record) -> impl Iterator<Item = String> + use<> {
     let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
     let spec = submission.and_then(|submission| submission.spec().ok());
@@ -91,7 +92,7 @@ fn awaited(record: &Record) -> impl Iterator<Item = String> + use<> {
     })
 }
 
-/// Waits for all of them at once.
+/// Waits for all records concurrently.
 async fn wait_for(context: &Context, args: &cli::Run, records: Vec<Record>) -> Vec<Outcome> {
     let timeout = Duration::from_secs(args.timeout);
     let wait = |record: Record| -> Pin<Box<dyn Future<Output = Outcome> + '_>> {
@@ -110,28 +111,31 @@ async fn wait_for(context: &Context, args: &cli::Run, records: Vec<Record>) -> V
     all(records.into_iter().map(wait).collect()).await
 }
 
-/// What is to be signed, once all of it is known to be right.
+/// Builds all submissions, failing if any is invalid.
 async fn checked(context: &Context, args: &cli::Run) -> Result<Vec<Submission>> {
-    let (mut submissions, mut wrong) = (Vec::new(), Vec::new());
+    let (mut submissions, mut errors) = (Vec::new(), Vec::new());
     let sources = specs::prepared(context, &args.apps).await?;
-    constraints::tell(context, &sources.iter().map(|source| &source.spec).collect::<Vec<_>>())
-        .await?;
+    constraints::warn_unmet(
+        context,
+        &sources.iter().map(|source| &source.spec).collect::<Vec<_>>(),
+    )
+    .await?;
     let apps: Vec<_> =
         sources.iter().map(|s| format!("{}/{}", s.spec.namespace, s.spec.app)).collect();
     for source in sources {
         let name = source.name.clone();
         match check(context, args, source, &apps).await {
             Ok(submission) => submissions.push(submission),
-            Err(error) => wrong.push(format!("{name}: {error:#}")),
+            Err(error) => errors.push(format!("{name}: {error:#}")),
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}\nnothing was submitted", wrong.join("\n"));
+    if !errors.is_empty() {
+        bail!("{}\nnothing was submitted", errors.join("\n"));
     }
     Ok(submissions)
 }
 
-/// `apps` are those of the same change, which may give their ports up.
+/// `apps` are the apps of the same change, which may release their ports.
 async fn check(
     context: &Context,
     args: &cli::Run,
@@ -139,7 +143,7 @@ async fn check(
     apps: &[String],
 ) -> Result<Submission> {
     let Source { document, spec, is_stale, .. } = source;
-    let submission = meant(context, &args.apps, document, &spec).await?;
+    let submission = resolve(context, &args.apps, document, &spec).await?;
     let planned =
         context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await;
     match planned {
@@ -148,19 +152,19 @@ async fn check(
                 bail!("{reason}");
             }
         }
-        // A node of an earlier build lets fewer operators plan than deploy.
+        // Older nodes allow planning to fewer operators than deploying.
         Err(Error::Refused { status: 403, .. }) => {}
         Err(error) => return Err(error.into()),
     }
     match spec.kind {
-        Kind::Job => same_job(context, submission).await,
+        Kind::Job => rerun_if_failed(context, submission).await,
         _ if is_stale => Ok(Submission { restarted_ms: setup::host::wall_ms(), ..submission }),
         _ => Ok(submission),
     }
 }
 
-/// Hands in one after the other. What is refused is tried again after the others: a port may be free then that one of them had. Returns
-/// what is settled already, and the records that are waited for.
+/// Submits in order. Refused submissions are retried after the others, which may have freed a port.
+/// Returns the final outcomes so far and the records to wait for.
 async fn submit_all(
     context: &Context,
     submissions: Vec<Submission>,
@@ -169,9 +173,9 @@ async fn submit_all(
     loop {
         let (count, mut refused) = (left.len(), Vec::new());
         for submission in left {
-            match hand_in(context, &submission).await {
-                Ok(Given::Unchanged(outcome)) => settled.push(outcome),
-                Ok(Given::Record(record)) => taken.push(record),
+            match submit_if_changed(context, &submission).await {
+                Ok(SubmitResult::Unchanged(outcome)) => settled.push(outcome),
+                Ok(SubmitResult::Record(record)) => taken.push(record),
                 Err(error) => refused.push((submission, error)),
             }
         }
@@ -186,15 +190,15 @@ async fn submit_all(
     }
 }
 
-enum Given {
-    /// The app is so already, and whole.
+enum SubmitResult {
+    /// The app already has this spec and is healthy.
     Unchanged(Outcome),
-    /// What is to be waited for.
+    /// The record to wait for.
     Record(Record),
 }
 
-/// Submits, unless it would change nothing: a pipeline gives the same directory again and again.
-async fn hand_in(context: &Context, submission: &Submission) -> Result<Given> {
+/// Submits unless nothing would change: pipelines deploy the same directory repeatedly.
+async fn submit_if_changed(context: &Context, submission: &Submission) -> Result<SubmitResult> {
     let (namespace, app) = (&submission.namespace, &submission.app);
     let last = context.record(&Key::App(namespace, app).to_string()).await?;
     if let Some(last) = last.filter(|last| is_same(last, submission)) {
@@ -203,15 +207,17 @@ async fn hand_in(context: &Context, submission: &Submission) -> Result<Given> {
         if let Some(state) = state {
             let settled = matches!(state.phase.as_str(), "steady" | "completed" | "scheduled");
             if settled && !state.on_trial {
-                return Ok(Given::Unchanged(Outcome::of(&last, End::Unchanged).seen(&state)));
+                return Ok(SubmitResult::Unchanged(
+                    Outcome::of(&last, End::Unchanged).with_status(&state),
+                ));
             }
-            return Ok(Given::Record(last));
+            return Ok(SubmitResult::Record(last));
         }
     }
-    submit(context, submission.clone()).await.map(Given::Record)
+    submit(context, submission.clone()).await.map(SubmitResult::Record)
 }
 
-/// Whether a record says the same, but for what each submission carries on from the one before it.
+/// Whether a record equals the submission, apart from the fields carried over between versions.
 fn is_same(last: &Record, submission: &Submission) -> bool {
     let last = last.body.as_deref().and_then(|body| Submission::from_body(body).ok());
     last.is_some_and(|last| {
@@ -232,7 +238,7 @@ fn is_same(last: &Record, submission: &Submission) -> bool {
     })
 }
 
-/// The results of all, which go on at the same time.
+/// Runs the tasks concurrently and collects their results.
 async fn all<T>(mut tasks: Vec<Pin<Box<dyn Future<Output = T> + '_>>>) -> Vec<T> {
     let mut done: Vec<Option<T>> = tasks.iter().map(|_| None).collect();
     poll_fn(|cx| {
@@ -247,21 +253,21 @@ async fn all<T>(mut tasks: Vec<Pin<Box<dyn Future<Output = T> + '_>>>) -> Vec<T>
     done.into_iter().flatten().collect()
 }
 
-/// Says what became of each, and what can be done where something failed.
+/// Prints each app's outcome, and how to continue after a failure.
 fn summary(outcomes: &[Outcome]) {
-    outcomes.iter().for_each(Outcome::complain);
+    outcomes.iter().for_each(Outcome::print_failure);
     let width = outcomes.iter().map(|outcome| outcome.name().len()).max().unwrap_or(0);
     for outcome in outcomes {
-        eprintln!("{:width$}  {}", outcome.name(), outcome.words());
+        eprintln!("{:width$}  {}", outcome.name(), outcome.summary());
     }
     if outcomes.iter().any(|outcome| outcome.outcome == End::Failed && outcome.generation == 0) {
         eprintln!(
-            "what was submitted stands; the same command again submits the rest, and leaves alone what has not changed"
+            "the submitted apps stay deployed; run the same command again to submit the rest, which skips unchanged apps"
         );
     }
 }
 
-/// 0 if all went well; the code of all that did not, or 1 where they differ.
+/// Returns 0 on success, the code that all failures share, or 1 if they differ.
 fn one_code(codes: impl Iterator<Item = u8>) -> u8 {
     let failed: BTreeSet<u8> = codes.filter(|code| *code != 0).collect();
     match failed.first() {
@@ -276,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_exit_code_speaks_for_all() {
+    fn exit_codes_are_combined() {
         let code = |codes: &[u8]| one_code(codes.iter().copied());
         assert_eq!((code(&[0, 0]), code(&[0, 3, 3]), code(&[3, 5])), (0, 3, 1));
     }

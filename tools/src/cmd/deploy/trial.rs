@@ -1,5 +1,5 @@
-//! The first version of an app. There is nothing to go back to, so no node watches it: whoever submits it does, for as long as the flock
-//! watches an update.
+//! Watches the first version of an app. It has no rollback target, so no node watches it; the
+//! client does, for as long as the flock would watch an update.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,30 +10,29 @@ use records::Submission;
 use sched::Spec;
 use sched::spec::Kind;
 
-/// Falls of a replica that had been ready, after which the version has failed: one may be the fault of what it needs, and is not there yet.
-const FALLS_MAX: u32 = 2;
+/// Crashes after becoming ready that fail the version. One may be due to a late dependency.
+const CRASHES_MAX: u32 = 2;
 
-/// What there is to say of it.
 #[derive(Debug)]
 pub(super) enum Verdict<'a> {
-    /// Not all replicas are ready, or not for long enough.
-    Goes,
-    /// This one ends again and again.
-    Falls(&'a Pod),
+    /// Not all replicas are ready, or not yet for long enough.
+    Pending,
+    /// This pod keeps crashing.
+    CrashLoop(&'a Pod),
     Passed,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Trial {
     pub(super) watch: Duration,
-    /// Since when all are ready, counted from the submission.
-    pub(super) whole_since: Option<Duration>,
-    /// Restarts of each replica by its claim, as they were last; falls since it was ready first.
+    /// The time since the submission at which all replicas became ready.
+    pub(super) ready_since: Option<Duration>,
+    /// By claim: the last restart count, and the crashes since the pod was first ready.
     seen: BTreeMap<String, (u32, Option<u32>)>,
 }
 
 impl Trial {
-    /// Of what was submitted. What the flock watches itself, or what starts nothing anew, passes at once.
+    /// Starts a trial. It passes at once if the flock watches the update or no pod is replaced.
     pub(super) fn of(record: &Record) -> Self {
         let watch = record.body.as_ref().and_then(|body| {
             let submission = Submission::from_body(body).ok()?;
@@ -50,35 +49,40 @@ impl Trial {
         Self { watch: watch.unwrap_or_default(), ..Self::default() }
     }
 
-    /// Takes in how its replicas are now. `whole`: all are ready, or have done their part.
-    pub(super) fn look<'a>(&mut self, now: Duration, whole: bool, pods: &'a [Pod]) -> Verdict<'a> {
-        let mut fell = None;
+    /// Updates the state. `all_ready` means that all replicas are ready or have completed.
+    pub(super) fn observe<'a>(
+        &mut self,
+        now: Duration,
+        all_ready: bool,
+        pods: &'a [Pod],
+    ) -> Verdict<'a> {
+        let mut crashed = None;
         for pod in pods.iter().filter(|pod| !pod.over) {
-            let (restarts, falls) = self.seen.entry(pod.claim.clone()).or_default();
-            // It counts once it has been ready.
+            let (restarts, crashes) = self.seen.entry(pod.claim.clone()).or_default();
+            // Crashes count only after the pod has been ready.
             let new = pod.restarts.saturating_sub(*restarts);
             *restarts = pod.restarts;
-            *falls = match *falls {
+            *crashes = match *crashes {
                 Some(before) => Some(before.saturating_add(new)),
                 None => pod.ready.then_some(0),
             };
             if new > 0 {
-                self.whole_since = None;
+                self.ready_since = None;
             }
-            if falls.is_some_and(|falls| falls >= FALLS_MAX) {
-                fell = Some(pod);
+            if crashes.is_some_and(|crashes| crashes >= CRASHES_MAX) {
+                crashed = Some(pod);
             }
         }
-        if let Some(pod) = fell.filter(|_| !self.watch.is_zero()) {
-            return Verdict::Falls(pod);
+        if let Some(pod) = crashed.filter(|_| !self.watch.is_zero()) {
+            return Verdict::CrashLoop(pod);
         }
-        if !whole {
-            self.whole_since = None;
-            return Verdict::Goes;
+        if !all_ready {
+            self.ready_since = None;
+            return Verdict::Pending;
         }
-        let since = *self.whole_since.get_or_insert(now);
+        let since = *self.ready_since.get_or_insert(now);
         let served = pods.iter().all(|pod| pod.over) || now >= since + self.watch;
-        if served { Verdict::Passed } else { Verdict::Goes }
+        if served { Verdict::Passed } else { Verdict::Pending }
     }
 }
 
@@ -99,37 +103,38 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_falls_again_and_again_after_it_was_ready_has_failed() {
+    fn repeated_crashes_after_readiness_fail_the_version() {
         let mut trial = watched();
-        let mut look = |s, ready, restarts| {
+        let mut observe = |s, ready, restarts| {
             let pods = [pod(ready, restarts)];
-            matches!(trial.look(Duration::from_secs(s), ready, &pods), Verdict::Falls(_))
+            matches!(trial.observe(Duration::from_secs(s), ready, &pods), Verdict::CrashLoop(_))
         };
-        // What it needs was not there yet.
-        assert!(!look(0, false, 3));
-        assert!(!look(1, true, 3));
-        assert!(!look(2, false, 4));
-        assert!(!look(3, true, 4));
-        assert!(look(4, false, 5));
+        // Its dependencies were not up yet.
+        assert!(!observe(0, false, 3));
+        assert!(!observe(1, true, 3));
+        assert!(!observe(2, false, 4));
+        assert!(!observe(3, true, 4));
+        assert!(observe(4, false, 5));
     }
 
     #[test]
-    fn a_version_passes_once_it_has_served_in_one_piece() {
+    fn version_passes_after_an_uninterrupted_watch_period() {
         let mut trial = watched();
-        let mut look =
-            |s, restarts| passed(&trial.look(Duration::from_secs(s), true, &[pod(true, restarts)]));
-        assert!(!look(1, 0) && !look(9, 0));
-        // Between two looks it fell and came back.
-        assert!(!look(10, 1) && !look(19, 1));
-        assert!(look(20, 1));
+        let mut observe = |s, restarts| {
+            passed(&trial.observe(Duration::from_secs(s), true, &[pod(true, restarts)]))
+        };
+        assert!(!observe(1, 0) && !observe(9, 0));
+        // It crashed and recovered between two observations.
+        assert!(!observe(10, 1) && !observe(19, 1));
+        assert!(observe(20, 1));
     }
 
     #[test]
-    fn what_has_done_its_part_or_is_not_watched_passes_at_once() {
+    fn completed_or_unwatched_version_passes_at_once() {
         let done = Pod { over: true, ..pod(false, 0) };
-        assert!(passed(&watched().look(Duration::ZERO, true, &[done])));
+        assert!(passed(&watched().observe(Duration::ZERO, true, &[done])));
         let mut unwatched = Trial::default();
-        assert!(!passed(&unwatched.look(Duration::ZERO, false, &[pod(false, 9)])));
-        assert!(passed(&unwatched.look(Duration::ZERO, true, &[pod(true, 9)])));
+        assert!(!passed(&unwatched.observe(Duration::ZERO, false, &[pod(false, 9)])));
+        assert!(passed(&unwatched.observe(Duration::ZERO, true, &[pod(true, 9)])));
     }
 }

@@ -1,4 +1,4 @@
-//! Waits until an app is what was submitted: shows a bar on a terminal, one line a change elsewhere.
+//! Waits for a rollout. Shows a progress bar on a terminal, and one line per change otherwise.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,23 +15,23 @@ use super::from_image;
 use super::outcome::{End, Outcome};
 use super::program::Program;
 use super::trial::{Trial, Verdict};
-use super::{LOOK_EVERY, gone, last_words, stop_program, wants_none};
-use crate::cmd::app::watch::Watched;
+use super::{POLL_INTERVAL, gone, has_zero_replicas, log_excerpt, stop_program};
+use crate::cmd::app::watch::AppWatcher;
 use crate::context::{Context, split_namespace};
 use crate::output;
 
-/// When nothing was placed by then, why is told.
+/// If no pod is placed by then, the scheduler's reason is printed.
 const WHY_AFTER: Duration = Duration::from_secs(3);
 
-/// Waits for what was submitted.
+/// Waits for a submission to roll out.
 ///
 /// # Errors
-/// Another submission counts, or the node that is asked has gone.
+/// Another submission superseded it, or the connection to the node is lost.
 pub(crate) async fn wait(context: &Context, ours: &Record, timeout: Duration) -> Result<Outcome> {
     wait_with(context, ours, timeout, output::fancy()).await
 }
 
-/// As [`wait`]. Of several that wait at once none has a bar.
+/// Like [`wait`]; concurrent waits pass `has_bar = false`.
 pub(super) async fn wait_with(
     context: &Context,
     ours: &Record,
@@ -42,9 +42,9 @@ pub(super) async fn wait_with(
     let document = document.map(|submission| submission.document).unwrap_or_default();
     let submitted = Outcome::of(ours, End::Stopped);
     let (namespace, app) = (submitted.namespace.clone(), submitted.app.clone());
-    if wants_none(&document) {
+    if has_zero_replicas(&document) {
         gone(context, &namespace, Some(&app), timeout.as_secs()).await?;
-        eprintln!("{namespace}/{app}: none of it runs, as `replicas = 0` wants it");
+        eprintln!("{namespace}/{app}: no replica is running (`replicas = 0`)");
         return Ok(submitted);
     }
     let bar = has_bar.then(|| {
@@ -59,32 +59,32 @@ pub(super) async fn wait_with(
         timeout,
         bar,
         seen: BTreeMap::new(),
-        told_watch: false,
-        told_why: false,
+        reported_watch: false,
+        reported_why: false,
         first: Trial::of(ours),
         program: from_image::may_end(&document).then(Program::default),
         output: Vec::new(),
     };
-    let mut apps = Watched::new(&context.endpoint, Some(&namespace), Some(&app)).await?;
+    let mut apps = AppWatcher::new(&context.endpoint, Some(&namespace), Some(&app)).await?;
     loop {
         let now = apps.apps.values().next();
         let status = now.and_then(|of| of.app.clone());
         let pods = now.map(|of| of.pods.clone()).unwrap_or_default();
-        let looked = wait.look(status.as_ref(), &pods).await;
-        if let (Some(bar), Ok(Some(outcome))) = (&wait.bar, &looked) {
+        let result = wait.observe(status.as_ref(), &pods).await;
+        if let (Some(bar), Ok(Some(outcome))) = (&wait.bar, &result) {
             match outcome.outcome {
                 End::Served | End::Completed => bar.finish_and_clear(),
                 _ => bar.abandon(),
             }
         }
-        if let Some(outcome) = looked? {
+        if let Some(outcome) = result? {
             return Ok(outcome);
         }
-        apps.next(LOOK_EVERY).await?;
+        apps.next(POLL_INTERVAL).await?;
     }
 }
 
-/// An app that is waited for.
+/// The state of one wait.
 struct Wait<'a> {
     context: &'a Context,
     ours: &'a Record,
@@ -93,20 +93,20 @@ struct Wait<'a> {
     start: Instant,
     timeout: Duration,
     bar: Option<ProgressBar>,
-    /// What was said last of each replica, by its claim.
+    /// The last line printed for each replica, by claim.
     seen: BTreeMap<String, String>,
-    told_watch: bool,
-    told_why: bool,
+    reported_watch: bool,
+    reported_why: bool,
     first: Trial,
-    /// Where its program may end by itself, and what it wrote then.
+    /// Set if the program may exit by itself; `output` then collects its output.
     program: Option<Program>,
     output: Vec<u8>,
 }
 
 impl Wait<'_> {
-    /// Takes in how the app is now; what became of it, once that is certain.
-    async fn look(&mut self, status: Option<&App>, pods: &[Pod]) -> Result<Option<Outcome>> {
-        pods.iter().for_each(|pod| self.tell(pod));
+    /// Processes the app's current state. Returns the outcome once it is final.
+    async fn observe(&mut self, status: Option<&App>, pods: &[Pod]) -> Result<Option<Outcome>> {
+        pods.iter().for_each(|pod| self.report(pod));
         if let Some(status) = status {
             if status.rev > self.ours.rev {
                 conflict::check(self.context, self.ours, self.start).await?;
@@ -116,13 +116,13 @@ impl Wait<'_> {
                 bar.set_position(u64::from(status.ready));
             }
             if status.rev == self.ours.rev
-                && let Some(outcome) = self.judge(status, pods).await?
+                && let Some(outcome) = self.decide(status, pods).await?
             {
-                return Ok(Some(outcome.seen(status)));
+                return Ok(Some(outcome.with_status(status)));
             }
         }
         let late = self.start.elapsed() >= self.timeout;
-        let is_stuck = pods.is_empty() && self.start.elapsed() >= WHY_AFTER && !self.told_why;
+        let is_stuck = pods.is_empty() && self.start.elapsed() >= WHY_AFTER && !self.reported_why;
         if !late && !is_stuck {
             return Ok(None);
         }
@@ -133,19 +133,19 @@ impl Wait<'_> {
             let seconds = self.timeout.as_secs();
             let name = &self.name;
             let reason = match status.is_some_and(|status| status.on_trial) {
-                true => format!(
-                    "the update of {name} is undecided after {seconds} s; it goes on\n{why}"
-                ),
+                true => {
+                    format!("the update of {name} is still in progress after {seconds} s\n{why}")
+                }
                 false => format!("{name} is not ready after {seconds} s\n{why}"),
             };
             let outcome = Outcome { reason, ..Outcome::of(self.ours, End::Undecided) };
             return Ok(Some(match status {
-                Some(status) => outcome.seen(status),
+                Some(status) => outcome.with_status(status),
                 None => outcome,
             }));
         }
-        // Nowhere is room for it, or nobody may run it: that need not wait for the end.
-        self.told_why = true;
+        // No node has room or is allowed to run it: say so without waiting for the timeout.
+        self.reported_why = true;
         match &self.bar {
             Some(bar) => bar.println(printable(why)),
             None => eprintln!("{why}"),
@@ -153,19 +153,19 @@ impl Wait<'_> {
         Ok(None)
     }
 
-    /// Says what a replica does now, if that is new.
-    fn tell(&mut self, pod: &Pod) {
+    /// Prints a replica's state if it has changed.
+    fn report(&mut self, pod: &Pod) {
         let state = if pod.ready { "ready" } else { pod.state.as_str() };
-        let fell = matches!(state, "exited" | "failed") && !pod.reason.is_empty()
+        let has_problem = matches!(state, "exited" | "failed") && !pod.reason.is_empty()
             || state == "running" && is_explained(pod);
-        let why = if fell { format!(": {}", pod.reason) } else { String::new() };
+        let why = if has_problem { format!(": {}", pod.reason) } else { String::new() };
         let text = format!("{} {state} on {} {}{why}", pod.name, pod.node, pod.ip);
         if self.seen.insert(pod.claim.clone(), text.clone()).as_ref() == Some(&text) {
             return;
         }
         match &self.bar {
-            // What went wrong is not overwritten by what comes next.
-            Some(bar) if fell => bar.println(printable(&text)),
+            // Failures stay visible instead of being overwritten by the next message.
+            Some(bar) if has_problem => bar.println(printable(&text)),
             Some(bar) => bar.set_message(printable(&text).into_owned()),
             None => {
                 eprintln!("{:7.3} s  {}", self.start.elapsed().as_secs_f64(), text.trim_end());
@@ -173,18 +173,18 @@ impl Wait<'_> {
         }
     }
 
-    /// What became of our submission, which the node asked has.
-    async fn judge(&mut self, status: &App, pods: &[Pod]) -> Result<Option<Outcome>> {
+    /// Decides the outcome once the connected node has our submission.
+    async fn decide(&mut self, status: &App, pods: &[Pod]) -> Result<Option<Outcome>> {
         let (context, name) = (self.context, self.name.clone());
         let ended = |outcome, reason| Some(Outcome { reason, ..Outcome::of(self.ours, outcome) });
         if let Some(pod) = pods.iter().find(|pod| is_lost(pod, status)) {
-            let words = last_words(context, pod).await;
+            let logs = log_excerpt(context, pod).await;
             let of = format!("{}/{}", pod.namespace, pod.name);
             let reason = &pod.reason;
             return Ok(ended(
                 End::Failed,
                 format!(
-                    "{of} failed, and its spec wants no other start (`restart`): {reason}{words}"
+                    "{of} failed, and its `restart` policy does not restart it: {reason}{logs}"
                 ),
             ));
         }
@@ -200,50 +200,48 @@ impl Wait<'_> {
         {
             return Ok(Some(outcome));
         }
-        let whole = status.ready >= status.desired && status.desired > 0;
-        if !status.fault.is_empty() && (whole || !status.undone) {
+        let all_ready = status.ready >= status.desired && status.desired > 0;
+        if !status.fault.is_empty() && (all_ready || !status.undone) {
             return Ok(Some(failed(status, self.ours)));
         }
         let now = self.start.elapsed();
-        let verdict = self.first.look(now, whole, pods);
-        if let Verdict::Falls(pod) = verdict {
-            let words = last_words(context, pod).await;
-            let reason = format!(
-                "{}/{} ends again and again: {}{words}",
-                pod.namespace, pod.name, pod.reason
-            );
+        let verdict = self.first.observe(now, all_ready, pods);
+        if let Verdict::CrashLoop(pod) = verdict {
+            let logs = log_excerpt(context, pod).await;
+            let reason =
+                format!("{}/{} keeps crashing: {}{logs}", pod.namespace, pod.name, pod.reason);
             let exit_code = self.program.as_ref().and_then(Program::failing);
             let outcome = Outcome::of(self.ours, End::Failed);
             return Ok(Some(Outcome { reason, exit_code, ..outcome }));
         }
-        // Nobody wants to wait for longer.
-        let served = matches!(verdict, Verdict::Passed) || whole && now >= self.timeout;
+        // The watch period ends at the timeout at the latest.
+        let served = matches!(verdict, Verdict::Passed) || all_ready && now >= self.timeout;
         if !served || status.on_trial {
-            if whole && !self.told_watch {
-                self.told_watch = true;
+            if all_ready && !self.reported_watch {
+                self.reported_watch = true;
                 let watch = match status.on_trial {
-                    true => "for a while (`watch`) before it counts as done".to_owned(),
+                    true => "for the `watch` period before the update counts as done".to_owned(),
                     false => format!("for {} s (`watch`)", self.first.watch.as_secs_f64()),
                 };
-                eprintln!("{name}: all are ready; watched {watch}");
+                eprintln!("{name}: all replicas are ready; watching them {watch}");
             }
             return Ok(None);
         }
         conflict::check(context, self.ours, self.start).await?;
         let completed = pods.iter().any(|pod| pod.over && pod.state == "completed");
-        let since = self.first.whole_since.unwrap_or_else(|| self.start.elapsed()).as_secs_f64();
+        let since = self.first.ready_since.unwrap_or_else(|| self.start.elapsed()).as_secs_f64();
         let (ready, desired) = (status.ready, status.desired);
         let word = if completed { "completed" } else { "ready" };
         eprintln!("{name}: {ready} of {desired} {word} after {since:.2} s");
         Ok(ended(if completed { End::Completed } else { End::Served }, String::new()))
     }
 
-    /// The result of a program that ends by itself, once there is one.
+    /// Returns the outcome of a program that exits by itself, once it is known.
     async fn program(&mut self, status: &App, pods: &[Pod]) -> Result<Option<Outcome>> {
         let Some(program) = &mut self.program else { return Ok(None) };
         let ended = ended(self.context, pods).await;
-        // At once: it is started again soon, and writes the same once more.
-        for pod in program.look(self.start.elapsed(), pods, &ended) {
+        // Read the output now: the program restarts soon and would write it again.
+        for pod in program.observe(self.start.elapsed(), pods, &ended) {
             self.output.extend(crate::cmd::pod::logs::output(self.context, pod, None).await?);
         }
         if program.is_done(status.desired) {
@@ -257,9 +255,9 @@ impl Wait<'_> {
             return Ok(None);
         };
         let Some(pod) = pods.first() else { return Ok(None) };
-        let words = last_words(self.context, pod).await;
+        let logs = log_excerpt(self.context, pod).await;
         let reason = format!(
-            "{}/{} ends again and again with exit code {code}; `quelea stop {}` has it started no more{words}",
+            "{}/{} keeps crashing with exit code {code}; `quelea stop {}` stops the restarts{logs}",
             pod.namespace, pod.name, self.name
         );
         let outcome = Outcome::of(self.ours, End::Failed);
@@ -267,7 +265,7 @@ impl Wait<'_> {
     }
 }
 
-/// The only container of each replica whose program has ended, by its claim. A node that does not say is passed over.
+/// Returns the single container of each exited replica, by claim. Unreachable nodes are skipped.
 async fn ended(context: &Context, pods: &[Pod]) -> BTreeMap<String, Container> {
     let mut ended = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.state == "exited") {
@@ -281,28 +279,28 @@ async fn ended(context: &Context, pods: &[Pod]) -> BTreeMap<String, Container> {
     ended
 }
 
-/// Says what became of an update that failed.
+/// Reports a failed update.
 fn failed(status: &App, ours: &Record) -> Outcome {
     let (name, generation) = (format!("{}/{}", status.namespace, status.app), status.generation);
     eprintln!("{name}: the update to generation {generation} failed: {}", status.fault);
     let end = if status.undone {
-        eprintln!("{name}: undone; what was there before it runs in {} replicas", status.ready);
+        eprintln!("{name}: rolled back; the previous version runs in {} replicas", status.ready);
         End::Undone
     } else {
         eprintln!(
-            "{name}: paused; submit another spec to go on, or the one before it (`quelea history`)"
+            "{name}: paused; submit a corrected spec, or the previous one (`quelea history`)"
         );
         End::Paused
     };
     Outcome { reason: status.fault.clone(), ..Outcome::of(ours, end) }
 }
 
-/// Whether a replica that runs says what keeps it from being ready, beyond that something does.
+/// Whether a running replica gives a specific reason for not being ready.
 fn is_explained(pod: &Pod) -> bool {
     !pod.reason.is_empty() && pod.reason != sched::record::UNREADY_WORDS
 }
 
-/// Whether a replica of what was submitted has failed for good.
+/// Whether a replica of this generation has failed permanently.
 fn is_lost(pod: &Pod, app: &App) -> bool {
     pod.over && pod.state == "failed" && pod.generation == app.generation
 }

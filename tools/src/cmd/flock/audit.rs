@@ -1,4 +1,4 @@
-//! `quelea audit`: what operators changed, from the logs of all nodes, by time.
+//! `quelea audit`: the operators' changes, merged from the logs of all nodes by time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::cmd::data::value::login;
 use crate::context::Context;
 use crate::output::{self, Column, column};
 
-/// Pause between two looks at the logs.
+/// The polling interval of `--follow`.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 
 fn what(change: &Change) -> String {
@@ -38,7 +38,7 @@ const COLUMNS: &[Column<Change>] = &[
 
 /// `quelea audit`.
 pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Result<()> {
-    // The last line seen of each node.
+    // The time of the last entry seen from each node.
     let mut seen = BTreeMap::new();
     loop {
         let changes = new_lines(context, &mut seen, !follow).await?;
@@ -47,7 +47,7 @@ pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Re
         }
         for change in &changes {
             match format {
-                // One object a line, as `--follow` has no end.
+                // One object per line, because `--follow` has no end.
                 Format::Json => println!("{}", serde_json::to_string(change)?),
                 _ => println!(
                     "{}  {} {} {}  through {} from {}",
@@ -64,11 +64,11 @@ pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Re
     }
 }
 
-/// What all live nodes wrote down since. One that does not answer is named: its part is missing.
+/// Returns the new entries of all live nodes. With `warn`, nodes that do not answer are reported.
 async fn new_lines(
     context: &Context,
     seen: &mut BTreeMap<String, u64>,
-    complain: bool,
+    warn: bool,
 ) -> Result<Vec<Change>> {
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     let mut all = Vec::new();
@@ -89,8 +89,8 @@ async fn new_lines(
                 }
                 all.extend(changes);
             }
-            Err(error) if complain => {
-                eprintln!("note: what went through {} is missing: {error:#}", node.name);
+            Err(error) if warn => {
+                eprintln!("note: the changes made through {} are missing: {error:#}", node.name);
             }
             Err(_) => {}
         }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_told_by_its_registry() {
+    fn login_is_shown_with_its_registry() {
         let change = |what: &str| Change { what: what.into(), ..Change::default() };
         let told = |name: &str| what(&change(name));
         assert_eq!(told("sealed/shop/registry.ghcr.io+acme"), "login/shop/ghcr.io/acme");

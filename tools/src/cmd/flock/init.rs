@@ -1,4 +1,4 @@
-//! `quelea init`: a flock's keys, and one node's credentials.
+//! `quelea init`: creates a flock's keys or a node's credentials.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use identity::range;
 use serde_json::json;
 
 use crate::cli::{Format, Global};
-use crate::cmd::node::said;
+use crate::cmd::node::print_result;
 use crate::output;
 
 pub(crate) fn flock(
@@ -33,7 +33,7 @@ pub(crate) fn flock(
         }
         Format::Table | Format::Wide => {}
     }
-    println!("flock {name} ({}) made in {}", bundle.info.id, dir.display());
+    println!("flock {name} ({}) created in {}", bundle.info.id, dir.display());
     println!("pods get addresses from {}", bundle.info.pods);
     println!("keep that directory safe: whoever has it can run anything on the flock");
     println!("next: quelea --flock {} init node NAME --out DIR", dir.display());
@@ -44,15 +44,16 @@ pub(crate) fn flock(
 pub(crate) fn node(global: &Global, name: &str, labels: &[String], out: &Path) -> Result<()> {
     let labels = crate::cmd::node::labels(labels)?;
     let dir = global.flock.as_deref();
-    let dir = dir.context("which flock? give its bundle by --flock DIR or $QUELEA_FLOCK")?;
+    let dir =
+        dir.context("no flock selected: pass its bundle with --flock DIR or $QUELEA_FLOCK")?;
     Bundle::open(dir)
         .with_context(|| {
-            format!("{} holds no flock; make one with `quelea init flock`", dir.display())
+            format!("{} is not a flock bundle; create one with `quelea init flock`", dir.display())
         })?
         .issue_node_with(name, labels, out)?;
-    let words = format!(
-        "has its credentials in {}; copy them to the node's /etc/quelea (mode 0700) beside its node.toml",
+    let message = format!(
+        "has its credentials in {}; copy them to /etc/quelea (mode 0700) on the node, next to its node.toml",
         out.display()
     );
-    said(global.output, name, &words, &json!({ "name": name, "dir": out }))
+    print_result(global.output, name, &message, &json!({ "name": name, "dir": out }))
 }

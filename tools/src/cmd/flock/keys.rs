@@ -1,4 +1,4 @@
-//! `quelea keys`: which gossip keys the nodes hold, and giving the flock a new one while it runs.
+//! `quelea keys`: lists and rotates the gossip keys.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -39,17 +39,18 @@ pub(crate) async fn list(context: &Context, format: Format) -> Result<()> {
 
 /// `quelea keys rotate`.
 pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> Result<()> {
-    // Programs get one answer, at the end.
-    let tell = |words: String| match format {
-        Format::Table | Format::Wide => println!("{words}"),
-        Format::Json | Format::Name => eprintln!("{words}"),
+    // With `-o json` or `-o name`, standard output carries only the final result.
+    let report = |message: String| match format {
+        Format::Table | Format::Wide => println!("{message}"),
+        Format::Json | Format::Name => eprintln!("{message}"),
     };
     let bundle = context.bundle()?;
-    // An operator's own bundle has no gossip keys either.
+    // Only the bundle with the CA key has the gossip keys.
     bundle.authority()?;
     let dir = bundle.dir();
     let members = flock(context).await?;
-    // A node that knows nobody yet would take itself for the whole flock.
+    // Also check the issued credentials: a node without peers would take itself for the whole
+    // flock.
     let issued = || anyhow::Ok(bundle.nodes()?.into_iter().collect::<BTreeSet<String>>());
     for name in args.evict.iter().chain(&args.without) {
         if ![&members.live, &members.gone, &issued()?].iter().any(|names| names.contains(name)) {
@@ -57,53 +58,56 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         }
     }
     if args.evict.contains(&members.asked) {
-        bail!("{} is the node that is asked: name another by --node", members.asked);
+        bail!(
+            "{} is the node that you are connected to: choose another with --node",
+            members.asked
+        );
     }
-    let begun = begun(dir, &args.evict)?;
+    let unfinished = unfinished(dir, &args.evict)?;
     let mut out: BTreeSet<String> = args.evict.iter().chain(&args.without).cloned().collect();
-    if let Some(next) = &begun {
+    if let Some(next) = &unfinished {
         out.extend(next.stand("").evicted);
     }
-    // Nothing begins while one cannot be reached: it would be left behind.
+    // Do not start while a node is unreachable: it would be left behind.
     let mut keys = bundle.keys()?;
-    // Of a rotation that is under way some may have done all, and others not.
-    let last = begun.as_ref().map_or(keys.stand("").epoch, |next| next.stand("").epoch - 1);
-    for node in staying(context, &out, &issued()?).await? {
+    // In a resumed rotation, some nodes may have finished already.
+    let last = unfinished.as_ref().map_or(keys.stand("").epoch, |next| next.stand("").epoch - 1);
+    for node in recipients(context, &out, &issued()?).await? {
         let stand: Stand = context.reach(&node).await?.get("/v1/keys").await?;
-        if stand.epoch != last && (begun.is_none() || stand.epoch != last + 1) {
+        if stand.epoch != last && (unfinished.is_none() || stand.epoch != last + 1) {
             bail!(
-                "{node} has finished {} rotations and {} {last}: {node} missed one, or that is not this flock's newest bundle",
+                "{node} has finished {} rotations and {} {last}: {node} missed one, or this is not the flock's newest bundle",
                 stand.epoch,
                 dir.display()
             );
         }
     }
-    let next = match begun {
+    let next = match unfinished {
         Some(next) => {
-            tell("going on with the rotation that was begun".into());
+            report("resuming the interrupted rotation".into());
             next
         }
         None => {
-            // On disk before any node hears of it: who has given it to half of a flock must be able to go on.
+            // Save the key before any node gets it, so that an interrupted rotation can be resumed.
             let next = keys.next(args.evict.iter().cloned())?;
             next.write(&dir.join(NEXT_FILE))?;
             next
         }
     };
     for name in &args.evict {
-        // Whatever it has signed or signs from now on is void, also where the new key comes late.
+        // Revoke first, so that its signatures are void even on nodes that get the new key late.
         crate::cmd::node::revoke(context, name).await?;
     }
-    let mut rotation = Rotation::new(&next).context("the rotation that was begun holds no key")?;
+    let mut rotation = Rotation::new(&next).context("the interrupted rotation has no key")?;
     let id = next.stand("").uses;
     loop {
-        // Nodes that came meanwhile too.
-        let nodes = staying(context, &out, &issued()?).await?;
+        // Include nodes that joined in the meantime.
+        let nodes = recipients(context, &out, &issued()?).await?;
         let due = rotation.due(&nodes);
         if due.is_empty() {
             break;
         }
-        // On disk before the step begins, for machines that are set up from now on.
+        // Save before the step starts, for machines that are set up from now on.
         let issued = rotation.issued(&keys, &nodes).map_err(anyhow::Error::msg)?;
         if issued != keys {
             issued.write(&dir.join(FILE))?;
@@ -112,27 +116,27 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         for (name, step) in due {
             let endpoint = context.reach(&name).await?;
             endpoint.post::<Stand>("/v1/keys", &step).await.with_context(|| {
-                format!("{name} did not take the step; `quelea keys rotate` goes on from here")
+                format!("{name} did not accept the rotation step; run `quelea keys rotate` again to continue")
             })?;
             rotation.told(&name);
         }
         match rotation.done(&nodes) {
-            1 => tell(format!("key {id} is accepted by {} nodes", nodes.len())),
-            2 => tell(format!("key {id} is used by {} nodes", nodes.len())),
-            _ => tell(format!("the old key is dropped by {} nodes", nodes.len())),
+            1 => report(format!("key {id} is accepted by {} nodes", nodes.len())),
+            2 => report(format!("key {id} is used by {} nodes", nodes.len())),
+            _ => report(format!("the old key is dropped by {} nodes", nodes.len())),
         }
     }
     next.write(&dir.join(FILE))?;
     std::fs::remove_file(dir.join(NEXT_FILE))
         .with_context(|| format!("cannot remove {}", dir.join(NEXT_FILE).display()))?;
     for name in &args.evict {
-        tell(format!(
-            "{name} is out: it neither hears the flock nor is heard, and its certificate is refused"
+        report(format!(
+            "{name} is evicted: it cannot gossip with the flock, and its certificate is refused"
         ));
     }
     for name in &args.without {
-        tell(format!(
-            "{name} was left behind: give it new credentials by `quelea init node {name}`"
+        report(format!(
+            "{name} was left behind: issue new credentials with `quelea init node {name}`"
         ));
     }
     match format {
@@ -159,24 +163,24 @@ async fn flock(context: &Context) -> Result<Members> {
     Ok(Members { asked: nodes.answered_by, live: names(live), gone: names(gone) })
 }
 
-/// The rotation under way, if there is one.
-fn begun(dir: &Path, evict: &[String]) -> Result<Option<Ring>> {
+/// Returns the rotation in progress, if any.
+fn unfinished(dir: &Path, evict: &[String]) -> Result<Option<Ring>> {
     let next = Ring::read(&dir.join(NEXT_FILE))?;
     if let Some(next) = &next
         && let Some(name) = evict.iter().find(|name| !next.has_evicted(name))
     {
         bail!(
-            "a rotation is under way that may have given {name} the new key: finish it by `quelea keys rotate`, then evict {name} by another"
+            "a rotation is under way that may have given {name} the new key: finish it with `quelea keys rotate`, then evict {name} in another"
         );
     }
     Ok(next)
 }
 
-/// Whom the new key is for: all but who is named to be out.
+/// Returns the nodes that get the new key: all except the excluded ones.
 ///
 /// # Errors
-/// Somebody would be left behind who was not named.
-async fn staying(
+/// A node that was not excluded would be left behind.
+async fn recipients(
     context: &Context,
     out: &BTreeSet<String>,
     issued: &BTreeSet<String>,
@@ -184,12 +188,12 @@ async fn staying(
     let Members { mut live, gone, asked } = flock(context).await?;
     if let Some(name) = gone.iter().find(|name| !out.contains(*name)) {
         bail!(
-            "{name} is down and would be left behind: bring it back, or name it by --evict {name} or --without {name}"
+            "{name} is down and would be left behind: bring it back, or pass --evict {name} or --without {name}"
         );
     }
     if let Some(name) = issued.iter().find(|name| !live.contains(*name) && !out.contains(*name)) {
         bail!(
-            "{name} was given credentials, and {asked} does not know it: it would be left behind; start it, or name it by --without {name}"
+            "{name} has credentials but is unknown to {asked}, so it would be left behind: start it, or pass --without {name}"
         );
     }
     live.retain(|name| !out.contains(name));

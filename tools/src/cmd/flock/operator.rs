@@ -1,4 +1,4 @@
-//! `quelea operator`: who may change the flock, and what.
+//! `quelea operator`: operators and their permissions.
 
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
@@ -7,7 +7,7 @@ use records::{Grants, Key, KeyRecord, Verb, Writer};
 use serde::Serialize;
 
 use crate::cli::{Format, GrantArgs, Operator};
-use crate::cmd::node::said;
+use crate::cmd::node::print_result;
 use crate::context::Context;
 use crate::flocks::Hosts;
 use crate::output::{self, Column, column, wide};
@@ -18,12 +18,12 @@ struct View {
     name: String,
     verbs: Vec<String>,
     namespaces: Vec<String>,
-    /// It reads other namespaces than these, too.
+    /// Whether the operator may also read all other namespaces.
     reads_all: bool,
     since_ms: u64,
-    /// Its public key, hex.
+    /// The public key, in hex.
     key: String,
-    /// What it may do, for people.
+    /// The permissions as text.
     #[serde(skip)]
     may: String,
 }
@@ -65,8 +65,8 @@ pub(crate) async fn run(context: &Context, format: Format, action: &Operator) ->
     }
 }
 
-/// The flock's bundle, if it can issue keys, and an operator's present key.
-async fn known(context: &Context, name: &str) -> Result<(Bundle, Option<KeyRecord>)> {
+/// Returns the bundle, which must hold the CA key, and the operator's current key record.
+async fn lookup(context: &Context, name: &str) -> Result<(Bundle, Option<KeyRecord>)> {
     let bundle = context.bundle()?;
     bundle.authority()?;
     let record = context.record(&Key::OperatorKey(name).to_string()).await?;
@@ -85,64 +85,70 @@ async fn add(
     out: &std::path::Path,
     granted: &GrantArgs,
 ) -> Result<()> {
-    let (bundle, held) = known(context, name).await?;
-    if held.is_some() {
+    let (bundle, current) = lookup(context, name).await?;
+    if current.is_some() {
         bail!(
-            "the flock has an operator {name} already: change what it may do by `quelea operator grant {name}`, or end its key by `quelea operator rm {name}`"
+            "the flock has an operator {name} already: change their permissions with `quelea operator grant {name}`, or revoke their key with `quelea operator rm {name}`"
         );
     }
     let record = bundle.issue_operator(name, &granted.record(), out)?;
     if let Err(error) = context.submit(&record).await {
-        // A bundle that opens nothing would only mislead.
+        // Do not leave a bundle behind that the flock does not accept.
         let _ = std::fs::remove_file(out.join("flock.json"));
-        return Err(error.context(format!("{name} is no operator yet; do this again")));
+        return Err(error.context(format!("{name} was not added; try again")));
     }
     let hosts = Hosts::read(bundle.dir())?;
     if !hosts.nodes.is_empty() {
-        // With it the new operator needs no --node.
+        // With the node addresses, the new operator needs no --node.
         hosts.write(out)?;
     }
     let view = View::new(&record).with_context(|| unknown(name))?;
-    let words = format!("is an operator ({}); its bundle is {}", view.may, out.display());
-    said(format, name, &words, &view)
+    let message = format!("is now an operator ({}); their bundle is {}", view.may, out.display());
+    print_result(format, name, &message, &view)
 }
 
 async fn grant(context: &Context, format: Format, name: &str, granted: &GrantArgs) -> Result<()> {
-    let (bundle, held) = known(context, name).await?;
-    let held = held.with_context(|| unknown(name))?;
-    let new = held.with_rights_of(&granted.record());
+    let (bundle, current) = lookup(context, name).await?;
+    let current = current.with_context(|| unknown(name))?;
+    let new = current.with_rights_of(&granted.record());
     let grants = Grants::of(&new);
     let loses = |verb: Verb, namespace: Option<&str>| !grants.allow(verb, namespace);
     let taken = take_over(context, name, loses).await?;
     let record = bundle.certify(Key::OperatorKey(name), Some(&new))?;
     context.submit(&record).await?;
     let view = View::new(&record).with_context(|| unknown(name))?;
-    said(format, name, &format!("may do: {}{}", view.may, anew(taken)), &view)
+    print_result(
+        format,
+        name,
+        &format!("may now do: {}{}", view.may, resigned_suffix(taken)),
+        &view,
+    )
 }
 
 async fn remove(context: &Context, format: Format, name: &str) -> Result<()> {
-    let (bundle, held) = known(context, name).await?;
-    held.with_context(|| unknown(name))?;
+    let (bundle, current) = lookup(context, name).await?;
+    current.with_context(|| unknown(name))?;
     if context.operator()?.name() == name {
-        bail!("{name} is you: do this as another operator, whose bundle also holds ca.key");
+        bail!("you cannot remove yourself ({name}): use another operator whose bundle has ca.key");
     }
     let taken = take_over(context, name, |_, _| true).await?;
     let record = bundle.certify(Key::OperatorKey(name), None)?;
     context.submit(&record).await?;
-    let words = format!("is no operator any more{}", anew(taken));
-    said(format, name, &words, &serde_json::json!({ "name": name, "signed_anew": taken }))
+    let message = format!("is no longer an operator{}", resigned_suffix(taken));
+    print_result(format, name, &message, &serde_json::json!({ "name": name, "signed_anew": taken }))
 }
 
-fn anew(records: usize) -> String {
+fn resigned_suffix(records: usize) -> String {
     match records {
         0 => String::new(),
-        1 => "; what it had signed is signed by you now: 1 record".into(),
-        _ => format!("; what it had signed is signed by you now: {records} records"),
+        1 => "; 1 record of theirs is now signed by you".into(),
+        _ => format!("; {records} records of theirs are now signed by you"),
     }
 }
 
-/// Signs anew, with the same content, what would be void once an operator may no longer stand for it: deletions too, else what they
-/// deleted could come back from a machine that was away. Broken off, it goes on where it was.
+/// Signs again, with the same content, the records that would become void when an operator loses a
+/// permission. Tombstones are included, or a returning node could bring deleted records back.
+/// Running it again after an interruption continues the work.
 async fn take_over(
     context: &Context,
     name: &str,
@@ -161,24 +167,24 @@ async fn take_over(
             }
             if me.name() == name {
                 bail!(
-                    "{name} is you, and {} would be void: do this as another operator, whose bundle also holds ca.key",
+                    "{name} is you, and {} would become void: use another operator whose bundle has ca.key",
                     last.key
                 );
             }
-            // A sealed value opens only as the version that it was sealed as, and has its pages made anew with it.
+            // A secret is bound to its revision, so it is sealed again, together with its pages.
             let sealed =
                 matches!(Key::parse(&last.key), Some(Key::Sealed(_, name)) if !name.contains('/'));
             if last.key.starts_with("x/") && !sealed && last.body.is_some() {
                 continue;
             }
             let record = if sealed && last.body.is_some() {
-                crate::cmd::data::value::seal_anew(context, &last).await?
+                crate::cmd::data::value::reseal(context, &last).await?
             } else {
                 me.record(&last.key, Some(&last), last.body.as_deref().map(<[u8]>::to_vec))
             };
             context.submit(&record).await.with_context(|| {
                 format!(
-                    "{name} stays as it is; {taken} records are signed anew, do this again to go on"
+                    "{name} is unchanged; {taken} records are signed again so far, run the command again to continue"
                 )
             })?;
             taken += 1;

@@ -1,4 +1,4 @@
-//! `quelea image export` and `verify`: an image as other tools read it, and whether the nodes still have it as it was.
+//! `quelea image export` and `quelea image verify`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,14 +24,15 @@ use crate::output;
 /// Block size of a tar.
 const BLOCK: usize = 512;
 
-/// An image's record, and who holds it.
+/// Returns an image's record and the nodes that store it.
 pub(crate) async fn find(context: &Context, name: &str) -> Result<(ImageRecord, Vec<String>)> {
     let path = format!("/v1/images/resolve?reference={}", escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);
-    let record = record.with_context(|| format!("{} answers no image record", context.endpoint))?;
+    let record =
+        record.with_context(|| format!("{} returned no image record", context.endpoint))?;
     let record = ImageRecord { reference: image.reference, ..ImageRecord::decode(&record)? };
-    ensure!(!image.nodes.is_empty(), "no living node holds {name}");
+    ensure!(!image.nodes.is_empty(), "no live node holds {name}");
     Ok((record, image.nodes))
 }
 
@@ -52,7 +53,7 @@ pub(crate) async fn verify(context: &Context, format: Format, name: &str) -> Res
             (Format::Name, _) => {}
             (_, []) => println!("{node}: whole, {}", output::bytes(record.size_bytes())),
             (_, damaged) => println!(
-                "{node}: its disk has changed {}; it gets that anew for the next pod that needs it: look at the disk",
+                "{node}: its disk has changed {}; it fetches the data again for the next pod that needs it, but check the disk",
                 damaged.join(", ")
             ),
         }
@@ -64,12 +65,16 @@ pub(crate) async fn verify(context: &Context, format: Format, name: &str) -> Res
     Ok(code)
 }
 
-/// `quelea image export`: an OCI layout that is a `docker save` as well. Its layers are not compressed, so its manifest is another one
-/// than the registry's, which lies beside it; its config, by which docker knows an image, is the same.
+/// `quelea image export`: writes an OCI layout that is also a `docker save` archive. The layers are
+/// uncompressed, so the manifest differs from the registry's, which is included as well. The
+/// config, by which docker identifies an image, is the same.
 pub(crate) async fn export(context: &Context, name: &str, out: Option<&Path>) -> Result<()> {
     let Some(path) = out else {
         let mut stdout = std::io::stdout();
-        ensure!(!stdout.is_terminal(), "the tar is not for a terminal: give --out FILE, or a pipe");
+        ensure!(
+            !stdout.is_terminal(),
+            "refusing to write a tar to a terminal: pass --out FILE, or use a pipe"
+        );
         return write(context, name, &mut stdout).await;
     };
     let new = path.with_extension("new");
@@ -79,7 +84,7 @@ pub(crate) async fn export(context: &Context, name: &str, out: Option<&Path>) ->
         std::fs::rename(&new, path).with_context(|| format!("cannot write {}", path.display()))
     });
     if written.is_err() {
-        // Half an image helps nobody.
+        // Do not leave a partial archive behind.
         let _ = std::fs::remove_file(&new);
     }
     written
@@ -116,7 +121,7 @@ async fn write(context: &Context, name: &str, out: &mut impl Write) -> Result<()
     let manifest = manifest.to_string();
     let digest = Digest::of(manifest.as_bytes());
     small(out, &file_name(&digest), &manifest)?;
-    // By it specs may name the image, and `import` gives it back.
+    // Specs may refer to the original manifest's digest, and `import` restores it.
     let original = record.blobs().into_iter().find(|blob| blob.kind == BlobKind::Manifest);
     if let Some(original) = original.filter(|original| original.digest != digest) {
         copy(&holder, &original, out).await?;
@@ -138,7 +143,7 @@ async fn write(context: &Context, name: &str, out: &mut impl Write) -> Result<()
     out.flush().context("cannot write the tar")
 }
 
-/// How other tools know an image by its name: Docker and containerd by its full one, and by its tag alone in the specification's place.
+/// Returns the name annotations: the full name for Docker and containerd, the tag alone for OCI.
 fn annotations(record: &ImageRecord) -> BTreeMap<&'static str, String> {
     let mut found = BTreeMap::from([(imagefs::oci::ORIGINAL, record.manifest_digest.to_string())]);
     if let Ok(remote) = imagefs::Remote::parse(&record.reference)
@@ -155,7 +160,7 @@ fn file_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
-/// Starts a file of the tar.
+/// Writes the header of a tar entry.
 fn begin(out: &mut impl Write, name: &str, size: u64) -> Result<()> {
     let mut header = tar::Header::new_ustar();
     header.set_path(name)?;
@@ -165,7 +170,7 @@ fn begin(out: &mut impl Write, name: &str, size: u64) -> Result<()> {
     out.write_all(header.as_bytes()).context("cannot write the tar")
 }
 
-/// Fills its last block.
+/// Pads a tar entry to a full block.
 fn end(out: &mut impl Write, size: u64) -> Result<()> {
     let padding = size.next_multiple_of(BLOCK as u64) - size;
     let padding = vec![0; usize::try_from(padding)?];
@@ -178,24 +183,24 @@ fn small(out: &mut impl Write, name: &str, text: &str) -> Result<()> {
     end(out, text.len() as u64)
 }
 
-/// Copies a blob from a node, and checks that it is the one; its size.
+/// Copies a blob from a node and verifies its digest. Returns its size.
 async fn copy(holder: &Endpoint, blob: &BlobRef, out: &mut impl Write) -> Result<u64> {
     let answer = holder.send(Method::GET, &paths::blob(blob), empty()).await?;
     let length = answer.headers().get(header::CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    let length = length.context("the node is just getting this image itself: try again")?;
+    let length = length.context("the node is still fetching this image: try again")?;
     begin(out, &file_name(&blob.digest), length)?;
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
     let mut body = answer.into_body();
     while let Some(frame) = body.frame().await {
-        if let Ok(bytes) = frame.context("the download broke off")?.into_data() {
+        if let Ok(bytes) = frame.context("the download was interrupted")?.into_data() {
             hash.update(&bytes);
             out.write_all(&bytes).context("cannot write the tar")?;
         }
     }
     if identity::hex::encode(hash.finish().as_ref()) != blob.digest.hex() {
         let (kind, digest) = (blob.kind, blob.digest);
-        bail!("{holder} has {kind} {digest} changed: see `quelea image verify`");
+        bail!("{holder} has a corrupt {kind} {digest}: see `quelea image verify`");
     }
     end(out, length)?;
     Ok(length)

@@ -1,4 +1,4 @@
-//! `quelea image push`: an image from where its developer has it, to any node, which is sent only what it lacks.
+//! `quelea image push`: uploads a local image to a node, sending only the missing blobs.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,22 +14,22 @@ use crate::cmd::data::restore::send_missing;
 use crate::context::Context;
 use crate::output;
 
-/// Who keeps images on a developer's machine: the question whether it has one, and the command that writes it to a file.
-const KEEPERS: [(&str, &[&str], &[&str]); 4] = [
+/// Local image stores: the program, its arguments to look an image up, and those to save it.
+const LOCAL_STORES: [(&str, &[&str], &[&str]); 4] = [
     ("docker", &["image", "inspect"], &["save", "--output"]),
     ("podman", &["image", "inspect"], &["save", "--output"]),
     ("nerdctl", &["image", "inspect"], &["save", "--output"]),
     ("ctr", &["images", "list", "--quiet"], &["images", "export"]),
 ];
 
-/// A directory for what is sent; it is removed with this.
+/// A temporary directory, removed on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
     pub(crate) fn make() -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("quelea-push-{}", std::process::id()));
         std::fs::create_dir_all(&dir)
-            .with_context(|| format!("cannot keep the image in {}", dir.display()))?;
+            .with_context(|| format!("cannot create the temporary directory {}", dir.display()))?;
         Ok(Self(dir))
     }
 
@@ -40,7 +40,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What stays is in the directory for what may go.
+        // Any leftovers are in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -53,53 +53,53 @@ pub(crate) async fn push(
     tag: Option<&str>,
 ) -> Result<()> {
     let (image, sent) = send(context, what, tag).await?;
-    tell_of(&image, sent, format)
+    print_summary(&image, sent, format)
 }
 
-/// Gives the flock an image of this machine; how many bytes went.
+/// Pushes a local image. Returns its record and the bytes sent.
 pub(crate) async fn send(
     context: &Context,
     what: &str,
     tag: Option<&str>,
 ) -> Result<(ImageRecord, u64)> {
-    // Asked for first: the rest takes long.
+    // Fail on a missing key before the slow part.
     context.operator()?;
     let scratch = Scratch::make()?;
     let (source, tag) = find(what, tag, &scratch.0)?;
     let store = Store::open(scratch.0.join("store"))?;
-    let mut tell = |progress| {
+    let mut progress = |progress| {
         if let Progress::Image { reference, layers } = progress
             && output::fancy()
         {
             eprintln!("reading {reference}, {layers} layers");
         }
     };
-    let architectures = of_flock(context).await;
-    let records = read_all(&store, &source, tag.as_deref(), &architectures, &mut tell)?;
+    let architectures = flock_architectures(context).await;
+    let records = read_all(&store, &source, tag.as_deref(), &architectures, &mut progress)?;
     let named = records.first().map(|first| first.manifest_digest).unwrap_or_default();
     let image = ImageRecord::of_platforms(records, &named, &architectures);
     let image = image.with_context(|| format!("{what} has no image"))?;
-    let sent = give(context, &store, &image).await?;
+    let sent = upload_and_name(context, &store, &image).await?;
     Ok((image, sent))
 }
 
 /// The architectures of all nodes.
-pub(crate) async fn of_flock(context: &Context) -> Vec<String> {
+pub(crate) async fn flock_architectures(context: &Context) -> Vec<String> {
     architectures(context, &[]).await.into_iter().collect()
 }
 
-/// The image of a source for each of these architectures that it has one for.
+/// Imports the source's image for each of these architectures that it supports.
 pub(crate) fn read_all(
     store: &Store,
     source: &Path,
     name: Option<&str>,
     architectures: &[String],
-    tell: &mut dyn FnMut(Progress),
+    progress: &mut dyn FnMut(Progress),
 ) -> Result<Vec<ImageRecord>> {
     let (mut found, mut unfit) = (Vec::<ImageRecord>::new(), None);
     for architecture in architectures {
-        match store.import_for(architecture, source, name, tell) {
-            // One that runs on both.
+        match store.import_for(architecture, source, name, progress) {
+            // One image serves several architectures.
             Ok(record) if found.iter().any(|f| f.manifest_digest == record.manifest_digest) => {}
             Ok(record) => found.push(record),
             Err(error @ imagefs::Error::NoPlatform { .. }) => unfit = Some(error),
@@ -112,8 +112,12 @@ pub(crate) fn read_all(
     }
 }
 
-/// Sends what the node asked lacks of an image, for all its platforms, and signs its name; how many bytes went.
-pub(crate) async fn give(context: &Context, store: &Store, image: &ImageRecord) -> Result<u64> {
+/// Uploads the missing blobs of all platforms and signs the image's name. Returns the bytes sent.
+pub(crate) async fn upload_and_name(
+    context: &Context,
+    store: &Store,
+    image: &ImageRecord,
+) -> Result<u64> {
     let mut sent = 0;
     for platform in image.platforms() {
         sent += send_missing(context, platform, |blob| Ok(store.open_blob(blob)?.0)).await?;
@@ -125,7 +129,7 @@ pub(crate) async fn give(context: &Context, store: &Store, image: &ImageRecord) 
     Ok(sent)
 }
 
-fn tell_of(record: &ImageRecord, sent: u64, format: Format) -> Result<()> {
+fn print_summary(record: &ImageRecord, sent: u64, format: Format) -> Result<()> {
     match format {
         Format::Json => output::json(&serde_json::json!({
             "reference": record.reference,
@@ -145,7 +149,7 @@ fn tell_of(record: &ImageRecord, sent: u64, format: Format) -> Result<()> {
     }
 }
 
-/// Where the image is, in a form that a store reads, and its name.
+/// Returns the path of an archive or layout with the image, and the image's name.
 fn find(what: &str, tag: Option<&str>, scratch: &Path) -> Result<(PathBuf, Option<String>)> {
     let (path, tag) = (Path::new(what), tag.map(str::to_owned));
     if path.is_file() || path.join("index.json").exists() {
@@ -153,7 +157,7 @@ fn find(what: &str, tag: Option<&str>, scratch: &Path) -> Result<(PathBuf, Optio
     }
     if path.is_dir() {
         let tag = tag.with_context(|| {
-            format!("{what} is a root directory, which has no name: give one by --tag")
+            format!("{what} is a root directory and has no image name: pass --tag")
         })?;
         let layout = scratch.join("layout");
         let options = PackOptions { reference: tag.clone(), ..PackOptions::default() };
@@ -161,31 +165,31 @@ fn find(what: &str, tag: Option<&str>, scratch: &Path) -> Result<(PathBuf, Optio
         return Ok((layout, Some(tag)));
     }
     imagefs::reference(what)
-        .with_context(|| format!("{what} is neither a file, a directory nor an image's name"))?;
-    let mut asked = Vec::new();
-    for (program, question, save) in KEEPERS {
-        let mut question_to = Command::new(program);
-        question_to.args(question).stdin(Stdio::null());
-        // `ctr` lists; the others are asked for one.
+        .with_context(|| format!("{what} is not a file, a directory or an image name"))?;
+    let mut tried = Vec::new();
+    for (program, lookup_args, save) in LOCAL_STORES {
+        let mut lookup = Command::new(program);
+        lookup.args(lookup_args).stdin(Stdio::null());
+        // `ctr` lists all images; the others look one up.
         if program != "ctr" {
-            question_to.arg(what);
+            lookup.arg(what);
         }
-        let Ok(answer) = question_to.output() else { continue };
-        asked.push(program);
+        let Ok(answer) = lookup.output() else { continue };
+        tried.push(program);
         let listed = String::from_utf8_lossy(&answer.stdout);
         if !answer.status.success() || (program == "ctr" && !listed.lines().any(|l| l == what)) {
             continue;
         }
         let file = scratch.join("saved.tar");
         let saved = Command::new(program).args(save).arg(&file).arg(what).output()?;
-        let said = String::from_utf8_lossy(&saved.stderr);
-        ensure!(saved.status.success(), "{program} cannot save {what}: {}", said.trim());
+        let stderr = String::from_utf8_lossy(&saved.stderr);
+        ensure!(saved.status.success(), "{program} cannot save {what}: {}", stderr.trim());
         return Ok((file, Some(tag.unwrap_or_else(|| what.to_owned()))));
     }
-    if asked.is_empty() {
+    if tried.is_empty() {
         bail!(
-            "there is no file {what}, and none of docker, podman, nerdctl and ctr is here to have such an image"
+            "there is no file {what}, and none of docker, podman, nerdctl and ctr is installed to provide such an image"
         );
     }
-    bail!("there is no file {what}, and no such image in {}", asked.join(" or "))
+    bail!("there is no file {what}, and no such image in {}", tried.join(" or "))
 }

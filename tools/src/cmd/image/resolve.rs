@@ -1,4 +1,4 @@
-//! What an image's name means: as an operator of the flock signed it, else as its registry says now.
+//! Resolves an image name: to the image that an operator signed under it, or else at its registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,33 +15,34 @@ use crate::cli::Pull;
 use crate::cmd::registry;
 use crate::context::Context;
 
-/// Finds out what images are meant; a registry's client is made when one has to be asked.
-pub(crate) struct Meaning<'a> {
+/// Resolves image references. The registry client is created on first use.
+pub(crate) struct Resolver<'a> {
     context: &'a Context,
-    /// Whose logins count.
+    /// The namespace whose logins apply.
     namespace: &'a str,
     pull: Pull,
     client: Option<Client>,
-    /// For which machines images are meant, as OCI names their architecture.
+    /// The OCI architectures to resolve for.
     architectures: BTreeSet<String>,
-    /// What the same references meant last, encoded: a registry is then asked whether that has changed, which counts as no pull.
+    /// The encoded records that the references last resolved to. The registry is then only asked
+    /// whether they changed, which does not count as a pull.
     before: BTreeMap<String, Vec<u8>>,
 }
 
-impl<'a> Meaning<'a> {
+impl<'a> Resolver<'a> {
     pub(crate) fn new(context: &'a Context, namespace: &'a str, pull: Pull) -> Self {
         let (architectures, before) = (BTreeSet::new(), BTreeMap::new());
         Self { context, namespace, pull, client: None, architectures, before }
     }
 
-    /// What the same references meant last.
-    pub(crate) fn after(mut self, before: BTreeMap<String, Vec<u8>>) -> Self {
+    /// Sets the previous results.
+    pub(crate) fn with_previous(mut self, before: BTreeMap<String, Vec<u8>>) -> Self {
         self.before = before;
         self
     }
 
-    /// The image record's bytes. No node chooses what runs: it is signed with the spec.
-    pub(crate) async fn of(&mut self, reference: &str) -> Result<Vec<u8>> {
+    /// Returns the encoded image record. It is signed with the spec, so no node chooses what runs.
+    pub(crate) async fn resolve(&mut self, reference: &str) -> Result<Vec<u8>> {
         let name = imagefs::reference(reference)?;
         if self.pull != Pull::Always
             && !name.contains('@')
@@ -50,20 +51,20 @@ impl<'a> Meaning<'a> {
         {
             return Ok(body.to_vec());
         }
-        match held(self.context, reference, &name).await {
+        match from_node(self.context, reference, &name).await {
             Ok(bytes) if self.pull != Pull::Always => Ok(bytes),
             Err(error) if self.pull == Pull::Never => Err(error),
-            _ => self.ask(reference).await,
+            _ => self.query_registry(reference).await,
         }
     }
 
-    async fn ask(&mut self, reference: &str) -> Result<Vec<u8>> {
+    async fn query_registry(&mut self, reference: &str) -> Result<Vec<u8>> {
         if self.architectures.is_empty() {
             self.architectures = architectures(self.context, &[]).await;
         }
         let before = self.before.get(reference);
         let before = before.and_then(|bytes| Some((bytes, ImageRecord::decode(bytes).ok()?)));
-        // The first is what the pods are known by: it stays the one that it was.
+        // The first platform determines the pods' identity, so it must stay the first.
         let first = before.as_ref().and_then(|(_, record)| Platform::parse(&record.platform));
         let mut architectures: Vec<String> = self.architectures.iter().cloned().collect();
         architectures.sort_by_key(|a| first.as_ref().is_none_or(|first| first.architecture != *a));
@@ -79,16 +80,17 @@ impl<'a> Meaning<'a> {
         {
             return Ok((*bytes).clone());
         }
-        let asked = client.resolve(reference, &architectures).await;
-        let record = asked.with_context(|| {
-            format!("no operator has given the image {reference} a name in this flock, and its registry does not give it")
+        let resolved = client.resolve(reference, &architectures).await;
+        let record = resolved.with_context(|| {
+            format!("no operator has named the image {reference} in this flock, and it cannot be pulled from its registry")
         })?;
         eprintln!("{reference} is {} at {}", record.manifest_digest, record.origin);
         Ok(record.encode())
     }
 }
 
-/// The architectures of the nodes that these conditions admit; of all, where they admit none, and of this machine where no node is known.
+/// Returns the architectures of the nodes that match `require`. Falls back to all nodes, and then
+/// to this machine.
 pub(crate) async fn architectures(context: &Context, require: &[Expr]) -> BTreeSet<String> {
     let nodes = context.endpoint.get::<Nodes>("/v1/nodes").await;
     let nodes = nodes.map(|known| known.nodes).unwrap_or_default();
@@ -106,15 +108,16 @@ pub(crate) async fn architectures(context: &Context, require: &[Expr]) -> BTreeS
     found
 }
 
-/// An image that a node has, by its digest, which whoever fetches it checks; or it is not there, and the node says where it looked.
-async fn held(context: &Context, reference: &str, name: &str) -> Result<Vec<u8>> {
+/// Looks an image up on the connected node. Only a reference by digest is accepted, because every
+/// fetch verifies that.
+async fn from_node(context: &Context, reference: &str, name: &str) -> Result<Vec<u8>> {
     let path = format!("/v1/images/resolve?reference={}", escape(reference));
     let image: Image = context.endpoint.get(&path).await?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
     let digest = imagefs::ImageRecord::decode(&bytes)?.manifest_digest.to_string();
     if !name.ends_with(&digest) {
         bail!(
-            "{}: {reference} has no name that an operator signed; name it by `quelea image import`",
+            "{}: {reference} has no name that an operator signed; name it with `quelea image import`",
             context.endpoint
         );
     }

@@ -12,13 +12,13 @@ use sbom::{Catalog, Inventory, Package};
 
 use super::export;
 use super::push::Scratch;
-use super::resolve::Meaning;
+use super::resolve::Resolver;
 use crate::cli::{Format, Gate, SbomFormat, Scan};
 use crate::cmd::registry;
 use crate::context::Context;
 use crate::output::{self, Column, column, wide};
 
-/// Findings in a refusal.
+/// The number of findings listed when an image is refused.
 const SHOWN_MAX: usize = 10;
 const PACKAGES: &[Column<Package>] = &[
     column("PACKAGE", |package| package.name.clone()),
@@ -37,8 +37,9 @@ const FINDINGS: &[Column<Finding>] = &[
 ];
 
 pub(crate) async fn scan(context: &Context, format: Format, args: &Scan) -> Result<()> {
-    let image =
-        ImageRecord::decode(&Meaning::new(context, "default", args.pull).of(&args.image).await?)?;
+    let image = ImageRecord::decode(
+        &Resolver::new(context, "default", args.pull).resolve(&args.image).await?,
+    )?;
     let inventory = inventory(context, "default", &image).await?;
     let findings = findings(&inventory, &args.gate)?;
     let (digest, time) = (image.manifest_digest.to_string(), output::time(setup::host::wall_ms()));
@@ -68,7 +69,7 @@ pub(crate) async fn scan(context: &Context, format: Format, args: &Scan) -> Resu
         }
         _ => output::list(format, &inventory.packages, PACKAGES, |package| package.name.clone())?,
     }
-    judge(&image, &inventory, &findings, &args.gate)
+    check_severity(&image, &inventory, &findings, &args.gate)
 }
 
 /// Refuses an image by `--max-severity`, on any of its platforms.
@@ -80,7 +81,7 @@ pub(crate) async fn enforce(
 ) -> Result<()> {
     for image in image.platforms().filter(|_| gate.max_severity.is_some()) {
         let inventory = inventory(context, namespace, image).await?;
-        judge(image, &inventory, &findings(&inventory, gate)?, gate)?;
+        check_severity(image, &inventory, &findings(&inventory, gate)?, gate)?;
     }
     Ok(())
 }
@@ -89,7 +90,7 @@ fn findings(inventory: &Inventory, gate: &Gate) -> Result<Vec<Finding>> {
     gate.osv.as_ref().map_or(Ok(Vec::new()), |database| osv::findings(inventory, database))
 }
 
-fn judge(
+fn check_severity(
     image: &ImageRecord,
     inventory: &Inventory,
     findings: &[Finding],
@@ -98,7 +99,7 @@ fn judge(
     let name = &image.reference;
     for path in &inventory.unreadable {
         let problem = format!("{name}: the packages in {path} cannot be read");
-        ensure!(gate.max_severity.is_none(), "{problem}, so --max-severity cannot vouch for it");
+        ensure!(gate.max_severity.is_none(), "{problem}, so --max-severity cannot be enforced");
         eprintln!("{problem}: the list is incomplete");
     }
     let Some(max) = gate.max_severity else { return Ok(()) };
@@ -117,12 +118,12 @@ async fn inventory(context: &Context, namespace: &str, image: &ImageRecord) -> R
     let holders = holders.map(|(_, nodes)| nodes).unwrap_or_default();
     let mut catalog = Catalog::default();
     for layer in &image.layers {
-        // A store verifies the layer; one at a time is on the disk.
+        // Each layer is verified by a temporary store, so only one is on disk at a time.
         let scratch = Scratch::make()?;
         let store = Store::open(scratch.path().join("store"))?;
         let blob =
             BlobRef { kind: BlobKind::Layer, digest: layer.diff_id, size_bytes: layer.size_bytes };
-        let mut fetched = Err(anyhow!("no living node holds it"));
+        let mut fetched = Err(anyhow!("no live node holds it"));
         for node in &holders {
             if fetched.is_err() {
                 fetched = from_node(context, node, blob, &store).await;

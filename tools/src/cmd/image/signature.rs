@@ -1,4 +1,5 @@
-//! A namespace's rule "only images signed by these cosign keys", checked before a spec is signed.
+//! Enforces a namespace's cosign policy before a spec is signed: only images with a signature by
+//! one of its keys may run.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -13,15 +14,15 @@ use crate::context::Context;
 
 /// The config object with a namespace's public keys.
 pub(crate) const POLICY: &str = "signed-by";
-/// A P-256 `SubjectPublicKeyInfo` up to its point.
+/// The DER prefix of a P-256 `SubjectPublicKeyInfo`, up to the point.
 const SPKI_PREFIX: &str = "3059301306072a8648ce3d020106082a8648ce3d030107034200";
 const SIGNATURE_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 const BUNDLE_TYPE: &str = "application/vnd.dev.sigstore.bundle";
 const STATEMENT_TYPE: &str = "application/vnd.in-toto+json";
-/// Other predicates are attestations, which approve of nothing.
+/// Other predicates are attestations, not signatures.
 const SIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const BLOB_BYTES_MAX: u64 = 1 << 20;
-/// Referrers of a manifest, and layers of each.
+/// The limit for the referrers of a manifest, and for the layers of each.
 const ENTRIES_MAX: usize = 100;
 
 pub(crate) struct Keys(Vec<UnparsedPublicKey<Vec<u8>>>);
@@ -51,7 +52,7 @@ async fn verify(context: &Context, namespace: &str, image: &ImageRecord, keys: K
     ensure!(!image.origin.is_empty(), "it is from no registry, where its signature would be");
     let client = Client::new(registry::settings(context, namespace, &image.origin).await?);
     let repository = Repository { client, remote: Remote::parse(&image.origin)?, keys };
-    // cosign signs what the tag names: often an index, which vouches for its entries.
+    // cosign signs the tag's target. That is often an index, whose signature covers its entries.
     let mut vouched = Value::Null;
     if let Ok(named) = Remote::parse(&image.reference)
         && let Ok(bytes) = repository.client.manifest(&repository.remote, &named.version).await

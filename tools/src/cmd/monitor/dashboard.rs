@@ -1,6 +1,6 @@
 //! `quelea dashboard`: one page, served from the operator's machine with the operator's key.
 //!
-//! Calls carry a token in a header. There is no cookie, so other sites cannot borrow the session.
+//! Requests carry a token in a header. There is no cookie, so other sites cannot use the session.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -31,7 +31,7 @@ const ASSETS: [(&str, &str, &str); 6] = [
     ("/detail.js", "text/javascript", include_str!("../../../dashboard/detail.js")),
     ("/charts.js", "text/javascript", include_str!("../../../dashboard/charts.js")),
 ];
-/// Longer than a node waits for an event.
+/// Longer than a node's long poll for events.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 const POLICY: &str =
     "default-src 'self'; img-src data:; frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -47,10 +47,10 @@ pub struct Dashboard {
 }
 
 struct Server {
-    /// As typed, before a node was chosen.
+    /// The options from the command line, before a node was selected.
     global: Global,
     context: Mutex<Arc<Context>>,
-    /// Hashes of the tokens, whose comparison leaks nothing.
+    /// The tokens' hashes, so that comparing them leaks no timing information.
     operator: Option<Digest>,
     viewer: Digest,
 }
@@ -60,7 +60,7 @@ impl Server {
         self.context.lock().await.clone()
     }
 
-    /// Chooses a node anew, as any command would.
+    /// Selects a node again, as a new command would.
     async fn fail_over(&self) -> Result<()> {
         let global = self.global.clone();
         let found = tokio::task::spawn_blocking(|| Context::find(&crate::flocks::choose(global)?))
@@ -70,7 +70,7 @@ impl Server {
     }
 }
 
-type Shared = State<Arc<Server>>;
+type ServerState = State<Arc<Server>>;
 type Reply<T> = Result<T, (StatusCode, String)>;
 
 fn failed(error: impl std::fmt::Display) -> (StatusCode, String) {
@@ -81,14 +81,16 @@ fn token(role: &str) -> Result<String> {
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     Ok(format!(
         "{role}-{}",
-        identity::hex::encode(&random.map_err(|_| anyhow!("no randomness"))?.expose())
+        identity::hex::encode(
+            &random.map_err(|_| anyhow!("cannot generate a random token"))?.expose()
+        )
     ))
 }
 
 pub(crate) async fn run(context: Context, global: Global, args: &Dashboard) -> Result<()> {
     context.endpoint.get::<Value>("/v1/status").await?;
     let listener = tokio::net::TcpListener::bind(args.listen).await.with_context(|| {
-        format!("cannot listen on {}; choose another address by --listen", args.listen)
+        format!("cannot listen on {}; choose another address with --listen", args.listen)
     })?;
     let (address, viewer) = (listener.local_addr()?, token("view")?);
     let operator = Some(token("operate")?).filter(|_| address.ip().is_loopback());
@@ -127,7 +129,7 @@ pub(crate) async fn run(context: Context, global: Global, args: &Dashboard) -> R
     Ok(axum::serve(listener, router.with_state(server)).await?)
 }
 
-/// Through a private file: a command line would show the token to all users of the machine.
+/// Opens the link through a private file: a command line would show the token to all local users.
 fn open_browser(link: &str) -> Result<()> {
     let dir = std::env::var_os("XDG_RUNTIME_DIR").context("no desktop session")?;
     let page = std::path::Path::new(&dir).join("quelea-dashboard.html");
@@ -137,7 +139,7 @@ fn open_browser(link: &str) -> Result<()> {
     Ok(())
 }
 
-async fn authorize(State(server): Shared, request: Request, next: Next) -> Response {
+async fn authorize(State(server): ServerState, request: Request, next: Next) -> Response {
     let token = request
         .headers()
         .get(header::AUTHORIZATION)
@@ -146,10 +148,10 @@ async fn authorize(State(server): Shared, request: Request, next: Next) -> Respo
     if Some(token) == server.operator || token == server.viewer && request.method() == Method::GET {
         return next.run(request).await;
     }
-    (StatusCode::FORBIDDEN, "Open the link that `quelea dashboard` has printed.").into_response()
+    (StatusCode::FORBIDDEN, "Open the link that `quelea dashboard` printed.").into_response()
 }
 
-async fn proxy(State(server): Shared, uri: Uri) -> Reply<Response> {
+async fn proxy(State(server): ServerState, uri: Uri) -> Reply<Response> {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let context = server.context().await;
     let sent =
@@ -168,14 +170,14 @@ async fn proxy(State(server): Shared, uri: Uri) -> Reply<Response> {
 }
 
 #[derive(Deserialize)]
-struct On {
+struct NodeFilter {
     node: Option<String>,
 }
 
 async fn history(
-    State(server): Shared,
+    State(server): ServerState,
     Query(range): Query<Range>,
-    Query(on): Query<On>,
+    Query(on): Query<NodeFilter>,
 ) -> Reply<Json<Value>> {
     let (series, silent) =
         super::usage::gather::<Series>(&*server.context().await, on.node.as_slice(), &range.path())
@@ -184,12 +186,12 @@ async fn history(
     Ok(Json(json!({ "series": series, "silent": silent })))
 }
 
-async fn ingress(State(server): Shared) -> Reply<Json<Vec<client::types::IngressRoute>>> {
+async fn ingress(State(server): ServerState) -> Reply<Json<Vec<client::types::IngressRoute>>> {
     crate::cmd::ingress::routes(&*server.context().await).await.map(Json).map_err(failed)
 }
 
-/// Runs the very command that the page has shown.
-async fn command(State(server): Shared, Json(words): Json<Vec<String>>) -> Reply<String> {
+/// Runs exactly the command that the page displayed.
+async fn command(State(server): ServerState, Json(words): Json<Vec<String>>) -> Reply<String> {
     let option = match words.first().map(String::as_str) {
         Some("scale" | "rollback" | "restart" | "drain") => Some("--detach"),
         Some("logs") => Some("--tail=50"),

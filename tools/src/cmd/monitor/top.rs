@@ -1,4 +1,4 @@
-//! `quelea top`: what nodes and replicas use now, from two readings of each node's counters.
+//! `quelea top`: current resource usage, computed from two samples of each node's counters.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use crate::exit;
 use crate::output::{self, Column, column, wide};
 use crate::terminal;
 
-/// Between the two readings of what is printed once.
-const ONCE: Duration = Duration::from_secs(1);
-/// Nodes that are asked at once.
-const ASKED_MAX: usize = 32;
-/// A node that does not answer by then is passed over this time.
+/// The sampling interval when the table is printed once.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of nodes queried in parallel.
+const PARALLEL_MAX: usize = 32;
+/// A node that does not answer in time is skipped for this refresh.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
@@ -64,7 +64,7 @@ struct PodLine {
 struct Table {
     nodes: Vec<NodeLine>,
     pods: Vec<PodLine>,
-    /// Nodes that did not answer, and what they said instead.
+    /// The nodes that did not answer, each with the error.
     missing: BTreeMap<String, String>,
 }
 
@@ -128,12 +128,12 @@ const PODS: &[Column<PodLine>] = &[
 
 /// `quelea top`.
 pub(crate) async fn top(context: &Context, format: Format, args: &cli::Top) -> Result<()> {
-    let people = matches!(format, Format::Table | Format::Wide);
-    let refresh = people && !args.once && std::io::stdout().is_terminal();
+    let is_table = matches!(format, Format::Table | Format::Wide);
+    let refresh = is_table && !args.once && std::io::stdout().is_terminal();
     let every = Duration::from_secs_f64(args.every);
     let (mut before, _) = readings(context, args).await?;
     loop {
-        tokio::time::sleep(if refresh { every } else { ONCE }).await;
+        tokio::time::sleep(if refresh { every } else { SAMPLE_INTERVAL }).await;
         let (now, missing) = readings(context, args).await?;
         let table = compare(&before, &now, missing, args)?;
         match format {
@@ -157,7 +157,8 @@ pub(crate) async fn top(context: &Context, format: Format, args: &cli::Top) -> R
     }
 }
 
-/// The text from the upper left corner on, cut to the window, and nothing below it (ECMA-48: CUP, EL, ED).
+/// Draws the text from the top left corner, clipped to the window, and clears the rest (ECMA-48:
+/// CUP, EL, ED).
 fn screen(text: &str, (columns, rows): (u16, u16)) -> String {
     let mut out = String::from("\x1b[H");
     for line in text.lines().take(usize::from(rows.saturating_sub(1))) {
@@ -182,7 +183,7 @@ fn render(table: &Table, all: bool) -> String {
 
 type Readings = BTreeMap<String, Usage>;
 
-/// Each live node's counters; and who did not answer.
+/// Returns the counters of each live node, and the errors of those that did not answer.
 async fn readings(
     context: &Context,
     args: &cli::Top,
@@ -194,30 +195,30 @@ async fn readings(
         if wanted && matches!(node.state.as_str(), "alive" | "suspect") {
             names.push(node.name);
         } else if !args.on.is_empty() && wanted {
-            bail!("{} is {}: it does not tell what it uses", node.name, node.state);
+            bail!("{} is {}: it reports no usage", node.name, node.state);
         }
     }
     if let Some(unknown) = args.on.iter().find(|on| !names.contains(on)) {
-        let words = format!("no node {unknown} in this flock; see `quelea nodes`");
-        return Err(exit::missing(words));
+        let message = format!("no node {unknown} in this flock; see `quelea nodes`");
+        return Err(exit::missing(message));
     }
     let (mut readings, mut missing) = (Readings::new(), BTreeMap::new());
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     let mut names = names.into_iter();
     loop {
-        while asked.len() < ASKED_MAX
+        while requests.len() < PARALLEL_MAX
             && let Some(name) = names.next()
         {
             match context.way_to(&flock.answered_by, &name) {
-                Ok(endpoint) => drop(asked.spawn(read(endpoint, name))),
+                Ok(endpoint) => drop(requests.spawn(read(endpoint, name))),
                 Err(error) => drop(missing.insert(name, format!("{error:#}"))),
             }
         }
-        match asked.join_next().await {
+        match requests.join_next().await {
             None => return Ok((readings, missing)),
             Some(Ok((name, Ok(usage)))) => drop(readings.insert(name, usage)),
             Some(Ok((name, Err(why)))) => drop(missing.insert(name, why)),
-            Some(Err(error)) => bail!("asking a node: {error}"),
+            Some(Err(error)) => bail!("cannot query a node: {error}"),
         }
     }
 }
@@ -241,17 +242,17 @@ fn compare(
     let mut table = Table { nodes: Vec::new(), pods: Vec::new(), missing };
     let wanted = args.app.as_deref().map(split_namespace);
     for (name, now) in now {
-        // One that has only just come, or whose agent has started again, has no rate yet.
+        // A new node, or one whose agent restarted, has no rate yet.
         let Some(old) = before.get(name).filter(|old| old.at_us < now.at_us) else { continue };
         let seconds = (now.at_us - old.at_us) as f64 / 1e6;
         table.nodes.push(node_line(name, &old.machine, now, seconds));
         let olds: BTreeMap<&str, &PodUsage> =
             old.pods.iter().map(|p| (p.claim.as_str(), p)).collect();
         for pod in &now.pods {
-            let meant = |(ns, app): (&str, &str)| {
+            let is_selected = |(ns, app): (&str, &str)| {
                 pod.namespace == ns && (pod.app == app || pod.name == app)
             };
-            if wanted.is_none_or(meant) {
+            if wanted.is_none_or(is_selected) {
                 table.pods.push(pod_line(name, olds.get(pod.claim.as_str()), pod, seconds));
             }
         }
@@ -259,8 +260,8 @@ fn compare(
     if let Some((namespace, app)) = wanted
         && table.pods.is_empty()
     {
-        let words = format!("no replica of {namespace}/{app} runs; see `quelea ps`");
-        return Err(exit::missing(words));
+        let message = format!("no replica of {namespace}/{app} is running; see `quelea ps`");
+        return Err(exit::missing(message));
     }
     let name = |p: &PodLine| (p.namespace.clone(), p.app.clone(), p.name.len(), p.name.clone());
     table.pods.sort_by_key(name);
@@ -280,7 +281,7 @@ fn compare(
     Ok(table)
 }
 
-/// What came on in each second; a counter that began anew has not come on.
+/// Returns a counter's rate per second; 0 if it was reset.
 fn per_second(old: u64, now: u64, seconds: f64) -> f64 {
     now.saturating_sub(old) as f64 / seconds
 }
@@ -299,7 +300,7 @@ fn node_line(name: &str, old: &NodeUsage, usage: &Usage, seconds: f64) -> NodeLi
     let (received_bytes_per_s, sent_bytes_per_s) = traffic(old.net, now.net, seconds);
     NodeLine {
         name: name.to_owned(),
-        // A microsecond a second is a thousandth of a thousandth of a CPU.
+        // One microsecond per second is a thousandth of a millicore.
         cpu_milli: per_second(old.cpu_us, now.cpu_us, seconds) / 1e3,
         cpus_milli: now.cpus_milli,
         memory_bytes: now.memory_bytes,
@@ -380,7 +381,7 @@ mod tests {
         assert_eq!(names(&by(SortBy::Memory)), ["web.1", "web.0", "web.2"]);
         let wrong = compare(&before, &now, BTreeMap::new(), &args(SortBy::Cpu, Some("shop/web")));
         assert!(wrong.unwrap_err().to_string().contains("no replica of shop/web"));
-        // An agent that started again counts from its own start.
+        // A restarted agent counts from its own start.
         let again = usage(10, 4_000_000, &[]);
         assert!(
             compare(&now, &again, BTreeMap::new(), &args(SortBy::Cpu, None))

@@ -17,12 +17,12 @@ use crate::exit::missing;
 use crate::output::{self, Column, column};
 
 const DAY_S: u64 = 86_400;
-/// Events this close to a moment are shown with it.
+/// Events within this many seconds of the requested time are shown.
 const NEAR_S: u64 = 300;
 const PARALLEL_MAX: usize = 8;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A series, summed up.
+/// The total of a series.
 #[derive(Serialize)]
 struct Total {
     name: String,
@@ -53,7 +53,8 @@ const REQUESTS: &[Column<Total>] = &[
     }),
 ];
 
-/// The lists of all nodes, or of those named, and the nodes that did not answer.
+/// Collects a list from all nodes, or from those in `only`. Also returns the nodes that did not
+/// answer.
 pub(crate) async fn gather<T: DeserializeOwned + Send + 'static>(
     context: &Context,
     only: &[String],
@@ -94,7 +95,7 @@ async fn history(
     let range = Range { prefix: name.clone().unwrap_or_default(), ..range };
     let (mut all, silent) = gather::<Series>(context, nodes, &range.path()).await?;
     if !silent.is_empty() {
-        eprintln!("without the history of {}: no answer", silent.join(", "));
+        eprintln!("the history of {} is missing: no answer", silent.join(", "));
     }
     all.retain(|series| {
         name.as_ref()
@@ -119,7 +120,8 @@ fn print(totals: Vec<Total>) {
     }
 }
 
-/// Seconds since 1970 of a moment in the past. A time of day is the latest such, in the local zone.
+/// Parses a past time into Unix seconds. A time of day means its latest occurrence in the local
+/// zone.
 fn moment(text: &str) -> Result<u64> {
     let now_s = setup::host::wall_ms() / 1000;
     if let Ok(ago_ms) = sched::spec::units::duration_ms(text) {
@@ -137,7 +139,7 @@ fn moment(text: &str) -> Result<u64> {
         .filter(|_| text.contains(':'))
         .find_map(past);
     at_s.with_context(|| {
-        format!("{text:?} is no past time: write 90m, 03:12 or 2026-01-31T03:12:00Z")
+        format!("{text:?} is not a time in the past: write 90m, 03:12 or 2026-01-31T03:12:00Z")
     })
 }
 
@@ -148,7 +150,7 @@ pub(crate) async fn top(context: &Context, format: Format, args: &Top) -> Result
         ..Range::default()
     };
     if range.since + DAY_S + 60 < setup::host::wall_ms() / 1000 {
-        eprintln!("nodes keep one day: this is the last 24 h");
+        eprintln!("nodes keep one day of history: showing the last 24 h");
     }
     let all = history(context, &args.on, args.app.as_deref(), range).await?;
     if args.csv {
@@ -195,7 +197,7 @@ pub(crate) async fn top(context: &Context, format: Format, args: &Top) -> Result
     Ok(())
 }
 
-/// A cell that no spreadsheet takes for a formula.
+/// Quotes a cell so that no spreadsheet evaluates it as a formula.
 fn csv(text: &str) -> String {
     let guard = if text.starts_with(char::is_alphanumeric) { "" } else { "'" };
     format!("\"{guard}{}\"", text.replace('"', "\"\""))
@@ -222,7 +224,7 @@ pub(crate) async fn why(context: &Context, format: Format, app: &str, at: &str) 
         is_near && (is_own || event.about.starts_with("node/"))
     });
     events.sort_by_key(|event| event.at_ms);
-    // Each node tells of the same death.
+    // Every node reports the same membership event.
     let mut seen = std::collections::BTreeSet::new();
     events.retain(|event| {
         seen.insert((event.at_ms / 60_000, event.about.clone(), event.message.clone()))
@@ -230,7 +232,7 @@ pub(crate) async fn why(context: &Context, format: Format, app: &str, at: &str) 
     let time = output::time(since * 1000);
     if usage.is_empty() && events.is_empty() {
         return Err(missing(format!(
-            "no node knows of {namespace}/{name} at {time}; nodes keep one day"
+            "no node has data on {namespace}/{name} at {time}; nodes keep one day of history"
         )));
     }
     if format == Format::Json {

@@ -1,4 +1,5 @@
-//! Machines that no flock knows: `strangers` finds them, `adopt ADDRESS --fingerprint F` makes one a node.
+//! Unconfigured machines: `strangers` finds them, and `adopt ADDRESS --fingerprint F` makes one a
+//! node.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,12 +15,12 @@ use client::types::{Adopt, AdoptAnswer, Node, Nodes};
 use identity::pinned::{self, Fingerprint};
 use setup::config::GOSSIP_PORT;
 
-use super;
 use crate::cli::{self, Format, Global};
+use crate::cmd::node;
 use crate::context::{Context, parse_address};
 use crate::output::{self, Column, column, wide};
 
-/// Running nodes that an adopted machine is told of.
+/// The number of seed nodes given to an adopted machine.
 const JOIN_MAX: usize = 8;
 
 const COLUMNS: &[Column<Card>] = &[
@@ -37,15 +38,16 @@ const COLUMNS: &[Column<Card>] = &[
 /// `quelea strangers`.
 pub(crate) async fn list(global: &Global, args: &cli::Strangers) -> Result<()> {
     let found: Vec<Card> = if args.here {
-        strangers::search().await.context("cannot search from here")?
+        strangers::search().await.context("cannot search from this machine")?
     } else {
-        let context = Context::find(global).context("which node searches? or give --here")?;
+        let context = Context::find(global)
+            .context("no node to search from; pass --here to search from this machine")?;
         context.endpoint.get(STRANGERS).await?
     };
     output::list(global.output, &found, COLUMNS, |c| c.address.clone())
 }
 
-/// A running flock to adopt into, where one was named or this machine is in it; a dev flock is not meant.
+/// Returns the running flock to adopt into: the one named, or this machine's. Never a dev flock.
 fn flock(global: &Global) -> Result<Option<Context>> {
     let own = Path::new(crate::context::LOCAL_SOCKET).exists();
     if global.node.is_none() && !own { Ok(None) } else { Context::find(global).map(Some) }
@@ -55,7 +57,7 @@ fn flock(global: &Global) -> Result<Option<Context>> {
 pub(crate) async fn adopt(global: &Global, args: &cli::Adopt, fingerprint: &str) -> Result<()> {
     let fingerprint = Fingerprint::parse(fingerprint).with_context(|| {
         format!(
-            "{fingerprint:?} is no fingerprint: 32 hex digits, as the machine's console shows them"
+            "{fingerprint:?} is no fingerprint: expected the 32 hex digits from the machine's console"
         )
     })?;
     let addr = parse_address(&args.target)?;
@@ -64,10 +66,10 @@ pub(crate) async fn adopt(global: &Global, args: &cli::Adopt, fingerprint: &str)
     let bundle = match (&context, &global.flock) {
         (Some(context), _) => context.bundle()?,
         (None, Some(dir)) => {
-            Bundle::open(dir).with_context(|| format!("{} holds no flock", dir.display()))?
+            Bundle::open(dir).with_context(|| format!("{} is not a flock bundle", dir.display()))?
         }
         (None, None) => bail!(
-            "which flock? give its bundle by --flock DIR, and a node of it by --node if one runs"
+            "no flock selected: pass its bundle with --flock DIR and, if it is running, one of its nodes with --node"
         ),
     };
     let mut join = args.join.iter().map(|text| gossip(text)).collect::<Result<Vec<_>>>()?;
@@ -80,22 +82,22 @@ pub(crate) async fn adopt(global: &Global, args: &cli::Adopt, fingerprint: &str)
     join.truncate(JOIN_MAX);
     let through = match &context {
         Some(context) if !args.here => {
-            // Only who answers there can be reached through it.
+            // The node proxies only to machines that answered its search.
             let _: Vec<Card> = context.endpoint.get(STRANGERS).await?;
             Some(Box::new(context.endpoint.clone()))
         }
         _ => None,
     };
     let machine = Endpoint::Stranger { addr, tls: pinned::tls(fingerprint)?, through };
-    // Whoever it is: nothing is sent before it has proved to hold that key.
+    // Nothing is sent until the machine has proved that it holds the key.
     let card: Card = machine.get(CARD_PATH).await.with_context(|| {
-        format!("{addr} is no machine that waits to be adopted with fingerprint {fingerprint}: compare with its console")
+        format!("{addr} is not a machine waiting for adoption with fingerprint {fingerprint}: compare with its console")
     })?;
     let files = node::issue(&bundle, &args.name)?;
     let given = Adopt { name: args.name.clone(), labels, join, files };
     let answer: AdoptAnswer = machine.post(ADOPT_PATH, &given).await?;
     let Some(context) = context else {
-        return node::said(
+        return node::print_result(
             global.output,
             &args.name,
             &format!("is adopted; {}", answer.kept),
@@ -106,8 +108,8 @@ pub(crate) async fn adopt(global: &Global, args: &cli::Adopt, fingerprint: &str)
     let up = |n: &Node| n.state == "alive" && !n.version.is_empty();
     match node::until(&context, &args.name, timeout, up).await? {
         Some(_) => {
-            let words = format!("is up; {}", answer.kept);
-            node::said(global.output, &args.name, &words, &answer)
+            let message = format!("is up; {}", answer.kept);
+            node::print_result(global.output, &args.name, &message, &answer)
         }
         None => bail!(
             "the machine {} was adopted as {} ({}), but is not up after {} s; see its console and `quelea nodes -o wide`",
@@ -123,11 +125,11 @@ fn gossip(text: &str) -> Result<SocketAddr> {
     if let Ok(addr) = text.parse() {
         return Ok(addr);
     }
-    let ip = text.parse().with_context(|| format!("--join {text:?} is no address"))?;
+    let ip = text.parse().with_context(|| format!("--join {text:?} is not an address"))?;
     Ok(SocketAddr::new(ip, GOSSIP_PORT))
 }
 
-/// Where `adopt` goes: with a fingerprint to a machine, without to a node of the flock.
+/// `quelea adopt`: of an unconfigured machine with `--fingerprint`, otherwise of a node.
 pub(crate) async fn adopt_any(global: &Global, args: &cli::Adopt, format: Format) -> Result<()> {
     match &args.fingerprint {
         Some(fingerprint) => adopt(global, args, fingerprint).await,

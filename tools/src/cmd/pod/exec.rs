@@ -1,5 +1,5 @@
-//! `quelea exec`: a program in a replica, with its output, its exit code and, if asked for, our input and our terminal.
-//! `quelea attach`: the same with the program that runs there already.
+//! `quelea exec` runs a command in a replica, and `quelea attach` connects to its main process.
+//! Both relay the output and, on request, the input and the terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
@@ -20,12 +20,12 @@ use crate::cli;
 use crate::context::Context;
 use crate::terminal::{self, Raw};
 
-/// Bytes of input sent in one go.
+/// The chunk size of input.
 const INPUT_BYTES: usize = 16 * 1024;
-/// Input that waits to be sent, in pieces; more waits where it comes from.
+/// The number of queued input chunks; beyond it, reading from standard input pauses.
 const INPUT_MAX: usize = 8;
 
-/// Runs a program and ends with its code.
+/// Runs a command and returns its exit code.
 pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
     let mut env = Vec::new();
@@ -35,7 +35,7 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
     }
     env.extend(args.env.iter().filter_map(|pair| variable(pair, |name| std::env::var(name).ok())));
     if !args.workdir.is_empty() && !args.workdir.starts_with('/') {
-        bail!("--workdir {} is no absolute path", args.workdir);
+        bail!("--workdir {} is not an absolute path", args.workdir);
     }
     let request = Exec {
         container: args.container.clone(),
@@ -50,8 +50,8 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
     let path = format!("/v1/pods/{}/{}/exec", pod.namespace, pod.name);
     let body = full(serde_json::to_vec(&request)?);
     let response = endpoint.upgrade(&path, body, exec::PROTOCOL).await?;
-    let ended = carry(response, &endpoint, args.tty, args.stdin).await;
-    // What is printed from here on is for a terminal as it was.
+    let ended = relay(response, &endpoint, args.tty, args.stdin).await;
+    // Restore the terminal before printing anything else.
     drop(raw);
     match ended? {
         Ok(code) => Ok(exit_code(code)),
@@ -62,7 +62,7 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
     }
 }
 
-/// `NAME=VALUE`; `NAME` alone is passed on from here, if it is set.
+/// Parses `NAME=VALUE`; `NAME` alone takes the local value, if it is set.
 fn variable(pair: &str, own: impl Fn(&str) -> Option<String>) -> Option<(String, String)> {
     match pair.split_once('=') {
         Some((name, value)) => Some((name.to_owned(), value.to_owned())),
@@ -70,7 +70,7 @@ fn variable(pair: &str, own: impl Fn(&str) -> Option<String>) -> Option<(String,
     }
 }
 
-/// Watches a running container's program, with our input where it takes any.
+/// Attaches to a running container, passing input on if it accepts any.
 pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
     let mut path = format!("/v1/pods/{}/{}/attach", pod.namespace, pod.name);
@@ -78,20 +78,20 @@ pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<Exit
         path.push_str(&format!("?container={}", escape(container)));
     }
     let response = endpoint.upgrade(&path, empty(), exec::PROTOCOL).await?;
-    let says = |name| response.headers().contains_key(name);
-    let takes_input = !says(NO_INPUT_HEADER) && !args.no_stdin;
-    let terminal = says(TERMINAL_HEADER) && takes_input && std::io::stdin().is_terminal();
+    let has_header = |name| response.headers().contains_key(name);
+    let takes_input = !has_header(NO_INPUT_HEADER) && !args.no_stdin;
+    let terminal = has_header(TERMINAL_HEADER) && takes_input && std::io::stdin().is_terminal();
     if !takes_input && !args.no_stdin {
         eprintln!("{} takes no input: its spec has no `stdin`", pod.name);
     }
     if terminal {
         eprintln!(
-            "attached to {}; to leave it running, close this terminal or end `quelea` from another",
+            "attached to {}; to detach and leave it running, close this terminal or kill `quelea` from another",
             pod.name
         );
     }
     let raw = terminal.then(Raw::enter).transpose()?;
-    let ended = carry(response, &endpoint, terminal, takes_input).await;
+    let ended = relay(response, &endpoint, terminal, takes_input).await;
     drop(raw);
     match ended? {
         Ok(_) => Ok(ExitCode::SUCCESS),
@@ -99,13 +99,14 @@ pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<Exit
     }
 }
 
-/// The low byte, as the kernel has it.
+/// Truncates to the low byte, as the kernel does.
 fn exit_code(code: i32) -> ExitCode {
     ExitCode::from(u8::try_from(code & 0xff).unwrap_or(255))
 }
 
-/// Carries frames both ways until the last: the exit code, or that of a shell and why there is none.
-async fn carry(
+/// Relays frames in both directions. Returns the exit code, or a shell-style code and the reason
+/// why the command did not start.
+async fn relay(
     response: Response<Incoming>,
     endpoint: &Endpoint,
     terminal: bool,
@@ -113,7 +114,7 @@ async fn carry(
 ) -> Result<Result<i32, (i32, String)>> {
     let upgraded = hyper::upgrade::on(response)
         .await
-        .with_context(|| format!("{endpoint} did not begin to carry the program's streams"))?;
+        .with_context(|| format!("{endpoint} did not upgrade the connection"))?;
     let (mut from, to) = tokio::io::split(TokioIo::new(upgraded));
     let (sender, frames) = mpsc::channel(INPUT_MAX);
     if terminal {
@@ -122,7 +123,7 @@ async fn carry(
     tokio::spawn(input(sender, stdin));
     tokio::spawn(send(to, frames));
     loop {
-        match exec::read(&mut from).await.context("the connection broke off")? {
+        match exec::read(&mut from).await.context("the connection was interrupted")? {
             Some((Kind::Stdout, bytes)) => {
                 std::io::stdout().write_all(&bytes)?;
                 std::io::stdout().flush()?;
@@ -137,15 +138,15 @@ async fn carry(
                 return Ok(Err(exec::failure(&bytes)));
             }
             Some((Kind::Stdin | Kind::Resize, _)) => {}
-            None => bail!("{endpoint} went away before the program ended"),
+            None => bail!("{endpoint} disconnected before the command ended"),
         }
     }
 }
 
 type Frame = (Kind, Vec<u8>);
 
-/// Our input, then its end; its end at once where none was asked for. Stays: the end of the connection's half would end
-/// the program.
+/// Sends standard input, if wanted, and then its end. The task stays alive, because closing this
+/// half of the connection would kill the command.
 async fn input(to: mpsc::Sender<Frame>, wanted: bool) {
     if wanted {
         let mut stdin = tokio::io::stdin();
@@ -161,7 +162,7 @@ async fn input(to: mpsc::Sender<Frame>, wanted: bool) {
     to.closed().await;
 }
 
-/// The size of our terminal, now and whenever it changes.
+/// Sends the terminal's size, now and on every change.
 async fn sizes(to: mpsc::Sender<Frame>) {
     let Ok(mut changed) = signal(SignalKind::window_change()) else { return };
     loop {

@@ -1,4 +1,4 @@
-//! `quelea port-forward`: listeners on this machine's loopback, each connection carried to a port inside a replica.
+//! `quelea port-forward`: listens on loopback and forwards each connection to a replica's port.
 
 use std::net::Ipv4Addr;
 
@@ -11,12 +11,12 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::cli;
 use crate::context::Context;
 
-/// Ports forwarded by one call.
+/// The number of ports that one command can forward.
 const PORTS_MAX: usize = 64;
 
 pub(crate) async fn forward(context: &Context, args: &cli::PortForward) -> Result<()> {
     if args.ports.len() > PORTS_MAX {
-        bail!("{} ports, {PORTS_MAX} are allowed", args.ports.len());
+        bail!("{} ports given; the limit is {PORTS_MAX}", args.ports.len());
     }
     let ports = args.ports.iter().map(|text| pair(text)).collect::<Result<Vec<_>>>()?;
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
@@ -25,7 +25,7 @@ pub(crate) async fn forward(context: &Context, args: &cli::PortForward) -> Resul
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, local)).await.with_context(|| {
                 format!(
-                    "cannot listen on 127.0.0.1:{local}: take another port, or 0 for a free one"
+                    "cannot listen on 127.0.0.1:{local}: choose another port, or 0 for a free one"
                 )
             })?;
         println!("{} -> {} port {remote}", listener.local_addr()?, pod.name);
@@ -48,21 +48,21 @@ async fn listen(
         let (stream, peer) = listener.accept().await.context("cannot accept a connection")?;
         let (endpoint, path) = (endpoint.clone(), path.clone());
         tokio::spawn(async move {
-            // One that fails is told of and closed; the others go on.
-            if let Err(error) = carry(stream, &endpoint, &path).await {
+            // A failed connection is reported and closed; the others continue.
+            if let Err(error) = relay(stream, &endpoint, &path).await {
                 eprintln!("connection from {peer} to port {remote}: {error:#}");
             }
         });
     }
 }
 
-async fn carry(mut stream: TcpStream, endpoint: &Endpoint, path: &str) -> Result<()> {
+async fn relay(mut stream: TcpStream, endpoint: &Endpoint, path: &str) -> Result<()> {
     stream.set_nodelay(true)?;
     let response = endpoint.upgrade(path, empty(), FORWARD).await?;
-    let upgraded = hyper::upgrade::on(response).await.context("the node ended it")?;
-    let mut far = TokioIo::new(upgraded);
-    // Who closes first closes for both; what it sent has arrived.
-    let _ = tokio::io::copy_bidirectional(&mut stream, &mut far).await;
+    let upgraded = hyper::upgrade::on(response).await.context("the node closed the connection")?;
+    let mut remote = TokioIo::new(upgraded);
+    // When either side closes, its data has been delivered and both are closed.
+    let _ = tokio::io::copy_bidirectional(&mut stream, &mut remote).await;
     Ok(())
 }
 
@@ -71,14 +71,14 @@ fn pair(text: &str) -> Result<(u16, u16)> {
     let (local, remote) = text.split_once(':').unwrap_or((text, text));
     let wrong = || {
         format!(
-            "{text:?} names no ports: write LOCAL:REMOTE, 8080:80 for example; a port is 1 to 65535"
+            "{text:?} is not a port mapping: write LOCAL:REMOTE, such as 8080:80, with ports from 1 to 65535"
         )
     };
-    // What the parser says of it helps nobody.
+    // The integer parser's own message would not help.
     let local = local.parse().ok().with_context(wrong)?;
     let remote = remote.parse().ok().with_context(wrong)?;
     if remote == 0 {
-        bail!("{}: no port inside a pod is 0", wrong());
+        bail!("{}: the remote port cannot be 0", wrong());
     }
     Ok((local, remote))
 }

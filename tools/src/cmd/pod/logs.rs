@@ -1,7 +1,7 @@
-//! `quelea logs`: what containers wrote, of one replica or of all of an app.
+//! `quelea logs`: the container output of one replica or of a whole app.
 //!
-//! Of several, each line says whose it is. Without `--follow` they come in the order of their times; with it each comes when it is
-//! written, and replicas that come later are followed, too.
+//! With several logs, each line is prefixed with its source. Without `--follow`, lines are merged
+//! by time. With it, they are printed as they arrive, and new replicas are followed too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{IsTerminal as _, Write as _};
@@ -24,12 +24,12 @@ use crate::output;
 
 /// A line longer than this is printed in parts.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// Logs read at once; an app with more containers is asked for one replica.
+/// The number of logs read at once; for a larger app the user must name one replica.
 const SOURCES_MAX: usize = 256;
-/// Pause between two looks for new replicas while following.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Lines that wait to be printed.
-const WAITING_MAX: usize = 64;
+/// How often `--follow` looks for new replicas.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of lines queued for printing.
+const QUEUE_MAX: usize = 64;
 
 struct Source {
     endpoint: Endpoint,
@@ -37,7 +37,7 @@ struct Source {
     container: String,
 }
 
-/// Of one replica only what stays of it: a second one of its name is on its way out, or not there yet.
+/// Keeps the surviving pod of each slot; a second one is terminating or not started yet.
 fn one_each(pods: &mut Vec<Pod>) {
     pods.dedup_by(|later, first| later.name == first.name && later.namespace == first.namespace);
 }
@@ -50,7 +50,7 @@ pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
         one_each(&mut pods);
     }
     if args.previous || pods.is_empty() {
-        // What runs now is not what is asked for.
+        // The logs of a terminated pod are wanted, not those of the running one.
         let running: Vec<String> = pods.iter().map(|pod| pod.claim.clone()).collect();
         let left = ended(context, &args.pod, &running).await?;
         if !left.is_empty() {
@@ -58,7 +58,7 @@ pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
         }
         if args.previous {
             return Err(missing(format!(
-                "no log of an earlier {} is kept; nodes keep the last few of each slot, those without a disk until they are started anew",
+                "no log of an earlier {} is kept; nodes keep the last few per slot, and diskless nodes lose them on reboot",
                 args.pod
             )));
         }
@@ -74,7 +74,7 @@ pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
     print(context, args, sources, since).await
 }
 
-/// The last replica of a name that is gone, on whichever node it was.
+/// Returns the logs of a replica's most recently terminated pod, from whichever node ran it.
 async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<Source>> {
     let (namespace, name) = crate::context::split_namespace(pod);
     if !name.contains('.') {
@@ -84,7 +84,7 @@ async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<S
     let mut last: Option<(TerminatedPod, String, Endpoint)> = None;
     for node in nodes.nodes.iter().filter(|node| node.state == "alive") {
         let Ok(endpoint) = context.way_to(&nodes.answered_by, &node.name) else { continue };
-        // One that cannot be asked, or is older than this, has nothing to add.
+        // Unreachable nodes, and those too old for this route, are skipped.
         let path = format!("/v1/ended/{namespace}/{name}");
         let found: Vec<TerminatedPod> = endpoint.get(&path).await.unwrap_or_default();
         let found = found.into_iter().find(|ended| !running.contains(&ended.claim));
@@ -110,7 +110,7 @@ async fn print(
 ) -> Result<()> {
     if sources.len() > SOURCES_MAX {
         bail!(
-            "{} logs are too many at once: name one replica, {}.0 for example",
+            "{} logs are too many to read at once: name one replica, such as {}.0",
             sources.len(),
             args.pod
         );
@@ -132,7 +132,7 @@ fn prefix(source: &Source, several: bool) -> String {
     if several { format!("{}/{} ", source.pod.name, source.container) } else { String::new() }
 }
 
-/// What the containers of a replica wrote: all of it, or so many last lines of each.
+/// Returns the output of a replica's containers: all of it, or the last `tail` lines of each.
 pub(crate) async fn output(context: &Context, pod: &Pod, tail: Option<usize>) -> Result<Vec<u8>> {
     let sources = containers(context, pod, None).await?;
     let several = sources.len() > 1;
@@ -142,27 +142,27 @@ pub(crate) async fn output(context: &Context, pod: &Pod, tail: Option<usize>) ->
         let mut log = Lines::open(&source, (false, tail), None, prefix).await?;
         while let Some(line) = log.next().await? {
             text.extend_from_slice(log.prefix.as_bytes());
-            text.extend(shown(&line, false));
+            text.extend(payload(&line, false));
         }
     }
     Ok(text)
 }
 
-/// The same for a message.
+/// Returns the last lines as text for an error message.
 pub(crate) async fn last_lines(context: &Context, pod: &Pod, lines: usize) -> Result<String> {
     let text = output(context, pod, Some(lines)).await?;
     let text = String::from_utf8_lossy(&text);
-    // A program may have meant them for a terminal of its own.
+    // The program may have written terminal control characters.
     let plain = |c: char| if c.is_control() && !matches!(c, '\n' | '\t') { ' ' } else { c };
     Ok(text.trim_end().chars().map(plain).collect())
 }
 
-/// The logs of one replica: of the container named, or of all.
+/// Returns a replica's logs: that of the named container, or all.
 async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<Vec<Source>> {
     let endpoint = context.reach(&pod.node).await?;
     let names: Vec<String> = match only {
         Some(name) => vec![name.to_owned()],
-        // It is gone, and what it wrote is kept.
+        // The pod is gone, but its logs are retained.
         None if pod.over || pod.state == "failed" => {
             let path = format!("/v1/ended/{}/{}", pod.namespace, pod.name);
             let left: Vec<TerminatedPod> = endpoint.get(&path).await?;
@@ -179,7 +179,7 @@ async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<
     Ok(names.into_iter().map(source).collect())
 }
 
-/// Whole lines of one log.
+/// Splits one log stream into lines.
 struct Lines {
     name: String,
     prefix: String,
@@ -205,7 +205,7 @@ impl Lines {
             escape(container),
             escape(&pod.claim)
         );
-        // The highest number stands for all.
+        // `usize::MAX` means all lines.
         if let Some(tail) = tail.filter(|tail| *tail < usize::MAX) {
             path.push_str(&format!("&tail={tail}"));
         }
@@ -223,13 +223,13 @@ impl Lines {
         })
     }
 
-    /// The next line, its end included; `None` after the last.
+    /// Returns the next line with its newline; `None` at the end.
     async fn next(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             if let Some(line) = self.ready.pop_front() {
                 if self.grep.as_ref().is_some_and(|grep| {
                     !grep.is_match(
-                        String::from_utf8_lossy(&shown(&line, false))
+                        String::from_utf8_lossy(&payload(&line, false))
                             .trim_end_matches(['\r', '\n']),
                     )
                 }) {
@@ -241,7 +241,8 @@ impl Lines {
                 let rest = std::mem::take(&mut self.pending);
                 return Ok(Some(rest).filter(|rest| !rest.is_empty()));
             };
-            let frame = frame.with_context(|| format!("the log of {} broke off", self.name))?;
+            let frame = frame
+                .with_context(|| format!("the log stream of {} was interrupted", self.name))?;
             if let Some(bytes) = frame.data_ref() {
                 self.pending.extend_from_slice(bytes);
             }
@@ -255,14 +256,14 @@ impl Lines {
     }
 }
 
-/// Prints several logs as one, in the order of the lines' times.
+/// Prints several logs merged by time.
 async fn in_order(mut logs: Vec<Lines>, timestamps: bool) -> Result<()> {
     let mut heads = Vec::new();
     for log in &mut logs {
         heads.push(log.next().await?);
     }
     let mut out = std::io::stdout().lock();
-    // Lines begin with their times, which compare as text.
+    // Lines start with their timestamps, which sort as text.
     while let Some(at) = (0..heads.len())
         .filter(|at| heads.get(*at).is_some_and(Option::is_some))
         .min_by(|a, b| heads.get(*a).cmp(&heads.get(*b)))
@@ -271,14 +272,14 @@ async fn in_order(mut logs: Vec<Lines>, timestamps: bool) -> Result<()> {
         let next = log.next().await?;
         if let Some(line) = std::mem::replace(head, next) {
             out.write_all(log.prefix.as_bytes())?;
-            out.write_all(&for_stdout(shown(&line, timestamps)))?;
+            out.write_all(&for_stdout(payload(&line, timestamps)))?;
         }
     }
     out.flush()?;
     Ok(())
 }
 
-/// Prints lines as they come, until interrupted or nothing of it is left.
+/// Prints lines as they arrive, until interrupted or the single followed log ends.
 async fn follow(
     context: &Context,
     args: &cli::Logs,
@@ -286,14 +287,14 @@ async fn follow(
     since: Option<String>,
 ) -> Result<()> {
     let one = sources.len() == 1 && args.pod.contains('.');
-    let (sender, mut lines) = mpsc::channel::<Result<Vec<u8>>>(WAITING_MAX);
+    let (sender, mut lines) = mpsc::channel::<Result<Vec<u8>>>(QUEUE_MAX);
     let mut seen = BTreeSet::new();
     let timestamps = args.timestamps;
     let mut start = sources;
-    let mut look = tokio::time::interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // A replica that is there has a log that does not end.
-    let mut going = 0_usize;
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // The number of open streams; a running replica's stream does not end.
+    let mut open_streams = 0_usize;
     loop {
         for source in start.drain(..) {
             if !seen.insert((source.pod.claim.clone(), source.container.clone())) {
@@ -304,20 +305,20 @@ async fn follow(
                 Lines::open(&source, (args.follow, args.tail), since.as_deref(), prefix).await;
             let mut log = match opened {
                 Ok(log) => Lines { grep: args.grep.clone(), ..log },
-                // Between two looks it may have gone again.
+                // The pod may have terminated since it was listed.
                 Err(error) if seen.len() > 1 => {
                     eprintln!("{}: {error:#}", source.pod.name);
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            going += 1;
+            open_streams += 1;
             let sender = sender.clone();
             tokio::spawn(async move {
                 loop {
                     let line = match log.next().await {
                         Ok(Some(line)) => {
-                            Ok([log.prefix.as_bytes(), &shown(&line, timestamps)].concat())
+                            Ok([log.prefix.as_bytes(), &payload(&line, timestamps)].concat())
                         }
                         Ok(None) => Ok(Vec::new()),
                         Err(error) => Err(error),
@@ -336,17 +337,17 @@ async fn follow(
                     out.write_all(&for_stdout(line))?;
                     out.flush()?;
                 }
-                Some(Ok(_)) => going -= 1,
+                Some(Ok(_)) => open_streams -= 1,
                 Some(Err(error)) => {
                     eprintln!("{error:#}");
-                    going -= 1;
+                    open_streams -= 1;
                 }
                 None => return Ok(()),
             },
-            _ = look.tick(), if !one => {
+            _ = poll.tick(), if !one => {
                 for pod in context.find_pods(&args.pod).await? {
                     let known = seen.iter().any(|(claim, _)| *claim == pod.claim);
-                    // It has a log once it has started.
+                    // A pod has a log only once it has started.
                     if !known && pod.started_ms > 0 {
                         let found = containers(context, &pod, args.container.as_deref()).await;
                         start.extend(found.unwrap_or_default());
@@ -354,7 +355,7 @@ async fn follow(
                 }
             }
         }
-        if going == 0 && one {
+        if open_streams == 0 && one {
             return Ok(());
         }
     }
@@ -373,8 +374,8 @@ fn for_stdout(line: Vec<u8>) -> Vec<u8> {
         .to_vec()
 }
 
-/// A log line is `TIME STREAM F|P TEXT` (the format of the Kubernetes CRI); a partial one has no end of its own.
-fn shown(line: &[u8], timestamps: bool) -> Vec<u8> {
+/// Extracts the text of a CRI log line, `TIME STREAM F|P TEXT`. A partial line gets no newline.
+fn payload(line: &[u8], timestamps: bool) -> Vec<u8> {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
     let (Some(time), Some(_stream), Some(tag), Some(text)) =
         (fields.next(), fields.next(), fields.next(), fields.next())
@@ -398,9 +399,9 @@ mod tests {
     fn lines_lose_their_prefix_and_parts_are_joined() {
         let time = b"2026-11-20T17:00:00.000000001Z";
         let line = [time.as_slice(), b" stdout F a b\n"].concat();
-        assert_eq!(shown(&line, false), b"a b\n");
-        assert_eq!(shown(&line, true), [time.as_slice(), b" a b\n"].concat());
-        assert_eq!(shown(b"t stdout P part\n", false), b"part");
-        assert_eq!(shown(b"odd\n", false), b"odd\n");
+        assert_eq!(payload(&line, false), b"a b\n");
+        assert_eq!(payload(&line, true), [time.as_slice(), b" a b\n"].concat());
+        assert_eq!(payload(b"t stdout P part\n", false), b"part");
+        assert_eq!(payload(b"odd\n", false), b"odd\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Logins that docker, podman and their helpers keep on this machine: who is logged in there need not do it again.
+//! Reads the registry logins of docker, podman and their credential helpers on this machine.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -10,13 +10,13 @@ use fetch::registry::IDENTITY;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-/// Docker's own name of its registry.
+/// The name under which Docker stores the login for Docker Hub.
 const DOCKER: &str = "https://index.docker.io/v1/";
 
-/// `config.json` of docker, `auth.json` of podman. What is absent may also be `null`.
+/// Docker's `config.json` or podman's `auth.json`. Absent fields may also be `null`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Kept {
+struct AuthFile {
     auths: Option<BTreeMap<String, Auth>>,
     cred_helpers: Option<BTreeMap<String, String>>,
     creds_store: Option<String>,
@@ -33,37 +33,38 @@ struct Auth {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer {
+struct HelperResponse {
     username: String,
     secret: String,
 }
 
-/// `user:password` for a registry or a repository there, as these tools would log in. Of a file that cannot be read it says so.
-pub(crate) fn kept_here(origin: &str) -> Option<Zeroizing<String>> {
+/// Returns the `user:password` that these tools would use for a registry or repository. An invalid
+/// file is reported and skipped.
+pub(crate) fn local_login(origin: &str) -> Option<Zeroizing<String>> {
     let given = variable("DOCKER_AUTH_CONFIG").map(|text| text.into_encoded_bytes());
     let given = given.map(|bytes| ("$DOCKER_AUTH_CONFIG".to_owned(), bytes));
     let read = |file: PathBuf| Some((file.display().to_string(), std::fs::read(&file).ok()?));
-    given.into_iter().chain(files().filter_map(read)).find_map(|(name, bytes)| {
-        match Kept::parse(&bytes) {
-            Ok(kept) => kept.login(origin),
+    given.into_iter().chain(files().filter_map(read)).find_map(
+        |(name, bytes)| match AuthFile::parse(&bytes) {
+            Ok(entry) => entry.login(origin),
             Err(why) => {
-                eprintln!("logins in {name} are left out: {why}");
+                eprintln!("ignoring the logins in {name}: {why}");
                 None
             }
-        }
-    })
+        },
+    )
 }
 
 fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
-/// Where docker and podman keep logins, in the order in which they count here.
+/// Returns the auth files of docker and podman, in order of precedence.
 fn files() -> impl Iterator<Item = PathBuf> {
     let path = |name: &str| variable(name).map(PathBuf::from);
     let home = path("HOME");
     let docker = path("DOCKER_CONFIG").or_else(|| Some(home.as_ref()?.join(".docker")));
-    // Podman's, as root and by sudo as well.
+    // Podman's location, which also works for root and under sudo.
     let user = nix::unistd::geteuid();
     let run = path("XDG_RUNTIME_DIR").map(|dir| dir.join("containers/auth.json"));
     let run = run.unwrap_or_else(|| format!("/run/containers/{user}/auth.json").into());
@@ -77,8 +78,8 @@ fn files() -> impl Iterator<Item = PathBuf> {
     files.into_iter().flatten()
 }
 
-impl Kept {
-    fn parse(bytes: &[u8]) -> Result<Kept, String> {
+impl AuthFile {
+    fn parse(bytes: &[u8]) -> Result<AuthFile, String> {
         // Editors on Windows begin a file with a byte order mark.
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         serde_json::from_slice(bytes).map_err(|e| e.to_string())
@@ -86,27 +87,28 @@ impl Kept {
 
     fn login(&self, origin: &str) -> Option<Zeroizing<String>> {
         let host = origin.split('/').next().unwrap_or(origin);
-        // Docker and its helpers know its own registry by another name.
+        // Docker and its helpers use a special name for Docker Hub.
         let server = if host == imagefs::DOCKER { DOCKER } else { host };
         let helpers = self.cred_helpers.iter().flatten();
-        if let Some((_, helper)) = helpers.into_iter().find(|(key, _)| normal(key) == host) {
-            return ask(helper, server);
+        if let Some((_, helper)) = helpers.into_iter().find(|(key, _)| normalize(key) == host) {
+            return run_helper(helper, server);
         }
         // The longest first, as podman does.
         let mut names: Vec<&str> =
             origin.match_indices('/').map(|(at, _)| &origin[..at]).chain([origin]).collect();
         names.reverse();
         let auths = self.auths.iter().flatten();
-        let find = |name| auths.clone().find(|(key, _)| normal(key) == name);
-        let kept = names.into_iter().find_map(find);
+        let find = |name| auths.clone().find(|(key, _)| normalize(key) == name);
+        let entry = names.into_iter().find_map(find);
         let store = self.creds_store.as_deref().filter(|store| !store.is_empty());
-        kept.and_then(|(_, auth)| auth.login())
-            .or_else(|| ask(store?, kept.map_or(server, |(key, _)| key.as_str())))
+        entry
+            .and_then(|(_, auth)| auth.login())
+            .or_else(|| run_helper(store?, entry.map_or(server, |(key, _)| key.as_str())))
     }
 }
 
 impl Auth {
-    /// What stands in the file itself.
+    /// Returns the login stored in the file itself.
     fn login(&self) -> Option<Zeroizing<String>> {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         if let Some(token) = given(&self.identitytoken) {
@@ -116,16 +118,16 @@ impl Auth {
             Some(auth) => String::from_utf8(decode(&auth)?).ok()?,
             None => format!("{}:{}", given(&self.username)?, given(&self.password)?),
         };
-        // Without a name or a password it opens nothing.
+        // A login needs both a user name and a password.
         let whole = written.split_once(':').is_some_and(|(u, p)| !u.is_empty() && !p.is_empty());
         whole.then(|| Zeroizing::new(written))
     }
 }
 
-/// The one spelling of a registry among those that stand as keys in these files.
-fn normal(key: &str) -> &str {
+/// Normalizes a registry key of these files.
+fn normalize(key: &str) -> &str {
     let bare = match key.split_once("://") {
-        // With a scheme it is a server's address, of which the host counts.
+        // A key with a scheme is a URL, of which only the host counts.
         Some((_, rest)) => rest.split('/').next().unwrap_or_default(),
         None => key.trim_end_matches('/'),
     };
@@ -135,14 +137,14 @@ fn normal(key: &str) -> &str {
     }
 }
 
-/// Asks a helper, as docker does (docker-credential-helpers, `get`).
-fn ask(helper: &str, name: &str) -> Option<Zeroizing<String>> {
+/// Runs a credential helper's `get`, as docker does (docker-credential-helpers).
+fn run_helper(helper: &str, name: &str) -> Option<Zeroizing<String>> {
     let mut command = Command::new(format!("docker-credential-{helper}"));
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().ok()?;
     child.stdin.take()?.write_all(name.as_bytes()).ok()?;
     let output = child.wait_with_output().ok()?;
-    let answer: Answer = serde_json::from_slice(&output.stdout).ok()?;
+    let answer: HelperResponse = serde_json::from_slice(&output.stdout).ok()?;
     Some(Zeroizing::new(format!("{}:{}", answer.username, answer.secret)))
 }
 
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     fn login(text: &str, origin: &str) -> Option<String> {
-        Kept::parse(text.as_bytes()).unwrap().login(origin).map(|login| login.to_string())
+        AuthFile::parse(text.as_bytes()).unwrap().login(origin).map(|login| login.to_string())
     }
 
     #[test]
@@ -210,6 +212,6 @@ mod tests {
         }
         let text = "\u{feff}{\"auths\":{\"ghcr.io\":{\"auth\":\"YW5uOnk=\"}},\"credHelpers\":null}";
         assert_eq!(login(text, "ghcr.io").as_deref(), Some("ann:y"));
-        assert!(Kept::parse(b"{").is_err());
+        assert!(AuthFile::parse(b"{").is_err());
     }
 }

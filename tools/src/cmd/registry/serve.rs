@@ -1,13 +1,14 @@
-//! `quelea registry serve`: takes what `docker push` sends, on this machine's loopback, and gives it to the flock.
+//! `quelea registry serve`: a registry on loopback that passes pushed images on to the flock.
 //!
 //! ```text
-//!  docker push localhost:5000/web:1 ─▶ blobs in a directory ─▶ manifest: read as `quelea image push` reads it
-//!                                                                ├▶ the layers that the node asked lacks
-//!                                                                └▶ the name `web:1`, signed by this operator
+//!  docker push localhost:5000/web:1 ─▶ blobs in a directory ─▶ manifest, imported
+//!                                        ├▶ the layers that the connected node lacks
+//!                                        └▶ the name `web:1`, signed by this operator
 //! ```
 //!
-//! It is here and not on the nodes since whoever names an image decides what runs, and that takes an operator's key; and docker asks for
-//! no certificate on the loopback. Clients read back what they pushed: many check it so.
+//! It runs here and not on the nodes because naming an image decides what runs, which takes an
+//! operator's key, and because docker needs no certificate on loopback. Pulls are supported because
+//! many clients verify a push by reading it back.
 
 mod api;
 mod content;
@@ -26,61 +27,61 @@ use hyper_util::rt::TokioIo;
 use imagefs::{ImageRecord, Store};
 use tokio::net::TcpListener;
 
-use crate::cmd::image::forget_gone;
-use crate::cmd::image::push::{Scratch, give, of_flock, read_all};
+use crate::cmd::image::push::{Scratch, flock_architectures, read_all, upload_and_name};
+use crate::cmd::image::remove_evicted_names;
 use crate::context::Context;
 use crate::output;
-use api::{Answer, Pushed, Refusal};
+use api::{Answer, Refusal, TaggedManifest};
 use content::Content;
 
-/// Between two looks for names whose images are gone.
-const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+/// How often the names of evicted images are cleaned up.
+const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 
-struct Hub {
+struct Server {
     context: Context,
     content: RefCell<Content>,
     store: Store,
-    /// One image after the other: the layout has one index.
+    /// Serializes imports, because the layout has a single index.
     naming: tokio::sync::Mutex<()>,
-    /// When names were last looked through whose images are gone.
-    looked: Cell<Option<Instant>>,
+    /// The time of the last cleanup of evicted images' names.
+    last_cleanup: Cell<Option<Instant>>,
     _scratch: Scratch,
 }
 
 /// Listens until it is interrupted.
 pub(crate) async fn serve(context: Context, port: u16) -> Result<()> {
-    // Asked for first: nothing can be named without it.
+    // Fail on a missing key now: no image can be named without it.
     context.operator()?;
     let scratch = Scratch::make()?;
     let content = Content::new(scratch.path().join("layout"))?;
     let store = Store::open(scratch.path().join("store"))?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await;
     let listener = listener.with_context(|| {
-        format!("cannot listen at localhost:{port}: give another port by --port")
+        format!("cannot listen on localhost:{port}: choose another port with --port")
     })?;
     let port = listener.local_addr()?.port();
-    println!("push images to localhost:{port}/NAME:TAG; Ctrl-C ends this");
+    println!("push images to localhost:{port}/NAME:TAG; stop with Ctrl-C");
     std::io::stdout().flush()?;
-    let hub = Rc::new(Hub {
+    let server = Rc::new(Server {
         context,
         content: RefCell::new(content),
         store,
         naming: tokio::sync::Mutex::default(),
-        looked: Cell::default(),
+        last_cleanup: Cell::default(),
         _scratch: scratch,
     });
     let connections = tokio::task::LocalSet::new();
     let accept = async {
         loop {
             let (stream, _) = listener.accept().await?;
-            let hub = hub.clone();
+            let server = server.clone();
             tokio::task::spawn_local(async move {
                 let service = service_fn(|request| {
-                    let hub = hub.clone();
-                    async move { Ok::<_, Infallible>(hub.answer(request).await) }
+                    let server = server.clone();
+                    async move { Ok::<_, Infallible>(server.answer(request).await) }
                 });
                 let http = hyper::server::conn::http1::Builder::new();
-                // A client that goes away in the middle comes again.
+                // A client whose connection breaks retries by itself.
                 let _ = http.serve_connection(TokioIo::new(stream), service).await;
             });
         }
@@ -91,10 +92,10 @@ pub(crate) async fn serve(context: Context, port: u16) -> Result<()> {
             signal = tokio::signal::ctrl_c() => signal,
         }
     };
-    connections.run_until(ended).await.context("cannot listen any more")
+    connections.run_until(ended).await.context("cannot accept connections")
 }
 
-impl Hub {
+impl Server {
     async fn answer(&self, request: Request<Incoming>) -> Answer {
         let (answer, pushed) = match api::serve(&self.content, request).await {
             Ok(answered) => answered,
@@ -107,14 +108,14 @@ impl Hub {
         }
         self.content.borrow_mut().tag(&pushed.repository, &pushed.tag, pushed.digest);
         if let Err(error) = self.tidy().await {
-            eprintln!("quelea: old images stay on this machine's disk: {error}");
+            eprintln!("quelea: cannot delete old images from this machine's disk: {error}");
         }
         answer
     }
 
-    /// Unpacked layers that no image has any more which can be read back.
+    /// Deletes the unpacked layers of images that can no longer be pulled from here.
     async fn tidy(&self) -> imagefs::Result<()> {
-        // One that is just read has no tag yet.
+        // An image that is being imported has no tag yet.
         let _one = self.naming.lock().await;
         let kept = self.content.borrow().references();
         let all = self.store.list()?;
@@ -128,11 +129,13 @@ impl Hub {
         Ok(())
     }
 
-    /// The end of a push: what got a tag becomes an image of the flock.
-    async fn name(&self, pushed: &Pushed) -> Result<()> {
+    /// Completes a push: the tagged manifest becomes an image of the flock.
+    async fn name(&self, pushed: &TaggedManifest) -> Result<()> {
         let reference = imagefs::reference(&format!("{}:{}", pushed.repository, pushed.tag))?;
         if !self.content.borrow().is_image(&pushed.bytes) {
-            println!("{reference} is no image: it can be pulled from here until this ends");
+            println!(
+                "{reference} is not an image: it can only be pulled from here, while this command runs"
+            );
             return Ok(());
         }
         let _one = self.naming.lock().await;
@@ -142,19 +145,19 @@ impl Hub {
             "annotations": { "org.opencontainers.image.ref.name": reference },
         }]});
         std::fs::write(layout.join("index.json"), index.to_string())?;
-        let architectures = of_flock(&self.context).await;
+        let architectures = flock_architectures(&self.context).await;
         let (store, name, wanted) = (self.store.clone(), reference.clone(), architectures.clone());
         let read = move || read_all(&store, &layout, Some(&name), &wanted, &mut |_| {});
-        let records = tokio::task::spawn_blocking(read).await.context("the reader ended")??;
+        let records = tokio::task::spawn_blocking(read).await.context("the import failed")??;
         let all = records.iter().map(ImageRecord::size_bytes).sum();
         let image = ImageRecord::of_platforms(records, &pushed.digest, &architectures);
-        let image = image.context("it has no image")?;
-        let sent = give(&self.context, &self.store, &image).await?;
-        let due = self.looked.get().is_none_or(|at| at.elapsed() > LOOK_EVERY);
-        if due && let Err(error) = forget_gone(&self.context).await {
-            eprintln!("quelea: names of images that are gone stay: {error:#}");
+        let image = image.context("the manifest contains no image")?;
+        let sent = upload_and_name(&self.context, &self.store, &image).await?;
+        let due = self.last_cleanup.get().is_none_or(|at| at.elapsed() > POLL_INTERVAL);
+        if due && let Err(error) = remove_evicted_names(&self.context).await {
+            eprintln!("quelea: cannot remove the names of evicted images: {error:#}");
         }
-        self.looked.set(if due { Some(Instant::now()) } else { self.looked.get() });
+        self.last_cleanup.set(if due { Some(Instant::now()) } else { self.last_cleanup.get() });
         let (sent, all) = (output::bytes(sent), output::bytes(all));
         println!("{reference} {}: {sent} of {all} sent", image.manifest_digest);
         Ok(())

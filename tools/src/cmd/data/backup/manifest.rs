@@ -1,4 +1,4 @@
-//! `backup.toml`: what a backup is of, and who can read it.
+//! `backup.toml`: a backup's origin and format version.
 
 use std::path::Path;
 
@@ -6,28 +6,28 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 pub(super) const FILE: &str = "backup.toml";
-/// The version of the directory's layout that this build writes and reads.
+/// The layout version that this build reads and writes.
 const VERSION: u32 = 1;
 
-/// Keys of later builds are passed over.
+/// Unknown keys, from later builds, are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Manifest {
-    /// The lowest version whose readers are right about the directory.
+    /// The minimum version that a reader must support.
     pub(super) version: u32,
-    /// When it was made, UTC.
+    /// The creation time, in UTC.
     pub(super) date: String,
     /// The build that made it.
     pub(super) quelea: String,
     /// The flock's name and identity.
     pub(super) flock: String,
     pub(super) flock_id: String,
-    /// What keys of the records in it begin with.
+    /// The key prefixes of the records in the backup.
     pub(super) kinds: Vec<String>,
 }
 
 impl Default for Manifest {
-    /// Of a backup that has none: it was made before there were any.
+    /// Backups from before the manifest existed are version 1.
     fn default() -> Self {
         let none = String::new;
         let (date, quelea, flock, flock_id) = (none(), none(), none(), none());
@@ -36,7 +36,6 @@ impl Default for Manifest {
 }
 
 impl Manifest {
-    /// Of a backup that is made now.
     pub(super) fn new(flock: &identity::FlockInfo, date: String, kinds: &[&str]) -> Self {
         Self {
             version: VERSION,
@@ -48,7 +47,7 @@ impl Manifest {
         }
     }
 
-    /// Reads that of the backup in `dir`.
+    /// Reads the manifest of the backup in `dir`.
     ///
     /// # Errors
     /// Only a later build can read the backup, or the file is damaged.
@@ -65,7 +64,7 @@ impl Manifest {
         let manifest: Self = toml::from_str(text).context("its backup.toml is damaged")?;
         ensure!(
             manifest.version <= VERSION,
-            "quelea {} made it, in version {} of the format, and this build knows {VERSION}: restore it by that build",
+            "it was made by quelea {} in format version {}, but this build supports only {VERSION}: restore it with that build",
             manifest.quelea,
             manifest.version
         );
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_says_who_can_read_it() {
+    fn newer_format_version_is_refused() {
         assert_eq!(Manifest::parse("").unwrap(), Manifest::default(), "of before there were any");
         let later = "version = 1\nquelea = \"9.0.0\"\nkinds = [\"k/\", \"zz/\"]\ncolour = 3\n";
         assert_eq!(

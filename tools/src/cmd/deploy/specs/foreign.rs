@@ -1,4 +1,4 @@
-//! Compose files on a command line: read from the disk, and translated.
+//! Reads and converts the Compose and Kubernetes files of a command line.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -10,7 +10,7 @@ use compose::{Conversion, Entry, Files, Request, Weight};
 
 use crate::cli::ComposeOptions;
 
-/// Files that `docker compose` finds by itself in a folder, and what it lays over them.
+/// The default files of `docker compose`, each with its override file.
 const DEFAULTS: [[&str; 2]; 4] = [
     ["compose.yaml", "compose.override.yaml"],
     ["compose.yml", "compose.override.yml"],
@@ -49,22 +49,22 @@ impl Files for Disk {
     }
 }
 
-/// The Compose files of a folder that has no specs, as `docker compose up` takes them there.
+/// Returns the files that `docker compose up` would use in a directory.
 pub(super) fn of_folder(dir: &Path) -> Vec<PathBuf> {
     let found = DEFAULTS.iter().find(|names| dir.join(names[0]).is_file());
     let files = found.into_iter().flatten().map(|name| dir.join(name));
     files.filter(|path| path.is_file()).collect()
 }
 
-/// The files that one word means: those of a folder, or itself.
+/// Expands a directory to its Compose files; a file stands for itself.
 pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_dir() { of_folder(path) } else { vec![path.to_owned()] }
 }
 
-/// Translates files as one project.
+/// Converts files as one project.
 ///
 /// # Errors
-/// What is wrong with them, and where.
+/// A file is invalid; the error says where.
 pub(crate) fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
     let absolute = |path: &PathBuf| {
         std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
@@ -84,14 +84,14 @@ pub(crate) fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conver
     Ok(compose::convert(&Disk, &request)?)
 }
 
-/// Says what a translation leaves to do, what works in another way, and what was left out.
-pub(crate) fn tell(converted: &Conversion) {
+/// Prints the conversion notes, grouped by severity.
+pub(crate) fn print_notes(converted: &Conversion) {
     let mut last = None;
     for note in &converted.notes {
         let heading = match note.weight {
             Weight::Change => "forced",
-            Weight::Lacking => "needs a hand",
-            Weight::Differs => "works in another way",
+            Weight::Lacking => "needs manual action",
+            Weight::Differs => "behaves differently",
             Weight::Needless => "left out",
         };
         if last != Some(heading) {

@@ -1,13 +1,13 @@
 //! Several specs in one file, with a line `---` between them.
 
-/// A spec of a file.
+/// One spec of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Part<'a> {
     pub(super) text: &'a str,
     pub(super) lines_before: usize,
 }
 
-/// The specs of a text. A line in a string of several lines separates nothing.
+/// Splits a text into specs. A `---` inside a multi-line string is not a separator.
 pub(super) fn split(text: &str) -> Vec<Part<'_>> {
     let mut parts = Vec::new();
     let (mut begin, mut at, mut open) = (0, 0, None);
@@ -30,7 +30,7 @@ pub(super) fn split(text: &str) -> Vec<Part<'_>> {
     parts
 }
 
-/// The quotes of the string of several lines in which a line ends.
+/// Returns the delimiter of the multi-line string that is open at the end of the line, if any.
 fn after(line: &str, open: Option<&'static str>) -> Option<&'static str> {
     let mut rest = line;
     let mut open = open;
@@ -51,13 +51,13 @@ fn after(line: &str, open: Option<&'static str>) -> Option<&'static str> {
             continue;
         }
         let quote = if rest.starts_with('"') { "\"" } else { "'" };
-        // One that is never closed is a mistake, which the parser tells.
+        // The parser reports an unterminated string.
         let end = closing(&rest[1..], quote)?;
         rest = &rest[1 + end..];
     }
 }
 
-/// The byte behind the quotes that close a string.
+/// Returns the offset after a string's closing quotes.
 fn closing(text: &str, quotes: &str) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices() {

@@ -1,4 +1,4 @@
-//! What a Compose file brings along for its apps: images that it has built, and values.
+//! The dependencies of a Compose file's apps: images to build, secrets and configs.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -12,38 +12,39 @@ use super::Source;
 use crate::cli::Pull;
 use crate::cmd::data::value;
 use crate::cmd::image::push;
-use crate::cmd::image::resolve::Meaning;
+use crate::cmd::image::resolve::Resolver;
 use crate::context::Context;
 
-/// Who can build an image here.
+/// The image builders to try, in order.
 const BUILDERS: [(&str, &str); 3] =
     [("docker", "build"), ("podman", "build"), ("buildah", "build")];
 
-/// Secrets and config objects that are handed in with the apps: whether it is a secret, its namespace and its name.
+/// Secrets and configs, each as (is a secret, namespace, name).
 pub(super) type Names = BTreeSet<(bool, String, String)>;
 
-/// Builds the images of a stack by this machine's own tools, and gives the flock what it lacks of them.
+/// Builds a stack's images with a local builder and pushes them to the flock.
 ///
 /// # Errors
-/// Nothing here builds images, or one cannot be built.
+/// No builder is installed, or a build fails.
 pub(super) async fn build(context: &Context, stack: &Conversion) -> Result<()> {
     for Build { image, context: dir, args } in &stack.builds {
-        let there = |program: &str| {
-            let asked = Command::new(program).arg("--version").stdin(Stdio::null()).output();
-            asked.is_ok_and(|answer| answer.status.success())
+        let is_installed = |program: &str| {
+            let output = Command::new(program).arg("--version").stdin(Stdio::null()).output();
+            output.is_ok_and(|answer| answer.status.success())
         };
-        let Some((program, verb)) = BUILDERS.iter().find(|(program, _)| there(program)) else {
+        let Some((program, verb)) = BUILDERS.iter().find(|(program, _)| is_installed(program))
+        else {
             let name = Key::ImageName(&imagefs::reference(image)?).to_string();
             let known = context.record(&name).await?.is_some_and(|record| record.body.is_some());
             ensure!(
                 known,
-                "{image} is built from {dir}, and none of docker, podman and buildah is here: build it elsewhere, then `quelea image push {image}` or `quelea image import FILE`"
+                "{image} must be built from {dir}, but docker, podman and buildah are not installed: build it elsewhere, then use `quelea image push {image}` or `quelea image import FILE`"
             );
-            eprintln!("{image} is the one that the flock has: nothing here builds it anew");
+            eprintln!("using the flock's {image}: no builder is installed to rebuild it");
             continue;
         };
         eprintln!("{program} builds {image} from {dir}");
-        // Its words are no answer of ours.
+        // The builder's output must not mix with ours on standard output.
         let status =
             Command::new(program).arg(verb).args(args).arg(dir).stdout(std::io::stderr()).status();
         let status = status.with_context(|| format!("cannot run {program}"))?;
@@ -55,10 +56,10 @@ pub(super) async fn build(context: &Context, stack: &Conversion) -> Result<()> {
     Ok(())
 }
 
-/// Gives the flock the values of a stack, as far as it has others; those that were there before and are others now.
+/// Stores a stack's new and changed values. Returns those that existed and have changed.
 ///
 /// # Errors
-/// The flock does not take one.
+/// The flock refuses a value.
 pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names> {
     let mut changed = Names::new();
     for given in &stack.values {
@@ -72,7 +73,7 @@ pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names
             None => None,
             Some(last) if *is_secret => {
                 let pages = context.records(&format!("{key}/")).await?;
-                // One that this operator cannot open is sealed anew.
+                // A secret that this operator cannot decrypt is sealed again.
                 value::open(context, last, &pages).ok().map(|value| value.to_vec())
             }
             Some(last) => {
@@ -99,7 +100,7 @@ pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names
     Ok(changed)
 }
 
-/// Whether an app reads one of these values only as it starts: it has to start again, as `docker compose up` has it.
+/// Whether an app reads a changed value only at start, and so must restart as with Compose.
 pub(super) fn reads(spec: &Spec, changed: &Names) -> bool {
     let is_changed = |(is_secret, given): (bool, &spec::ValueMount)| {
         let name = (is_secret, spec.namespace.clone(), given.name.clone());
@@ -112,7 +113,7 @@ pub(super) fn reads(spec: &Spec, changed: &Names) -> bool {
     })
 }
 
-/// Takes values of a stack out of a spec, whose presence would be asked for.
+/// Removes a stack's own values from a spec, so that planning does not require them to exist.
 pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
     let comes = |is_secret: bool, namespace: &str, given: &spec::ValueMount| {
         stack.values.iter().any(|value| {
@@ -125,15 +126,15 @@ pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
     }
 }
 
-/// Finds out that all images can be had.
+/// Checks that all images can be resolved.
 ///
 /// # Errors
-/// Which cannot, and of which app.
+/// An image is unavailable; the error names its app.
 pub(super) async fn check_images(context: &Context, pull: Pull, sources: &[Source]) -> Result<()> {
     for source in sources {
-        let mut meaning = Meaning::new(context, &source.spec.namespace, pull);
+        let mut resolver = Resolver::new(context, &source.spec.namespace, pull);
         for container in source.spec.containers.iter().filter(|c| c.exec.is_none()) {
-            let found = meaning.of(&container.image).await;
+            let found = resolver.resolve(&container.image).await;
             found.with_context(|| format!("{}; nothing was submitted", source.name))?;
         }
     }

@@ -1,4 +1,4 @@
-//! By which defaults the flock is to read a spec.
+//! Chooses the level of spec defaults that the flock applies to a submission.
 
 use anyhow::Result;
 use client::types::{Node, Nodes};
@@ -8,29 +8,30 @@ use sched::spec::defaults::{LEVEL, OLD, level_of};
 use super::newest;
 use crate::context::Context;
 
-/// The newest defaults that all nodes know: else they would disagree about what is to run. A text that the flock has already keeps
-/// those that it has, so that running a file again restarts nothing.
+/// Returns the newest level that all nodes know, so that they agree on what to run. An unchanged
+/// spec keeps its level, so that running a file again restarts nothing.
 pub(super) async fn level(context: &Context, spec: &Spec, document: &str) -> Result<u32> {
     let now = newest(context, &spec.namespace, &spec.app).await?;
     let name = format!("{}/{}", spec.namespace, spec.app);
     let (level, why) = match now.filter(|now| now.document == document) {
-        Some(now) => (now.level.min(LEVEL), format!("{name} is the text that it was")),
+        Some(now) => (now.level.min(LEVEL), format!("the spec of {name} is unchanged")),
         None => {
             let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
             let (level, oldest) = common(&nodes.nodes);
-            (level, format!("{} has an earlier build of quelead", oldest.join(", ")))
+            (level, format!("{} runs an older build of quelead", oldest.join(", ")))
         }
     };
     let differs = |old: Spec| old.template() != spec.template();
     if level < LEVEL && Spec::read_by(document, level).is_ok_and(differs) {
         let old: Vec<&str> =
             OLD.iter().filter(|(since, _)| level < *since).map(|(_, old)| *old).collect();
-        eprintln!("{why}, and keeps earlier defaults: {}", old.join("; "));
+        eprintln!("{why}, so it keeps earlier defaults: {}", old.join("; "));
     }
     Ok(level)
 }
 
-/// The highest level that all nodes know, and those that know no higher one. A node that nothing is heard of yet says nothing.
+/// Returns the highest common level and the nodes that limit it. Nodes without a known version are
+/// ignored.
 fn common(nodes: &[Node]) -> (u32, Vec<&str>) {
     let known = nodes.iter().filter(|node| !node.version.is_empty());
     let levels: Vec<(u32, &str)> =

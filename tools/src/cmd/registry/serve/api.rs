@@ -1,4 +1,5 @@
-//! The OCI distribution specification 1.1 as `quelea registry serve` speaks it: push, and pull of what was pushed.
+//! The OCI distribution specification 1.1 for `quelea registry serve`: push, and pull of pushed
+//! content.
 
 use std::cell::RefCell;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -16,8 +17,8 @@ use crate::cmd::image::body;
 
 pub(super) type Answer = Response<Body>;
 
-/// A manifest that got a tag.
-pub(super) struct Pushed {
+/// A manifest that was pushed under a tag.
+pub(super) struct TaggedManifest {
     pub(super) repository: String,
     pub(super) tag: String,
     /// Its media type.
@@ -26,7 +27,7 @@ pub(super) struct Pushed {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Why something is refused, in the specification's words.
+/// An error response with a code from the specification.
 pub(super) struct Refusal {
     status: StatusCode,
     code: &'static str,
@@ -39,7 +40,7 @@ impl Refusal {
         Self { status, code, message: message.into(), headers: Vec::new() }
     }
 
-    /// In the form whose words docker shows.
+    /// Formats the error in the JSON form that docker displays.
     pub(super) fn answer(mut self) -> Answer {
         let errors =
             serde_json::json!({ "errors": [{ "code": self.code, "message": self.message }] });
@@ -74,7 +75,7 @@ fn digest_header(digest: &Digest) -> (HeaderName, String) {
     (HeaderName::from_static("docker-content-digest"), digest.to_string())
 }
 
-/// What a path asks for.
+/// The resource that a path names.
 #[derive(Debug, PartialEq, Eq)]
 enum Target<'a> {
     Version,
@@ -87,7 +88,7 @@ enum Target<'a> {
     Referrers(&'a str, &'a str),
 }
 
-/// Reads a path; a repository's name may have slashes.
+/// Parses a path; repository names may contain slashes.
 fn target<'a>(path: &'a str) -> Option<Target<'a>> {
     let rest = path.strip_prefix("/v2")?;
     if matches!(rest, "" | "/") {
@@ -116,18 +117,18 @@ fn target<'a>(path: &'a str) -> Option<Target<'a>> {
     after("/referrers/").map(|(name, digest)| Target::Referrers(name, digest))
 }
 
-/// A parameter of a query; digests are escaped by some.
+/// Returns a query parameter. Some clients escape the colon in digests.
 fn parameter(query: Option<&str>, name: &str) -> Option<String> {
     let pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
     let found = pairs.into_iter().find(|(key, _)| *key == name)?;
     Some(found.1.replace("%3A", ":").replace("%3a", ":"))
 }
 
-/// Answers one request. A manifest that got a tag counts only once the flock has taken it.
+/// Handles one request. The caller applies a returned tag once the flock has accepted the image.
 pub(super) async fn serve(
     content: &RefCell<Content>,
     request: Request<Incoming>,
-) -> Result<(Answer, Option<Pushed>), Refusal> {
+) -> Result<(Answer, Option<TaggedManifest>), Refusal> {
     let (parts, incoming) = request.into_parts();
     let query = parts.uri.query();
     let header = |name: HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
@@ -147,23 +148,23 @@ pub(super) async fn serve(
         (_, Some(Target::Manifest(name, version))) if reads => call.manifest(name, version),
         (&Method::POST, Some(Target::Uploads(name))) => call.begin(name, incoming).await,
         (&Method::GET, Some(Target::Upload(name, number))) => {
-            let (number, come) = call.come(number)?;
-            Ok(under_way(StatusCode::NO_CONTENT, name, number, come))
+            let (number, received) = call.received(number)?;
+            Ok(in_progress(StatusCode::NO_CONTENT, name, number, received))
         }
         (&Method::DELETE, Some(Target::Upload(_, number))) => {
-            let (number, _) = call.come(number)?;
+            let (number, _) = call.received(number)?;
             content.borrow_mut().drop(number);
             Ok(answer(StatusCode::NO_CONTENT, &[], empty()))
         }
         (&Method::PATCH, Some(Target::Upload(name, number))) => {
-            let (number, come) = call.come(number)?;
-            in_order(name, number, come, header(header::CONTENT_RANGE))?;
-            let come = call.add(number, incoming).await?;
-            Ok(under_way(StatusCode::ACCEPTED, name, number, come))
+            let (number, received) = call.received(number)?;
+            in_order(name, number, received, header(header::CONTENT_RANGE))?;
+            let received = call.add(number, incoming).await?;
+            Ok(in_progress(StatusCode::ACCEPTED, name, number, received))
         }
         (&Method::PUT, Some(Target::Upload(name, number))) => {
-            let (number, come) = call.come(number)?;
-            in_order(name, number, come, header(header::CONTENT_RANGE))?;
+            let (number, received) = call.received(number)?;
+            in_order(name, number, received, header(header::CONTENT_RANGE))?;
             call.end(name, number, incoming).await
         }
         (&Method::PUT, Some(Target::Manifest(name, version))) => {
@@ -171,14 +172,15 @@ pub(super) async fn serve(
             return call.put(name, version, kind, incoming).await;
         }
         _ => {
-            let words = "images are pushed here, and pulled as long as this runs";
-            Err(Refusal::new(StatusCode::NOT_FOUND, "UNSUPPORTED", words))
+            let message =
+                "this registry supports only pushes, and pulls of what was pushed while it runs";
+            Err(Refusal::new(StatusCode::NOT_FOUND, "UNSUPPORTED", message))
         }
     };
     found.map(|answer| (answer, None))
 }
 
-/// What is known of a request beside its target.
+/// The parts of a request other than its target.
 struct Call<'a> {
     content: &'a RefCell<Content>,
     query: Option<&'a str>,
@@ -219,16 +221,16 @@ impl Call<'_> {
         let (mut file, length) = self.content.borrow().open(&digest).ok_or_else(unknown)?;
         let kind = (header::CONTENT_TYPE, "application/octet-stream".to_owned());
         let headers = [kind, digest_header(&digest), (header::ACCEPT_RANGES, "bytes".into())];
-        // One that makes no sense is passed over, and all is sent (RFC 9110, section 14.2).
+        // An invalid range is ignored and the whole blob is sent (RFC 9110, section 14.2).
         let part = self.range.and_then(|range| bounds(range, length));
         let (from, to) = part.unwrap_or((0, length));
         file.seek(SeekFrom::Start(from)).map_err(anyhow::Error::from)?;
         let size = (header::CONTENT_LENGTH, (to - from).to_string());
-        let told = part.map(|_| {
+        let content_range = part.map(|_| {
             (header::CONTENT_RANGE, format!("bytes {from}-{}/{length}", to.saturating_sub(1)))
         });
         let status = if part.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
-        let headers: Vec<_> = headers.into_iter().chain([size]).chain(told).collect();
+        let headers: Vec<_> = headers.into_iter().chain([size]).chain(content_range).collect();
         Ok(answer(status, &headers, body(file.take(to - from), |_| {})))
     }
 
@@ -238,7 +240,7 @@ impl Call<'_> {
             Refusal::new(
                 StatusCode::NOT_FOUND,
                 "MANIFEST_UNKNOWN",
-                format!("{name} has no {version} that was pushed since this began"),
+                format!("{name} has no {version} that was pushed since this registry started"),
             )
         };
         let (digest, kind) = content.manifest(name, version).ok_or_else(unknown)?;
@@ -251,35 +253,36 @@ impl Call<'_> {
     async fn begin(&self, name: &str, incoming: Incoming) -> Result<Answer, Refusal> {
         imagefs::reference(name)
             .map_err(|e| Refusal::new(StatusCode::BAD_REQUEST, "NAME_INVALID", e.to_string()))?;
-        // One that is here from another repository need not be sent again.
+        // A blob that another repository has pushed need not be uploaded again.
         if let Some(Ok(digest)) = parameter(self.query, "mount").map(|text| text.parse::<Digest>())
             && self.content.borrow().open(&digest).is_some()
         {
-            return Ok(kept(name, "blobs", &digest, None));
+            return Ok(created(name, "blobs", &digest, None));
         }
         let number = self.content.borrow_mut().begin()?;
         let busy = || {
             Refusal::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 "TOOMANYREQUESTS",
-                "too many uploads are under way: end them first",
+                "too many uploads are in progress",
             )
         };
         let number = number.ok_or_else(busy)?;
         if parameter(self.query, "digest").is_some() {
             return self.end(name, number, incoming).await;
         }
-        Ok(under_way(StatusCode::ACCEPTED, name, number, 0))
+        Ok(in_progress(StatusCode::ACCEPTED, name, number, 0))
     }
 
-    /// An upload by its number, and how much of it has come.
-    fn come(&self, number: &str) -> Result<(u64, u64), Refusal> {
-        let known = number.parse().ok().and_then(|n| Some((n, self.content.borrow().come(n)?)));
-        let words = "there is no such upload: begin it anew";
-        known.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN", words))
+    /// Returns an upload's number and the bytes received so far.
+    fn received(&self, number: &str) -> Result<(u64, u64), Refusal> {
+        let known = number.parse().ok().and_then(|n| Some((n, self.content.borrow().received(n)?)));
+        let message = "there is no such upload: start a new one";
+        known.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN", message))
     }
 
-    /// Adds a body to an upload; how much of it has come then. What breaks off can be gone on with.
+    /// Appends a body to an upload and returns its new length. An interrupted upload can be
+    /// resumed.
     async fn add(&self, number: u64, mut incoming: Incoming) -> Result<u64, Refusal> {
         let upload = self.content.borrow_mut().take(number);
         let unknown = || {
@@ -298,28 +301,28 @@ impl Call<'_> {
                 Err(error) => Err(error.into()),
             };
             if let Err(error) = written {
-                result = Err(error.context("the upload broke off").into());
+                result = Err(error.context("the upload was interrupted").into());
                 break;
             }
         }
-        let come = upload.bytes;
+        let received = upload.bytes;
         self.content.borrow_mut().put_back(number, upload);
-        result.map(|()| come)
+        result.map(|()| received)
     }
 
     async fn end(&self, name: &str, number: u64, incoming: Incoming) -> Result<Answer, Refusal> {
         let invalid =
-            |words: String| Refusal::new(StatusCode::BAD_REQUEST, "DIGEST_INVALID", words);
+            |message: String| Refusal::new(StatusCode::BAD_REQUEST, "DIGEST_INVALID", message);
         let digest = parameter(self.query, "digest").unwrap_or_default();
         let digest: Digest =
-            digest.parse().map_err(|e| invalid(format!("{digest:?} is no digest: {e}")))?;
+            digest.parse().map_err(|e| invalid(format!("{digest:?} is not a digest: {e}")))?;
         self.add(number, incoming).await?;
         let mut content = self.content.borrow_mut();
         let Some(upload) = content.take(number) else {
-            return Err(invalid("the upload was given up".into()));
+            return Err(invalid("the upload was cancelled".into()));
         };
         match content.keep(upload, &digest)? {
-            None => Ok(kept(name, "blobs", &digest, None)),
+            None => Ok(created(name, "blobs", &digest, None)),
             Some(found) => Err(invalid(format!("{digest}: the bytes hash to {found}"))),
         }
     }
@@ -330,46 +333,46 @@ impl Call<'_> {
         version: &str,
         kind: &str,
         incoming: Incoming,
-    ) -> Result<(Answer, Option<Pushed>), Refusal> {
-        let refused = |code, words: String| Refusal::new(StatusCode::BAD_REQUEST, code, words);
+    ) -> Result<(Answer, Option<TaggedManifest>), Refusal> {
+        let refused = |code, message: String| Refusal::new(StatusCode::BAD_REQUEST, code, message);
         let limit = usize::try_from(MANIFEST_BYTES_MAX).unwrap_or(usize::MAX);
         let bytes = Limited::new(incoming, limit).collect().await;
         let bytes = bytes.map_err(|e| {
-            let words = format!("the manifest did not come, or has over {limit} bytes: {e}");
-            Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", words)
+            let message = format!("the manifest is incomplete or larger than {limit} bytes: {e}");
+            Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", message)
         })?;
         let bytes = bytes.to_bytes().to_vec();
         if serde_json::from_slice::<serde_json::Map<_, serde_json::Value>>(&bytes).is_err() {
-            return Err(refused("MANIFEST_INVALID", "the manifest is no JSON document".into()));
+            return Err(refused("MANIFEST_INVALID", "the manifest is not a JSON object".into()));
         }
         let pinned = version.parse::<Digest>().ok();
         if let Some(pinned) = pinned.filter(|pinned| *pinned != Digest::of(&bytes)) {
-            let words = format!("{pinned}: the manifest hashes to {}", Digest::of(&bytes));
-            return Err(refused("DIGEST_INVALID", words));
+            let message = format!("{pinned}: the manifest hashes to {}", Digest::of(&bytes));
+            return Err(refused("DIGEST_INVALID", message));
         }
         if pinned.is_none() {
             imagefs::reference(&format!("{name}:{version}"))
                 .map_err(|e| refused("TAG_INVALID", e.to_string()))?;
         }
         let (digest, subject) = self.content.borrow_mut().keep_manifest(name, kind, &bytes)?;
-        let pushed = pinned.is_none().then(|| Pushed {
+        let pushed = pinned.is_none().then(|| TaggedManifest {
             repository: name.to_owned(),
             tag: version.to_owned(),
             kind: kind.to_owned(),
             digest,
             bytes,
         });
-        Ok((kept(name, "manifests", &digest, subject), pushed))
+        Ok((created(name, "manifests", &digest, subject), pushed))
     }
 }
 
-/// The first byte and the one behind the last of `bytes=FROM-TO`; nothing where the length has no such part.
+/// Parses `bytes=FROM-TO` into a half-open range; `None` if it lies outside `length`.
 fn bounds(range: &str, length: u64) -> Option<(u64, u64)> {
     let (from, to) = range.strip_prefix("bytes=")?.split_once('-')?;
     let (from, to) = match (from.parse::<u64>(), to.parse::<u64>()) {
         (Ok(from), Ok(to)) => (from, to.saturating_add(1).min(length)),
         (Ok(from), Err(_)) if to.is_empty() => (from, length),
-        // The last so many.
+        // A suffix range: the last bytes.
         (Err(_), Ok(last)) if from.is_empty() => (length.saturating_sub(last), length),
         _ => return None,
     };
@@ -377,31 +380,32 @@ fn bounds(range: &str, length: u64) -> Option<(u64, u64)> {
 }
 
 /// Refuses a chunk that does not begin where the last one ended.
-fn in_order(name: &str, number: u64, come: u64, range: Option<&str>) -> Result<(), Refusal> {
+fn in_order(name: &str, number: u64, received: u64, range: Option<&str>) -> Result<(), Refusal> {
     let from = range.map(|range| range.trim_start_matches("bytes ").split('-').next());
     let Some(from) = from else { return Ok(()) };
-    if from.and_then(|from| from.parse::<u64>().ok()) == Some(come) {
+    if from.and_then(|from| from.parse::<u64>().ok()) == Some(received) {
         return Ok(());
     }
-    let words = format!("{come} bytes have come: go on there");
-    let mut refusal = Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", words);
-    refusal.headers = place(name, number, come).into();
+    let message = format!("{received} bytes were received: continue from there");
+    let mut refusal =
+        Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", message);
+    refusal.headers = upload_headers(name, number, received).into();
     Err(refusal)
 }
 
-fn place(name: &str, number: u64, come: u64) -> [(HeaderName, String); 2] {
-    let place = (header::LOCATION, format!("/v2/{name}/blobs/uploads/{number}"));
-    [place, (header::RANGE, format!("0-{}", come.saturating_sub(1)))]
+fn upload_headers(name: &str, number: u64, received: u64) -> [(HeaderName, String); 2] {
+    let location = (header::LOCATION, format!("/v2/{name}/blobs/uploads/{number}"));
+    [location, (header::RANGE, format!("0-{}", received.saturating_sub(1)))]
 }
 
-fn under_way(status: StatusCode, name: &str, number: u64, come: u64) -> Answer {
-    answer(status, &place(name, number, come), empty())
+fn in_progress(status: StatusCode, name: &str, number: u64, received: u64) -> Answer {
+    answer(status, &upload_headers(name, number, received), empty())
 }
 
-fn kept(name: &str, kind: &str, digest: &Digest, subject: Option<String>) -> Answer {
-    let place = (header::LOCATION, format!("/v2/{name}/{kind}/{digest}"));
+fn created(name: &str, kind: &str, digest: &Digest, subject: Option<String>) -> Answer {
+    let location = (header::LOCATION, format!("/v2/{name}/{kind}/{digest}"));
     let subject = subject.map(|subject| (HeaderName::from_static("oci-subject"), subject));
-    let headers: Vec<_> = [place, digest_header(digest)].into_iter().chain(subject).collect();
+    let headers: Vec<_> = [location, digest_header(digest)].into_iter().chain(subject).collect();
     answer(StatusCode::CREATED, &headers, empty())
 }
 

@@ -1,6 +1,7 @@
-//! What was pushed since `quelea registry serve` began, as clients read it back: blobs, manifests, tags, referrers.
+//! The content pushed since `quelea registry serve` started: blobs, manifests, tags and referrers.
 //!
-//! The blobs lie in an OCI layout, which the flock's images are read from. The rest is small and in memory.
+//! Blobs are stored in an OCI layout, from which images are imported. The rest is small and kept in
+//! memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -14,15 +15,16 @@ use imagefs::oci::{Document, media};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Uploads that are under way at once; docker has five.
+/// The limit of concurrent uploads; docker uses five.
 const UPLOADS_MAX: usize = 64;
 
-/// Tags that can be read back; of older ones stays what these share. A server of builds runs for months.
+/// The number of tags kept; older content is deleted unless these share it. On a build server the
+/// registry runs for months.
 const TAGS_MAX: usize = 50;
-/// Blobs that are younger may be those of a push whose manifest is still to come.
-const YOUNG: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 3_600 });
+/// Younger blobs are never deleted: their manifest may still be on its way.
+const GRACE_PERIOD: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 3_600 });
 
-/// A blob on its way.
+/// An upload in progress.
 pub(super) struct Upload {
     file: File,
     path: PathBuf,
@@ -39,27 +41,27 @@ impl Upload {
     }
 }
 
-/// What a manifest says beside its blobs.
+/// The manifest fields that the registry needs.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Manifest {
     media_type: String,
     artifact_type: String,
-    config: Option<Typed>,
-    subject: Option<Typed>,
-    manifests: Vec<Typed>,
-    layers: Vec<Typed>,
+    config: Option<Descriptor>,
+    subject: Option<Descriptor>,
+    manifests: Vec<Descriptor>,
+    layers: Vec<Descriptor>,
     annotations: BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Typed {
+struct Descriptor {
     media_type: String,
     digest: String,
 }
 
-/// See the module.
+/// The registry's state.
 pub(super) struct Content {
     layout: PathBuf,
     uploads: BTreeMap<u64, Upload>,
@@ -70,15 +72,15 @@ pub(super) struct Content {
     tags: BTreeMap<String, BTreeMap<String, Digest>>,
     /// Repositories and tags in the order in which they were pushed.
     pushed: VecDeque<(String, String)>,
-    /// Descriptors of what names a manifest as its subject, by repository and that manifest.
+    /// The descriptors of each manifest's referrers, by repository and subject.
     referrers: BTreeMap<(String, String), Vec<Value>>,
 }
 
 impl Content {
-    /// Nothing yet, in a layout that is made there.
+    /// Creates an empty layout.
     pub(super) fn new(layout: PathBuf) -> Result<Self> {
         std::fs::create_dir_all(layout.join("blobs/sha256"))
-            .with_context(|| format!("cannot keep images in {}", layout.display()))?;
+            .with_context(|| format!("cannot store images in {}", layout.display()))?;
         let (uploads, manifests) = (BTreeMap::new(), BTreeMap::new());
         let (tags, referrers, pushed) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
         Ok(Self { layout, uploads, next: 0, manifests, tags, pushed, referrers })
@@ -92,14 +94,14 @@ impl Content {
         self.layout.join("blobs/sha256").join(digest.hex())
     }
 
-    /// A blob or manifest, and its length.
+    /// Opens a blob or manifest and returns its length.
     pub(super) fn open(&self, digest: &Digest) -> Option<(File, u64)> {
         let file = File::open(self.path(digest)).ok()?;
         let length = file.metadata().ok()?.len();
         Some((file, length))
     }
 
-    /// Begins an upload; none where too many are under way.
+    /// Starts an upload; `None` if too many are in progress.
     pub(super) fn begin(&mut self) -> Result<Option<u64>> {
         if self.uploads.len() >= UPLOADS_MAX {
             return Ok(None);
@@ -114,40 +116,40 @@ impl Content {
         Ok(Some(number))
     }
 
-    /// Bytes of an upload that have come.
-    pub(super) fn come(&self, number: u64) -> Option<u64> {
+    /// Returns the bytes received for an upload.
+    pub(super) fn received(&self, number: u64) -> Option<u64> {
         self.uploads.get(&number).map(|upload| upload.bytes)
     }
 
-    /// Takes an upload out, to be written to.
+    /// Takes an upload out for writing.
     pub(super) fn take(&mut self, number: u64) -> Option<Upload> {
         self.uploads.remove(&number)
     }
 
-    /// Puts one back: more of it will come.
+    /// Returns an unfinished upload to the table.
     pub(super) fn put_back(&mut self, number: u64, upload: Upload) {
         self.uploads.insert(number, upload);
     }
 
-    /// Gives an upload up.
+    /// Cancels an upload.
     pub(super) fn drop(&mut self, number: u64) -> bool {
         let upload = self.uploads.remove(&number);
-        // What stays goes with the whole directory.
+        // A file that cannot be removed goes with the whole directory.
         upload.is_some_and(|upload| std::fs::remove_file(upload.path).is_ok())
     }
 
-    /// Keeps an upload as the blob that it is said to be; else what its bytes hash to.
+    /// Stores an upload as the blob `digest`. On a mismatch, returns the actual digest instead.
     pub(super) fn keep(&mut self, upload: Upload, digest: &Digest) -> Result<Option<String>> {
         let found = identity::hex::encode(upload.hash.finish().as_ref());
         if found != digest.hex() {
             let _ = std::fs::remove_file(&upload.path);
             return Ok(Some(format!("sha256:{found}")));
         }
-        std::fs::rename(&upload.path, self.path(digest)).context("cannot keep the upload")?;
+        std::fs::rename(&upload.path, self.path(digest)).context("cannot store the upload")?;
         Ok(None)
     }
 
-    /// Keeps a manifest; the digest of its subject, where it has one.
+    /// Stores a manifest. Returns its digest and that of its subject, if any.
     pub(super) fn keep_manifest(
         &mut self,
         repository: &str,
@@ -155,7 +157,7 @@ impl Content {
         bytes: &[u8],
     ) -> Result<(Digest, Option<String>)> {
         let digest = Digest::of(bytes);
-        std::fs::write(self.path(&digest), bytes).context("cannot keep the manifest")?;
+        std::fs::write(self.path(&digest), bytes).context("cannot store the manifest")?;
         self.manifests.insert(digest, kind.to_owned());
         let read: Manifest = serde_json::from_slice(bytes).unwrap_or_default();
         let config = read.config.map(|config| config.media_type).unwrap_or_default();
@@ -173,7 +175,7 @@ impl Content {
         Ok((digest, subject))
     }
 
-    /// A tag means this manifest now.
+    /// Points a tag at a manifest.
     pub(super) fn tag(&mut self, repository: &str, tag: &str, digest: Digest) {
         let tags = self.tags.entry(repository.to_owned()).or_default();
         tags.insert(tag.to_owned(), digest);
@@ -191,7 +193,7 @@ impl Content {
         }
     }
 
-    /// Removes what no tag leads to any more.
+    /// Removes content that no tag refers to.
     fn sweep(&mut self) {
         let mut live: BTreeSet<Digest> = BTreeSet::new();
         let mut todo: Vec<Digest> =
@@ -214,7 +216,7 @@ impl Content {
             let named =
                 blob.file_name().to_str().and_then(|hex| format!("sha256:{hex}").parse().ok());
             let age = blob.metadata().and_then(|data| data.modified()).ok();
-            let old = age.and_then(|at| at.elapsed().ok()).is_some_and(|age| age >= YOUNG);
+            let old = age.and_then(|at| at.elapsed().ok()).is_some_and(|age| age >= GRACE_PERIOD);
             if old && named.is_some_and(|digest: Digest| !live.contains(&digest)) {
                 // What cannot be removed now is tried again after the next push.
                 let _ = std::fs::remove_file(blob.path());
@@ -224,13 +226,13 @@ impl Content {
         self.referrers.retain(|(_, subject), _| subject.parse().is_ok_and(|d| live.contains(&d)));
     }
 
-    /// References of all images that can be read back, as the flock names them.
+    /// Returns the normalized references of all tags.
     pub(super) fn references(&self) -> BTreeSet<String> {
         let names = self.pushed.iter().map(|(repository, tag)| format!("{repository}:{tag}"));
         names.filter_map(|name| imagefs::reference(&name).ok()).collect()
     }
 
-    /// The manifest that a tag or digest means, and its media type.
+    /// Resolves a tag or digest to a manifest and its media type.
     pub(super) fn manifest(&self, repository: &str, version: &str) -> Option<(Digest, &str)> {
         let digest = match version.parse::<Digest>() {
             Ok(digest) => digest,
@@ -239,7 +241,7 @@ impl Content {
         Some((digest, self.manifests.get(&digest)?))
     }
 
-    /// Tags of a repository in their order, behind `last`.
+    /// Returns a repository's tags in order, starting after `last`.
     pub(super) fn tags(&self, repository: &str, last: &str) -> Option<Vec<&str>> {
         let tags = self.tags.get(repository)?.keys().map(String::as_str);
         Some(tags.filter(|tag| last.is_empty() || *tag > last).collect())
@@ -250,20 +252,21 @@ impl Content {
         self.tags.keys().map(String::as_str).collect()
     }
 
-    /// An index of what names a manifest as its subject.
+    /// Returns the index of a manifest's referrers.
     pub(super) fn referrers(&self, repository: &str, subject: &str) -> Value {
         let known = self.referrers.get(&(repository.to_owned(), subject.to_owned()));
         json!({ "schemaVersion": 2, "mediaType": media::INDEX, "manifests": known.cloned().unwrap_or_default() })
     }
 
-    /// Whether a manifest is an image or names one: others (charts, signatures, files) are kept and run by nobody.
+    /// Whether a manifest is an image or an index with one. Other artifacts (charts, signatures,
+    /// files) are stored but not imported.
     pub(super) fn is_image(&self, bytes: &[u8]) -> bool {
         let read: Manifest = serde_json::from_slice(bytes).unwrap_or_default();
         if !read.artifact_type.is_empty() {
             return false;
         }
         match read.config {
-            // One that cannot be read is none either, and is refused as an image.
+            // An unparsable manifest counts as an image, so that the import reports the error.
             Some(_) => !matches!(
                 Document::parse(bytes, &read.media_type),
                 Err(imagefs::Error::MediaType { .. })
@@ -278,13 +281,13 @@ impl Content {
         }
     }
 
-    fn names_image(&self, entry: &Typed) -> bool {
+    fn names_image(&self, entry: &Descriptor) -> bool {
         let blob = entry
             .digest
             .parse::<Digest>()
             .ok()
             .and_then(|digest| std::fs::read(self.path(&digest)).ok());
-        // An index that names another index is left to who reads the image; so is what did not come.
+        // Nested indexes and missing manifests are left to the importer.
         let Some(bytes) = blob else { return true };
         let read: Manifest = serde_json::from_slice(&bytes).unwrap_or_default();
         read.artifact_type.is_empty()
@@ -297,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_pushes_go_and_what_newer_ones_share_stays() {
+    fn old_pushes_are_deleted_except_shared_blobs() {
         let dir = std::env::temp_dir().join(format!("quelea-content-{}", std::process::id()));
         let mut content = Content::new(dir.clone()).unwrap();
         let blob = |content: &mut Content, text: &str| {

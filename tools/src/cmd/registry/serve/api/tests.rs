@@ -1,4 +1,4 @@
-//! The protocol on loopback, as clients speak it; without a flock each tag counts at once.
+//! Tests the protocol on loopback. There is no flock, so each tag is applied at once.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -62,7 +62,7 @@ impl Server {
         Self { port, dir }
     }
 
-    fn ask(&self, what: &str, headers: &str, body: &[u8]) -> Reply {
+    fn request(&self, what: &str, headers: &str, body: &[u8]) -> Reply {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         let head = format!(
             "{what} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n",
@@ -78,7 +78,7 @@ impl Server {
     }
 
     fn upload(&self) -> String {
-        let begun = self.ask("POST /v2/team/web/blobs/uploads/", "", b"");
+        let begun = self.request("POST /v2/team/web/blobs/uploads/", "", b"");
         assert_eq!(begun.status, 202);
         begun.header("location").to_owned()
     }
@@ -100,22 +100,22 @@ async fn answered(
 }
 
 #[test]
-fn what_was_pushed_is_read_back() {
+fn pushed_content_can_be_pulled() {
     let server = Server::start("push-back");
     let bytes = vec![7; 300_000];
     let digest = Digest::of(&bytes);
-    let put = server.ask(&format!("PUT {}?digest={digest}", server.upload()), "", &bytes);
+    let put = server.request(&format!("PUT {}?digest={digest}", server.upload()), "", &bytes);
     assert_eq!(
         (put.status, put.header("location")),
         (201, &*format!("/v2/team/web/blobs/{digest}"))
     );
     let blob = format!("/v2/team/web/blobs/{digest}");
-    let whole = server.ask(&format!("GET {blob}"), "", b"");
+    let whole = server.request(&format!("GET {blob}"), "", b"");
     assert!(whole.status == 200 && whole.body == bytes);
-    let part = server.ask(&format!("GET {blob}"), "Range: bytes=299990-\r\n", b"");
+    let part = server.request(&format!("GET {blob}"), "Range: bytes=299990-\r\n", b"");
     assert_eq!((part.status, part.body.len()), (206, 10));
     assert_eq!(part.header("content-range"), "bytes 299990-299999/300000");
-    let head = server.ask(&format!("HEAD {blob}"), "", b"");
+    let head = server.request(&format!("HEAD {blob}"), "", b"");
     assert_eq!((head.status, head.header("content-length")), (200, "300000"));
 
     let kind = "application/vnd.oci.image.manifest.v1+json";
@@ -125,58 +125,60 @@ fn what_was_pushed_is_read_back() {
     let pinned = Digest::of(&manifest).to_string();
     let typed = format!("Content-Type: {kind}\r\n");
     for version in ["1", "2", &pinned] {
-        let put = server.ask(&format!("PUT /v2/team/web/manifests/{version}"), &typed, &manifest);
+        let put =
+            server.request(&format!("PUT /v2/team/web/manifests/{version}"), &typed, &manifest);
         assert_eq!((put.status, put.header("docker-content-digest")), (201, &*pinned));
         assert_eq!(put.header("location"), format!("/v2/team/web/manifests/{pinned}"));
         for method in ["GET", "HEAD"] {
-            let got = server.ask(&format!("{method} /v2/team/web/manifests/{version}"), "", b"");
+            let got =
+                server.request(&format!("{method} /v2/team/web/manifests/{version}"), "", b"");
             assert_eq!((got.status, got.header("content-type")), (200, kind));
             assert_eq!(got.header("docker-content-digest"), pinned);
             assert_eq!(got.body, if method == "GET" { manifest.clone() } else { Vec::new() });
         }
     }
-    let tags = |query: &str| server.ask(&format!("GET /v2/team/web/tags/list{query}"), "", b"");
+    let tags = |query: &str| server.request(&format!("GET /v2/team/web/tags/list{query}"), "", b"");
     assert_eq!(tags("").json()["tags"], serde_json::json!(["1", "2"]));
     assert_eq!(tags("?n=1").json()["tags"], serde_json::json!(["1"]));
     assert!(tags("?n=1").header("link").contains("last=1"));
     assert_eq!(tags("?n=5&last=1").json()["tags"], serde_json::json!(["2"]));
-    let all = server.ask("GET /v2/_catalog", "", b"").json();
+    let all = server.request("GET /v2/_catalog", "", b"").json();
     assert_eq!(all["repositories"], serde_json::json!(["team/web"]));
 
     let signature = serde_json::json!({ "schemaVersion": 2, "mediaType": kind, "artifactType": "x/y", "layers": [],
         "config": { "mediaType": "application/vnd.oci.empty.v1+json", "digest": digest, "size": 2 },
         "subject": { "mediaType": kind, "digest": pinned, "size": 1 } });
     let put =
-        server.ask("PUT /v2/team/web/manifests/sig", &typed, signature.to_string().as_bytes());
+        server.request("PUT /v2/team/web/manifests/sig", &typed, signature.to_string().as_bytes());
     assert_eq!(put.header("oci-subject"), pinned);
-    let found = server.ask(&format!("GET /v2/team/web/referrers/{pinned}"), "", b"").json();
+    let found = server.request(&format!("GET /v2/team/web/referrers/{pinned}"), "", b"").json();
     assert_eq!(found["manifests"][0]["artifactType"], "x/y");
 }
 
 #[test]
-fn an_upload_is_gone_on_with_where_it_broke_off() {
+fn interrupted_upload_resumes() {
     let server = Server::start("push-chunks");
     let place = server.upload();
-    let first = server.ask(&format!("PATCH {place}"), "Content-Range: 0-3\r\n", b"abcd");
+    let first = server.request(&format!("PATCH {place}"), "Content-Range: 0-3\r\n", b"abcd");
     assert_eq!((first.status, first.header("range")), (202, "0-3"));
-    // The answer did not come, so the client sends the chunk again.
-    let again = server.ask(&format!("PATCH {place}"), "Content-Range: 0-3\r\n", b"abcd");
+    // The response was lost, so the client sends the chunk again.
+    let again = server.request(&format!("PATCH {place}"), "Content-Range: 0-3\r\n", b"abcd");
     assert_eq!((again.status, again.header("range")), (416, "0-3"));
-    let asked = server.ask(&format!("GET {place}"), "", b"");
+    let asked = server.request(&format!("GET {place}"), "", b"");
     assert_eq!((asked.status, asked.header("range")), (204, "0-3"));
     let digest = Digest::of(b"abcdef");
     let put = format!("PUT {place}?digest={digest}");
-    let last = server.ask(&put, "Content-Range: 4-5\r\n", b"ef");
+    let last = server.request(&put, "Content-Range: 4-5\r\n", b"ef");
     assert_eq!(last.status, 201);
-    let over = server.ask(&put, "", b"");
+    let over = server.request(&put, "", b"");
     assert!(over.status == 404 && over.json()["errors"][0]["code"] == "BLOB_UPLOAD_UNKNOWN");
     let given_up = server.upload();
-    assert_eq!(server.ask(&format!("DELETE {given_up}"), "", b"").status, 204);
-    assert_eq!(server.ask(&format!("PATCH {given_up}"), "", b"x").status, 404);
+    assert_eq!(server.request(&format!("DELETE {given_up}"), "", b"").status, 204);
+    assert_eq!(server.request(&format!("PATCH {given_up}"), "", b"x").status, 404);
     let mounted = format!("POST /v2/other/blobs/uploads/?mount={digest}&from=team/web");
-    assert_eq!(server.ask(&mounted, "", b"").status, 201);
+    assert_eq!(server.request(&mounted, "", b"").status, 201);
     let nowhere = format!("POST /v2/other/blobs/uploads/?mount={}&from=a", Digest::of(b"?"));
-    assert_eq!(server.ask(&nowhere, "", b"").status, 202);
+    assert_eq!(server.request(&nowhere, "", b"").status, 202);
 }
 
 #[test]
@@ -195,7 +197,7 @@ fn refusals_have_the_codes_of_the_specification() {
         (format!("PUT /v2/a/manifests/{digest}"), "{}", 400, "DIGEST_INVALID"),
         ("GET /v2/a".into(), "", 404, "UNSUPPORTED"),
     ] {
-        let reply = server.ask(&what, "", body.as_bytes());
+        let reply = server.request(&what, "", body.as_bytes());
         assert_eq!(
             (reply.status, &reply.json()["errors"][0]["code"]),
             (status, &code.into()),
@@ -226,7 +228,7 @@ fn paths_are_read_with_slashes_in_their_names() {
 }
 
 #[test]
-fn ranges_that_make_no_sense_are_passed_over() {
+fn invalid_ranges_are_ignored() {
     for (range, want) in [
         ("bytes=0-0", Some((0, 1))),
         ("bytes=5-", Some((5, 10))),
