@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::pod::{ContainerSpec, Device, Seccomp};
+use crate::pod::{ContainerSpec, Device, Edits, Seccomp};
 use crate::seccomp::Insn;
 
 /// A node's grants. An empty one grants nothing.
@@ -21,6 +22,9 @@ pub struct Grants {
     pub host_network: bool,
     /// System call filters, compiled by [`seccomp::own::compile`](crate::seccomp::own::compile).
     pub seccomp: BTreeMap<String, Vec<Insn>>,
+    /// The edits for the counted devices of one pod, by container name. This is empty in the node's
+    /// own grants, and filled in the copy that belongs to a pod.
+    pub assigned: BTreeMap<String, Vec<Arc<Edits>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,6 +135,7 @@ mod tests {
             directories: Vec::new(),
             host_network: false,
             seccomp: BTreeMap::from([("db".into(), crate::seccomp::COMPAT.to_vec())]),
+            assigned: BTreeMap::new(),
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod caps;
 mod check;
+mod edits;
 mod health;
 mod init;
 mod mounts;
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use caps::Caps;
+pub use edits::{Edits, Hook, HookStage};
 pub use health::{Check, Probe};
 pub(crate) use init::asks_for_pid_1;
 pub use init::is_init;
@@ -26,13 +28,16 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 5;
+pub const SPEC_VERSION: u8 = 6;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
 pub const CONTAINERS_MAX: usize = 16;
-/// Most bind, tmpfs and volume mounts and devices in a container, each.
+/// The limit on each of a container's tmpfs mounts, volume mounts and files.
 pub const MOUNTS_MAX: usize = 64;
+/// The limit on each of a container's bind mounts, devices and hooks. A GPU driver alone brings
+/// about a hundred files.
+pub const EDITS_MAX: usize = 240;
 /// Most volumes of a pod.
 pub const VOLUMES_MAX: usize = 16;
 /// Most arguments, and most environment variables.
@@ -122,6 +127,8 @@ pub struct ContainerSpec {
     pub files: Vec<File>,
     /// Device nodes beyond the six that each container has.
     pub devices: Vec<Device>,
+    /// OCI hooks. Those of one stage run in this order.
+    pub hooks: Vec<Hook>,
     /// Resource limits of processes.
     pub rlimits: Vec<Rlimit>,
     pub resources: Resources,
@@ -329,6 +336,7 @@ impl ContainerSpec {
             volumes: Vec::new(),
             files: Vec::new(),
             devices: Vec::new(),
+            hooks: Vec::new(),
             rlimits: Vec::new(),
             resources: Resources::default(),
             oom_score_adj: 0,

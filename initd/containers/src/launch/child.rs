@@ -13,8 +13,9 @@ use rustix::mount::{
 
 use super::attach::Attach;
 use super::mounts::{RESOLVE, openat2};
-use super::plan::{Plan, Space};
-use super::{REPORT_BYTES, Step, small_init};
+use super::plan::{LaunchHooks, Plan, Space};
+use super::{REPORT_BYTES, Step, hooks, small_init};
+use crate::pod::HookStage;
 use crate::sys;
 
 /// Ends of pipes that the child keeps.
@@ -26,6 +27,8 @@ pub(super) struct Pipes<'a> {
 /// Step, index of what it was about, errno.
 type Stop = (Step, usize, Errno);
 
+/// The shim reads the reason from the hooks' own pipe.
+const HOOK_FAILED: Stop = (Step::Hook, 0, Errno::CANCELED);
 /// Highest capability number that is tried; the kernel refuses those it does not know.
 const CAP_MAX: u32 = 63;
 /// Numbers of the two pipes once everything else is closed.
@@ -107,12 +110,17 @@ fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (Stop, bool)> {
         }
     }
     match &plan.space {
-        Space::New { root, attach, cgroup, .. } => {
-            enter_new(root, attach, *cgroup, plan.terminal).map_err(early)?;
+        Space::New { root, attach, cgroup, empty, .. } => {
+            mount_all(root, attach, *cgroup, plan.terminal).map_err(early)?;
+            if let Some(hooks) = &plan.hooks {
+                create_hooks(hooks, root, empty.host_mounts(), plan.userns).map_err(early)?;
+            }
+            enter_root(root).map_err(early)?;
         }
         Space::Join { pidfd, .. } => enter_running(*pidfd).map_err(early)?,
     }
     become_user(plan).map_err(early)?;
+    start_hooks(plan).map_err(early)?;
     stdio(plan, pipes).map_err(early)?;
     last_rights(plan).map_err(|stop| (stop, false))
 }
@@ -122,7 +130,7 @@ fn at<T>(step: Step, index: usize, r: rustix::io::Result<T>) -> Result<T, Stop> 
 }
 
 /// Puts `root` on top of the empty one that this process's own mount namespace has so far.
-fn enter_new(root: &OwnedFd, attach: &[Attach], cgroup: bool, terminal: bool) -> Result<(), Stop> {
+fn mount_all(root: &OwnedFd, attach: &[Attach], cgroup: bool, terminal: bool) -> Result<(), Stop> {
     if cgroup {
         // Not by clone3: with CLONE_INTO_CGROUP that would take the shim's cgroup as the root.
         at(Step::Cgroup, 0, sys::unshare(libc::CLONE_NEWCGROUP))?;
@@ -149,6 +157,45 @@ fn enter_new(root: &OwnedFd, attach: &[Attach], cgroup: bool, terminal: bool) ->
         let tree = at(Step::Stdio, 1, find(root, c"dev/pts/0", false).and_then(|tty| copy(&tty)))?;
         at(Step::Stdio, 1, put(root, &tree, c"dev/console", false))?;
     }
+    Ok(())
+}
+
+/// Runs the `createRuntime` and `createContainer` hooks.
+fn create_hooks(
+    hooks: &LaunchHooks<'_>,
+    root: &OwnedFd,
+    host_mounts: BorrowedFd<'_>,
+    userns: Option<BorrowedFd<'_>>,
+) -> Result<(), Stop> {
+    if hooks.gate.as_ref().is_some_and(|gate| !hooks::wait_at_gate(gate)) {
+        return Err(HOOK_FAILED);
+    }
+    if let Some(staging) = &hooks.staging
+        && !at(Step::Hook, 1, staging.run(hooks.all, root, host_mounts, userns))?
+    {
+        return Err(HOOK_FAILED);
+    }
+    if hooks.read_only {
+        at(
+            Step::Rootfs,
+            0,
+            sys::mount_setattr(root.as_fd(), false, libc::MOUNT_ATTR_RDONLY, None),
+        )?;
+    }
+    Ok(())
+}
+
+/// Runs the `startContainer` hooks, with the restrictions that the program will have.
+fn start_hooks(plan: &Plan<'_>) -> Result<(), Stop> {
+    let Some(hooks) = &plan.hooks else { return Ok(()) };
+    // These programs come from the image, and this process still has the shim's descriptors.
+    at(Step::Hook, 2, sys::set_undumpable())?;
+    let restrict = || last_rights(plan).map_err(|(_, _, errno)| errno);
+    let succeeded = hooks.all.run(HookStage::StartContainer, std::process::id(), &restrict);
+    if succeeded { Ok(()) } else { Err(HOOK_FAILED) }
+}
+
+fn enter_root(root: &OwnedFd) -> Result<(), Stop> {
     mask(root)?;
 
     // It is on top of the namespace's root, so this leaves nothing above it to climb to; below there is an empty directory.

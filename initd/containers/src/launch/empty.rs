@@ -49,6 +49,11 @@ impl Empty {
         self.init.as_fd()
     }
 
+    /// The host's mount namespace, in which the shim runs.
+    pub(super) fn host_mounts(&self) -> BorrowedFd<'_> {
+        self.own.as_fd()
+    }
+
     /// Does `clone` in there, which must not look at any path.
     pub(super) fn within<T>(&self, clone: impl FnOnce() -> Result<T>) -> Result<T> {
         sys::setns(self.namespace.as_fd(), libc::CLONE_NEWNS)?;

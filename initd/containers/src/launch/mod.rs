@@ -9,6 +9,7 @@ mod child;
 mod empty;
 mod explain;
 mod holder;
+mod hooks;
 mod mounts;
 mod paths;
 mod plan;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use empty::Empty;
 pub(crate) use holder::Holder;
+pub(crate) use hooks::Hooks;
 pub(crate) use plan::{Context, Joining, LaunchErrorContext, Plan, Stdio};
 pub(crate) use volumes::Volumes;
 
@@ -75,10 +77,12 @@ pub enum Step {
     Exec,
     /// Entering the namespaces of a running container.
     Setns,
+    /// Running an OCI hook.
+    Hook,
 }
 
 impl Step {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 25] = [
         Self::Spec,
         Self::Cgroup,
         Self::Rootfs,
@@ -103,6 +107,7 @@ impl Step {
         Self::Stdio,
         Self::Exec,
         Self::Setns,
+        Self::Hook,
     ];
 }
 

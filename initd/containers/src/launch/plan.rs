@@ -8,17 +8,19 @@ use rustix::io::Errno;
 
 use super::attach::{Attach, Owner, attachments, open_root};
 use super::empty::Empty;
+use super::hooks::{self, Hooks, Staging};
 use super::mounts::RDONLY;
 use super::volumes::Volumes;
 use super::{Failure, Step, explain, user};
 use crate::error::Error;
-use crate::pod::{ContainerSpec, Seccomp, Stdin};
+use crate::pod::{ContainerSpec, HookStage, Seccomp, Stdin};
 use crate::shim::Condition;
 use crate::sys::{self, Strings};
 use crate::userns::IdMap;
 
 /// Where programs without `/` are looked for when the environment has no `PATH`.
-const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const PATH_DEFAULT: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// What lowering `oom_score_adj` needs.
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
 /// Where each container's terminals are.
@@ -38,6 +40,8 @@ pub(crate) struct Context<'a> {
     pub(crate) device_filter: bool,
     /// What mount namespaces of containers begin as.
     pub(crate) empty: &'a Empty,
+    /// The container's hooks, if it has any.
+    pub(crate) hooks: Option<&'a Hooks>,
 }
 
 /// A running container that a program joins.
@@ -62,9 +66,29 @@ pub(super) enum Space<'a> {
     Join { pidfd: BorrowedFd<'a>, own: OwnedFd },
 }
 
+/// The hooks that run during one launch.
+pub(super) struct LaunchHooks<'a> {
+    pub(super) all: &'a Hooks,
+    /// For `createRuntime` hooks: the child's end and the runner's end.
+    pub(super) gate: Option<(OwnedFd, OwnedFd)>,
+    /// For `createContainer` hooks.
+    pub(super) staging: Option<Staging>,
+    /// The child makes the root read-only once the hooks have written to it.
+    pub(super) read_only: bool,
+}
+
+impl<'a> LaunchHooks<'a> {
+    fn new(all: &'a Hooks, outside: u32, read_only: bool) -> rustix::io::Result<Self> {
+        let gate = all.has(HookStage::CreateRuntime).then(hooks::gate).transpose()?;
+        let staging = all.has(HookStage::CreateContainer).then(|| Staging::new(all, outside));
+        Ok(Self { all, gate, staging: staging.transpose()?, read_only })
+    }
+}
+
 /// Everything that a child needs; reading it allocates nothing.
 pub(crate) struct Plan<'a> {
     pub(super) space: Space<'a>,
+    pub(super) hooks: Option<LaunchHooks<'a>>,
     pub(super) userns: Option<BorrowedFd<'a>>,
     pub(super) rlimits: Vec<(u32, u64, u64)>,
     pub(super) oom_score_adj: Option<CString>,
@@ -143,7 +167,10 @@ impl<'a> Plan<'a> {
         };
         let outside = owner.outside;
         let attach = attachments(context, spec, &root, owner, &mut conditions)?;
-        if spec.read_only {
+        let hooks = context.hooks.map(|all| LaunchHooks::new(all, outside, spec.read_only));
+        let hooks =
+            hooks.transpose().map_err(|e| Failure::new(Step::Hook, e, "preparing hooks"))?;
+        if spec.read_only && hooks.is_none() {
             sys::mount_setattr(root.as_fd(), false, RDONLY, None)
                 .map_err(|e| Failure::new(Step::Rootfs, e, "making the root read-only"))?;
         }
@@ -184,7 +211,7 @@ impl<'a> Plan<'a> {
             terminal: master.is_some(),
         };
         let plan = Self::assemble(spec, space, owner.userns, user, run, stdio, conditions)?;
-        Ok(Self { master, ..plan })
+        Ok(Self { master, hooks, ..plan })
     }
 
     /// For a program that joins a running container.
@@ -254,6 +281,7 @@ impl<'a> Plan<'a> {
         };
         Ok(Self {
             space,
+            hooks: None,
             userns,
             rlimits: spec.rlimits.iter().map(|r| (r.resource, r.soft, r.hard)).collect(),
             // Always written: the shim's own is low and would be inherited.
@@ -310,6 +338,11 @@ impl<'a> Plan<'a> {
             rlimits: self.rlimits,
             pts,
         }
+    }
+
+    /// The end of the gate that the runner of `createRuntime` hooks gets, if there are such hooks.
+    pub(crate) fn hook_gate(&self) -> Option<&OwnedFd> {
+        self.hooks.as_ref()?.gate.as_ref().map(|(_, runners)| runners)
     }
 
     /// Whether the child becomes an init, and the program its child.

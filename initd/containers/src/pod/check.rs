@@ -1,8 +1,8 @@
 //! What can be known to be wrong with a pod without starting anything.
 
 use super::{
-    CONTAINERS_MAX, Check, ContainerSpec, Kind, MOUNTS_MAX, PodSpec, Probe, Resources, Root,
-    STRINGS_MAX, Seccomp, VOLUMES_MAX, is_name,
+    CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe, Resources,
+    Root, STRINGS_MAX, Seccomp, VOLUMES_MAX, is_name,
 };
 use crate::error::{Error, Result};
 use crate::seccomp;
@@ -90,6 +90,13 @@ impl ContainerSpec {
             return Err(("workdir", "must be an absolute path"));
         }
         self.check_mounts(is_volume)?;
+        let is_valid = |hook: &super::Hook| {
+            let mut strings = hook.argv.iter().chain(&hook.env).chain([&hook.path]);
+            hook.path.starts_with('/') && !strings.any(|text| nul(text))
+        };
+        if self.hooks.len() > EDITS_MAX || !self.hooks.iter().all(is_valid) {
+            return Err(("hooks", "an absolute path and no NUL byte each; at most 240"));
+        }
         if !(1..=64).contains(&self.stop.signal) {
             return Err(("stop.signal", "must be 1 to 64"));
         }
@@ -108,10 +115,11 @@ impl ContainerSpec {
 
     fn check_mounts(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Wrong> {
         let nul = |s: &str| s.contains('\0');
-        let most =
-            self.binds.len().max(self.tmpfs.len()).max(self.volumes.len()).max(self.files.len());
-        if most > MOUNTS_MAX {
-            return Err(("binds/tmpfs/volumes", "more than 64"));
+        if self.tmpfs.len().max(self.volumes.len()).max(self.files.len()) > MOUNTS_MAX {
+            return Err(("tmpfs/volumes/files", "more than 64"));
+        }
+        if self.binds.len() > EDITS_MAX {
+            return Err(("binds", "more than 240"));
         }
         let targets = self.binds.iter().map(|b| &b.target);
         let targets = targets.chain(self.tmpfs.iter().map(|t| &t.target));
@@ -136,8 +144,8 @@ impl ContainerSpec {
             return Err(("binds.source", "must be an absolute path"));
         }
         let odd = |name: &str| name.split('/').any(|c| matches!(c, "" | "." | "..")) || nul(name);
-        if self.devices.len() > MOUNTS_MAX || self.devices.iter().any(|d| odd(&d.name)) {
-            return Err(("devices", "a path below /dev without dots; at most 64"));
+        if self.devices.len() > EDITS_MAX || self.devices.iter().any(|d| odd(&d.name)) {
+            return Err(("devices", "a path below /dev without dots; at most 240"));
         }
         if self.devices.iter().any(|d| !d.source.is_absolute()) {
             return Err(("devices.source", "must be an absolute path"));

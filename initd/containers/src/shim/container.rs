@@ -8,12 +8,15 @@ use rustix::io::Errno;
 
 use super::checks::Checks;
 use super::core::Input;
+use super::hooks::HookQueue;
 use super::setup::renew_cgroup;
 use super::shell::{Shell, wall_ns};
 use super::wire::{Exit, Remark, Reply};
-use crate::launch::{self, Context, Failure, Holder, LaunchErrorContext, Launched, Plan, Step};
+use crate::launch::{
+    self, Context, Failure, Holder, Hooks, LaunchErrorContext, Launched, Plan, Step,
+};
 use crate::log::{Stream, Writer};
-use crate::pod::{Stdin, asks_for_pid_1};
+use crate::pod::{HookStage, Stdin, asks_for_pid_1};
 use crate::{cgroup, sys};
 
 /// The first process of a container.
@@ -47,6 +50,7 @@ pub(super) struct Container {
     pub(super) last_exit: Option<Exit>,
     pub(super) last_failure: Option<(Step, i32, String)>,
     pub(super) checks: Checks,
+    pub(super) hook_queue: HookQueue,
 }
 
 impl Container {
@@ -70,6 +74,15 @@ impl Shell {
         let gone = || Failure::new(Step::Spec, Errno::INVAL, "no such container");
         let spec = self.spec.containers.get(i).ok_or_else(gone)?;
         let c = self.containers.get_mut(i).ok_or_else(gone)?;
+        let hooks_failed = |e| Failure::new(Step::Hook, e, "preparing hooks");
+        if c.hook_queue.runner.is_some() {
+            c.hook_queue.launch_deferred = true;
+            return Ok(());
+        }
+        if c.hook_queue.hooks.is_none() && !spec.hooks.is_empty() {
+            let hooks = Hooks::new(&self.spec, self.held.dir.as_fd(), spec);
+            c.hook_queue.hooks = Some(hooks.map_err(hooks_failed)?);
+        }
         let log_failed = |e| Failure::new(Step::Log, e, format!("logs/{}.log", spec.name));
         if c.log.is_none() {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -103,9 +116,16 @@ impl Shell {
             volumes: self.held.volumes.as_ref(),
             device_filter: self.held.device_filter,
             empty: &self.held.empty,
+            hooks: c.hook_queue.hooks.as_ref(),
         };
         let mut plan = Plan::container(&context, spec, stdio)?;
         let launched = launch::start(&plan, cgroup.as_ref().map(|c| c.as_fd()))?;
+        if let Some((hooks, gate)) = context.hooks.zip(plan.hook_gate()) {
+            let (stage, namespaces) = (HookStage::CreateRuntime, &self.held.host_namespaces);
+            // Without a runner the gate closes, and the child reports the failure.
+            let pidfd = hooks.spawn_on_host(stage, launched.pid, namespaces, Some(gate));
+            c.hook_queue.runner = pidfd.ok().map(|pidfd| (stage, pidfd));
+        }
         let fresh = std::mem::take(&mut plan.conditions);
         let in_userns = plan.in_userns();
         c.output = match plan.master.take() {
@@ -144,11 +164,19 @@ impl Shell {
     }
 
     /// The cgroup holds programs that joined, too; without one, the end of PID 1 ends its namespace.
-    pub(super) fn kill(&mut self, i: usize) {
-        if let Some(c) = self.containers.get_mut(i) {
-            c.kill_cgroup();
+    pub(super) fn kill(&mut self, i: usize) -> Option<Input> {
+        let c = self.containers.get_mut(i)?;
+        if std::mem::take(&mut c.hook_queue.launch_deferred) {
+            let text = "stopped while the hooks of its previous run were running";
+            self.note_failure(i, Failure::new(Step::Hook, Errno::CANCELED, text));
+            return Some(Input::LaunchFailed(i));
+        }
+        c.kill_cgroup();
+        if let Some((HookStage::CreateRuntime, runner)) = &c.hook_queue.runner {
+            let _ = sys::pidfd_signal(runner.as_fd(), libc::SIGKILL);
         }
         self.signal(i, libc::SIGKILL);
+        None
     }
 
     pub(super) fn pid(&self, i: usize) -> u32 {
@@ -156,17 +184,24 @@ impl Shell {
     }
 
     pub(super) fn launch_reported(&mut self, i: usize) {
-        let Some(p) = self.containers.get_mut(i).and_then(|c| c.process.as_mut()) else { return };
+        let Some(c) = self.containers.get_mut(i) else { return };
+        let Some(p) = &mut c.process else { return };
         let Some(told) = &p.told else { return };
         match read_report(&p.launched) {
             Reported::Nothing => {}
             Reported::Runs => {
                 p.told = None;
+                let pid = p.launched.pid;
+                self.queue_hooks(i, HookStage::Poststart, pid);
                 self.feed(Input::Started(i));
             }
             Reported::Stopped(bytes) => {
                 // The process ends now; that is when the failure is told.
-                p.failure = Some(launch::failure(told, &bytes));
+                let mut failure = launch::failure(told, &bytes);
+                if let Some(text) = c.hook_queue.hooks.as_ref().and_then(Hooks::take_failure) {
+                    failure.text = text;
+                }
+                p.failure = Some(failure);
                 p.told = None;
             }
         }
@@ -192,6 +227,8 @@ impl Shell {
             // With a PID namespace of its own the end of its first process would have ended the others.
             c.kill_cgroup();
         }
+        let oom = c.cgroup.as_ref().is_some_and(|dir| cgroup::oom_kills(dir) > c.oom_before);
+        self.queue_hooks(i, HookStage::Poststop, 0);
         if let Some(failure) = p.failure {
             self.note_failure(i, failure);
             self.feed(Input::LaunchFailed(i));
@@ -199,8 +236,7 @@ impl Shell {
         }
         let (status, left) =
             p.launched.report.as_ref().and_then(read_status).unwrap_or((status, false));
-        let mut exit = exit_of(status);
-        exit.oom = c.cgroup.as_ref().is_some_and(|dir| cgroup::oom_kills(dir) > c.oom_before);
+        let exit = Exit { oom, ..exit_of(status) };
         if self.becomes_pid_1(i, exit) {
             return self.feed(Input::Misplaced(i, exit));
         }

@@ -12,6 +12,7 @@ mod container;
 pub mod core;
 mod event;
 pub mod fake;
+mod hooks;
 mod inherited;
 mod join;
 mod listeners;

@@ -98,6 +98,7 @@ fn receive(spawner: &OwnedFd, empty: Option<Empty>) -> Result<(PodSpec, Held)> {
         tun: tun_fd,
         userns: userns_fd.zip(userns),
         volumes: None,
+        host_namespaces: Vec::new(),
         device_filter: false,
     };
     Ok((spec, held))
@@ -143,6 +144,12 @@ fn enter(mut spec: PodSpec, mut held: Held) -> Result<Entered> {
     held.device_filter = spec.cgroup.is_some() && device_filters(&spec, &mut conditions);
     // Lowering needs CAP_SYS_RESOURCE, which a developer's machine may not give.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
+    if spec.containers.iter().any(|c| !c.hooks.is_empty()) {
+        for path in ["/proc/self/ns/net", "/proc/self/ns/ipc", "/proc/self/ns/uts"] {
+            let fd = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+            held.host_namespaces.push(fd.map_err(|e| Error::sys("open", path, e))?);
+        }
+    }
     match &held.netns {
         Some(netns) => sys::setns(netns.as_fd(), libc::CLONE_NEWNET)
             .map_err(|e| Error::sys("setns", "network namespace", e))?,

@@ -13,7 +13,7 @@ use super::core::{CHECKS, Input, Output, Supervisor, Which};
 use super::join::Joined;
 use super::server::{Client, accept};
 use super::streams::{Attached, Dialing, READS_MAX};
-use super::wire::{self, Condition, ContainerStatus, Exit, PodStatus, Remark, Reply};
+use super::wire::{self, Condition, ContainerStatus, Exit, PodPhase, PodStatus, Remark, Reply};
 use crate::cgroup;
 use crate::error::Result;
 use crate::launch::{Empty, Holder, Step, Volumes};
@@ -36,6 +36,8 @@ pub(super) struct Held {
     pub(super) userns: Option<(OwnedFd, IdMap)>,
     pub(super) volumes: Option<Volumes>,
     pub(super) empty: Empty,
+    /// The namespaces that the shim has left, for hooks; empty if the pod has none.
+    pub(super) host_namespaces: Vec<OwnedFd>,
     /// The containers' cgroups have their device filters.
     pub(super) device_filter: bool,
 }
@@ -65,6 +67,8 @@ pub(super) struct Shell {
     pub(super) conditions: Vec<Condition>,
     epoch: Instant,
     stopped_at_us: Option<u64>,
+    /// All containers have ended, but hooks are still running.
+    pub(super) stop_deferred: bool,
     /// By SIGTERM: nobody needs to say `quit`.
     terminated: bool,
     pub(super) quit: bool,
@@ -77,6 +81,7 @@ enum Token {
     Client(usize),
     Errors(usize),
     Ended(usize),
+    HookRunner(usize),
     Output(usize, Stream),
     JoinedErrors(usize),
     JoinedEnded(usize),
@@ -132,6 +137,7 @@ impl Shell {
             conditions,
             epoch: Instant::now(),
             stopped_at_us: None,
+            stop_deferred: false,
             terminated: false,
             quit: false,
         })
@@ -186,7 +192,7 @@ impl Shell {
                 }
             }
             Output::Signal(i, signal) => self.ask_to_end(i, signal),
-            Output::Kill(i) => self.kill(i),
+            Output::Kill(i) => return self.kill(i),
             Output::Check(i, which) => return self.begin_check(i, which),
             Output::CancelCheck(i, which) => self.cancel_check(i, which),
             Output::CheckTimedOut(i, which) => self.check_timed_out(i, which),
@@ -234,14 +240,21 @@ impl Shell {
                 let container = self.name(i);
                 self.tell(&Reply::Unhealthy { container, text });
             }
-            Output::Stopped => {
-                self.stopped_at_us = Some(self.now_us());
-                self.tell(&Reply::Stopped);
-                self.save_status();
-                self.quit |= self.terminated;
-            }
+            Output::Stopped => self.finish_stop(),
         }
         None
+    }
+
+    /// Reports that the pod has stopped, or defers that until its hooks have ended.
+    pub(super) fn finish_stop(&mut self) {
+        self.stop_deferred = self.hooks_are_running();
+        if self.stop_deferred {
+            return;
+        }
+        self.stopped_at_us = Some(self.now_us());
+        self.tell(&Reply::Stopped);
+        self.save_status();
+        self.quit |= self.terminated;
     }
 
     /// What a container said last, if it failed and was not only asked to end.
@@ -293,6 +306,9 @@ impl Shell {
                 }
                 add(Token::Ended(i), p.launched.pidfd.as_fd(), PollFlags::IN);
             }
+            if let Some((_, pidfd)) = &c.hook_queue.runner {
+                add(Token::HookRunner(i), pidfd.as_fd(), PollFlags::IN);
+            }
             for (fd, stream) in c.output.iter().zip([Stream::Stdout, Stream::Stderr]) {
                 if let Some(fd) = fd {
                     add(Token::Output(i, stream), fd.as_fd(), PollFlags::IN);
@@ -333,6 +349,7 @@ impl Shell {
             Token::Client(i) => self.client_ready(i, events),
             Token::Errors(i) => self.launch_reported(i),
             Token::Ended(i) => self.container_ended(i),
+            Token::HookRunner(i) => self.hook_runner_ended(i),
             Token::Output(i, stream) => self.output(i, stream, READS_MAX),
             Token::JoinedErrors(k) => self.joined_reported(k),
             Token::JoinedEnded(k) => self.joined_ended(k),
@@ -375,7 +392,7 @@ impl Shell {
         PodStatus {
             id: self.spec.id.clone(),
             shim_pid: std::process::id(),
-            phase: self.supervisor.phase(),
+            phase: if self.stop_deferred { PodPhase::Stopping } else { self.supervisor.phase() },
             ready: self.supervisor.pod_ready(),
             containers: self.containers.iter().enumerate().map(of).collect(),
             conditions: self.conditions.clone(),

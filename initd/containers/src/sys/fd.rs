@@ -86,6 +86,13 @@ pub fn write_raw(fd: RawFd, bytes: &[u8]) {
     unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) };
 }
 
+/// Waits for one byte. Returns `false` at the end of the file or on an error. *child*
+pub fn read_byte(fd: RawFd) -> bool {
+    let mut byte = 0u8;
+    // SAFETY: the kernel writes at most one byte.
+    unsafe { libc::read(fd, (&raw mut byte).cast(), 1) == 1 }
+}
+
 /// Closes a descriptor by number. *child*
 pub fn close_raw(fd: RawFd) {
     // SAFETY: the child owns its whole table and does not use this one again.
