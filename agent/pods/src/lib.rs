@@ -1,5 +1,5 @@
 //! Pods on a machine: which claims should run here, against what is there ([`Pods`], pure: inputs in, actions out), what they are made
-//! from ([`plan`], [`values`], [`grants`], [`peers`]), and the thread that makes and removes them ([`worker`]).
+//! from ([`plan`], [`values`], [`grants`], [`cdi`], [`peers`]), and the thread that makes and removes them ([`worker`]).
 //!
 //! ```text
 //!  Start ─▶ Fetching ─▶ Preparing ─▶ Up ──(shim gone, containers done)──┐
@@ -13,6 +13,7 @@
 //! Invariants: at most one action is under way for a claim; every claim that is started ends in exactly one
 //! `Observed::Failed` or `Observed::Gone` after its teardown; a stop is never lost, whatever is under way.
 
+pub mod cdi;
 pub mod ended;
 pub mod grants;
 pub mod logs;

@@ -15,6 +15,7 @@ pub mod container;
 
 use storage::volumes;
 
+use crate::cdi::Inventory;
 use crate::grants::HOST_TOOLS;
 use crate::values::{self, Environment, Value};
 
@@ -89,6 +90,31 @@ impl Plan {
     /// The name of the image's manifest digest in a container's `image`: `REFERENCE@DIGEST`.
     pub fn digest_of(image: &str) -> &str {
         image.rsplit_once('@').map_or(image, |(_, digest)| digest)
+    }
+
+    /// Gives containers the counted devices that were assigned to them. `assigned` maps a
+    /// container's name to qualified device names such as `nvidia.com/gpu=0`.
+    ///
+    /// # Errors
+    /// A message that names a container or a device that does not exist. The plan is unchanged.
+    pub fn assign_devices(
+        &mut self,
+        inventory: &Inventory,
+        assigned: &BTreeMap<String, Vec<String>>,
+    ) -> Result<(), String> {
+        let mut edits = BTreeMap::new();
+        for (container, devices) in assigned {
+            if !self.claim.spec.containers.iter().any(|c| c.name == *container) {
+                return Err(format!("devices are assigned to the unknown container {container}"));
+            }
+            let resolved = inventory.resolve(devices);
+            let resolved = resolved.map_err(|e| format!("container {container}: {e}"))?;
+            edits.insert(container.clone(), resolved);
+        }
+        if edits != self.grants.assigned {
+            Arc::make_mut(&mut self.grants).assigned = edits;
+        }
+        Ok(())
     }
 
     /// Whether ports below 1024 are open to the pod: its network namespace belongs to the node, so no capability of a user
@@ -220,6 +246,9 @@ impl Plan {
             for (name, value) in given.of(&container.name) {
                 built.env.retain(|(other, _)| other != name);
                 built.env.push((name.to_owned(), value.to_owned()));
+            }
+            for edits in self.grants.assigned.get(&container.name).into_iter().flatten() {
+                edits.apply(&mut built);
             }
             pod.containers.push(built);
         }
