@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::api::{Output, PodObservation};
 use crate::app::App;
 use crate::msg::{Free, Offer, Refusal};
-use crate::place::fits;
+use crate::place::{Misfit, fits};
 use crate::record::{ClaimRecord, ClaimState, NodeRecord, claim_key, data_hash, node_key};
 use crate::spec::{Kind, Spec, schedule};
 use crate::turn::{Turn, backoff_ms};
@@ -17,6 +17,8 @@ mod leave;
 mod memory;
 mod offers;
 mod pods;
+mod relocate;
+mod resources;
 
 /// A Stop is repeated to the agent this long after its grace, milliseconds.
 const STOP_AGAIN_MS: u64 = 10_000;
@@ -58,6 +60,8 @@ pub(crate) struct Mine {
     unseen: String,
     /// The map holds something else on its seat: when to write it again, if it still does then.
     rewrite_at: Option<u64>,
+    /// An operator's request to move it holds until then.
+    move_until_us: u64,
 }
 
 impl Mine {
@@ -73,6 +77,7 @@ impl Mine {
             promises: BTreeMap::new(),
             unseen: String::new(),
             rewrite_at: None,
+            move_until_us: 0,
         }
     }
 
@@ -118,6 +123,12 @@ pub(crate) struct Admit {
     pub(crate) gone: Vec<ClaimRecord>,
     /// This node was away: when to look whether it has heard the flock again.
     fence_at: Option<u64>,
+    /// Names of the counted devices, by kind.
+    devices: BTreeMap<String, Vec<String>>,
+    nominations: BTreeMap<(AppKey, u32), resources::Nomination>,
+    /// When pods are next checked against affinity rules.
+    pub(crate) review_at: Option<u64>,
+    reaches_tiebreaker: bool,
 }
 
 impl Admit {
@@ -143,9 +154,18 @@ impl Admit {
         }
     }
 
+    pub(crate) fn set_reaches_tiebreaker(&mut self, turn: &mut Turn<'_>, reaches: bool) {
+        if std::mem::replace(&mut self.reaches_tiebreaker, reaches) != reaches {
+            self.write_node(turn);
+        }
+    }
+
     fn write_node(&mut self, turn: &mut Turn<'_>) {
         let Some(record) = &mut self.record else { return };
         record.drain = self.drain;
+        record.reaches_tiebreaker = self.reaches_tiebreaker;
+        record.devices =
+            self.devices.iter().map(|(kind, names)| (kind.clone(), names.len() as u32)).collect();
         let me = turn.me().to_owned();
         let changed = turn.view.nodes.get(&me).and_then(|n| n.record.as_ref()) != Some(record);
         if changed {
@@ -304,13 +324,15 @@ impl Admit {
         turn.out.push(Output::Stop { claim: id.to_owned(), grace_ms });
     }
 
-    /// Whether the signed spec has no place for a claim.
+    /// Whether the signed spec has no place for a claim. An autoscaler's count is not signed.
     fn surplus(&self, app: &App, r: &ClaimRecord) -> bool {
         match app.wanted() {
             // Not known yet says nothing.
             None => app.generation > 0,
             Some(spec) if spec.kind == Kind::Cron => r.daemon || !schedule::is_run(r.slot),
-            Some(spec) => r.daemon != app.is_daemon() || (!r.daemon && r.slot >= spec.replicas),
+            Some(spec) => {
+                r.daemon != app.is_daemon() || (!r.daemon && r.slot >= spec.replicas_max())
+            }
         }
     }
 
@@ -377,6 +399,7 @@ impl Admit {
     /// Local retries and repeated stops that are due.
     pub(crate) fn timers(&mut self, turn: &mut Turn<'_>) {
         self.unpark(turn, None);
+        self.review_placement(turn);
         let now_us = turn.now_us;
         let lost = |m: &Mine| m.rewrite_at.is_some_and(|at| at <= now_us);
         let lost = self.mine.iter().filter(|(_, m)| lost(m)).map(|(id, _)| id.clone());
@@ -438,12 +461,14 @@ impl Admit {
         let Some(active) = app.active().filter(|_| self.recovered) else { return };
         let spec = active.spec.clone();
         let Some(node) = &self.record else { return };
-        let fits = fits(&spec, node).is_ok();
+        let misfit = fits(&spec, node).err();
+        let fits = misfit.is_none();
         let have = self.mine.iter().find(|(_, m)| key.owns(&m.record));
         let have = have.map(|(id, m)| (id.clone(), m.phase, m.record.template));
         let memo = self.daemons.get(key).copied().unwrap_or((0, 0));
         match have {
-            Some((id, ..)) if !fits => self.stop(turn, &id),
+            // A taint keeps new pods away and evicts none.
+            Some((id, ..)) if !fits && misfit != Some(Misfit::Taint) => self.stop(turn, &id),
             Some((_, Phase::Failed, _)) if memo.1 == 0 => {
                 let wait =
                     backoff_ms(turn.config.backoff_ms, turn.config.backoff_max_ms, memo.0 + 1);
@@ -453,7 +478,7 @@ impl Admit {
             Some((id, Phase::Failed, _)) if memo.1 <= turn.now_us => {
                 self.remove(turn, &id);
                 self.daemons.insert(key.clone(), (memo.0, 0));
-                if self.room(&spec).is_ok() {
+                if self.room(turn.view, &spec).is_ok() {
                     self.admit(turn, &active, app, 0, 0, 0);
                 }
             }
@@ -463,7 +488,7 @@ impl Admit {
                 self.daemons.remove(key);
                 self.stop(turn, &id);
             }
-            None if fits && !self.drain && self.room(&spec).is_ok() => {
+            None if fits && !self.drain && self.room(turn.view, &spec).is_ok() => {
                 self.admit(turn, &active, app, 0, 0, 0);
             }
             _ => {}

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::autoscale::Load;
+use crate::quota::Quota;
 use crate::record::{ClaimRecord, NodeRecord};
 use crate::spec::Spec;
 
@@ -17,7 +19,8 @@ pub struct Config {
     pub settle_ms: u64,
     /// The same where the roster has at most [`SMALL_FLOCK`] nodes.
     pub settle_small_ms: u64,
-    /// No start earlier than this after a loss, milliseconds.
+    /// No start earlier than this after a loss, milliseconds. A small flock goes on as soon as all
+    /// other nodes have answered.
     pub loss_hold_ms: u64,
     /// Losses are counted over this window for the mass-loss guard, milliseconds.
     pub mass_window_ms: u64,
@@ -79,7 +82,6 @@ pub enum MemberState {
 
 /// Everything that can happen.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "the large ones come seldom")]
 pub enum Input<'a> {
     /// A member changed. This node itself is always alive and need not be fed.
     Member { name: &'a str, state: MemberState },
@@ -144,6 +146,16 @@ pub enum Input<'a> {
     Drain(bool),
     /// The files of a claim of this node are on their way to another node: it ends, whoever coordinates its app.
     Leave { claim: &'a str },
+    /// An operator wants a pod of this node on another node.
+    Move { claim: &'a str, to: &'a str },
+    /// The counted devices of this machine: names by kind, such as `0` of `nvidia.com/gpu`.
+    Devices(BTreeMap<String, Vec<String>>),
+    /// A namespace's quota with the revision of its record; `None`: it has none.
+    Quota { namespace: &'a str, quota: Option<(u64, Quota)> },
+    /// This node's measurement of an app that has `[scale]`.
+    Load { namespace: &'a str, app: &'a str, load: Load },
+    /// A tiebreaker address answered [`Output::ProbeTiebreaker`].
+    TiebreakerReplied,
     /// [`Sched::next_deadline`](crate::Sched::next_deadline) came.
     Timer,
 }
@@ -239,6 +251,8 @@ pub enum Output {
     Probe {
         name: String,
     },
+    /// Ping the tiebreaker addresses; report a reply by [`Input::TiebreakerReplied`].
+    ProbeTiebreaker,
     /// Start a pod; report by [`Input::Pod`]. May come again for the same claim after
     /// [`PodObservation::Failed`].
     Start(Claim),
@@ -287,6 +301,29 @@ pub enum Event {
         app: String,
         slot: u32,
         node: String,
+        reason: String,
+    },
+    /// A pod of this node is evicted for an app of a higher priority.
+    Preempted {
+        /// `ns/app`
+        app: String,
+        slot: u32,
+        /// `ns/app`
+        by: String,
+    },
+    /// A pod of this node is stopped: an earlier submission has the quota.
+    OverQuota {
+        /// `ns/app`
+        app: String,
+        slot: u32,
+    },
+    /// The autoscaler changed an app's replica count.
+    Scaled {
+        /// `ns/app`
+        app: String,
+        from: u32,
+        to: u32,
+        /// The target that decided it.
         reason: String,
     },
     /// An update failed, and what was there before it comes back.

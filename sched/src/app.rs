@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::autoscale::Autoscaler;
 use crate::coordinator::Runs;
+use crate::quota::ledger::Restriction;
 use crate::record::{ClaimRecord, RolloutRecord};
 use crate::spec::{Kind, Spec};
 use crate::view::Amounts;
@@ -27,6 +29,10 @@ impl Revision {
 pub(crate) struct App {
     /// Newest generation seen; 0 until a spec was.
     pub(crate) generation: u64,
+    /// When it arrived here.
+    pub(crate) received_us: u64,
+    /// The autoscaler's last count; `spec` has it as its `replicas`.
+    pub(crate) scaled: Option<u32>,
     /// The spec that applies: the newest one, or the one that it was undone to.
     pub(crate) spec: Option<Arc<Spec>>,
     pub(crate) stopped: bool,
@@ -78,6 +84,7 @@ impl App {
     ) {
         self.generation = generation;
         self.stopped = stopped || spec.is_none();
+        self.scaled = self.scaled.filter(|_| spec.as_ref().is_some_and(|s| s.scale.is_some()));
         self.newest = spec.map(Revision::new);
         let template = self.newest.as_ref().map_or(0, |newest| newest.template);
         // What runs once is not run once more in its old version.
@@ -127,7 +134,25 @@ impl App {
     fn choose(&mut self) {
         let revision = self.fallback.as_ref().filter(|_| self.undone).or(self.newest.as_ref());
         self.template = revision.map_or(0, |revision| revision.template);
-        self.spec = revision.map(|revision| revision.spec.clone());
+        self.spec = revision.map(|revision| {
+            let mut spec = revision.spec.clone();
+            let replicas = self.replicas_of(&spec);
+            if replicas != spec.replicas {
+                Arc::make_mut(&mut spec).replicas = replicas;
+            }
+            spec
+        });
+    }
+
+    /// The replicas that a revision has now. Its signed range bounds what any coordinator says.
+    pub(crate) fn replicas_of(&self, spec: &Spec) -> u32 {
+        let scaled = self.scaled.zip(spec.scale.as_ref());
+        scaled.map_or(spec.replicas, |(count, scale)| count.clamp(scale.min, scale.max))
+    }
+
+    pub(crate) fn scale_to(&mut self, replicas: u32) {
+        self.scaled = Some(replicas);
+        self.choose();
     }
 
     /// What a coordinator may have started: the newest revision until its update was undone, and the fallback until the newest has
@@ -221,6 +246,11 @@ pub(crate) struct Lead {
     pub(crate) last_failure: String,
     /// What has to end well before the newest revision may begin; empty where nothing has.
     pub(crate) waits: String,
+    /// How the namespace's quota holds it back.
+    pub(crate) restriction: Option<Restriction>,
+    /// Since when it has had slots to fill.
+    pub(crate) yielding_since: Option<u64>,
+    pub(crate) autoscaler: Option<Box<Autoscaler>>,
     /// Failures since a pod made after the last of them got ready; when that last one was (wall clock);
     /// and when the next slot may be updated.
     pub(crate) failures: u32,
@@ -234,6 +264,12 @@ pub(crate) struct Lead {
     pub(crate) wake: u64,
 }
 
+impl Lead {
+    pub(crate) fn preferred(&self, slot: u32) -> Option<&str> {
+        self.slots.get(&slot)?.preferred.as_deref()
+    }
+}
+
 /// An offer in flight.
 #[derive(Debug)]
 pub(crate) struct Pending {
@@ -244,6 +280,8 @@ pub(crate) struct Pending {
     pub(crate) ask: Amounts,
     pub(crate) retry_at: u64,
     pub(crate) sent: u32,
+    /// The node has to evict pods for it.
+    pub(crate) preempts: bool,
 }
 
 /// What is remembered of a slot.
@@ -256,6 +294,8 @@ pub(crate) struct Memo {
     /// Offers of it refused.
     pub(crate) refused: u32,
     pub(crate) not_before: u64,
+    /// The node to offer it to first: it makes room by evictions, or an operator chose it.
+    pub(crate) preferred: Option<String>,
     /// Two pods of one template, none ready, since.
     pub(crate) double_since: Option<u64>,
     pub(crate) ready_since: Option<u64>,

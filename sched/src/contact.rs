@@ -6,7 +6,7 @@
 //! of the roster. On a healthy LAN that costs a
 //! round trip after an idle time, and nothing while starts go on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::msg::Message;
 use crate::turn::Turn;
@@ -106,23 +106,59 @@ impl Contact {
         self.round = Some(round);
     }
 
-    /// A node answered. True: enough have.
-    pub(crate) fn answered(&mut self, now_us: u64, view: &View, from: &str, nonce: u64) -> bool {
+    /// A node answered. True: enough have. With `tie_broken` half of the roster is enough.
+    pub(crate) fn answered(
+        &mut self,
+        view: &View,
+        from: &str,
+        nonce: u64,
+        tie_broken: bool,
+    ) -> bool {
         let Some(round) = self.round.as_mut().filter(|r| r.nonce == nonce) else { return false };
         let Some(answered) = round.asked.get_mut(from) else { return false };
         *answered = true;
         let yes = round.asked.values().filter(|a| **a).count() + 1;
         // The share of the sample that answered, of all that should be alive, against half the roster.
-        if yes * view.live() * 2 <= (round.asked.len() + 1) * view.voters() {
+        if yes * view.live() * 2 + usize::from(tie_broken)
+            <= (round.asked.len() + 1) * view.voters()
+        {
             return false;
         }
         self.round = None;
         self.failing_since = None;
-        self.fresh_until = now_us + FRESH_US;
+        self.fresh_until = view.now_us + FRESH_US;
         true
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.round.as_ref().map(|r| r.resend_at.min(r.began_us + ROUND_US))
+    }
+}
+
+/// After a loss a small flock pings all survivors once. If all answer, the loss was no part of a
+/// larger one, and replacements need not wait for more to show.
+#[derive(Debug, Default)]
+pub(crate) struct RollCall {
+    nonce: u64,
+    silent: BTreeSet<String>,
+}
+
+impl RollCall {
+    pub(crate) fn start(turn: &mut Turn<'_>) -> Self {
+        let others = turn.view.nodes.iter().filter(|(name, n)| n.live() && *name != turn.me());
+        let silent: BTreeSet<String> = others.map(|(name, _)| name.clone()).collect();
+        let nonce = turn.rng.next_u64();
+        silent.iter().for_each(|name| turn.send(name, Message::Ping { nonce }));
+        Self { nonce, silent }
+    }
+
+    pub(crate) fn answered(&mut self, from: &str, nonce: u64) {
+        if nonce == self.nonce {
+            self.silent.remove(from);
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.silent.is_empty()
     }
 }

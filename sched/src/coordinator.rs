@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::Event;
-use crate::app::{App, Lead, Pending, Revision};
+use crate::app::{App, Lead, Memo, Pending};
 use crate::msg::{self, Message};
-use crate::place::{Question, Tally};
+use crate::place::Tally;
 use crate::record::ClaimState;
-use crate::spec::Spec;
+use crate::spec::{Kind, Spec};
 use crate::turn::{Turn, backoff_ms};
-use crate::view::{Amounts, AppKey};
+use crate::view::AppKey;
 
 mod answers;
 mod cron;
+mod fill;
 mod renew;
+mod scale;
 mod slots;
 mod trial;
 
@@ -28,8 +30,10 @@ pub(crate) const OFFERS_MAX: usize = 64;
 const SENDS_MAX: u32 = 10;
 /// Refusals of one slot before it backs off.
 const TRIES_MAX: u32 = 6;
-/// Every app led is looked at this often even if nothing happens, microseconds.
+/// An app that is not at rest is reconciled this often even if nothing happens, microseconds.
 const TICK_US: u64 = 1_000_000;
+/// The same for one at rest: only a safety net, since every change wakes it. Milliseconds.
+const RESYNC_MS: u64 = 120_000;
 /// A node that did not answer an offer is not asked again for this long, milliseconds.
 const SILENT_MS: u64 = 4_000;
 /// A node that refused is not asked again for this long, milliseconds.
@@ -53,20 +57,20 @@ const FLAP_FACTOR_MAX: u32 = 3;
 
 impl Turn<'_> {
     /// Looks at an app that this node leads and does what is due. `held`: no starts now;
-    /// `trouble`: starts wait for others to answer.
+    /// `trouble`: starts wait for others to answer. True: the app is at rest.
     pub(crate) fn coordinate(
         &mut self,
         key: &AppKey,
         app: &mut App,
         held: Option<&str>,
         trouble: Option<&str>,
-    ) {
-        let Some(mut lead) = app.lead.take() else { return };
+    ) -> bool {
+        let Some(mut lead) = app.lead.take() else { return true };
         lead.wake = self.now_us + TICK_US;
         if self.now_us < lead.settle_until {
             lead.wake = lead.settle_until;
             app.lead = Some(lead);
-            return;
+            return false;
         }
         if lead.term == 0 {
             lead.term = app.term_of(self.me()).saturating_add(1);
@@ -84,6 +88,7 @@ impl Turn<'_> {
         self.ask_unwritten(key, &mut lead);
         self.judge_update(key, app, &mut lead);
         self.begin_runs(key, app, &mut lead);
+        self.autoscale(key, app, &mut lead);
         let slots = match app.wanted().cloned() {
             None => {
                 self.wind_down(key, &mut lead);
@@ -92,8 +97,34 @@ impl Turn<'_> {
             Some(_) if app.is_daemon() => None,
             Some(spec) => self.service(key, app, &mut lead, &spec, held.is_some()),
         };
-        self.write_rollout(key, app, &mut lead, held.or(trouble), slots);
+        let written = self.write_rollout(key, app, &mut lead, held.or(trouble), slots);
+        let at_rest = written && self.is_at_rest(key, app, &lead);
+        if at_rest {
+            lead.wake = self.after(RESYNC_MS);
+        }
         app.lead = Some(lead);
+        at_rest
+    }
+
+    /// Whether nothing about an app depends on time: only news can give it work.
+    fn is_at_rest(&self, key: &AppKey, app: &App, lead: &Lead) -> bool {
+        let Some(record) = &lead.written else { return false };
+        let done =
+            matches!(&*record.phase, "steady" | "undone" | "stopped" | "completed" | "failed");
+        let timed = app.wanted().is_some_and(|s| s.scale.is_some() || s.kind == Kind::Daemon);
+        let waiting = lead.offers.len() + lead.stops.len() + lead.asks.len() + lead.kept.len() > 0;
+        let recovering = |memo: &Memo| memo.ready_since.is_some() && memo.tries + memo.lost > 0;
+        let mut slots = BTreeSet::new();
+        let mut claims = self.view.claims_of(key).filter(|(_, c)| self.view.is_live(&c.record));
+        done && !timed
+            && !waiting
+            && !app.on_trial()
+            && lead.rewrite_at.is_none()
+            && !lead.slots.values().any(recovering)
+            && claims.all(|(_, c)| {
+                let stays = !c.record.holds() || !self.view.must_leave(&c.record);
+                c.in_map && stays && slots.insert(c.record.slot)
+            })
     }
 
     /// Claims that the map does not show count only while their nodes confirm them.
@@ -149,7 +180,9 @@ impl Turn<'_> {
             // Some were told to stop.
             slots = gather(self, key, app, lead);
         }
-        if held && !(self.long_held && spec.has_data()) {
+        let tie_broken = self.tie_broken.filter(|_| spec.tolerates_duplicates());
+        if held && tie_broken.is_none() && !(self.long_held && spec.has_data()) {
+            lead.yielding_since = None;
             return Some(slots);
         }
         let due = |s: &Slot| match s.best() {
@@ -158,10 +191,14 @@ impl Turn<'_> {
             Some(best) => !best.current || (best.draining && !spec.has_data()),
         };
         if !slots.range(app.slots()).any(|(_, s)| due(s)) {
+            lead.yielding_since = None;
             return Some(slots);
         }
-        if !self.has_quorum && !held {
+        if !tie_broken.unwrap_or(self.has_quorum || held) {
             *self.needs_quorum_check = true;
+            return Some(slots);
+        }
+        if self.defers(key, app, lead, spec) {
             return Some(slots);
         }
         let stops = lead.stops.clone();
@@ -169,7 +206,12 @@ impl Turn<'_> {
         for pending in lead.offers.values() {
             tally.add(self.view, spec, &pending.node);
         }
-        if held {
+        if tie_broken.is_some() && self.view.catalog.quotas.contains_key(&key.namespace) {
+            // The other half may be spending the same quota: only replace.
+            let known: BTreeSet<u32> =
+                self.view.claims_of(key).map(|(_, c)| c.record.slot).collect();
+            slots.retain(|slot, _| known.contains(slot));
+        } else if held && tie_broken.is_none() {
             slots.retain(|slot, _| {
                 self.view.homes(key, spec, *slot).is_some_and(|homes| !homes.is_empty())
             });
@@ -184,12 +226,13 @@ impl Turn<'_> {
     /// Drops offers that were answered through the map or whose node died; repeats the unanswered.
     fn chase_offers(&mut self, key: &AppKey, app: &App, lead: &mut Lead) {
         let numbers: Vec<u32> = lead.offers.keys().copied().collect();
+        let claims = self.view.claims_of(key).filter(|(_, c)| numbers.contains(&c.record.slot));
+        let answered: BTreeSet<u64> = claims.map(|(_, c)| c.record.offer).collect();
         for slot in numbers {
             let Some(p) = lead.offers.get(&slot) else { continue };
-            let (id, node, template) = (p.id, p.node.clone(), p.template);
-            let arrived = self.view.claims_of(key).any(|(_, c)| c.record.offer == id);
+            let (id, node) = (p.id, p.node.clone());
             let dead = !self.view.nodes.get(&node).is_some_and(|n| n.live());
-            if arrived || dead || !app.slots().contains(&slot) {
+            if answered.contains(&id) || dead || !app.slots().contains(&slot) {
                 self.drop_offer(lead, slot);
             } else if p.retry_at <= self.now_us {
                 if p.sent >= SENDS_MAX {
@@ -202,9 +245,8 @@ impl Turn<'_> {
                 if let Some(p) = lead.offers.get_mut(&slot) {
                     p.sent += 1;
                     p.retry_at = retry_at;
+                    self.send(&node, offer_message(key, app, lead.term, slot, p));
                 }
-                let offer = offer_message(key, app, lead.term, slot, id, template);
-                self.send(&node, offer);
             }
         }
         for p in lead.offers.values() {
@@ -335,8 +377,8 @@ impl Turn<'_> {
             let r = &self.view.claim(id)?.record;
             let goes = matches!(r.state, ClaimState::Stopping | ClaimState::Failed);
             let wanted = app.has_slot(r.slot) && app.is_current(r) && !goes;
-            let node = self.view.nodes.get(&r.node).filter(|n| n.live() && !n.draining());
-            (wanted && node.is_some()).then(|| (!r.ready, id.clone(), r.slot))
+            let stays = self.view.is_live(r) && !self.view.must_leave(r);
+            (wanted && stays).then(|| (!r.ready, id.clone(), r.slot))
         };
         let mut unheard: Vec<_> = due.filter_map(|(id, _)| may_stay(id)).collect();
         if unheard.is_empty() {
@@ -428,117 +470,17 @@ impl Turn<'_> {
         }
         self.send(node, message);
     }
-
-    /// Offers every slot that has nothing.
-    fn fill(
-        &mut self,
-        key: &AppKey,
-        app: &App,
-        lead: &mut Lead,
-        slots: &BTreeMap<u32, Slot>,
-        tally: &mut Tally,
-    ) {
-        let Some(active) = app.active() else { return };
-        let spec = active.spec.clone();
-        let before = app.fallback.as_ref().filter(|_| app.on_trial() && !lead.proven(&spec));
-        let mut extra: u32 = slots.values().map(Slot::extra).sum();
-        let surge = spec.surge();
-        let at_once = spec.parallelism.unwrap_or(u32::MAX) as usize;
-        let mut under_way = slots.values().filter(|slot| slot.under_way()).count();
-        for (number, slot) in slots.range(app.slots()) {
-            if !slot.live.is_empty() || slot.offered {
-                continue;
-            }
-            if under_way >= at_once {
-                break;
-            }
-            if slot.leaving > 0 {
-                // Its old pod still runs: a new one beside it is a surge.
-                if extra >= surge {
-                    continue;
-                }
-                extra += 1;
-            }
-            let not_before =
-                lead.slots.get(number).map_or(0, |m| m.not_before).max(slot.wait_until);
-            if not_before > self.now_us {
-                lead.wake = lead.wake.min(not_before);
-                continue;
-            }
-            if *self.in_flight >= OFFERS_MAX {
-                break;
-            }
-            // Lost while the newest revision is on trial: it comes back as it was.
-            let served = lead.slots.get(number).is_some_and(|memo| memo.served_before);
-            let waits = !lead.waits.is_empty();
-            let before = before.filter(|old| (served || waits) && *number < old.spec.replicas);
-            if before.is_none() && waits {
-                continue;
-            }
-            let revision = before.unwrap_or(&active);
-            let Some(node) = self.pick(key, &revision.spec, lead, tally, *number) else {
-                if spec.has_data() {
-                    continue;
-                }
-                // The slots of an app differ in nothing that could make another one fit.
-                break;
-            };
-            self.offer(key, app, lead, *number, &node, revision);
-            tally.add(self.view, &spec, &node);
-            under_way += 1;
-        }
-    }
-
-    fn pick(
-        &self,
-        key: &AppKey,
-        spec: &Spec,
-        lead: &Lead,
-        tally: &Tally,
-        slot: u32,
-    ) -> Option<String> {
-        let refused = |node: &str| lead.avoid.contains_key(node);
-        let flapped = |node: &str| {
-            refused(node) || lead.flaps.get(node).is_some_and(|(until, _)| *until > self.now_us)
-        };
-        let question =
-            Question { view: self.view, key, spec, slot, tally, avoid: &flapped, moves: false };
-        // A node that failed it is better than none.
-        question.pick().or_else(|| Question { avoid: &refused, ..question }.pick())
-    }
-
-    fn offer(
-        &mut self,
-        key: &AppKey,
-        app: &App,
-        lead: &mut Lead,
-        slot: u32,
-        node: &str,
-        revision: &Revision,
-    ) {
-        let (spec, template) = (&revision.spec, revision.template);
-        let ask =
-            Amounts { cpu_milli: spec.cpu_milli(), memory_bytes: spec.memory_bytes(), pods: 1 };
-        let id = self.rng.next_u64() | 1;
-        let retry_at = self.after(self.config.offer_retry_ms);
-        self.view.reserve(node, ask);
-        *self.in_flight += 1;
-        let pending = Pending { id, node: node.to_owned(), template, ask, retry_at, sent: 1 };
-        lead.offers.insert(slot, pending);
-        lead.wake = lead.wake.min(retry_at);
-        let offer = offer_message(key, app, lead.term, slot, id, template);
-        self.send(node, offer);
-    }
 }
 
-fn offer_message(key: &AppKey, app: &App, term: u64, slot: u32, id: u64, template: u64) -> Message {
-    Message::Offer(msg::Offer {
-        id,
+fn offer_message(key: &AppKey, app: &App, term: u64, slot: u32, pending: &Pending) -> Message {
+    let offer = msg::Offer {
+        id: pending.id,
         namespace: key.namespace.clone(),
         app: key.app.clone(),
         slot,
         generation: app.generation,
-        template,
+        template: pending.template,
         term,
-    })
+    };
+    if pending.preempts { Message::Preempt(offer) } else { Message::Offer(offer) }
 }

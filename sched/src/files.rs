@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::place::{Question, Reject, Tally};
+use crate::place::{Placement, Reject, Tally};
 use crate::record::{Files, data_hash};
 use crate::sched::Sched;
 use crate::spec::Spec;
@@ -78,7 +78,7 @@ impl Sched {
         let of_slot = |id: &str| self.view.claim(id).is_some_and(|c| c.record.slot == slot);
         let tally = Tally::new(&self.view, &key, spec, &of_slot);
         let avoid = |node: &str| node == self.node() || wanted.is_some_and(|wanted| node != wanted);
-        let question = Question {
+        let placement = Placement {
             view: &self.view,
             key: &key,
             spec,
@@ -87,14 +87,14 @@ impl Sched {
             avoid: &avoid,
             moves: true,
         };
-        question.pick().ok_or_else(|| {
-            let (_, rejected) = question.filter();
+        placement.pick().ok_or_else(|| {
+            let (_, rejected) = placement.filter();
             let words = rejected.iter().filter_map(|(reject, nodes)| {
                 let mut nodes = nodes.to_vec();
                 nodes.retain(|node| wanted.is_none_or(|wanted| *node == wanted));
                 let word = match reject {
                     Reject::Avoided => "it is there".to_owned(),
-                    reject => reject_word(reject, spec),
+                    reject => reject_word(reject, spec, &tally),
                 };
                 (!nodes.is_empty()).then(|| format!("{}: {word}", nodes.join(", ")))
             });

@@ -168,7 +168,7 @@ impl Flock {
                     self.carry(Carried::Unreachable { to: node, name });
                 }
             }
-            Output::Stop { .. } | Output::Event(_) => {}
+            Output::Stop { .. } | Output::Event(_) | Output::ProbeTiebreaker => {}
         }
     }
 

@@ -17,6 +17,8 @@ const MASS_PERCENT: usize = 10;
 pub(crate) enum Hold {
     /// At most half of the known roster lives: this may be the minority.
     Minority { live: usize, roster: usize },
+    /// Exactly half lives and reaches the tiebreaker: it starts what may run twice.
+    EvenSplit { live: usize, roster: usize },
     /// Many were lost at once.
     MassLoss { lost: usize, roster: usize },
     /// No other node was met since the start.
@@ -34,6 +36,12 @@ impl std::fmt::Display for Hold {
                 f,
                 "only {live} of {roster} known nodes are alive, which may be the smaller side of a \
                  partition; `quelea forget` removes nodes that will not come back"
+            ),
+            Hold::EvenSplit { live, roster } => write!(
+                f,
+                "only {live} of {roster} known nodes are alive; they reach the tiebreaker, so \
+                 replicas without volumes are replaced, while updates, jobs and `unique` apps \
+                 wait; `quelea forget` removes nodes that will not come back"
             ),
             Hold::MassLoss { lost, roster } => {
                 write!(
@@ -55,6 +63,10 @@ pub(crate) struct Guard {
     losses: VecDeque<(u64, u64)>,
     rejoins: VecDeque<(u64, u64)>,
     mass: Option<(u64, usize)>,
+    /// Every live node has answered since the last loss, so no further one is about to show.
+    pub(crate) survivors_answered: bool,
+    /// The flock is split evenly and this half reaches the tiebreaker.
+    pub(crate) tie_broken: bool,
 }
 
 impl Guard {
@@ -71,6 +83,7 @@ impl Guard {
         let was_live = matches!(old, Some(MemberState::Alive | MemberState::Suspect));
         if was_live && new == MemberState::Dead {
             push(&mut self.losses, now_us, node);
+            self.survivors_answered = false;
             let lost = within(&self.losses, now_us, config.mass_window_ms);
             if lost > MASS_MIN && lost * 100 > roster * MASS_PERCENT {
                 self.mass = Some((now_us + config.mass_hold_ms * 1000, lost));
@@ -89,7 +102,8 @@ impl Guard {
         live: usize,
         roster: usize,
     ) -> Option<(Hold, Option<u64>)> {
-        if live * 2 <= roster {
+        let split = live * 2 == roster && self.tie_broken;
+        if live * 2 <= roster && !split {
             return Some((Hold::Minority { live, roster }, None));
         }
         // Once all are back there is no more to wait for than their claims: see below.
@@ -107,13 +121,13 @@ impl Guard {
                 return Some((Hold::Rejoin, Some(until)));
             }
         }
-        if let Some((last, _)) = self.losses.back() {
+        if let Some((last, _)) = self.losses.back().filter(|_| !self.survivors_answered) {
             let until = last + config.loss_hold_ms * 1000;
             if now_us < until {
                 return Some((Hold::RecentLoss, Some(until)));
             }
         }
-        None
+        split.then_some((Hold::EvenSplit { live, roster }, None))
     }
 }
 

@@ -33,7 +33,8 @@
 //! - `unique = "host"` is never violated, and a hard spread leaves a slot pending rather than break it;
 //! - a record `a/<node>/…` or `n/<node>` is written by that node alone; others may only delete it after
 //!   the node was forgotten;
-//! - a side with at most half of the known roster starts nothing: known losses hold starts (guard), and
+//! - a side with less than half of the known roster starts nothing, and one with exactly half only
+//!   replicas that may run twice, and only while it reaches the tiebreaker: known losses hold starts (guard), and
 //!   what is not known yet shows when the flock is asked before a start and does not answer (contact);
 //! - at rest every slot of an app has exactly one claim.
 //!
@@ -44,11 +45,14 @@
 mod admit;
 mod api;
 mod app;
+pub mod autoscale;
+mod catalog;
 mod changes;
 mod contact;
 mod coordinator;
 pub mod error;
 mod files;
+mod forecast;
 #[doc(hidden)]
 pub mod fuzz;
 mod guard;
@@ -57,11 +61,14 @@ pub mod image_set;
 pub mod msg;
 mod place;
 mod plan;
+pub mod quota;
+pub mod rebalance;
 pub mod record;
 mod sched;
 pub mod spec;
 mod status;
 pub mod tags;
+mod tiebreaker;
 mod turn;
 mod view;
 pub mod why;
@@ -70,8 +77,9 @@ pub use api::{
     Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
+pub use forecast::Failover;
 pub use plan::Plan;
 pub use record::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
-pub use sched::{AppStatus, Sched};
+pub use sched::{AppStatus, NamespaceStatus, Sched};
 pub use spec::Spec;
 pub use why::Why;

@@ -1,12 +1,13 @@
 //! Unicast messages between coordinators and nodes: a version byte, then postcard.
 //!
-//! They may be lost, repeated and reordered. Only [`Message::Offer`] can start anything, and it carries a
+//! They may be lost, repeated and reordered. Only an [`Offer`] can start anything, and it carries a
 //! term, a generation and an id that is answered once. A new field is a new variant: a build that does not
 //! know it drops the message, and the map carries the same truth a little later.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::autoscale::Load;
 use crate::record::ClaimRecord;
 
 /// Bytes of one message: it travels in one datagram.
@@ -118,6 +119,14 @@ pub enum Message {
         app: String,
         generation: u64,
     },
+    /// Coordinator to node: an offer for which no node has room; evict pods of a lower priority.
+    Preempt(Offer),
+    /// Node to coordinator: the load of an app that has `[scale]`.
+    Load {
+        namespace: String,
+        app: String,
+        load: Load,
+    },
 }
 
 /// An offer of one slot.
@@ -168,6 +177,12 @@ pub enum Refusal {
     Data,
     /// Its disk has no room for the volumes.
     Disk,
+    /// Too few counted devices are free.
+    Devices,
+    /// `place.apart` of this app or of another keeps it away.
+    Affinity,
+    /// It is evicting pods for this slot and keeps the room: offer it again.
+    Preempting,
 }
 
 impl Refusal {
@@ -190,6 +205,9 @@ impl Refusal {
             Refusal::Taken => "another node serves this slot",
             Refusal::Data => "the files of this slot are on another node",
             Refusal::Disk => "its disk has no room for the volumes",
+            Refusal::Devices => "not enough free devices",
+            Refusal::Affinity => "place.apart does not hold",
+            Refusal::Preempting => "it is evicting pods of a lower priority",
         }
     }
 }
@@ -234,6 +252,7 @@ pub fn brief(record: &ClaimRecord) -> Vec<u8> {
     let mut record = record.clone();
     shorten(&mut record.reason, REASON_MAX);
     shorten(&mut record.note, REASON_MAX);
+    record.devices.clear();
     record.encode()
 }
 

@@ -1,10 +1,12 @@
 //! Where the pods of a spec would go if it were submitted now.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::place::{Question, Tally, fits};
+use crate::app::App;
+use crate::place::{Placement, Tally, fits};
 use crate::record::ClaimState;
 use crate::sched::Sched;
 use crate::spec::{Kind, Spec};
@@ -27,6 +29,9 @@ pub struct Plan {
     pub pending: u32,
     /// Why not, of the first of them.
     pub why: Option<SlotWhy>,
+    /// Why the namespace's quota would hold it back; empty if it would not.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub quota: String,
 }
 
 impl Sched {
@@ -34,7 +39,13 @@ impl Sched {
     pub fn plan(&mut self, spec: &Spec) -> Plan {
         let key = AppKey::new(&spec.namespace, &spec.app);
         let template = spec.template();
-        let mut plan = Plan::default();
+        let known = self.apps.get(&key);
+        let mut app = App { scaled: known.and_then(|app| app.scaled), ..App::default() };
+        let running = known.and_then(|app| app.wanted()).cloned();
+        app.sign_in(u64::MAX, Some(Arc::new(spec.clone())), running, false);
+        let quota = self.restriction_of(&key, &app).unwrap_or_default();
+        let spec = app.wanted().map_or(spec, |scaled| scaled);
+        let mut plan = Plan { quota, ..Plan::default() };
         let (mut staying, mut ending) = (Vec::new(), Vec::new());
         for (_, claim) in self.view.claims_of(&key) {
             let r = &claim.record;
@@ -68,12 +79,11 @@ impl Sched {
         for (node, _) in &ending {
             tally.vacate(&self.view, spec, node);
         }
-        let ask =
-            Amounts { cpu_milli: spec.cpu_milli(), memory_bytes: spec.memory_bytes(), pods: 1 };
+        let ask = Amounts::of_spec(spec);
         let avoid = |_: &str| false;
         let missing = (0..spec.replicas).filter(|slot| !staying.iter().any(|s| s.0 == *slot));
         for slot in missing.collect::<Vec<_>>() {
-            let question = Question {
+            let placement = Placement {
                 view: &self.view,
                 key: &key,
                 spec,
@@ -82,7 +92,7 @@ impl Sched {
                 avoid: &avoid,
                 moves: false,
             };
-            if let Some(node) = question.pick() {
+            if let Some(node) = placement.pick() {
                 tally.add(&self.view, spec, &node);
                 self.view.reserve(&node, ask);
                 *plan.start.entry(node).or_default() += 1;

@@ -89,6 +89,12 @@ tagged! {
         50 => addresses: Vec<Ipv4Addr>,
         /// Images held that `images` has no room for.
         51 => more_images: ImageSet,
+        /// Counted devices by kind, such as `nvidia.com/gpu`.
+        52 => devices: BTreeMap<String, u32>,
+        /// A tiebreaker address answers it; probed only while the flock has an even size.
+        53 => reaches_tiebreaker: bool,
+        /// It is a member for the majority's sake and runs no pods, not even daemons.
+        54 => tiebreaker: bool,
     }
 }
 
@@ -147,6 +153,14 @@ tagged! {
         28 => fenced: bool,
         /// [`Spec::version`](crate::Spec::version) of what it was made from; 0 where nobody said.
         29 => version: u64,
+        /// Its node wants it replaced elsewhere, as in a drain.
+        30 => moving: bool,
+        /// The node that an operator chose for that; empty for any.
+        31 => move_to: String,
+        /// Counted devices that it holds, by kind.
+        32 => device_counts: BTreeMap<String, u32>,
+        /// Their qualified names, such as `nvidia.com/gpu=0`. Messages leave them out.
+        33 => devices: Vec<String>,
     }
 }
 
@@ -287,6 +301,8 @@ tagged! {
         15 => decided: u32,
         /// The last that ended.
         16 => done: u32,
+        /// The autoscaler's replica count.
+        17 => scaled: Option<u32>,
     }
 }
 

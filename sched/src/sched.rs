@@ -7,13 +7,14 @@ use rand::Rng;
 
 use crate::admit::Admit;
 use crate::api::{Config, Event, Input, Output, SMALL_FLOCK};
-use crate::app::{App, Lead};
-use crate::contact::Contact;
+use crate::app::App;
+use crate::contact::{Contact, RollCall};
 use crate::guard::{Guard, Hold};
 use crate::hash;
 use crate::msg::Message;
 use crate::record::RolloutRecord;
 use crate::spec::Spec;
+use crate::tiebreaker::Tiebreaker;
 use crate::turn::Turn;
 use crate::view::{AppKey, View};
 
@@ -21,6 +22,8 @@ use crate::view::{AppKey, View};
 const COALESCE_ANSWERS_US: u64 = 1_000;
 /// Messages of a node to itself handled within one step; more mean a loop between the two halves.
 const LOCAL_MAX: usize = 10_000;
+/// Apps reconciled within one step; the others follow in the next, after other input.
+const RECONCILES_MAX: usize = 512;
 /// Pause between two looks at whether a fence may end, microseconds.
 const FENCE_LOOK_US: u64 = 100_000;
 
@@ -32,9 +35,13 @@ pub struct Sched {
     pub(crate) apps: BTreeMap<AppKey, App>,
     /// Those that this node leads.
     led: BTreeSet<AppKey>,
+    /// Those of them that are not at rest: only these care about free room and held starts.
+    active: BTreeSet<AppKey>,
     admit: Admit,
-    /// Apps to look at, and when.
-    dirty: BTreeMap<AppKey, u64>,
+    agenda: agenda::Agenda,
+    quotas: quotas::Quotas,
+    tiebreaker: Tiebreaker,
+    roll_call: Option<RollCall>,
     daemons_dirty: bool,
     /// When deleted apps are looked at, to forget those of which nothing is left.
     retire_at: Option<u64>,
@@ -112,6 +119,9 @@ macro_rules! turn {
             out: $out,
             in_flight: &mut $self.in_flight,
             has_quorum: $self.hold.is_none() && $self.contact.is_fresh($now, $self.live),
+            is_held: $self.hold.is_some(),
+            tie_broken: matches!($self.hold, Some($crate::guard::Hold::EvenSplit { .. }))
+                .then(|| $self.contact.is_fresh($now, $self.live)),
             long_held: $self.held_since.is_some_and(|at| $now >= at + $crate::turn::LONG_HELD_US),
             needs_quorum_check: &mut $self.needs_quorum_check,
             local: &mut $self.local,
@@ -119,16 +129,20 @@ macro_rules! turn {
     };
 }
 
+mod agenda;
 mod apps;
 mod daemons;
 mod inbox;
 mod jobs;
 mod members;
 mod obey;
+mod quotas;
 mod records;
 mod retire;
 mod settle;
 mod unwritten;
+
+pub use quotas::NamespaceStatus;
 
 impl Sched {
     /// A node's scheduler. Feed what was on disk, [`Input::SelfRecord`], [`Input::Adopt`]s and
@@ -143,7 +157,11 @@ impl Sched {
             apps: BTreeMap::new(),
             led: BTreeSet::new(),
             admit: Admit::default(),
-            dirty: BTreeMap::new(),
+            active: BTreeSet::new(),
+            agenda: agenda::Agenda::default(),
+            quotas: quotas::Quotas::default(),
+            tiebreaker: Tiebreaker::default(),
+            roll_call: None,
             daemons_dirty: false,
             retire_at: None,
             hearsay_at: None,
@@ -190,7 +208,7 @@ impl Sched {
             matches!(input, Input::Record { key, .. } if !key.contains(&self.config.node));
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         match input {
-            Input::Member { name, state } => self.member(now_us, name, state, out),
+            Input::Member { name, state } => self.member(now_us, wall_ms, name, state, rng, out),
             Input::Unreachable { name } => self.unreachable(now_us, wall_ms, name, rng, out),
             Input::Record { key, body, writer } => {
                 self.record(now_us, wall_ms, key, body, writer, rng, out);
@@ -236,17 +254,33 @@ impl Sched {
                 }
             }
             Input::SelfRecord(record) => {
+                let before = turn.view.nodes[turn.me()].standing();
                 self.admit.set_record(&mut turn, record);
-                self.all_dirty(now_us);
+                self.node_changed(now_us, &self.config.node.clone(), before);
             }
             Input::Drain(drain) => {
                 self.admit.set_drain(&mut turn, drain);
-                self.all_dirty(now_us);
+                self.wake_all(now_us);
             }
             Input::Away => {
                 self.admit.away(&mut turn);
                 self.settle_again(now_us);
             }
+            Input::Move { claim, to } => self.admit.request_move(&mut turn, claim, to),
+            Input::Devices(devices) => {
+                self.admit.set_devices(&mut turn, devices);
+                self.wake_active(now_us);
+            }
+            Input::Quota { namespace, quota } => self.set_quota(now_us, namespace, quota),
+            Input::Load { namespace, app, load } => {
+                let key = AppKey::new(namespace, app);
+                if let Some((_, coordinator)) = self.apps.get(&key).and_then(|a| a.winner.as_ref())
+                {
+                    let AppKey { namespace, app } = key;
+                    turn.send(coordinator, Message::Load { namespace, app, load });
+                }
+            }
+            Input::TiebreakerReplied => self.tiebreaker.replied(now_us),
             Input::Timer => {}
         }
         if foreign && self.idle(now_us) {
@@ -261,7 +295,7 @@ impl Sched {
     fn idle(&self, now_us: u64) -> bool {
         let waits = |at: &u64| *at > now_us;
         self.due.as_ref().is_none_or(waits)
-            && self.dirty.values().all(waits)
+            && self.agenda.next_deadline().as_ref().is_none_or(waits)
             && !self.daemons_dirty
             && !self.needs_quorum_check
             && self.local.is_empty()
@@ -272,7 +306,8 @@ impl Sched {
     /// The deadlines that a record can have brought.
     fn record_deadline(&self) -> impl Iterator<Item = u64> {
         let looks = [self.retire_at, self.hearsay_at, self.trim_at, self.settle_at];
-        looks.into_iter().flatten().chain(self.dirty.values().copied())
+        let reviews = [self.quotas.review_at, self.admit.review_at, self.agenda.next_deadline()];
+        looks.into_iter().chain(reviews).flatten()
     }
 
     /// What is due after any input.
@@ -293,7 +328,11 @@ impl Sched {
         self.settle(now_us, wall_ms, rng, out);
         self.take_back_rollouts(now_us, out);
         self.hold(now_us, out);
+        let mut turn = turn!(self, now_us, wall_ms, rng, out);
+        self.admit.set_reaches_tiebreaker(&mut turn, self.tiebreaker.is_reachable());
         self.fence(now_us, wall_ms, rng, out);
+        self.review_quotas(now_us, wall_ms, rng, out);
+        let mut reconciles = 0..RECONCILES_MAX;
         for _ in 0..LOCAL_MAX {
             self.tell(now_us, wall_ms, rng, out);
             if let Some(message) = self.local.pop_front() {
@@ -301,7 +340,7 @@ impl Sched {
                 self.message(now_us, wall_ms, &me, message, rng, out);
             } else if self.daemons_due(now_us) {
                 self.run_daemons(now_us, wall_ms, rng, out);
-            } else if let Some(key) = self.next_app(now_us) {
+            } else if let Some(key) = reconciles.next().and_then(|_| self.agenda.pop_due(now_us)) {
                 self.coordinate(now_us, wall_ms, &key, rng, out);
             } else {
                 break;
@@ -311,7 +350,8 @@ impl Sched {
             let mut turn = turn!(self, now_us, wall_ms, rng, out);
             self.contact.want(&mut turn);
         }
-        self.due = self.deadline();
+        // A backlog is no stall.
+        self.due = self.deadline().map(|at| at.max(now_us));
     }
 
     /// Ends the fence of a node that was away, once it has heard enough of the flock for long enough.
@@ -336,38 +376,31 @@ impl Sched {
     }
 
     fn deadline(&self) -> Option<u64> {
-        let leads = self.leads_of().map(|(_, lead)| lead.wake);
-        let dirty = self.dirty.values().copied();
-        let others = self.admit.next_deadline().into_iter().chain(self.held_until);
-        let others = others.chain(self.contact.next_deadline());
-        let others = others.chain(self.retire_at).chain(self.hearsay_at).chain(self.trim_at);
-        let others = others.chain(self.settle_at).chain(self.unwritten.values().map(|u| u.at));
-        leads.chain(dirty).chain(others).min()
-    }
-
-    /// The next app whose time has come.
-    fn next_app(&mut self, now_us: u64) -> Option<AppKey> {
-        if let Some(key) = self.dirty.iter().find(|(_, at)| **at <= now_us).map(|(k, _)| k.clone())
-        {
-            self.dirty.remove(&key);
-            return Some(key);
-        }
-        self.leads_of().find(|(_, lead)| lead.wake <= now_us).map(|(key, _)| key.clone())
-    }
-
-    /// The apps that this node leads.
-    fn leads_of(&self) -> impl Iterator<Item = (&AppKey, &Lead)> {
-        self.led.iter().filter_map(|key| Some((key, self.apps.get(key)?.lead.as_ref()?)))
+        let timers = [self.admit.next_deadline(), self.held_until];
+        let probes = [self.contact.next_deadline(), self.tiebreaker.next_deadline()];
+        let rewrites = self.unwritten.values().map(|u| u.at);
+        timers
+            .into_iter()
+            .chain(probes)
+            .flatten()
+            .chain(rewrites)
+            .chain(self.record_deadline())
+            .min()
     }
 
     fn mark(&mut self, key: &AppKey, at: u64) {
-        mark(&mut self.dirty, key, at);
+        self.agenda.schedule(key, at);
     }
 
-    fn all_dirty(&mut self, at: u64) {
-        for key in &self.led {
-            mark(&mut self.dirty, key, at);
-        }
+    /// For changes that can disturb an app at rest.
+    fn wake_all(&mut self, at: u64) {
+        self.led.iter().for_each(|key| self.agenda.schedule(key, at));
+        self.daemons_dirty = true;
+    }
+
+    /// For changes that only matter to apps with something to do.
+    fn wake_active(&mut self, at: u64) {
+        self.active.iter().for_each(|key| self.agenda.schedule(key, at));
         self.daemons_dirty = true;
     }
 
@@ -381,10 +414,10 @@ impl Sched {
         self.joined_us = now_us;
         self.contact.forget();
         let until = now_us + self.settle_us();
-        for app in self.apps.values_mut() {
+        for (key, app) in &mut self.apps {
             if let Some(lead) = &mut app.lead {
                 lead.settle_until = lead.settle_until.max(until);
-                lead.wake = until;
+                self.agenda.schedule(key, until);
             }
         }
     }
@@ -410,17 +443,9 @@ impl Sched {
     }
 }
 
-fn mark(dirty: &mut BTreeMap<AppKey, u64>, key: &AppKey, at: u64) {
-    match dirty.get_mut(key) {
-        Some(due) => *due = (*due).min(at),
-        None => {
-            dirty.insert(key.clone(), at);
-        }
-    }
-}
-
 /// The live node that ranks highest for an app.
 pub(crate) fn winner(view: &View, key: &AppKey) -> Option<(u64, String)> {
     let live = view.nodes.iter().filter(|(_, n)| n.live());
-    live.map(|(name, _)| (hash::rank(&key.namespace, &key.app, name), name.clone())).max()
+    let best = live.map(|(name, _)| (hash::rank(&key.namespace, &key.app, name), name)).max();
+    best.map(|(rank, name)| (rank, name.clone()))
 }

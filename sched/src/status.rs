@@ -6,7 +6,7 @@ use std::ops::Bound;
 use crate::api::{Event, Output};
 use crate::app::{App, Lead};
 use crate::coordinator::{Slot, gather, is_done};
-use crate::place::{Question, Reject, Tally, fits};
+use crate::place::{Placement, Reject, Tally, fits};
 use crate::record::{ClaimState, RolloutRecord, rollout_key};
 use crate::sched::{AppStatus, Sched};
 use crate::spec::{Kind, Spec};
@@ -32,7 +32,7 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
     let daemon = app.is_daemon();
     let job = app.spec.as_ref().is_some_and(|spec| spec.kind == Kind::Job);
     if let Some(spec) = app.wanted().filter(|s| s.kind == Kind::Daemon) {
-        counts.desired = eligible_for_daemon(view, spec) as u32;
+        counts.desired = daemon_nodes(view, spec);
     }
     for (_, claim) in view.claims_of(key) {
         let r = &claim.record;
@@ -57,21 +57,26 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
     counts
 }
 
-fn eligible_for_daemon(view: &View, spec: &Spec) -> usize {
+/// The live nodes that a daemon runs on.
+pub(crate) fn daemon_nodes(view: &View, spec: &Spec) -> u32 {
     let fits = |n: &&crate::view::Node| {
         n.live() && n.record.as_ref().is_some_and(|r| fits(spec, r).is_ok())
     };
-    view.nodes.values().filter(fits).count()
+    view.nodes.values().filter(fits).count() as u32
 }
 
 /// A rejection's word for people.
-pub(crate) fn reject_word(reject: &Reject, spec: &Spec) -> String {
+pub(crate) fn reject_word(reject: &Reject, spec: &Spec, tally: &Tally) -> String {
     match reject {
         Reject::Dead => "dead".into(),
         Reject::Suspect => "suspect".into(),
         Reject::NoRecord => "no node record yet".into(),
         Reject::Draining => "draining".into(),
         Reject::Cordoned => "cordoned".into(),
+        Reject::Tiebreaker => "runs no pods".into(),
+        Reject::Taint => "taint".into(),
+        Reject::Affinity(at) => tally.rule(*at).into(),
+        Reject::Devices(at) => spec.devices().into_keys().nth(*at).unwrap_or_default(),
         Reject::Require(at) => {
             let expr = spec.place.require.get(*at).map(ToString::to_string).unwrap_or_default();
             format!("require {expr}")
@@ -95,6 +100,7 @@ pub(crate) fn reject_word(reject: &Reject, spec: &Spec) -> String {
 
 impl Turn<'_> {
     /// Writes the rollout record when it says something new. `slots` if they were gathered just now.
+    /// True: the map has the present state.
     pub(crate) fn write_rollout(
         &mut self,
         key: &AppKey,
@@ -102,7 +108,7 @@ impl Turn<'_> {
         lead: &mut Lead,
         held: Option<&str>,
         slots: Option<BTreeMap<u32, Slot>>,
-    ) {
+    ) -> bool {
         let slots = slots.unwrap_or_else(|| gather(self, key, app, lead));
         lead.unheard.retain(|id| lead.stops.contains_key(id));
         let record = self.rollout(key, app, lead, held, &slots);
@@ -115,7 +121,7 @@ impl Turn<'_> {
                 lead.written = None;
                 self.out.push(Output::Delete { key: map_key });
             }
-            return;
+            return false;
         }
         if lead.rewrite_at.is_some_and(|at| at <= self.now_us) {
             lead.written = None;
@@ -124,7 +130,7 @@ impl Turn<'_> {
             lead.wake = lead.wake.min(at.max(self.now_us + 1));
         }
         if lead.written.as_ref() == Some(&record) {
-            return;
+            return true;
         }
         let counts_only = lead.written.as_ref().is_some_and(|w| {
             let (ready, pending, rejected) =
@@ -133,7 +139,7 @@ impl Turn<'_> {
         });
         if counts_only && self.now_us < lead.written_us + COUNTS_US {
             lead.wake = lead.wake.min(lead.written_us + COUNTS_US);
-            return;
+            return false;
         }
         if lead.written.as_ref().is_none_or(|w| w.phase != record.phase) {
             let (app, phase) = (key.to_string(), record.phase.clone());
@@ -145,6 +151,7 @@ impl Turn<'_> {
         lead.rewrite_at = None;
         self.view.changes.touch(key);
         app.rollouts.insert(me, record);
+        true
     }
 
     fn rollout(
@@ -165,9 +172,15 @@ impl Turn<'_> {
         let full = slots.values().filter(|s| s.under_way()).count() >= at_once as usize;
         let pending = if full { 0 } else { pending };
         let old = |s: &Slot| s.live.iter().any(|h| !h.current);
+        // A quota that running replicas exceed, or that only caps the autoscaler, holds nothing yet.
+        let changing = pending > 0 || slots.values().any(old);
+        let waits = !lead.waits.is_empty() && (changing || lead.restriction.is_none());
+        let replaces =
+            self.tie_broken.is_some() && app.wanted().is_some_and(|s| s.tolerates_duplicates());
+        let held = held.filter(|_| !replaces);
         let phase = if app.wanted().is_none() {
             if counts.running > 0 { "stopping" } else { "stopped" }
-        } else if (pending > 0 && held.is_some()) || !lead.waits.is_empty() {
+        } else if (pending > 0 && held.is_some()) || waits {
             "held"
         } else if (!app.fault.is_empty() && !app.undone)
             || app.wanted().is_some_and(|spec| spec.update.paused)
@@ -208,6 +221,7 @@ impl Turn<'_> {
             run: app.runs.last,
             decided: app.runs.decided,
             done: app.runs.done,
+            scaled: app.wanted().filter(|s| s.scale.is_some()).map(|spec| spec.replicas),
             stop: lead.unheard.iter().cloned().collect(),
             ..RolloutRecord::default()
         };
@@ -218,7 +232,7 @@ impl Turn<'_> {
         {
             let tally = Tally::new(self.view, key, spec, &|id| lead.stops.contains_key(id));
             let avoid = |node: &str| lead.avoid.contains_key(node);
-            let question = Question {
+            let placement = Placement {
                 view: self.view,
                 key,
                 spec,
@@ -227,10 +241,10 @@ impl Turn<'_> {
                 avoid: &avoid,
                 moves: false,
             };
-            let (feasible, rejected) = question.filter();
+            let (feasible, rejected) = placement.filter();
             if feasible.is_empty() {
                 for (reject, nodes) in rejected {
-                    record.rejected.insert(reject_word(&reject, spec), nodes.len() as u32);
+                    record.rejected.insert(reject_word(&reject, spec, &tally), nodes.len() as u32);
                 }
             }
         }
@@ -353,6 +367,12 @@ impl Sched {
     ) -> impl Iterator<Item = (&str, &crate::ClaimRecord)> {
         let claims = self.view.claims_of_after(&AppKey::new(namespace, app), after);
         claims.map(|(id, claim)| (id, &claim.record))
+    }
+
+    /// The counted devices that the claims of a node hold, by kind.
+    #[must_use]
+    pub fn devices_used(&self, node: &str) -> BTreeMap<String, u32> {
+        self.view.nodes.get(node).map(|n| n.devices_used.clone()).unwrap_or_default()
     }
 
     /// What the claims of a node hold: `(cpu_milli, memory_bytes, pods)`.

@@ -23,6 +23,10 @@ pub(crate) struct Turn<'a> {
     pub(crate) in_flight: &'a mut usize,
     /// Whether enough of the flock was heard just now to start something.
     pub(crate) has_quorum: bool,
+    /// The guard holds starts.
+    pub(crate) is_held: bool,
+    /// The flock is split evenly and this half reaches the tiebreaker; whether it was heard just now.
+    pub(crate) tie_broken: Option<bool>,
     /// Starts have been held for so long that slots go on where their files are, as if they had never ended.
     pub(crate) long_held: bool,
     /// Set when it was not and something is to be started.

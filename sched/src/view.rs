@@ -5,8 +5,10 @@ use std::fmt;
 use std::ops::Bound;
 
 use crate::api::MemberState;
+use crate::catalog::Catalog;
 use crate::changes::Changes;
 use crate::record::{ClaimRecord, NodeRecord};
+use crate::spec::Spec;
 
 /// Nodes remembered. Beyond it new names are ignored: gossip has refused them before.
 pub(crate) const NODES_MAX: usize = 20_000;
@@ -57,6 +59,10 @@ impl Amounts {
         Self { cpu_milli: record.cpu_milli, memory_bytes: record.memory_bytes, pods: 1 }
     }
 
+    pub(crate) fn of_spec(spec: &Spec) -> Self {
+        Self { cpu_milli: spec.cpu_milli(), memory_bytes: spec.memory_bytes(), pods: 1 }
+    }
+
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
@@ -84,11 +90,14 @@ pub(crate) struct Node {
     pub(crate) probed_us: u64,
     /// When it died, as seen here.
     pub(crate) died_us: u64,
+    /// When it last stopped being alive: it was suspected, or declared dead at once.
+    pub(crate) silent_us: u64,
     /// Since when it is live, or (no member) since when there are records of it, as seen here.
     pub(crate) since_us: u64,
     pub(crate) record: Option<NodeRecord>,
     /// Held by its claims.
     pub(crate) used: Amounts,
+    pub(crate) devices_used: BTreeMap<String, u32>,
     /// Asked for by offers of this node that are not answered yet.
     pub(crate) reserved: Amounts,
     /// Its records `a/<node>/<seat>` in the map, and the claim that each is of.
@@ -109,6 +118,32 @@ impl Node {
         let Some(r) = &self.record else { return Amounts::default() };
         let all = Amounts { cpu_milli: r.cpu_milli, memory_bytes: r.memory_bytes, pods: r.pods };
         all.minus(self.used).minus(self.reserved)
+    }
+
+    pub(crate) fn free_devices(&self, kind: &str) -> u32 {
+        let all = self.record.as_ref().and_then(|r| r.devices.get(kind)).copied().unwrap_or(0);
+        all.saturating_sub(self.devices_used.get(kind).copied().unwrap_or(0))
+    }
+
+    fn charge(&mut self, claim: &ClaimRecord) {
+        self.used = self.used.plus(held(claim));
+        for (kind, count) in claim.device_counts.iter().filter(|_| claim.holds()) {
+            let used = self.devices_used.entry(kind.clone()).or_default();
+            *used = used.saturating_add(*count);
+        }
+    }
+
+    fn refund(&mut self, claim: &ClaimRecord) {
+        self.used = self.used.minus(held(claim));
+        for (kind, count) in claim.device_counts.iter().filter(|_| claim.holds()) {
+            self.devices_used.entry(kind.clone()).and_modify(|n| *n = n.saturating_sub(*count));
+        }
+        self.devices_used.retain(|_, used| *used > 0);
+    }
+
+    /// What of its record matters to apps at rest: whether it drains, and is in maintenance.
+    pub(crate) fn standing(&self) -> (bool, bool) {
+        (self.draining(), self.in_maintenance())
     }
 
     pub(crate) fn draining(&self) -> bool {
@@ -164,6 +199,7 @@ pub(crate) struct View {
     /// The same, oldest first.
     gone_order: VecDeque<u128>,
     pub(crate) changes: Changes,
+    pub(crate) catalog: Catalog,
     live: usize,
     roster: usize,
     /// When those left that were seen to leave and are not back.
@@ -182,6 +218,7 @@ impl View {
             gone: BTreeMap::new(),
             gone_order: VecDeque::new(),
             changes: Changes::default(),
+            catalog: Catalog::default(),
             live: 1,
             roster: 1,
             departed: BTreeMap::new(),
@@ -204,10 +241,11 @@ impl View {
     /// Of so many nodes more than half must live: the roster, and while some are lost also those that left a while ago. Machines that start
     /// anew may come back on the other side of a partition, and both would be the larger one.
     pub(crate) fn voters(&self) -> usize {
-        let lately = |at: &&u64| self.now_us < **at + DEPARTED_US;
-        let absent =
-            if self.live < self.roster { self.departed.values().filter(lately).count() } else { 0 };
-        self.roster + absent
+        self.roster + if self.live < self.roster { self.recently_departed() } else { 0 }
+    }
+
+    pub(crate) fn recently_departed(&self) -> usize {
+        self.departed.values().filter(|at| self.now_us < **at + DEPARTED_US).count()
     }
 
     /// When [`View::voters`] may be fewer without any news.
@@ -233,6 +271,9 @@ impl View {
         }
         node.state = Some(state);
         node.unreachable &= state == MemberState::Dead;
+        if old == Some(MemberState::Alive) {
+            node.silent_us = now_us;
+        }
         if was_live && !node.live() {
             node.died_us = now_us;
         }
@@ -339,6 +380,11 @@ impl View {
         self.nodes.get(&record.node).is_some_and(Node::live)
     }
 
+    /// Whether a pod has to leave its node: that drains, or the pod alone is moved.
+    pub(crate) fn must_leave(&self, record: &ClaimRecord) -> bool {
+        record.moving || self.nodes.get(&record.node).is_some_and(Node::draining)
+    }
+
     /// The seats of a node that have a record, in order.
     pub(crate) fn seats_of<'a>(&'a self, node: &str) -> impl Iterator<Item = (u32, &'a str)> + 'a {
         let seats = self.nodes.get(node).into_iter().flat_map(|n| n.seats.iter());
@@ -416,14 +462,16 @@ impl View {
             if have.record.seq > record.seq {
                 return false;
             }
-            let (old, new) = (held(&have.record), held(&record));
-            let changed = have.record.state != record.state || have.record.ready != record.ready;
+            let status = |r: &ClaimRecord| (r.state, r.ready, r.moving);
+            let changed = status(&have.record) != status(&record);
             self.changes.touch(&AppKey::of(&record));
-            have.record = record;
-            if old != new
-                && let Some(node) = self.nodes.get_mut(&have.record.node)
-            {
-                node.used = node.used.minus(old).plus(new);
+            if let Some(node) = self.nodes.get_mut(&record.node) {
+                node.refund(&have.record);
+                node.charge(&record);
+            }
+            let old = std::mem::replace(&mut have.record, record);
+            if have.record.devices.is_empty() {
+                have.record.devices = old.devices;
             }
             return changed;
         }
@@ -432,8 +480,7 @@ impl View {
         {
             return false;
         }
-        let node = self.nodes.entry(record.node.clone()).or_default();
-        node.used = node.used.plus(held(&record));
+        self.nodes.entry(record.node.clone()).or_default().charge(&record);
         self.changes.touch(&AppKey::of(&record));
         self.by_app.entry(AppKey::of(&record)).or_default().insert(id);
         if !in_map {
@@ -466,7 +513,7 @@ impl View {
             }
         }
         if let Some(node) = self.nodes.get_mut(&claim.record.node) {
-            node.used = node.used.minus(held(&claim.record));
+            node.refund(&claim.record);
         }
         Some(claim.record)
     }

@@ -2,13 +2,13 @@
 //!
 //! Any node can answer: it filters against its own view, with the code that the coordinator places with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
-use crate::place::{Misfit, Question, Reject, Rejections, Tally, fits};
+use crate::place::{Misfit, Placement, Reject, Rejections, Tally, fits};
 use crate::record::{ClaimRecord, ClaimState, Files};
 use crate::sched::Sched;
 use crate::spec::units::{show_cpu, show_size};
@@ -274,13 +274,13 @@ impl Sched {
 
     pub(crate) fn pending(&self, key: &AppKey, spec: &Spec, slot: u32, tally: &Tally) -> SlotWhy {
         let avoid = |_: &str| false;
-        let question =
-            Question { view: &self.view, key, spec, slot, tally, avoid: &avoid, moves: false };
-        let (feasible, rejected) = question.filter();
+        let placement =
+            Placement { view: &self.view, key, spec, slot, tally, avoid: &avoid, moves: false };
+        let (feasible, rejected) = placement.filter();
         let mut list: Vec<Rejection> = rejected
             .iter()
             .map(|(reject, nodes)| Rejection {
-                reason: reject_word(reject, spec),
+                reason: reject_word(reject, spec, tally),
                 nodes: nodes.len() as u32,
                 detail: self.detail(reject, nodes, spec, tally),
             })
@@ -289,7 +289,7 @@ impl Sched {
         let fix = match feasible.is_empty() {
             // Whatever else the other nodes lack: without its files it starts on none.
             true if self.is_without_home(key, spec, slot) => self.wait_for_files(key, spec, slot),
-            true => self.fix(&question, &rejected),
+            true => self.fix(&placement, &rejected),
             false => String::new(),
         };
         SlotWhy {
@@ -378,6 +378,20 @@ impl Sched {
                     format!("need {need} for volumes; best {best}, {}", show_size(have))
                 })
             }
+            Reject::Devices(at) => {
+                let Some((kind, need)) = spec.devices().into_iter().nth(*at) else {
+                    return String::new();
+                };
+                let free = |name: &&str| Some(self.view.nodes.get(*name)?.free_devices(&kind));
+                let best = nodes.iter().filter_map(|name| Some((free(name)?, *name))).max();
+                let (have, best) = best.unwrap_or_default();
+                format!("need {need}; best {best}, {have} free")
+            }
+            Reject::Taint => {
+                let labels = nodes.iter().filter_map(|n| self.view.nodes.get(*n)?.record.as_ref());
+                let taints = labels.filter_map(|record| spec.place.untolerated(&record.labels));
+                Vec::from_iter(taints.collect::<BTreeSet<_>>()).join(", ")
+            }
             Reject::Skew(level) => {
                 let Some(spread) = spec.place.spread.get(*level) else { return String::new() };
                 let domain = |name: &&str| {
@@ -399,13 +413,13 @@ impl Sched {
     }
 
     /// The one change that would place it on the most nodes.
-    fn fix(&self, question: &Question<'_>, rejected: &Rejections<'_>) -> String {
-        let spec = question.spec;
+    fn fix(&self, placement: &Placement<'_>, rejected: &Rejections<'_>) -> String {
+        let spec = placement.spec;
         let mut best = (0, String::new());
         let mut advice = String::new();
         let mut attempt = |changed: &Spec, text: String| {
-            let tally = Tally::new(question.view, question.key, changed, &|_| false);
-            let nodes = Question { spec: changed, tally: &tally, ..*question }.filter().0.len();
+            let tally = Tally::new(placement.view, placement.key, changed, &|_| false);
+            let nodes = Placement { spec: changed, tally: &tally, ..*placement }.filter().0.len();
             if nodes > best.0 {
                 best = (nodes, text);
             }
@@ -423,6 +437,16 @@ impl Sched {
                 }
                 Reject::Disk => {
                     advice = "make room: `quelea volume ls` shows what is kept on each disk, `quelea volume rm` gives it back; or lower `size`".into();
+                }
+                Reject::Taint => {
+                    changed.place.tolerate.push("*".into());
+                    attempt(&changed, "`tolerate` the taint in `[place]`".into());
+                }
+                Reject::Devices(_) => {
+                    advice = "free a device or add one: `quelea nodes -o wide` shows what each node found in /etc/cdi and /var/run/cdi".into();
+                }
+                Reject::Affinity(_) => {
+                    advice = "start the apps that `place.with` names, or add a node or rack that `place.apart` allows".into();
                 }
                 Reject::Unique => {
                     changed.place.unique_host = false;
@@ -482,8 +506,8 @@ impl Sched {
         for (name, node) in &self.view.nodes {
             // One that lacks something is told of, with what would help.
             let meant = match node.record.as_ref().map(|r| fits(spec, r)) {
-                None | Some(Err(Misfit::Require(_))) => false,
                 Some(Ok(()) | Err(Misfit::Lacks(_))) => true,
+                None | Some(Err(_)) => false,
             };
             if !node.live() || !meant {
                 continue;
@@ -507,7 +531,10 @@ impl Sched {
         if let Some((_, demand)) = features.and_then(|f| spec.lacking(f)) {
             return format!("it lacks {demand}: {}", demand.fix());
         }
-        if free.cpu_milli < spec.cpu_milli() {
+        let short = spec.devices().into_iter().find(|(kind, need)| node.free_devices(kind) < *need);
+        if let Some((kind, need)) = short {
+            format!("need {need} of {kind}; it has {} free", node.free_devices(&kind))
+        } else if free.cpu_milli < spec.cpu_milli() {
             format!("need cpu {}; it has {}", show_cpu(spec.cpu_milli()), show_cpu(free.cpu_milli))
         } else if free.memory_bytes < spec.memory_bytes() {
             let (need, have) = (show_size(spec.memory_bytes()), show_size(free.memory_bytes));

@@ -12,6 +12,7 @@
 //! | `c/<ns>/<name>` | a config object | operators with `deploy` | their clocks | names | until deleted; the deletion for ever |
 //! | one of `s/`, `x/`, `c/`, then `/a.<n>` or `/b.<n>` | a chunk of its body: [`crate::chunks`] | who may write that | their clocks | 2 MiB each | until the next version; the deletion for ever |
 //! | `l/<node>` | labels that operators gave the node | operators with `node` | their clocks | nodes | until deleted; the deletion for ever |
+//! | `q/<ns>` | the quota of a namespace | operators with `node` | their clocks | namespaces | until deleted; the deletion for ever |
 //! | `g/ingress` | settings of ingress and ACME | operators with `node` | their clocks | one | for ever |
 //! | `g/monitor` | where logs and alerts go | operators with `node` | their clocks | one | for ever |
 //! | `e/<node>/<slot>` | an ACME certificate with its sealed key, or an order | the node | its counter | 8 certificates a host | until it expires |
@@ -30,7 +31,7 @@ pub const AUTHORITY: &str = "ca";
 /// Seats of a node: more pods than these never run at once there.
 pub const SEATS_MAX: u32 = 1024;
 /// Keys whose deletions are kept for ever: what operators and the authority deleted must not come back from any disk.
-pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/"];
+pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -79,6 +80,8 @@ pub enum Key<'a> {
     Registry(&'a str),
     /// `l/<node>`
     Labels(&'a str),
+    /// `q/<namespace>`
+    Quota(&'a str),
     /// `g/ingress`
     Ingress,
     /// `g/monitor`
@@ -139,6 +142,7 @@ impl<'a> Key<'a> {
             }
             "m" => Key::Registry(rest),
             "l" => Key::Labels(one(rest)?),
+            "q" => Key::Quota(one(rest)?),
             "g" if rest == "ingress" => Key::Ingress,
             "g" if rest == "monitor" => Key::Monitor,
             "e" => {
@@ -173,7 +177,9 @@ impl<'a> Key<'a> {
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
             Key::Sealed(namespace, _) => Writer::Operator(Verb::Secret, Some(namespace)),
-            Key::Labels(_) | Key::Ingress | Key::Monitor => Writer::Operator(Verb::Node, None),
+            Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor => {
+                Writer::Operator(Verb::Node, None)
+            }
             Key::Node(node)
             | Key::Prefix(node)
             | Key::Claim(node, _)
@@ -192,6 +198,7 @@ impl Key<'_> {
         let checked = match self {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
+            Key::Quota(_) => sched::quota::Quota::decode(body).map(drop),
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
             Key::Labels(_) => {
@@ -216,6 +223,7 @@ impl Key<'_> {
                 (("set", "delete"), format!("config/{namespace}/{name}"))
             }
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
+            Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
             Key::Monitor => (("set", "delete"), "monitor".into()),
             Key::Ingress => (("set", "delete"), "ingress".into()),
             Key::Labels(node) => (("label", "unlabel"), format!("node/{node}")),
@@ -242,6 +250,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Config(namespace, name) => write!(f, "c/{namespace}/{name}"),
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
+            Key::Quota(namespace) => write!(f, "q/{namespace}"),
             Key::Monitor => write!(f, "g/monitor"),
             Key::Ingress => write!(f, "g/ingress"),
             Key::Certificate(node, slot) => write!(f, "e/{node}/{slot}"),
@@ -271,6 +280,7 @@ mod tests {
             Key::Monitor,
             Key::Certificate("n1", "0a-1"),
             Key::Labels("n1"),
+            Key::Quota("shop"),
             Key::Node("n1"),
             Key::Prefix("n1"),
             Key::Claim("n1", 7),

@@ -18,6 +18,7 @@ use gossip::{Event, Expect, Gossip, Record, State};
 use netshim::ipam;
 use records::{Key, chunks};
 use sched::MemberState;
+use sched::quota::Quota;
 use shutdown::Shutdown;
 
 pub use app::{App, pinned, read};
@@ -62,6 +63,8 @@ pub trait Shell {
     fn publish(&mut self);
     /// Nothing is left to do here.
     fn over(&mut self, purpose: shutdown::Purpose);
+    /// Pings the tiebreaker addresses; a reply is [`sched::Input::TiebreakerReplied`].
+    fn probe_tiebreaker(&mut self) {}
     /// Whether this node runs pods; one in maintenance was never missed.
     fn serves(&self) -> bool {
         true
@@ -134,6 +137,7 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
             shell.tell_gossip(input);
         }
         Output::Probe { name } => shell.tell_gossip(gossip::Input::Probe { name: &name }),
+        Output::ProbeTiebreaker => shell.probe_tiebreaker(),
         // Nobody would stop it.
         Output::Start(_) if shell.shutdown().is_closed() => {}
         Output::Start(claim) => shell.start(claim),
@@ -243,6 +247,10 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
             shell.record(record);
             shell.tell_sched(sched::Input::Record { key, body, writer: &record.writer });
         }
+        Some(Key::Quota(namespace)) => {
+            let quota = body.and_then(|body| Some((record.rev, Quota::decode(body).ok()?)));
+            shell.tell_sched(sched::Input::Quota { namespace, quota });
+        }
         Some(Key::Prefix(_)) if shell.serves() => {
             shell.record(record);
             shell.tell_ipam(ipam::Input::Record { key, body });
@@ -260,6 +268,9 @@ fn record_dropped(shell: &mut impl Shell, key: &str) {
         Some(Key::App(namespace, app)) => shell.tell_sched(sched::Input::Void { namespace, app }),
         Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
             shell.tell_sched(sched::Input::Record { key, body: None, writer: "" });
+        }
+        Some(Key::Quota(namespace)) => {
+            shell.tell_sched(sched::Input::Quota { namespace, quota: None })
         }
         Some(Key::Prefix(_)) if shell.serves() => {
             shell.tell_ipam(ipam::Input::Record { key, body: None });

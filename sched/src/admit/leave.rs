@@ -75,7 +75,9 @@ impl Admit {
         from: &str,
     ) {
         let Some(mine) = self.mine.get(id).filter(|m| m.leave.is_none()) else { return };
-        if !mine.serves() || self.surplus(app, &mine.record) {
+        let autoscaled = app.wanted().filter(|spec| spec.scale.is_some());
+        let scaled_in = autoscaled.is_some_and(|spec| mine.record.slot >= spec.replicas);
+        if !mine.serves() || scaled_in || self.surplus(app, &mine.record) {
             return self.stop(turn, id);
         }
         if !self.has_reason(turn, key, app, mine) {
@@ -98,7 +100,8 @@ impl Admit {
             None => mine.record.template != app.template,
         };
         let outdated = app.wanted().is_some_and(|spec| replaced(spec));
-        !mine.record.daemon && (outdated || self.drain || doubled(turn.view, key, mine))
+        !mine.record.daemon
+            && (outdated || self.drain || mine.record.moving || doubled(turn.view, key, mine))
     }
 
     /// Whether this node has a pod of the slot, other than that claim.

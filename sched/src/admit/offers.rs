@@ -5,11 +5,10 @@ use crate::api::{Claim, Output};
 use crate::app::{App, Revision};
 use crate::coordinator::is_done;
 use crate::msg::{Message, Offer, Refusal, brief};
-use crate::place::{Misfit, fits, has_room};
+use crate::place::{Misfit, affinity, fits, has_room};
 use crate::record::{ClaimRecord, ClaimState, claim_id};
-use crate::spec::Spec;
 use crate::turn::Turn;
-use crate::view::{AppKey, Node};
+use crate::view::AppKey;
 
 /// Offers remembered as answered; a copy that arrives later than this many others is taken for new, and
 /// its pod for a duplicate.
@@ -20,8 +19,27 @@ const PARKED_MAX: usize = 64;
 const PARKED_MS: u64 = 800;
 
 impl Admit {
-    /// Takes or refuses an offer.
-    pub(crate) fn offer(&mut self, turn: &mut Turn<'_>, from: &str, app: &mut App, offer: Offer) {
+    /// Takes or refuses an offer. With `preempts` it evicts pods if room is all that is lacking.
+    pub(crate) fn offer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: &str,
+        app: &mut App,
+        offer: Offer,
+        preempts: bool,
+    ) {
+        let is_copy = || self.answered.iter().any(|(id, _)| *id == offer.id);
+        if preempts
+            && !is_copy()
+            && offer.term >= app.term_of(from)
+            && offer.generation == app.generation
+            && let Err(Refusal::Cpu | Refusal::Memory | Refusal::Pods | Refusal::Devices) =
+                self.judge(turn, app, &offer)
+            && let Some(revision) = app.permitted(offer.template)
+            && self.preempt(turn, &revision.spec, &offer)
+        {
+            return self.refuse(turn, from, &offer, Refusal::Preempting);
+        }
         let until = turn.now_us + PARKED_MS * 1000;
         self.offered(turn, from, app, offer, until);
     }
@@ -89,7 +107,7 @@ impl Admit {
         };
         let wanted = match &spec.schedule {
             Some(schedule) => schedule.allows(offer.slot, turn.wall_ms),
-            None => offer.slot < spec.replicas,
+            None => offer.slot < spec.replicas_max(),
         };
         if !wanted {
             return Err(Refusal::NotWanted);
@@ -123,7 +141,8 @@ impl Admit {
             return Err(Refusal::Cordoned);
         }
         fits(spec, record).map_err(|misfit| match misfit {
-            Misfit::Require(_) => Refusal::Require,
+            Misfit::Tiebreaker => Refusal::Pods,
+            Misfit::Require(_) | Misfit::Taint => Refusal::Require,
             Misfit::Lacks(_) => Refusal::Lacks,
         })?;
         if spec.place.unique_host && self.mine.values().any(|m| of_app(&m)) {
@@ -144,18 +163,10 @@ impl Admit {
                 return Err(Refusal::Taken);
             }
         }
-        self.room(spec).map(|()| None)
-    }
-
-    pub(super) fn room(&self, spec: &Spec) -> Result<(), Refusal> {
-        let free = self.free();
-        if free.cpu_milli < spec.cpu_milli() {
-            return Err(Refusal::Cpu);
+        if homes.is_none() && affinity::is_repelled(turn.view, &key, spec, turn.me()) {
+            return Err(Refusal::Affinity);
         }
-        if free.memory_bytes < spec.memory_bytes() {
-            return Err(Refusal::Memory);
-        }
-        if free.pods < 1 { Err(Refusal::Pods) } else { Ok(()) }
+        self.room(turn.view, spec).map(|()| None)
     }
 
     pub(super) fn admit(
@@ -183,6 +194,7 @@ impl Admit {
         for id in failed {
             self.remove(turn, &id);
         }
+        self.redeem_nomination(AppKey::new(&spec.namespace, &spec.app), slot);
         let id = new_id(turn);
         let record = ClaimRecord {
             namespace: spec.namespace.clone(),
@@ -203,6 +215,8 @@ impl Admit {
             daemon: app.is_daemon(),
             id: id.clone(),
             seat: self.free_seat(turn.view),
+            device_counts: spec.devices(),
+            devices: self.assign_devices(spec),
             ..ClaimRecord::default()
         };
         self.mine
@@ -244,6 +258,10 @@ impl Admit {
         turn.send(to, message);
     }
 
+    pub(crate) fn parked_apps(&self) -> Vec<AppKey> {
+        self.parked.iter().map(|p| AppKey::new(&p.offer.namespace, &p.offer.app)).collect()
+    }
+
     /// Offers that waited for this app's spec; and all that waited too long are refused.
     pub(crate) fn unpark(&mut self, turn: &mut Turn<'_>, app: Option<(&AppKey, &mut App)>) {
         let now_us = turn.now_us;
@@ -278,9 +296,8 @@ fn taken(turn: &Turn<'_>, app: &App, offer: &Offer) -> bool {
             return true;
         }
         let serves = r.slot == offer.slot && r.template == offer.template && r.holds();
-        let stays = |n: &Node| n.live() && !n.draining();
         let other = serves && r.state != ClaimState::Stopping && r.node != turn.me();
-        other && turn.view.nodes.get(&r.node).is_some_and(stays)
+        other && turn.view.is_live(r) && !turn.view.must_leave(r)
     })
 }
 

@@ -8,6 +8,9 @@ use crate::record::ClaimRecord;
 use crate::turn::Turn;
 use crate::view::AppKey;
 
+/// A slot is offered again this long after a node began to evict pods for it, milliseconds.
+const EVICTION_MS: u64 = 300;
+
 impl Turn<'_> {
     /// A node took a slot.
     pub(crate) fn accepted(
@@ -21,6 +24,7 @@ impl Turn<'_> {
         let found = lead.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
         if let Some(slot) = found {
             self.drop_offer(&mut lead, slot);
+            lead.slots.entry(slot).or_default().preferred = None;
             let node = record.node.clone();
             self.event(Event::Placed { app: key.to_string(), slot, node });
         }
@@ -44,6 +48,13 @@ impl Turn<'_> {
         let found = lead.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
         if let Some(slot) = found {
             self.drop_offer(&mut lead, slot);
+            let memo = lead.slots.entry(slot).or_default();
+            if *reason == Refusal::Preempting {
+                (memo.preferred, memo.not_before) =
+                    (Some(from.to_owned()), self.after(EVICTION_MS));
+                app.lead = Some(lead);
+                return;
+            }
             if !matches!(reason, Refusal::StaleTerm { .. }) {
                 let until = self.after(REFUSED_MS);
                 lead.avoid.insert(from.to_owned(), until);

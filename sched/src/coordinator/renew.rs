@@ -77,17 +77,24 @@ impl Turn<'_> {
                 lead.wake = lead.wake.min(not_before);
                 continue;
             }
+            let moved = self.view.claim(&old.id).map(|c| &c.record).filter(|r| r.moving);
+            if let Some(to) = moved.map(|r| &r.move_to).filter(|to| !to.is_empty()) {
+                lead.slots.entry(*number).or_default().preferred = Some(to.clone());
+            }
+            let except = moved.map(|_| old.node.as_str());
             if extra < surge && *self.in_flight < OFFERS_MAX {
                 tally.remove(self.view, &spec, &old.node);
-                if let Some(node) = self.pick(key, &revision.spec, lead, tally, *number) {
+                let mut nodes =
+                    self.pick_many(key, &revision.spec, lead, tally, &[*number], except);
+                if let Some(node) = nodes.pop() {
                     self.moving(key, *number, old);
-                    self.offer(key, app, lead, *number, &node, revision);
+                    self.offer(key, app, lead, (*number, &node), revision, false);
                     tally.add(self.view, &spec, &node);
                     extra += 1;
                     tried += 1;
                     continue;
                 }
-                tally.add(self.view, &spec, &old.node);
+                tally.restore(self.view, &spec, &old.node);
             } else if trial && old.ready && surge > 0 {
                 // New ones start beside the old while there is room for that.
                 continue;
@@ -111,7 +118,12 @@ impl Turn<'_> {
 
     fn moving(&mut self, key: &AppKey, slot: u32, old: &Held) {
         let drains = old.current || old.draining;
-        let reason = if drains { "its node drains" } else { "a new generation" };
+        let reason = match self.view.claim(&old.id).map(|claim| &claim.record) {
+            Some(r) if r.moving && r.move_to.is_empty() => "an affinity rule",
+            Some(r) if r.moving => "a rebalance",
+            _ if drains => "its node drains",
+            _ => "a new generation",
+        };
         let (node, reason) = (old.node.clone(), reason.to_owned());
         self.event(Event::Moving { app: key.to_string(), slot, node, reason });
     }
@@ -132,7 +144,8 @@ impl Turn<'_> {
         if let Some(node) = self.view.nodes.get_mut(&old.node) {
             node.used = node.used.minus(old.amounts);
         }
-        let fits = self.pick(key, spec, lead, &tally, slot).is_some();
+        let except = old.draining.then_some(old.node.as_str());
+        let fits = !self.pick_many(key, spec, lead, &tally, &[slot], except).is_empty();
         if let (Some(node), Some(used)) = (self.view.nodes.get_mut(&old.node), used) {
             node.used = used;
         }

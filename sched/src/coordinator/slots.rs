@@ -106,7 +106,7 @@ pub(crate) fn gather(turn: &Turn<'_>, key: &AppKey, app: &App, lead: &Lead) -> B
                 amounts: Amounts::of(r),
                 current: app.is_current(r),
                 ready: turn.view.is_ready(r),
-                draining: node.is_some_and(|n| n.draining()),
+                draining: turn.view.must_leave(r),
                 over: false,
                 acked_us: if r.node == turn.view.me {
                     Some(turn.now_us)

@@ -7,6 +7,8 @@ use rand::Rng;
 use super::{Sched, winner};
 use crate::api::Output;
 use crate::app::App;
+use crate::autoscale::Load;
+use crate::quota::ledger::Restriction;
 use crate::spec::Spec;
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -55,7 +57,9 @@ impl Sched {
         let fresh =
             app.generation == 0 && app.rollouts.is_empty() && app.terms.is_empty() && !claims;
         app.sign_in(generation, spec, fallback, stopped);
-        self.lead(now_us, &key, fresh);
+        app.received_us = now_us;
+        self.catalog(now_us, &key);
+        self.lead(now_us, &key, if fresh { 0 } else { now_us });
         self.hear_verdict(now_us, wall_ms, &key, rng, out);
         self.settle_later(now_us, &key);
         let Some(app) = self.apps.get_mut(&key) else { return };
@@ -76,6 +80,40 @@ impl Sched {
         app.sign_in(0, None, None, false);
         app.stopped = false;
         self.give_up_lead(key);
+        self.catalog(self.view.now_us, key);
+    }
+
+    /// The spec that applies to an app may have changed.
+    pub(super) fn catalog(&mut self, now_us: u64, key: &AppKey) {
+        let Some(app) = self.apps.get(key) else { return };
+        let spec = app.wanted();
+        let known = self.view.catalog.get(key).map(|entry| Arc::as_ptr(&entry.spec));
+        if known != spec.map(Arc::as_ptr) {
+            self.view.catalog.set(key, app.generation, spec);
+            self.review_affinity(now_us);
+            self.quota_changed(now_us, &key.namespace);
+        }
+    }
+
+    /// Pods or specs changed: some pod here may now break an affinity rule.
+    pub(super) fn review_affinity(&mut self, now_us: u64) {
+        if self.view.catalog.with_affinity().next().is_some() {
+            self.admit.review_later(now_us);
+        }
+    }
+
+    /// A node reported the load of an app that this node coordinates.
+    pub(super) fn load(&mut self, now_us: u64, from: &str, key: &AppKey, load: Load) {
+        let Some(app) = self.apps.get_mut(key) else { return };
+        let asleep = app.slots().is_empty();
+        if let Some(autoscaler) = app.lead.as_mut().and_then(|lead| lead.autoscaler.as_mut())
+            && self.view.nodes.get(from).is_some_and(|node| node.live())
+        {
+            autoscaler.report(now_us, from, load);
+            if asleep {
+                self.mark(key, now_us);
+            }
+        }
     }
 
     pub(super) fn coordinate(
@@ -86,15 +124,29 @@ impl Sched {
         rng: &mut dyn Rng,
         out: &mut Vec<Output>,
     ) {
+        if !self.leads(key) {
+            return;
+        }
         let trouble = self.contact.trouble(now_us);
         let held = self.held.clone();
-        let waits = self.waits_for(key).unwrap_or_default();
+        let dependency = self.waits_for(key);
+        let restriction = self.restriction(key);
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
-        if let Some(app) = self.apps.get_mut(key) {
-            if let Some(lead) = &mut app.lead {
-                lead.waits = waits;
-            }
-            turn.coordinate(key, app, held.as_deref(), trouble.as_deref());
+        let Some(app) = self.apps.get_mut(key) else { return };
+        if let Some(lead) = &mut app.lead {
+            let newest = dependency.is_none();
+            let reason = restriction.as_ref().map(|quota| quota.reason.clone());
+            lead.waits = dependency.or(reason).unwrap_or_default();
+            lead.restriction = restriction.map(|q| Restriction { newest: newest && q.newest, ..q });
         }
+        if turn.coordinate(key, app, held.as_deref(), trouble.as_deref()) {
+            self.active.remove(key);
+        } else if !self.active.contains(key) {
+            self.active.insert(key.clone());
+        }
+        if let Some(lead) = &app.lead {
+            self.agenda.schedule(key, lead.wake);
+        }
+        self.catalog(now_us, key);
     }
 }

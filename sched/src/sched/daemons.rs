@@ -4,7 +4,6 @@ use rand::Rng;
 
 use super::Sched;
 use crate::api::Output;
-use crate::app::App;
 use crate::hash;
 use crate::place::fits;
 use crate::turn::Turn;
@@ -24,11 +23,12 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         self.daemons_dirty = false;
-        let daemons = |a: &App| a.is_daemon() && a.wanted().is_some();
-        let keys: Vec<AppKey> =
-            self.apps.iter().filter(|(_, a)| daemons(a)).map(|(k, _)| k.clone()).collect();
+        let keys = self.view.catalog.daemons().clone();
         self.admit.daemons.retain(|k, _| keys.contains(k));
         for key in keys {
+            if self.restriction(&key).is_some() {
+                continue;
+            }
             let Some(app) = self.apps.get(&key) else { continue };
             let reached = self.admit.outdated(&key, app) && self.daemon_reached(&key);
             let mut turn = turn!(self, now_us, wall_ms, rng, out);

@@ -23,15 +23,15 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         match message {
-            Message::Offer(offer) => {
+            Message::Offer(ref offer) | Message::Preempt(ref offer) => {
                 let key = AppKey::new(&offer.namespace, &offer.app);
-                let message = Message::Offer(offer.clone());
                 if self.app(&key).is_none() || !self.obeys(now_us, from, &key, &message, out) {
                     return;
                 }
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 if let Some(app) = self.apps.get_mut(&key) {
-                    self.admit.offer(&mut turn, from, app, offer);
+                    let preempts = matches!(message, Message::Preempt(_));
+                    self.admit.offer(&mut turn, from, app, offer.clone(), preempts);
                 }
             }
             Message::Accept { offer, body, free: _ } => {
@@ -116,9 +116,15 @@ impl Sched {
                 turn.send(from, Message::Pong { nonce });
             }
             Message::Pong { nonce } => {
-                if self.contact.answered(now_us, &self.view, from, nonce) {
-                    self.all_dirty(now_us);
+                if let Some(call) = &mut self.roll_call {
+                    call.answered(from, nonce);
                 }
+                if self.contact.answered(&self.view, from, nonce, self.guard.tie_broken) {
+                    self.wake_active(now_us);
+                }
+            }
+            Message::Load { namespace, app, load } => {
+                self.load(now_us, from, &AppKey { namespace, app }, load);
             }
             Message::Term { namespace, app, term } => {
                 let key = AppKey::new(&namespace, &app);
@@ -196,6 +202,7 @@ impl Sched {
             let key = AppKey::of(&mine.record);
             self.daemons_dirty |= mine.record.daemon;
             let body = crate::msg::brief(&mine.shown());
+            self.review_affinity(now_us);
             self.settle_later(now_us, &key);
             self.tell_coordinator(now_us, &key, Message::Status { body }, out);
         }

@@ -3,12 +3,16 @@
 //! Nobody deletes the records of another node: those of a forgotten one are void with its key, and a node that is no member (yet)
 //! may be one of which a machine with an empty disk has not heard.
 
+use rand::Rng;
+
 use super::{Sched, winner};
-use crate::api::{Event, MemberState, Output};
+use crate::api::{Event, MemberState, Output, SMALL_FLOCK};
 use crate::app::Lead;
+use crate::contact::RollCall;
 use crate::guard::Hold;
 use crate::hash;
 use crate::record::{RolloutRecord, rollout_key};
+use crate::turn::Turn;
 use crate::view::AppKey;
 
 /// A node that has just joined has heard of all apps by then, in microseconds.
@@ -18,8 +22,10 @@ impl Sched {
     pub(super) fn member(
         &mut self,
         now_us: u64,
+        wall_ms: u64,
         name: &str,
         state: MemberState,
+        rng: &mut dyn Rng,
         out: &mut Vec<Output>,
     ) {
         let was_alone = self.view.live() == 1;
@@ -34,9 +40,18 @@ impl Sched {
         }
         if live != was_live {
             self.rerank(now_us, name, live);
+            self.recount_daemons(now_us);
+            self.review_affinity(now_us);
         }
         if state == MemberState::Dead {
             self.doubt_death(now_us, name, out);
+            let small = self.view.roster() <= SMALL_FLOCK;
+            let mut turn = turn!(self, now_us, wall_ms, rng, out);
+            self.roll_call = (was_live && small).then(|| RollCall::start(&mut turn));
+            // Their slots were taken by the dead node's pods.
+            for key in self.admit.parked_apps() {
+                self.admit.unpark(&mut turn, self.apps.get_mut(&key).map(|app| (&key, app)));
+            }
         }
         if state == MemberState::Forgotten {
             self.disobeyed.remove(name);
@@ -45,11 +60,31 @@ impl Sched {
                 app.terms.remove(name);
             }
         }
-        self.all_dirty(now_us);
+        if live != was_live {
+            self.wake_all(now_us);
+        } else {
+            self.wake_active(now_us);
+        }
+    }
+
+    /// A node's record changed; `before` is what [`Node::standing`](crate::view::Node) was.
+    pub(super) fn node_changed(&mut self, at_us: u64, name: &str, before: (bool, bool)) {
+        self.recount_daemons(at_us);
+        self.review_affinity(at_us);
+        if self.view.nodes.get(name).is_some_and(|node| node.standing() != before) {
+            self.wake_all(at_us);
+        } else {
+            self.wake_active(at_us);
+        }
     }
 
     /// A node came or went: who coordinates what?
     fn rerank(&mut self, now_us: u64, name: &str, live: bool) {
+        // A dead coordinator has made no offer since it fell silent. In a small flock the claims
+        // of its last ones have arrived by now.
+        let small = self.view.roster() <= SMALL_FLOCK;
+        let dead = self.view.nodes.get(name).filter(|n| n.state == Some(MemberState::Dead));
+        let vacant_us = dead.filter(|_| small).map_or(now_us, |node| node.silent_us);
         let keys: Vec<AppKey> = self.apps.keys().cloned().collect();
         for key in keys {
             let Some(app) = self.apps.get_mut(&key) else { continue };
@@ -61,18 +96,19 @@ impl Sched {
             } else if app.winner.as_ref().is_some_and(|(_, w)| w == name) {
                 app.winner = winner(&self.view, &key);
             }
-            self.lead(now_us, &key, false);
+            self.lead(now_us, &key, vacant_us);
         }
     }
 
-    /// Takes or gives up the lead of an app as its winner says. `fresh`: nobody has led it before.
-    pub(super) fn lead(&mut self, now_us: u64, key: &AppKey, fresh: bool) {
+    /// Takes or gives up the lead of an app as its winner says. `vacant_us`: another node may have
+    /// coordinated it until then.
+    pub(super) fn lead(&mut self, now_us: u64, key: &AppKey, vacant_us: u64) {
         let settle_us = self.settle_us();
         let joined = self.joined_us + settle_us;
         let Some(app) = self.apps.get_mut(key) else { return };
         let mine = app.winner.as_ref().is_some_and(|(_, w)| *w == self.config.node);
         if mine && app.lead.is_none() && app.generation > 0 {
-            let settle_until = if fresh { joined } else { joined.max(now_us + settle_us) };
+            let settle_until = joined.max(vacant_us + settle_us);
             let wake = now_us.max(settle_until);
             app.lead = Some(Lead { since_us: now_us, settle_until, wake, ..Lead::default() });
             self.led.insert(key.clone());
@@ -86,6 +122,8 @@ impl Sched {
     pub(super) fn give_up_lead(&mut self, key: &AppKey) {
         let Some(lead) = self.apps.get_mut(key).and_then(|app| app.lead.take()) else { return };
         self.led.remove(key);
+        self.active.remove(key);
+        self.agenda.cancel(key);
         self.stepped_down.insert(key.clone());
         for p in lead.offers.into_values() {
             self.view.release(&p.node, p.ask);
@@ -128,7 +166,12 @@ impl Sched {
 
     /// What holds starts now.
     pub(super) fn hold(&mut self, now_us: u64, out: &mut Vec<Output>) {
-        let alone = !self.met && !self.config.bootstrap;
+        self.tiebreaker.poll(now_us, self.view.live(), self.view.voters(), out);
+        self.guard.tie_broken = self.tiebreaker.breaks_tie(now_us);
+        if self.roll_call.take_if(|call| call.is_complete()).is_some() {
+            self.guard.survivors_answered = true;
+        }
+        let alone = !self.met && !self.config.bootstrap && !self.guard.tie_broken;
         let hold = if alone {
             Some((Hold::Alone, None))
         } else {
@@ -145,7 +188,7 @@ impl Sched {
             self.held = hold.map(|hold| hold.to_string());
             let reason = self.held.clone().unwrap_or_default();
             out.push(Output::Event(Event::Held { reason }));
-            self.all_dirty(now_us);
+            self.wake_active(now_us);
         }
     }
 }

@@ -84,8 +84,9 @@ impl Sched {
             Some(body) => Some(NodeRecord::decode(body).map_err(|e| e.to_string())?),
             None => None,
         };
+        let before = self.view.nodes.get(node).map(|n| n.standing()).unwrap_or_default();
         self.view.node_record(now_us, node, record);
-        self.all_dirty(now_us + COALESCE_US);
+        self.node_changed(now_us + COALESCE_US, node, before);
         Ok(())
     }
 
@@ -142,6 +143,7 @@ impl Sched {
             self.hearsay_at = Some(now_us + HEARSAY_LOOK_US);
         }
         if news || acked_us.is_some() {
+            self.review_affinity(now_us);
             self.settle_later(now_us, &key);
             self.daemons_dirty |= daemon;
             if self.leads(&key) {
@@ -194,6 +196,7 @@ impl Sched {
     ) {
         let key = AppKey::of(record);
         self.daemons_dirty |= record.daemon;
+        self.review_affinity(now_us);
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         if let Some(app) = self.apps.get_mut(&key) {
             turn.lost(app, record);
@@ -255,6 +258,11 @@ impl Sched {
             self.mark(key, now_us + REWRITE_US);
             return Ok(());
         }
+        let coordinates = app.winner.as_ref().is_some_and(|(_, winner)| winner == node);
+        let scaled = record.as_ref().and_then(|record| record.scaled);
+        if let Some(scaled) = scaled.filter(|_| (coordinates && !mine) || app.scaled.is_none()) {
+            app.scale_to(scaled);
+        }
         match record {
             Some(record) => app.rollouts.insert(node.to_owned(), record),
             None => app.rollouts.remove(node),
@@ -263,6 +271,7 @@ impl Sched {
             self.stepped_down.insert(key.clone());
         }
         self.view.changes.touch(key);
+        self.catalog(now_us, key);
         Ok(())
     }
 }

@@ -36,7 +36,8 @@ impl Sched {
         for key in gone {
             self.apps.remove(&key);
             self.led.remove(&key);
-            self.dirty.remove(&key);
+            self.active.remove(&key);
+            self.agenda.cancel(&key);
         }
         self.retire_at = waiting.then_some(now_us + RETIRE_US);
     }

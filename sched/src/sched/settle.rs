@@ -61,7 +61,9 @@ impl Sched {
         let fresh = self.contact.is_fresh(now_us, self.live);
         let Some(app) = self.apps.get_mut(key).filter(|app| app.may_settle()) else { return false };
         let leads = app.lead.is_some();
-        let whole = app.newest.as_ref().is_some_and(|newest| is_whole(&self.view, key, newest));
+        let replicas = app.newest.as_ref().map_or(0, |newest| app.replicas_of(&newest.spec));
+        let whole =
+            app.newest.as_ref().is_some_and(|newest| is_whole(&self.view, key, newest, replicas));
         if !whole || (leads && app.undone) {
             app.whole_since = None;
             return false;
@@ -94,6 +96,7 @@ impl Sched {
         let generation = app.generation;
         self.admit.settled(&mut turn, key, generation);
         self.view.changes.touch(key);
+        self.catalog(now_us, key);
         if self.leads(key) {
             self.mark(key, now_us);
         }
@@ -159,6 +162,7 @@ impl Sched {
             }
         }
         self.view.changes.touch(key);
+        self.catalog(now_us, key);
         if self.leads(key) {
             self.mark(key, now_us);
         }
@@ -166,7 +170,7 @@ impl Sched {
 }
 
 /// Whether each slot has a ready pod of a revision.
-fn is_whole(view: &View, key: &AppKey, revision: &Revision) -> bool {
+fn is_whole(view: &View, key: &AppKey, revision: &Revision, replicas: u32) -> bool {
     let ready = |r: &&ClaimRecord| {
         r.template == revision.template
             && r.ready
@@ -175,5 +179,5 @@ fn is_whole(view: &View, key: &AppKey, revision: &Revision) -> bool {
     };
     let claims = view.claims_of(key).map(|(_, claim)| &claim.record);
     let slots: BTreeSet<u32> = claims.filter(ready).map(|r| r.slot).collect();
-    slots.range(..revision.spec.replicas).count() >= revision.spec.replicas as usize
+    slots.range(..replicas).count() >= replicas as usize
 }

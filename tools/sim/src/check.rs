@@ -11,7 +11,7 @@ use sched::{ClaimRecord, ClaimState, NodeRecord, Spec};
 use crate::kernel::Kernel;
 use crate::node::Node;
 
-/// What a machine runs is within what it has, and unique hosts are.
+/// What a machine runs is within what it has, unique hosts are, and no device is shared.
 ///
 /// # Errors
 /// What is wrong.
@@ -19,6 +19,11 @@ pub fn machine(name: &str, record: &NodeRecord, kernel: &Kernel) -> Result<(), S
     let (cpu, memory, pods) = kernel.used();
     if cpu > record.cpu_milli || memory > record.memory_bytes || pods > record.pods as usize {
         return Err(format!("{name} runs more than it has: {cpu}m, {memory} B, {pods} pods"));
+    }
+    let mut devices = BTreeSet::new();
+    let mut assigned = kernel.pods.values().flat_map(|pod| &pod.claim.record.devices);
+    if let Some(device) = assigned.find(|device| !devices.insert(*device)) {
+        return Err(format!("{name} has given {device} twice"));
     }
     let mut seen = BTreeSet::new();
     for pod in kernel.pods.values().filter(|p| p.claim.record.unique_host) {

@@ -54,6 +54,8 @@ pub enum Effect {
         key: String,
         delete: bool,
     },
+    /// Ping the gateway.
+    ProbeTiebreaker,
     /// For marks and the trace.
     Sched(Box<sched::Event>),
     Member(gossip::Member),
@@ -74,6 +76,10 @@ pub enum InjectedBug {
     Images,
     /// It uses a new gossip key as soon as it accepts it.
     Rotation,
+    /// It ignores quotas.
+    Quota,
+    /// It forgets which devices the pods have that outlived its agent.
+    Devices,
 }
 
 /// Where all pods have their addresses: so few that nodes claim the same ones.
@@ -111,6 +117,8 @@ pub struct Boot {
     pub restored: Option<PersistedState>,
     pub survivors: Vec<Survivor>,
     pub record: NodeRecord,
+    /// Its counted devices: names by kind.
+    pub devices: BTreeMap<String, Vec<String>>,
     /// What it had for its pods before.
     pub prefix: Option<Prefix4>,
     /// Told to drain before.
@@ -198,7 +206,12 @@ impl Node {
         wiring::introduce(&mut turn, keys::credentials(&name));
         wiring::remember(&mut turn);
         turn.say();
-        for s in boot.survivors {
+        turn.tell_sched(sched::Input::Devices(boot.devices));
+        for mut s in boot.survivors {
+            if boot.broken == Some(InjectedBug::Devices) {
+                s.record.devices.clear();
+                s.record.device_counts.clear();
+            }
             if let Some(addresses) = &mut turn.node.addresses {
                 addresses.restore(s.addr);
             }
@@ -279,6 +292,12 @@ impl Node {
         }
         self.decide(now_us, wall_ms, sched::Input::Pod { claim, observed });
         wiring::watch_shutdown(&mut Turn { node: self, now_us, wall_ms, effects });
+        self.pump(now_us, wall_ms, effects);
+    }
+
+    /// The gateway has answered a ping.
+    pub fn tiebreaker_replied(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
+        self.decide(now_us, wall_ms, sched::Input::TiebreakerReplied);
         self.pump(now_us, wall_ms, effects);
     }
 
@@ -463,6 +482,7 @@ impl Shell for Turn<'_> {
     fn tell_sched(&mut self, input: sched::Input<'_>) {
         let input = match input {
             sched::Input::Record { key, .. } if self.node.is_lie(key) => return,
+            sched::Input::Quota { .. } if self.node.broken == Some(InjectedBug::Quota) => return,
             // A later build knows its own fields.
             sched::Input::Record { key, body, writer }
                 if self.node.later && *writer == *self.node.sched.node() =>
@@ -558,6 +578,10 @@ impl Shell for Turn<'_> {
 
     fn publish(&mut self) {
         self.say();
+    }
+
+    fn probe_tiebreaker(&mut self) {
+        self.effects.push(Effect::ProbeTiebreaker);
     }
 
     fn over(&mut self, purpose: Purpose) {

@@ -2,6 +2,7 @@
 
 mod blackout;
 mod churn;
+mod contention;
 mod failover;
 mod healing;
 mod images;
@@ -11,11 +12,14 @@ mod operations;
 mod pods;
 mod replay;
 mod rotation;
+mod split;
 
 pub use blackout::{blackout, blackout_after_settling};
 pub use churn::churn;
+pub use contention::{Contention, contention};
 pub use failover::{failover, reboots};
 pub use replay::{Replay, replay};
+pub use split::{CableCut, Tiebreaker, cable_cut, pair_failover};
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -57,6 +61,7 @@ const KNOWN_US: u64 = 15 * S;
 pub(crate) enum Ev {
     Datagram { to: usize, from: SocketAddr, bytes: Vec<u8> },
     Wake { node: usize },
+    GatewayReply { node: usize },
     Sync { node: usize },
     PodUp { node: usize, boot: u64, claim: String, start: u64, fail: Option<bool> },
     PodDown { node: usize, boot: u64, claim: String, start: u64 },
@@ -109,6 +114,7 @@ pub struct World {
     pub(crate) faults: u64,
     operations: u64,
     starts: u64,
+    preemptions: u64,
     calm: bool,
     keys: rotation::Keys,
     /// What the names of images mean that operators gave.
@@ -162,6 +168,7 @@ impl World {
             faults: 0,
             operations: 0,
             starts: 0,
+            preemptions: 0,
             calm: false,
             keys: rotation::Keys::default(),
             named: BTreeMap::new(),
@@ -267,6 +274,7 @@ impl World {
         match ev {
             Ev::Datagram { to, from, bytes } => self.datagram(to, from, bytes),
             Ev::Wake { node } => self.wake(node),
+            Ev::GatewayReply { node } => self.gateway_reply(node),
             Ev::Sync { node } => {
                 let wall = self.wall_ms(node);
                 self.machines[node].disk.sync(wall);

@@ -437,7 +437,9 @@ impl Year {
                 }
                 sched::Output::Start(claim) => self.todo.push_back(Todo::Start(node, claim.id)),
                 sched::Output::Stop { claim, .. } => self.todo.push_back(Todo::Gone(node, claim)),
-                sched::Output::Probe { .. } | sched::Output::Event(_) => {}
+                sched::Output::Probe { .. }
+                | sched::Output::ProbeTiebreaker
+                | sched::Output::Event(_) => {}
             }
         }
     }

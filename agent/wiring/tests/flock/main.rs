@@ -6,6 +6,7 @@ mod busy;
 mod ends;
 mod files;
 mod harness;
+mod placement;
 mod rollback;
 mod thief;
 mod work;

@@ -57,14 +57,8 @@ fn one(seed: u64, nodes: usize, replicas: usize, victim: usize) -> Result<u64, S
 
 /// A flock that has run an app for a while.
 pub(super) fn calm(seed: u64, nodes: usize, replicas: usize) -> Result<World, String> {
-    let options = Options { nodes_min: nodes, nodes_max: nodes, ..Options::new(seed) };
-    let mut world = World::new(options);
-    (world.net.loss, world.net.duplicate, world.net.corrupt) = (0, 0, 0);
-    world.drawn.fail = 0;
-    for node in 0..world.machines.len() {
-        world.queue.push(world.now + 1_000 * node as u64, Ev::Boot { node });
-    }
-    world.advance(world.now + 15 * S);
+    let mut world = World::faultless(seed, nodes);
+    world.boot_all();
     world.submit(replicas, "img:1", None);
     world.until_ready(replicas, "at first")?;
     world.advance(world.now + 10 * S);
@@ -72,6 +66,39 @@ pub(super) fn calm(seed: u64, nodes: usize, replicas: usize) -> Result<World, St
 }
 
 impl World {
+    /// Machines on a network without loss, whose pods always start.
+    pub(super) fn faultless(seed: u64, nodes: usize) -> Self {
+        let options = Options { nodes_min: nodes, nodes_max: nodes, ..Options::new(seed) };
+        let verbose = std::env::var_os("SIM_TRACE").is_some();
+        let mut world = World::new(Options { verbose, ..options });
+        (world.net.loss, world.net.duplicate, world.net.corrupt) = (0, 0, 0);
+        world.drawn.fail = 0;
+        world
+    }
+
+    /// Boots all machines and lets the flock form.
+    pub(super) fn boot_all(&mut self) {
+        for node in 0..self.machines.len() {
+            self.queue.push(self.now + 1_000 * node as u64, Ev::Boot { node });
+        }
+        self.advance(self.now + 15 * S);
+    }
+
+    /// Submits a spec through a node, if that runs. The namespace defaults to `sim`.
+    pub(super) fn submit_text(&mut self, node: usize, name: &str, text: String) {
+        let (namespace, app) = name.split_once('/').unwrap_or(("sim", name));
+        let (namespace, app) = (namespace.into(), app.into());
+        self.submit_version(node, &AppVersion { namespace, app, text, ..AppVersion::default() });
+    }
+
+    fn submit_version(&mut self, node: usize, version: &AppVersion) {
+        let (now, wall, mut effects) = (self.local_us(node), self.wall_ms(node), Vec::new());
+        if let Some(n) = &mut self.machines[node].node {
+            n.submit(now, wall, version, &mut effects);
+            self.apply(node, effects);
+        }
+    }
+
     /// An operator submits the one app, made of this image, to be undone to another one.
     pub(super) fn submit(&mut self, replicas: usize, image: &str, before: Option<&str>) {
         let text = |image: &str| {
@@ -82,12 +109,7 @@ impl World {
         let (namespace, app) = ("sim".into(), "a".into());
         let (text, before) = (text(image), before.map(text).unwrap_or_default());
         let submitted = AppVersion { namespace, app, text, before, ..AppVersion::default() };
-        let (now, wall) = (self.local_us(0), self.wall_ms(0));
-        let mut effects = Vec::new();
-        if let Some(node) = &mut self.machines[0].node {
-            node.submit(now, wall, &submitted, &mut effects);
-        }
-        self.apply(0, effects);
+        self.submit_version(0, &submitted);
     }
 
     pub(super) fn ready(&self) -> usize {

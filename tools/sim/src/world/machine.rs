@@ -31,6 +31,9 @@ pub(crate) struct Machine {
     pub(crate) disk: Disk,
     pub(crate) kernel: Kernel,
     pub(super) record: NodeRecord,
+    pub(super) devices: BTreeMap<String, Vec<String>>,
+    /// Its gateway answers pings.
+    pub(super) reaches_gateway: bool,
     pub(crate) drain: bool,
     /// What its disk says that its pods' addresses are from.
     pub(super) prefix: Option<Prefix4>,
@@ -168,6 +171,8 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
             labels: labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect(),
             ..NodeRecord::default()
         },
+        devices: BTreeMap::new(),
+        reaches_gateway: false,
         drain: false,
         prefix: None,
         ring: Keys::default().bundle,

@@ -62,6 +62,7 @@ impl World {
             restored: Some(m.disk.restored()),
             survivors,
             record: NodeRecord { boot: m.disk.generation, ..m.record.clone() },
+            devices: m.devices.clone(),
             drain: m.drain,
             images: has_images.then(|| m.images.iter().cloned().collect()),
             prefix: m.prefix,
@@ -88,6 +89,15 @@ impl World {
         node.datagram(now, wall, from, &bytes, &mut effects);
         self.note_datagram(to, &bytes);
         self.apply(to, effects);
+    }
+
+    pub(super) fn gateway_reply(&mut self, node: usize) {
+        let (now, wall, mut effects) = (self.local_us(node), self.wall_ms(node), Vec::new());
+        let m = &mut self.machines[node];
+        if let Some(n) = m.node.as_mut().filter(|_| !m.paused) {
+            n.tiebreaker_replied(now, wall, &mut effects);
+            self.apply(node, effects);
+        }
     }
 
     pub(super) fn wake(&mut self, node: usize) {
@@ -208,6 +218,11 @@ impl World {
                 self.machines[node].prefix = None;
                 self.renumber(node);
             }
+            Effect::ProbeTiebreaker => {
+                if self.machines[node].reaches_gateway {
+                    self.queue.push(self.now + self.net.latency_us, Ev::GatewayReply { node });
+                }
+            }
             Effect::Over(purpose) => self.over(node, purpose),
             Effect::Fetch(digest) => self.fetch(node, digest),
             Effect::LetGo { digest, named } => self.let_go(node, &digest, named),
@@ -275,6 +290,7 @@ impl World {
             Event::Held { reason } if reason.contains("within seconds") => "sched held mass loss",
             Event::Held { reason } if reason.contains("was lost") => "sched held recent loss",
             Event::Held { reason } if reason.contains("came back") => "sched held rejoin",
+            Event::Preempted { .. } => return self.preemptions += 1,
             Event::Disobeyed { .. } => "sched disobeyed",
             Event::Malformed { from, error } if is_later(from) && error.contains("message") => {
                 "sched message of a later build"

@@ -356,6 +356,7 @@ impl Flock {
                 sched::Output::Stop { claim, .. } => {
                     self.tell_pod(50 * MS, node, claim, PodObservation::Gone);
                 }
+                sched::Output::ProbeTiebreaker => {}
                 sched::Output::Event(event) => self.say(|| format!("{own}: {event:?}")),
             }
         }

@@ -1,0 +1,103 @@
+//! What would happen to each node's pods if that node died now.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::SMALL_FLOCK;
+use crate::place::{Placement, Tally};
+use crate::record::ClaimRecord;
+use crate::sched::Sched;
+use crate::view::AppKey;
+
+/// The consequences of one node's death.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failover {
+    pub node: String,
+    /// Pods that would start on other nodes.
+    pub replaced: u32,
+    /// Pods that would wait, as `namespace/pod`, by reason.
+    pub waiting: BTreeMap<String, Vec<String>>,
+}
+
+/// What the survivors may start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    Majority,
+    /// Half of the flock, and it reaches the tiebreaker.
+    Tiebreaker,
+    Tie,
+    Minority,
+}
+
+impl Sched {
+    /// The forecast for each live node. Empty above [`SMALL_FLOCK`] nodes: it costs a placement of
+    /// every pod.
+    pub fn failover_forecast(&mut self) -> Vec<Failover> {
+        let live = self.view.nodes.iter().filter(|(_, node)| node.live());
+        let names: Vec<String> = live.map(|(name, _)| name.clone()).collect();
+        if names.len() > SMALL_FLOCK {
+            return Vec::new();
+        }
+        names.into_iter().map(|node| self.failover(node)).collect()
+    }
+
+    fn quorum_without(&self, lost: &str) -> Quorum {
+        let mut survivors = self.view.nodes.iter().filter(|(name, n)| n.live() && *name != lost);
+        let voters = self.view.roster() + self.view.recently_departed();
+        match ((self.view.live() - 1) * 2).cmp(&voters) {
+            std::cmp::Ordering::Greater => Quorum::Majority,
+            std::cmp::Ordering::Less => Quorum::Minority,
+            _ if survivors
+                .all(|(_, n)| n.record.as_ref().is_some_and(|r| r.reaches_tiebreaker)) =>
+            {
+                Quorum::Tiebreaker
+            }
+            _ => Quorum::Tie,
+        }
+    }
+
+    fn failover(&mut self, node: String) -> Failover {
+        let quorum = self.quorum_without(&node);
+        let mut by_app: BTreeMap<AppKey, Vec<ClaimRecord>> = BTreeMap::new();
+        for claim in self.view.seats_of(&node).filter_map(|(_, id)| self.view.claim(id)) {
+            if claim.record.holds() && !claim.record.daemon {
+                by_app.entry(AppKey::of(&claim.record)).or_default().push(claim.record.clone());
+            }
+        }
+        let (mut failover, mut reserved) = (Failover::default(), Vec::new());
+        for (key, pods) in by_app {
+            let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
+            let obstacle = match quorum {
+                _ if spec.has_data() => Some("their volumes are on it"),
+                Quorum::Minority => Some("the other nodes are no majority"),
+                Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
+                Quorum::Tiebreaker if !spec.tolerates_duplicates() => {
+                    Some("they must not run twice, and the other nodes are no majority")
+                }
+                Quorum::Majority | Quorum::Tiebreaker => None,
+            };
+            let slots: Vec<u32> = pods.iter().map(|pod| pod.slot).collect();
+            let lost = |id: &str| pods.iter().any(|pod| pod.id == id);
+            let (view, avoid) = (&self.view, &|other: &str| other == node);
+            let tally = &Tally::new(view, &key, &spec, &lost);
+            let placement =
+                Placement { view, key: &key, spec: &spec, slot: 0, tally, avoid, moves: false };
+            let targets = if obstacle.is_none() { placement.pick_many(&slots) } else { Vec::new() };
+            failover.replaced += targets.len() as u32;
+            for pod in pods.iter().skip(targets.len()) {
+                let reason = obstacle.unwrap_or("no other node has a place for them").to_owned();
+                let name = format!("{}/{}", pod.namespace, pod.pod_name());
+                failover.waiting.entry(reason).or_default().push(name);
+            }
+            for target in targets {
+                let amounts = crate::view::Amounts::of_spec(&spec);
+                self.view.reserve(&target, amounts);
+                reserved.push((target, amounts));
+            }
+        }
+        reserved.into_iter().for_each(|(target, amounts)| self.view.release(&target, amounts));
+        Failover { node, ..failover }
+    }
+}

@@ -1,0 +1,219 @@
+//! The plan of `quelea rebalance`: few moves that restore spreading and relieve crowded nodes.
+//!
+//! The scheduler never moves a healthy pod for balance by itself. Each move of a plan is asked of
+//! the pod's node, and the app's coordinator then treats it like a drain of that one pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::place::{Placement, Tally};
+use crate::sched::Sched;
+use crate::spec::Spec;
+use crate::view::{Amounts, AppKey, Node, View};
+
+/// Moves in one plan.
+pub const MOVES_MAX: usize = 50;
+/// A node is crowded above this percentage of the mean load.
+const CROWDED_PERCENT: u64 = 120;
+
+/// One pod that should run elsewhere.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    pub namespace: String,
+    pub pod: String,
+    /// The id of its claim.
+    pub claim: String,
+    pub from: String,
+    pub to: String,
+    pub reason: String,
+}
+
+struct Pod {
+    claim: String,
+    name: String,
+    slot: u32,
+    node: String,
+    amounts: Amounts,
+}
+
+/// An app whose pods may move.
+struct Subject {
+    key: AppKey,
+    spec: Arc<Spec>,
+    tally: Tally,
+    pods: Vec<Pod>,
+}
+
+struct Planner<'a> {
+    view: &'a mut View,
+    moves: Vec<Move>,
+}
+
+impl Sched {
+    /// The moves that would balance the flock. Pods with local volumes, jobs, daemons and apps that
+    /// are not fully ready stay where they are.
+    pub fn rebalance_plan(&mut self) -> Vec<Move> {
+        let mut subjects: Vec<Subject> = self.apps.keys().filter_map(|k| self.subject(k)).collect();
+        let used: Vec<Amounts> = self.view.nodes.values().map(|node| node.used).collect();
+        let mut planner = Planner { view: &mut self.view, moves: Vec::new() };
+        for subject in &mut subjects {
+            while planner.moves.len() < MOVES_MAX && planner.spread(subject) {}
+        }
+        while planner.moves.len() < MOVES_MAX && planner.relieve(&mut subjects) {}
+        let moves = planner.moves;
+        self.view.nodes.values_mut().zip(used).for_each(|(node, used)| node.used = used);
+        moves
+    }
+
+    fn subject(&self, key: &AppKey) -> Option<Subject> {
+        let app = self.apps.get(key).filter(|app| !app.on_trial())?;
+        let spec = app.wanted().filter(|spec| spec.is_movable() && spec.replicas > 0)?.clone();
+        // Moving one of two related apps would only pull the other along, or collide with it.
+        let tally = Tally::new(&self.view, key, &spec, &|_| false);
+        let attracts = |(other, entry): (&AppKey, &crate::catalog::Entry)| {
+            entry.spec.place.with.iter().any(|rule| rule.selects(&other.namespace, &spec))
+        };
+        if self.view.catalog.with_affinity().any(attracts) {
+            return None;
+        }
+        let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
+        let pods = claims.filter(|r| r.holds() && self.view.is_live(r)).map(|r| {
+            (r.ready && !r.moving && app.is_current(r)).then(|| Pod {
+                claim: r.id.clone(),
+                name: r.pod_name(),
+                slot: r.slot,
+                node: r.node.clone(),
+                amounts: Amounts::of(r),
+            })
+        });
+        let pods: Vec<Pod> = pods.collect::<Option<_>>()?;
+        (pods.len() == spec.replicas as usize).then(|| Subject {
+            key: key.clone(),
+            spec,
+            tally,
+            pods,
+        })
+    }
+}
+
+impl Subject {
+    /// The app's pods in each domain of a node, outermost first, the node itself last.
+    fn crowding(&self, view: &View, node: &str) -> Vec<u32> {
+        let label = |by: &str| view.nodes.get(node).map_or("", |n| n.label(by));
+        let levels = self.spec.place.spread.iter().enumerate();
+        let domains = levels.map(|(level, spread)| self.tally.domain(level, label(&spread.by)));
+        domains.chain([self.tally.on(node)]).collect()
+    }
+
+    /// Where a pod would go, and the crowding there and at its own node, both without it.
+    fn destination(
+        &mut self,
+        view: &View,
+        at: usize,
+        only: Option<&str>,
+    ) -> Option<(String, Vec<u32>, Vec<u32>)> {
+        let Pod { node: from, slot, .. } = &self.pods[at];
+        self.tally.remove(view, &self.spec, from);
+        let avoid = |node: &str| node == from || only.is_some_and(|only| node != only);
+        let Self { key, spec, tally, .. } = &*self;
+        let placement =
+            Placement { view, key, spec, slot: *slot, tally, avoid: &avoid, moves: false };
+        let found = placement.pick().map(|to| (self.crowding(view, &to), to));
+        let found = found.map(|(there, to)| (to, there, self.crowding(view, from)));
+        self.tally.restore(view, &self.spec, from);
+        found
+    }
+}
+
+/// The dominant share of a node's resources that these amounts are, in millionths.
+fn share(node: &Node, amounts: Amounts) -> u64 {
+    let Some(record) = &node.record else { return 0 };
+    let of = |used: u64, all: u64| (u128::from(used) * 1_000_000 / u128::from(all.max(1))) as u64;
+    let shares = [
+        of(amounts.cpu_milli, record.cpu_milli),
+        of(amounts.memory_bytes, record.memory_bytes),
+        of(amounts.pods.into(), record.pods.into()),
+    ];
+    shares.into_iter().max().unwrap_or(0)
+}
+
+impl Planner<'_> {
+    /// Moves the app's most crowded pod, if that spreads the app better.
+    fn spread(&mut self, subject: &mut Subject) -> bool {
+        let crowding = |at: &usize| subject.crowding(self.view, &subject.pods[*at].node);
+        let Some(at) = (0..subject.pods.len()).max_by_key(crowding) else { return false };
+        let Some((to, there, here)) = subject.destination(self.view, at, None) else {
+            return false;
+        };
+        let Some(level) = there.iter().zip(&here).position(|(a, b)| a != b) else { return false };
+        if there > here {
+            return false;
+        }
+        let name = |node: &str| match subject.spec.place.spread.get(level) {
+            Some(spread) => format!("{} {}", spread.by, self.view.nodes[node].label(&spread.by)),
+            None => node.to_owned(),
+        };
+        let (from, most, fewest) = (name(&subject.pods[at].node), here[level] + 1, there[level]);
+        let reason = format!("{from} has {most} of its replicas, {} has {fewest}", name(&to));
+        self.commit(subject, at, to, reason);
+        true
+    }
+
+    /// Moves one pod from a crowded node to an emptier one, without spreading its app worse.
+    fn relieve(&mut self, subjects: &mut [Subject]) -> bool {
+        let takes_pods = |n: &Node| n.record.as_ref().is_some_and(|r| !r.cordoned() && r.pods > 0);
+        let nodes = self.view.nodes.iter().filter(|(_, n)| n.live() && takes_pods(n));
+        let loads: BTreeSet<(u64, String)> =
+            nodes.map(|(name, n)| (share(n, n.used), name.clone())).collect();
+        let mean = loads.iter().map(|(load, _)| load).sum::<u64>() / loads.len().max(1) as u64;
+        let mut pods: BTreeMap<&str, Vec<(u64, usize, usize)>> = BTreeMap::new();
+        for (app, subject) in subjects.iter().enumerate() {
+            for (at, pod) in subject.pods.iter().enumerate() {
+                let Some((name, node)) = self.view.nodes.get_key_value(&pod.node) else { continue };
+                pods.entry(name).or_default().push((share(node, pod.amounts), app, at));
+            }
+        }
+        let crowded =
+            loads.iter().rev().take_while(|(load, _)| load * 100 > mean * CROWDED_PERCENT);
+        for (high, from) in crowded {
+            let mut own = pods.remove(from.as_str()).unwrap_or_default();
+            // The largest first: fewer moves.
+            own.sort_unstable_by(|a, b| b.cmp(a));
+            for (low, to) in loads.iter().take_while(|(load, _)| *load < mean).take(MOVES_MAX) {
+                for (_, app, at) in &own {
+                    let (source, target) = (&self.view.nodes[from], &self.view.nodes[to]);
+                    let amounts = subjects[*app].pods[*at].amounts;
+                    let left = share(source, source.used.minus(amounts));
+                    if left == *high || share(target, target.used.plus(amounts)) >= *high {
+                        continue;
+                    }
+                    let found = subjects[*app].destination(self.view, *at, Some(to));
+                    if found.is_some_and(|(_, there, here)| there <= here) {
+                        let (high, low) = (high / 10_000, low / 10_000);
+                        let reason = format!("{from} is {high}% reserved, {to} {low}%");
+                        self.commit(&mut subjects[*app], *at, to.clone(), reason);
+                        return true;
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    /// Books a move. No pod moves twice in a plan.
+    fn commit(&mut self, subject: &mut Subject, at: usize, to: String, reason: String) {
+        let Pod { claim, name, node: from, amounts, .. } = subject.pods.remove(at);
+        subject.tally.vacate(self.view, &subject.spec, &from);
+        subject.tally.add(self.view, &subject.spec, &to);
+        if let Some(node) = self.view.nodes.get_mut(&from) {
+            node.used = node.used.minus(amounts);
+        }
+        if let Some(node) = self.view.nodes.get_mut(&to) {
+            node.used = node.used.plus(amounts);
+        }
+        let namespace = subject.key.namespace.clone();
+        self.moves.push(Move { namespace, pod: name, claim, from, to, reason });
+    }
+}
