@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it.
+//! The core's inputs, outputs and events.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::map::{Record, Rev};
 use crate::member::{Member, MemberInfo};
 
-/// What a put insists on finding.
+/// The precondition of a put (compare-and-swap).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expect {
     #[default]
@@ -16,106 +16,106 @@ pub enum Expect {
     Version(Rev),
 }
 
-/// Something that happened to this node.
+/// An input to [`crate::Gossip::step`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Input<'a> {
     /// A datagram arrived. Nothing about it is trusted yet.
     Datagram {
-        /// Its source as the socket saw it.
+        /// The source address, as the socket reported it.
         from: SocketAddr,
-        /// Its bytes.
         bytes: &'a [u8],
     },
-    /// Time passed: a deadline is due (harmless when none is).
+    /// A deadline is due. Harmless when none is.
     Timer,
-    /// Write a record if the map holds what the caller expects.
+    /// Writes a record if `expect` holds.
     Put {
         key: &'a str,
         /// The body, at most [`crate::BODY_MAX_BYTES`].
         body: Vec<u8>,
-        /// What it must replace, else [`Error::Stale`].
+        /// If this does not hold, the put fails with [`Error::Stale`].
         expect: Expect,
     },
-    /// Take a record that somebody else has signed: an operator, through this node. Refused by [`Error::Stale`] when the map
-    /// holds a newer one, [`Error::Untrusted`] when its writer may not write it.
+    /// Merges a record that an operator signed and submitted through this node. Fails with
+    /// [`Error::Stale`] if the map has a newer version, and with [`Error::Untrusted`] if the writer
+    /// may not write the key.
     HandIn(Record),
-    /// Delete a record (leaves a tombstone). Nothing happens when the key is absent.
+    /// Deletes a record, leaving a tombstone. Does nothing if the key is absent.
     Delete { key: &'a str },
-    /// Send a small unreliable message to one member, in whatever state it is held, unless it has left.
+    /// Sends a small, unreliable message to one member, unless that member has left.
     Unicast {
-        /// The member's name; own name delivers locally.
+        /// The recipient's name. A message to this node is delivered locally.
         to: &'a str,
         /// At most [`crate::UNICAST_MAX_BYTES`].
         payload: Vec<u8>,
-        /// Also send it through one other member, drawn at random, for what went unanswered on the direct way. It is delivered
-        /// once, however often it arrives.
+        /// Also sends a copy through one random member, for use after the direct path gave no
+        /// reply. The recipient drops duplicates.
         relayed: bool,
     },
-    /// Ask a member now whether it is there, in whatever state it is held. [`Event::Reachable`] or [`Event::Unreachable`]
-    /// follows, after about the usual time for an answer.
+    /// Probes a member now, whatever its state. [`Event::Reachable`] or [`Event::Unreachable`]
+    /// follows within about one ack timeout.
     Probe { name: &'a str },
-    /// More places to look for the flock, tried at once.
+    /// Adds seed addresses and contacts them at once.
     Join(Vec<SocketAddr>),
-    /// Say goodbye; [`Event::Left`] follows when it has been said often enough.
+    /// Leaves gracefully. [`Event::Left`] follows once the leave has been broadcast.
     Leave,
-    /// Drop a dead or departed member everywhere. Refused where members have keys ([`crate::Trust::knows`]): there one is
-    /// forgotten by all when its key is deleted.
+    /// Removes a dead or departed member on all nodes. Refused if members have keys
+    /// ([`crate::Trust::knows`]): deleting its key removes a member then.
     Forget { name: &'a str },
-    /// The node is reached at another address from now on.
+    /// Changes this node's advertised address.
     Address(SocketAddr),
-    /// The kernel refused a datagram as too long for the link (EMSGSIZE). It is lost, as any datagram may be.
+    /// The kernel refused a datagram as too long for the link (EMSGSIZE). It counts as lost.
     TooLong {
-        /// Where it was to go.
+        /// The datagram's destination.
         to: SocketAddr,
         len_bytes: usize,
     },
 }
 
-/// Something the shell has to do or to know, in order.
+/// An action or a notification for the shell, to be handled in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Output {
-    /// Send a datagram; losing it is allowed.
+    /// A datagram to send. It may be lost.
     Send {
         to: SocketAddr,
-        /// The sealed bytes, at most [`crate::PACKET_MAX_BYTES`]. More than [`crate::PACKET_SAFE_BYTES`] must not be
-        /// fragmented on the way: they are also a question whether the path takes them.
+        /// The encrypted frame, at most [`crate::PACKET_MAX_BYTES`]. Frames above
+        /// [`crate::PACKET_SAFE_BYTES`] also probe the path MTU, so they must not be fragmented.
         bytes: Vec<u8>,
     },
-    /// Remember this across restarts. A diskless node ignores it.
+    /// A change to write to the log. A diskless node ignores it.
     Persist(Persist),
-    /// Tell the layers above.
+    /// A notification for the layers above.
     Event(Event),
 }
 
-/// What has to survive a restart.
+/// A change that must survive a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Persist {
-    /// A record is new. `local`: written here, so nobody else may hold it yet. Peers may hear of it before it is durable:
-    /// that makes it safer, not less safe.
+    /// A new version of a record. It may be broadcast before it is durable, since copies on peers
+    /// only make it safer.
     Record {
         record: Record,
-        /// Whether it was written at this node.
+        /// It was written at this node, which may hold the only copy.
         local: bool,
     },
-    /// A record is no longer held.
+    /// A record was removed without a tombstone.
     Dropped { key: String },
-    /// A member to remember for a rejoin.
+    /// A member to contact when rejoining.
     Member(MemberInfo),
-    /// A member to forget.
+    /// A member was removed.
     Forgotten { name: String },
-    /// This node had to step above a generation that the flock remembered of it.
+    /// This node raised its generation above one that the flock knew for its name.
     Generation(u64),
 }
 
-/// News for the layers above.
+/// A notification for the layers above.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// The first peer answered and its whole view was taken over; or there is nobody to ask, because neither seeds nor the
-    /// roster name anybody. Not said while seeds are named and none answers.
+    /// The first push/pull with a peer is complete, or neither seeds nor the roster name any peer.
+    /// Not emitted while seeds are configured and none replies.
     Joined {
         /// Members known now, this node included.
         members: usize,
@@ -124,59 +124,60 @@ pub enum Event {
     Member(Member),
     /// A member was forgotten and is no longer listed.
     Forgotten { name: String },
-    /// A record is new, here or from elsewhere; a tombstone has no body.
+    /// A record changed, locally or remotely. A tombstone has no body.
     Changed(Record),
-    /// A record from our disk is not held any more: we were away for longer than deletions are remembered, and a peer that
-    /// was not took precedence. It comes back as [`Event::Changed`] if it still exists.
+    /// A record was removed without a tombstone, for example because this node was offline for
+    /// longer than tombstones are kept. If peers still have it, [`Event::Changed`] follows.
     Dropped { key: String },
     /// A message from a member.
     Unicast {
-        /// The sender, by its own signature where members have keys, else by the flock's key only.
+        /// The sender. Authenticated by its signature if members have keys, otherwise only by the
+        /// gossip key.
         from: String,
-        /// The bytes.
         payload: Vec<u8>,
     },
-    /// A member has answered our [`Input::Probe`] itself, whatever others say of it.
+    /// A member acked our [`Input::Probe`], whatever its state in the member list.
     Reachable { name: String },
-    /// A member has not answered our [`Input::Probe`]; others may still reach it.
+    /// A member did not ack our [`Input::Probe`]. Other members may still reach it.
     Unreachable { name: String },
-    /// A record that this node wrote lost against one that had not seen it.
+    /// A record written at this node lost to a concurrent write.
     Superseded {
-        /// What this node wrote.
+        /// The version written here.
         mine: Box<Record>,
-        /// What everybody holds now.
+        /// The version that won.
         by: Box<Record>,
-        /// Certain; else it may descend from ours through versions that never came here.
+        /// If false, the winner may descend from `mine` through versions that this node missed.
         sure: bool,
     },
-    /// Another living node claims this node's name. Either of them has to be renamed.
+    /// Another live node has this node's name. One of them must be renamed.
     NameConflict {
-        /// The other one's address.
+        /// The other node's address.
         addr: SocketAddr,
     },
     /// An input was refused.
     Refused(Error),
     /// Records of this writer are being ignored because it exceeds its quota.
     Quota { writer: String },
-    /// This node stood still (event loop, scheduler, suspend); timers were forgiven.
+    /// This node stalled (event loop, CPU starvation, suspend). Its timeouts were extended.
     Stalled {
-        /// For how long, about.
+        /// The approximate duration.
         stall_us: u64,
     },
-    /// A turn of gossip took longer than 100 ms (driver only, told once a minute): the loop that owns it must stay fast.
+    /// A call of the driver took longer than 100 ms and held up the event loop. Emitted at most
+    /// once a minute.
     Slow {
         took_us: u64,
-        /// Slow turns since start.
+        /// Slow calls since start.
         calls: u64,
     },
-    /// A record written here is on this node's disk (driver only; a diskless node says it at once): what an operator may be
-    /// told is stored. Never said again for that version, and not while the disk fails.
+    /// A locally written record is on disk, so the write may be acknowledged. Emitted by the driver
+    /// once per version: at once on a diskless node, never while the log is failing.
     Durable { key: String, version: Rev },
-    /// The log, which had failed, is whole again: a new one holds all that is known (driver only).
+    /// The driver replaced a failed log with a complete snapshot.
     LogRestored,
-    /// A member that this node holds alive said that this node is dead: it was away without noticing (a paused machine, a
-    /// long stall). The refutation is on its way; others may have taken over its work meanwhile.
+    /// A live member declared this node dead, so it was unresponsive without noticing (a paused
+    /// machine, a long stall). It is refuting, but others may have taken over its work.
     HeldDead,
-    /// The farewell is said; the node may stop.
+    /// The leave has been broadcast; the node may stop.
     Left,
 }

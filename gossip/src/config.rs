@@ -1,65 +1,68 @@
-//! What a node is told before it starts: keys, timing, seeds, limits.
+//! A node's configuration: keys, timing, seeds, limits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::frame::KeyRing;
-use crate::trust::{Everybody, Trust};
+use crate::trust::{Trust, TrustAll};
 
-/// Largest UDP payload for a path that nothing is known of: 1,280 bytes (the IPv6 minimum MTU, RFC 8200 section 5) less 48
-/// of headers.
+/// Largest UDP payload on a path of unknown MTU: 1,280 bytes (the IPv6 minimum, RFC 8200 section 5)
+/// minus 48 bytes of headers.
 pub const PACKET_SAFE_BYTES: usize = 1232;
-/// Largest UDP payload at all: a jumbo frame less 48 of headers. Only to peers that have confirmed that it arrives.
+/// Largest UDP payload: a jumbo frame minus 48 bytes of headers. Used only on paths whose MTU has
+/// been confirmed.
 pub const PACKET_MAX_BYTES: usize = 8952;
 pub const UNICAST_MAX_BYTES: usize = 1100;
 pub const BODY_MAX_BYTES: usize = 16 * 1024;
-pub const KEY_MAX_BYTES: usize = 255;
-pub const NAME_MAX_BYTES: usize = 63;
-/// Members held at most, dead ones included. Beyond it the longest dead is forgotten; if all live, the newcomer is ignored.
+pub(crate) const KEY_MAX_BYTES: usize = 255;
+pub(crate) const NAME_MAX_BYTES: usize = 63;
+/// Size of the member table, dead members included. When it is full, the longest-dead member is
+/// evicted; if all are alive, the new member is ignored.
 pub const MEMBERS_MAX: usize = 16 * 1024;
-/// Seeds kept at most; later ones are ignored.
+/// Seeds beyond this number are ignored.
 pub const SEEDS_MAX: usize = 64;
 
-/// Which timing a node starts from.
+/// A preset for [`Timing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
-    /// One site: round trips well below 50 ms, a dead node known in two to three seconds.
+    /// One site: round trips well below 50 ms. A failure is detected in two to three seconds.
     #[default]
     Lan,
     /// Between sites: memberlist's 1 s / 500 ms / 3 indirect.
     Wan,
 }
 
-/// The timing constants of a profile; all in microseconds unless said otherwise.
+/// The protocol's intervals and timeouts, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Time from one probe to the next at full health.
+    /// Probe interval at a local health score of 0.
     pub probe_us: u64,
-    /// Shortest wait for an ack before help is asked; a measured RTT can only lengthen it.
+    /// Minimum ack timeout before indirect probes start. A measured RTT can only lengthen it.
     pub ack_min_us: u64,
-    /// Shortest suspicion (all confirmations in).
+    /// Minimum suspicion timeout, reached with all confirmations.
     pub suspicion_min_us: u64,
-    /// Longest suspicion (no confirmation).
+    /// Maximum suspicion timeout, used without confirmations.
     pub suspicion_max_us: u64,
-    /// Added to both for each decade of members above ten.
+    /// Added to both suspicion timeouts for each power of ten of members above ten.
     pub suspicion_decade_us: u64,
+    /// Interval between gossip rounds while updates are queued.
     pub gossip_us: u64,
-    /// Delay of the first forwarding of news.
+    /// Delay before a new update is first broadcast.
     pub eager_us: u64,
-    /// Shortest time between two table comparisons this node starts.
+    /// Minimum interval between anti-entropy rounds that this node starts.
     pub sync_us: u64,
-    /// Time between two tries to join while alone.
+    /// Interval between join attempts while no peer is alive.
     pub join_us: u64,
-    /// Time between two tries to reach some dead member, flock-wide and per live member.
+    /// Flock-wide interval between attempts to reconnect to a dead member. Each node multiplies it
+    /// by the number of live members.
     pub reconnect_us: u64,
-    /// A timer that fires this late means that this node stood still.
+    /// A timer that fires this late counts as a local stall.
     pub stall_us: u64,
     /// Retry time of a map pull.
     pub pull_us: u64,
 }
 
 impl Timing {
-    /// Constants of a profile.
     pub const fn of(profile: Profile) -> Timing {
         match profile {
             Profile::Lan => Timing {
@@ -95,36 +98,37 @@ impl Timing {
 }
 
 impl Timing {
-    /// How long a helper waits before it says that it hears nothing either. The last helpers are asked half of what is left
-    /// of a probe after the first wait before its end: half of that for waiting, half for the way there and back.
+    /// How long a helper waits for an ack before it sends a nack. The last helpers are asked when
+    /// half of `probe_us - ack_min_us` remains: half of that is for waiting, half for the round
+    /// trip.
     pub(crate) const fn nack_us(&self) -> u64 {
         self.probe_us.saturating_sub(self.ack_min_us) / 4
     }
 }
 
-/// Bounds of the map. What exceeds them is refused where it is written and ignored (and counted) where it arrives.
+/// Quotas of the map. A local write beyond them fails; a remote one is ignored and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Records in all, tombstones included.
+    /// Total records, tombstones included.
     pub records: usize,
-    /// Bytes of keys and bodies in all.
+    /// Total bytes of keys and bodies.
     pub bytes: usize,
     /// Records of one writer.
     pub writer_records: usize,
     /// Bytes of keys and bodies of one writer.
     pub writer_bytes: usize,
-    /// Deletions of one writer that are remembered: apart from the living, which they never keep out.
+    /// Tombstones of one writer. They have their own quota, so they never displace live records.
     pub writer_tombstones: usize,
-    /// How long a deletion is remembered: longer than the longest partition that is to heal.
+    /// Tombstone lifetime. It must exceed the longest partition that is expected to heal.
     pub tombstone_ms: u64,
-    /// Prefixes of keys whose deletions are remembered for ever and count against no bound: what an operator deleted never
-    /// comes back, whoever has kept a copy.
+    /// Key prefixes whose tombstones never expire and count against no quota, so that an old copy
+    /// can never resurrect a record that an operator deleted.
     pub lasting: &'static [&'static str],
 }
 
 impl Limits {
-    /// Whether a deletion of this key is never forgotten.
-    pub(crate) fn is_lasting(&self, key: &str) -> bool {
+    /// Whether tombstones of this key never expire.
+    pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
         self.lasting.iter().any(|prefix| key.starts_with(prefix))
     }
 }
@@ -149,18 +153,18 @@ pub struct Config {
     pub keys: KeyRing,
     /// Timing, usually [`Timing::of`] a profile.
     pub timing: Timing,
-    /// Where to look for the flock; at most [`SEEDS_MAX`]. Own addresses are ignored.
+    /// Addresses to join through, at most [`SEEDS_MAX`]. This node's own address is ignored.
     pub seeds: Vec<SocketAddr>,
-    /// Bounds of the map.
     pub limits: Limits,
-    /// A multicast group of the link on which nodes without seeds look for the flock, and on which this node answers
-    /// them; `None`: neither. Every node of the link has to name the same one.
+    /// The multicast group for discovery without seeds; `None` disables it. All nodes on a link
+    /// must use the same group.
     pub discover: Option<SocketAddr>,
     pub trust: Arc<dyn Trust>,
 }
 
 impl Config {
-    /// A configuration with the profile's timing, default limits, no seeds or discovery, that believes [`Everybody`].
+    /// A configuration with the profile's timing, default limits, no seeds, no discovery, and
+    /// [`TrustAll`].
     pub fn new(keys: KeyRing, profile: Profile) -> Config {
         let (timing, limits) = (Timing::of(profile), Limits::default());
         Config {
@@ -169,7 +173,7 @@ impl Config {
             seeds: Vec::new(),
             limits,
             discover: None,
-            trust: Arc::new(Everybody),
+            trust: Arc::new(TrustAll),
         }
     }
 }

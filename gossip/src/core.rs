@@ -1,4 +1,4 @@
-//! The composed core: frames, members and map.
+//! The core: decrypts frames and routes their messages to membership and to the map.
 
 mod members;
 
@@ -15,10 +15,10 @@ use crate::map::{Record, Replica, Rev};
 use crate::member::{Identity, Member, MemberInfo, Nid, State};
 use crate::message::{Item, Message, RecordView, Update, tag};
 use crate::outbox::{Dest, Outbox, Sender};
-use crate::swim::{Contact, Ctx, Swim};
+use crate::swim::{Ctx, Join, Swim};
 use crate::wire::Reader;
 
-/// Knowledge of one node: members, map and frames, without IO.
+/// One node's gossip state machine, without IO.
 #[derive(Debug)]
 pub struct Gossip {
     keys: KeyRing,
@@ -28,30 +28,30 @@ pub struct Gossip {
     net: Outbox,
     scratch: Vec<u8>,
     started: bool,
-    /// When the last step was.
+    /// Time of the last step.
     stepped_us: u64,
     stats: Stats,
-    /// Accepted frames by the key they were sealed with; keys that are held no more are left out.
+    /// Accepted frames per key id.
     key_frames: BTreeMap<u8, u64>,
 }
 
-/// What a node remembered.
+/// The state that a node loads from its log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PersistedState {
     pub records: Vec<Record>,
-    /// Members at the time.
+    /// The members known at the time.
     pub roster: Vec<MemberInfo>,
-    /// Wall clock when it was last written. After a longer absence than tombstones live, the records give way to those of
-    /// the first peer that was there all the time: what was deleted meanwhile nobody could tell us.
+    /// Wall clock at the last write. After an absence longer than the tombstone lifetime, deletions
+    /// may have been missed, so the records are replaced by those of the first peer that stayed up.
     pub saved_ms: u64,
 }
 
 /// Counters since start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Frames that were authentic and fresh.
+    /// Frames that were authentic and not replayed.
     pub accepted: u64,
-    /// Datagrams dropped in silence: not for us, not authentic, replayed.
+    /// Datagrams dropped silently: misaddressed, not authentic or replayed.
     pub refused: u64,
     pub sent: u64,
     /// Lifeguard's local health, 0 (good) to 8.
@@ -61,7 +61,8 @@ pub struct Stats {
 }
 
 impl Gossip {
-    /// A node that knows nobody. Nothing is sent before the first [`Gossip::step`], which should follow at once.
+    /// Creates a node with an empty member list. Call [`Gossip::step`] right away: nothing is sent
+    /// before.
     ///
     /// # Errors
     /// [`Error::Name`].
@@ -80,7 +81,7 @@ impl Gossip {
         Ok(Gossip {
             keys: cfg.keys,
             timing: cfg.timing,
-            swim: Swim::new(me, cfg.timing, Contact::new(&seeds, cfg.discover), cfg.trust),
+            swim: Swim::new(me, cfg.timing, Join::new(&seeds, cfg.discover), cfg.trust),
             map,
             net: Outbox::default(),
             scratch: Vec::new(),
@@ -91,18 +92,19 @@ impl Gossip {
         })
     }
 
-    /// Takes back what was on disk; before the first step. Members are listed as dead until they answer.
+    /// Loads persisted state; call it before the first step. Members are listed as dead until they
+    /// reply.
     pub fn restore(&mut self, now_us: u64, wall_ms: u64, restored: PersistedState) {
         let absent_ms = wall_ms.saturating_sub(restored.saved_ms);
-        let outlived = restored.saved_ms > 0 && absent_ms > self.map.tombstone_ms();
-        // The records hold the members' keys.
-        self.map.restore(restored.records, outlived);
+        let too_old = restored.saved_ms > 0 && absent_ms > self.map.tombstone_ms();
+        // Records come first, because they hold the members' keys.
+        self.map.restore(restored.records, too_old);
         for info in &restored.roster {
-            self.swim.remember(info, now_us);
+            self.swim.add_unconfirmed(info, now_us);
         }
     }
 
-    /// One event in, any number of outputs out (appended). `now_us` never goes back.
+    /// Handles one input and appends the outputs to `out`. `now_us` must be monotonic.
     pub fn step(
         &mut self,
         now_us: u64,
@@ -115,7 +117,7 @@ impl Gossip {
         if !std::mem::replace(&mut self.started, true) {
             self.net.start(step.rng);
             self.map.start(now_us);
-            self.with_map(&mut step, |map, ctx| map.judge_restored(ctx));
+            self.with_map(&mut step, |map, ctx| map.revalidate_restored(ctx));
             self.with_swim(&mut step, |swim, ctx| swim.start(ctx));
         }
         if self.swim.has_left() {
@@ -134,7 +136,7 @@ impl Gossip {
                 refuse(result, &mut step);
             }
             Input::HandIn(record) => {
-                let result = self.with_map(&mut step, |map, ctx| map.hand_in(record, ctx));
+                let result = self.with_map(&mut step, |map, ctx| map.submit(record, ctx));
                 refuse(result, &mut step);
             }
             Input::Delete { key } => {
@@ -165,7 +167,7 @@ impl Gossip {
         let me = self.sender();
         let swim = &mut self.swim;
         self.net.flush(&self.keys, me, now_us, step.out, |dest, packet, room| {
-            swim.ride(dest, packet, room);
+            swim.piggyback(dest, packet, room);
         });
     }
 
@@ -180,12 +182,13 @@ impl Gossip {
         }
     }
 
-    /// All members but this node, dead and departed ones too, forgotten ones excluded, in a stable order.
+    /// All members but this node, dead and departed ones too, forgotten ones excluded, in a stable
+    /// order.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.swim.table.others().map(|(_, entry)| &entry.member)
     }
 
-    /// All members as they are remembered, with what proves them: what a snapshot has to hold.
+    /// All other members with their signatures, for a snapshot.
     pub fn roster(&self) -> impl Iterator<Item = MemberInfo> {
         self.swim.table.others().map(|(_, entry)| entry.info())
     }
@@ -201,22 +204,17 @@ impl Gossip {
         self.swim.table.me()
     }
 
-    /// Whether [`Event::Joined`] has been said.
-    pub fn is_joined(&self) -> bool {
-        self.swim.is_joined()
-    }
-
     /// A record, unless absent or deleted.
     pub fn get(&self, key: &str) -> Option<&Record> {
         self.map.store().get(key).filter(|r| !r.is_tombstone())
     }
 
-    /// The version of a key, of a tombstone too.
+    /// The version of a key, including a tombstone's.
     pub fn version(&self, key: &str) -> Option<Rev> {
         self.map.store().get(key).map(Record::version)
     }
 
-    /// The newest version of one key, also a tombstone.
+    /// As [`Gossip::get`], but returns tombstones too.
     pub fn record(&self, key: &str) -> Option<&Record> {
         self.map.store().get(key)
     }
@@ -226,8 +224,8 @@ impl Gossip {
         self.map.store().range(prefix).filter(|r| !r.is_tombstone())
     }
 
-    /// Changes under a prefix since a cursor, oldest first, each key once with its present version, tombstones included.
-    /// Cursors count this boot's changes at this node only; 0 is before the first.
+    /// Changes under a prefix after a cursor, oldest first. Each key appears once, with its current
+    /// version, tombstones included. Cursors are local to this node and boot, and start at 0.
     pub fn changes<'a>(
         &'a self,
         prefix: &'a str,
@@ -236,7 +234,7 @@ impl Gossip {
         self.map.store().changes(prefix, after)
     }
 
-    /// The cursor behind the last change.
+    /// The cursor of the latest change.
     pub fn cursor(&self) -> u64 {
         self.map.store().cursor()
     }
@@ -246,17 +244,18 @@ impl Gossip {
         self.map.store().range(prefix)
     }
 
-    /// All records with tombstones: what a snapshot has to hold.
+    /// All records and tombstones, for a snapshot.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.versions("")
     }
 
-    /// Summary of the whole map: equal roots, equal maps.
+    /// The root hash of the map. Nodes with equal maps have equal roots.
     pub fn root(&self) -> u64 {
         self.map.store().root()
     }
 
-    /// Summary of the member view: equal when two nodes agree on who lives, is dead or left, and at which incarnation.
+    /// The hash of the member list. It is equal on nodes that agree on each member's incarnation
+    /// and on whether it is live, dead or left.
     pub fn view(&self) -> u32 {
         self.swim.table.view()
     }
@@ -270,12 +269,11 @@ impl Gossip {
         &self.keys
     }
 
-    /// Authentic frames that came under each key held: when those of an old key stop growing, nobody uses it any more.
+    /// Accepted frames per key id. An old key is out of use once its count stops growing.
     pub fn key_frames(&self) -> impl Iterator<Item = (u8, u64)> {
         self.keys.ids().map(|id| (id, self.key_frames.get(&id).copied().unwrap_or(0)))
     }
 
-    /// Counters.
     pub fn stats(&self) -> Stats {
         Stats {
             sent: self.net.sealed,
@@ -321,14 +319,14 @@ impl Gossip {
         result
     }
 
-    /// A deadline that passed long ago unserved: this node stood still, and the silence it hears is its own. Noticed once,
-    /// however many datagrams are read before the timer's turn.
+    /// Detects a local stall by a long-overdue deadline, so that peers are not blamed for the
+    /// silence. A stall is credited once, not once per queued datagram.
     fn notice_stall(&mut self, step: &mut Step<'_>) {
         let before_us = std::mem::replace(&mut self.stepped_us, step.now_us);
         let Some(due_us) = self.next_deadline() else { return };
         let stall_us = step.now_us.saturating_sub(due_us.max(before_us));
         if stall_us >= self.timing.stall_us {
-            self.with_swim(step, |swim, ctx| swim.forgive(stall_us, ctx));
+            self.with_swim(step, |swim, ctx| swim.credit_stall(stall_us, ctx));
         }
     }
 
@@ -339,14 +337,16 @@ impl Gossip {
         match done {
             Some(key) => {
                 self.stats.accepted += 1;
-                // Only what is fresh: recordings must not keep an old key in use. Ids are bytes: no more than 256.
+                // Replays are not counted, or they would keep an old key in use. The map has at
+                // most 256 entries.
                 *self.key_frames.entry(key).or_default() += 1;
             }
             None => self.stats.refused += 1,
         }
     }
 
-    /// The key's id. `None`: not authentic, not fresh, or not for us. Nothing happened then.
+    /// Handles a frame and returns its key id. Returns `None`, with no state changed, if the frame
+    /// is not authentic, replayed or misaddressed.
     fn frame(
         &mut self,
         from: SocketAddr,
@@ -359,9 +359,9 @@ impl Gossip {
         let mut reader = Reader::new(opened.plain);
         let nid = Nid(reader.u64()?);
         let generation = crate::message::read_generation(&mut reader)?;
-        let place = (opened.boot, opened.counter);
+        let nonce = (opened.boot, opened.counter);
         if !opened.bound {
-            // An open frame may greet and nothing else.
+            // An unbound frame may carry only a hello or a beacon.
             let (u, beacon) = match Message::next(&mut reader)? {
                 Message::Hello(u) => (u, false),
                 Message::Beacon(u) => (u, true),
@@ -371,51 +371,54 @@ impl Gossip {
                 return None;
             }
             let answered = self.with_swim(step, |swim, ctx| match beacon {
-                false => swim.on_hello(from, &u, place, ctx),
-                true => swim.on_beacon(from, &u, place, ctx),
+                false => swim.on_hello(from, &u, nonce, ctx),
+                true => swim.on_beacon(from, &u, nonce, ctx),
             });
             return answered.then_some(opened.key);
         }
         let dest = Dest { addr: from, to: Binding::To { nid, generation } };
-        // An answer to our greeting is all that such a machine sends us while it has company: it has to hear of its past.
-        let greets = || matches!(Message::next(&mut reader.clone()), Some(Message::HelloAck(..)));
-        if self.swim.is_outlived(nid, generation)
-            || self.swim.is_reborn(nid, generation, opened.boot) && greets()
+        // A node that lost its boot counter and has live peers sends us nothing but hello acks, so
+        // those must trigger the `Outdated` reply.
+        let is_hello_ack =
+            || matches!(Message::next(&mut reader.clone()), Some(Message::HelloAck(..)));
+        if self.swim.is_stale_generation(nid, generation)
+            || self.swim.reuses_generation(nid, generation, opened.boot) && is_hello_ack()
         {
-            // One message is enough: what it says beside that it will say again once it has stepped above its past.
+            // One message suffices: the sender repeats the rest after raising its generation.
             let message = Message::next(&mut reader)?;
-            let done =
-                self.with_swim(step, |swim, ctx| swim.on_outlived(nid, dest, &message, place, ctx));
+            let done = self.with_swim(step, |swim, ctx| {
+                swim.on_stale_generation(nid, dest, &message, nonce, ctx)
+            });
             return done.then_some(opened.key);
         }
-        if nid != me.nid && self.swim.admit(nid, generation, place, step.now_us).is_none() {
-            return self.signed_only(nid, (generation, place), reader, step).then_some(opened.key);
+        if nid != me.nid && self.swim.admit(nid, generation, nonce, step.now_us).is_none() {
+            return self.signed_only(nid, (generation, nonce), reader, step).then_some(opened.key);
         }
         let mut probed = nid == me.nid;
         while let Some(message) = Message::next(&mut reader) {
             match message {
-                // One receipt a frame.
+                // Ack at most one path probe per frame.
                 Message::PathProbe if std::mem::replace(&mut probed, true) => {}
                 Message::PathProbe => self.net.push(dest, tag::PATH_ACK, |out| {
                     crate::wire::put_varint(out, bytes.len() as u64);
                 }),
                 Message::PathAck { len } => self.net.paths.answered(nid, len),
-                Message::Unicast(letter) if nid != me.nid => {
+                Message::Unicast(unicast) if nid != me.nid => {
                     self.with_swim(step, |swim, ctx| {
-                        swim.on_letter(nid, Some((generation, place)), letter, ctx)
+                        swim.on_unicast(nid, Some((generation, nonce)), unicast, ctx)
                     });
                 }
                 _ => self.message(nid, dest, &message, step),
             }
             if nid == me.nid {
-                // Only a namesake's answer to our greeting gets here.
+                // Only a hello ack from another node with our name gets here.
                 return Some(opened.key);
             }
         }
         let known = self.swim.table.get(nid).is_some_and(|e| e.member.generation == generation);
-        if !known && !self.swim.stays_out() {
-            let told = introduces(nid, opened.plain);
-            self.with_swim(step, |swim, ctx| swim.on_unknown(nid, dest, told, ctx));
+        if !known && !self.swim.is_join_blocked() {
+            let introduced = introduces(nid, opened.plain);
+            self.with_swim(step, |swim, ctx| swim.on_unknown(nid, dest, introduced, ctx));
         }
         Some(opened.key)
     }
@@ -425,25 +428,25 @@ impl Gossip {
             return;
         }
         match *message {
-            Message::Relay { to, letter } => {
-                self.with_swim(step, |swim, ctx| swim.on_relay(nid, to, letter, ctx));
+            Message::Relay { to, unicast } => {
+                self.with_swim(step, |swim, ctx| swim.on_relay(nid, to, unicast, ctx));
             }
-            Message::Relayed { from, letter } => {
-                self.with_swim(step, |swim, ctx| swim.on_letter(from, None, letter, ctx));
+            Message::Relayed { from, unicast } => {
+                self.with_swim(step, |swim, ctx| swim.on_unicast(from, None, unicast, ctx));
             }
             Message::MapDigest(theirs) => {
                 self.with_map(step, |map, ctx| map.on_digest(dest, theirs, ctx));
             }
             Message::MapList { first, last, items } => {
-                let items = read_items(items);
+                let items = Item::read_all(items);
                 self.with_map(step, |map, ctx| map.on_list(dest, (first, last), &items, ctx));
             }
             Message::MapPull(items) => {
-                let items = read_items(items);
+                let items = Item::read_all(items);
                 self.with_map(step, |map, ctx| map.on_pull(dest, &items, ctx));
             }
             Message::MapAdvert(items) => {
-                let items = read_items(items);
+                let items = Item::read_all(items);
                 self.with_map(step, |map, ctx| map.on_advert(dest, &items, ctx));
             }
             Message::MapRecord(bytes) => {
@@ -462,8 +465,8 @@ impl Gossip {
                     }
                     Message::HelloAck(_, up_s) if nid != self.swim.table.my_nid() => {
                         self.with_map(step, |map, ctx| {
-                            map.meet(up_s, ctx);
-                            map.compare_now(dest, ctx);
+                            map.on_peer_uptime(up_s, ctx);
+                            map.send_digest(dest, ctx);
                         });
                     }
                     _ => {}
@@ -486,7 +489,7 @@ fn refuse(result: Result<(), Error>, step: &mut Step<'_>) {
     }
 }
 
-/// Whether a frame's sender says in it who it is.
+/// Whether a frame contains an update about its own sender.
 fn introduces(nid: Nid, plain: &[u8]) -> bool {
     let mut reader = Reader::new(plain);
     let head = reader.u64().and(reader.varint());
@@ -496,13 +499,8 @@ fn introduces(nid: Nid, plain: &[u8]) -> bool {
             Message::Updates(mut updates) => {
                 std::iter::from_fn(|| Update::read(&mut updates)).any(|u| u.nid == nid)
             }
-            // What it lacks in proofs it has been asked for.
+            // A missing signature has already been requested.
             Message::HelloAck(u, _) => u.nid == nid,
             _ => false,
         })
-}
-
-fn read_items(mut reader: Reader<'_>) -> Vec<Item> {
-    // Bounded by the packet they came in.
-    std::iter::from_fn(|| Item::read(&mut reader)).collect()
 }

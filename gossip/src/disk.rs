@@ -1,4 +1,4 @@
-//! What survives a restart: the boot counter, the records and the roster.
+//! Persistent state: the boot counter, the records and the roster.
 //!
 //! ```text
 //! generation   8 bytes counter, 4 bytes CRC    replaced by rename
@@ -9,6 +9,8 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use crc32fast::hash as crc32;
 
 use crate::api::Persist;
 use crate::core::PersistedState;
@@ -23,17 +25,18 @@ mod image;
 mod log;
 mod worker;
 
-use files::{Files, LogFile, Real};
-use log::{Entry, Loaded, load};
+use files::{Files, LogFile, RealFiles};
+use log::{Entry, LogContents, load};
 
 pub use image::LogImage;
-pub(crate) use log::{crc32, load_bytes, log_of};
+pub(crate) use log::{load_bytes, log_of};
 pub(crate) use worker::Worker;
 
-/// The log may outgrow the snapshot it began with by this factor and constant before it is rewritten.
+/// The log is compacted when it exceeds its initial snapshot by this factor plus
+/// `GROWTH_MIN_BYTES`.
 const GROWTH: u64 = 3;
 const GROWTH_MIN_BYTES: u64 = 1 << 20;
-/// Longest log that is read; more than twice what the limits of the map allow.
+/// Largest log that is loaded: more than twice the map's quota.
 const LOG_MAX_BYTES: u64 = 512 << 20;
 /// The open log of one node.
 #[derive(Debug)]
@@ -44,22 +47,23 @@ pub(crate) struct Disk {
     log: Box<dyn LogFile>,
     len: u64,
     snapshot_len: u64,
-    /// Not yet written: entries of this batch.
+    /// Entries not yet written.
     batch: Vec<u8>,
     unsynced: bool,
-    /// Made durable up to here, and not said so in the log yet.
+    /// The synced offset, if no mark entry records it yet.
     mark: Option<u64>,
-    /// After a failed write or fsync nothing is known about the file any more: it is never written again, and a snapshot in a
-    /// new file takes its place.
+    /// A write or fsync failed, so the file's content is unknown. It is never written again; a
+    /// snapshot in a new file replaces it.
     broken: bool,
-    /// Entries that only a later build knows: each new log has them, too.
+    /// Entries of a later version, copied into each new log.
     unknown: Vec<Vec<u8>>,
-    /// Keeps other processes out.
+    /// Locks the directory against other processes.
     lock: Option<File>,
 }
 
 impl Disk {
-    /// Opens or creates the memory in `dir`: what it holds, and the generation of this boot (persisted already).
+    /// Opens or creates the log in `dir`. Returns its content and this boot's generation, which is
+    /// already persisted.
     ///
     /// # Errors
     /// [`Error::File`], [`Error::Corrupt`], [`Error::InUse`].
@@ -68,7 +72,7 @@ impl Disk {
         name: &str,
         wall_ms: u64,
     ) -> Result<(Disk, PersistedState, u64), Error> {
-        Disk::open_on(Arc::new(Real), dir, name, wall_ms)
+        Disk::open_on(Arc::new(RealFiles), dir, name, wall_ms)
     }
 
     fn open_on(
@@ -79,7 +83,7 @@ impl Disk {
     ) -> Result<(Disk, PersistedState, u64), Error> {
         let new = files.make_dir(dir).map_err(|e| failed("create directory", dir, &e))?;
         if let Some(parent) = dir.parent().filter(|_| new) {
-            // Else a power cut takes the directory and with it the boot counter.
+            // Otherwise a power cut could lose the directory, and the boot counter with it.
             files.sync_dir(parent).map_err(|e| failed("fsync directory", parent, &e))?;
         }
         let lock = files.lock(dir).map_err(|e| match e.kind() {
@@ -91,19 +95,19 @@ impl Disk {
         let path = dir.join("log");
         let len = files.len(&path).map_err(|e| failed("stat", &path, &e))?;
         if len.is_some_and(|len| len > LOG_MAX_BYTES) {
-            let reason = "longer than any log of ours";
+            let reason = "the log is too large";
             return Err(Error::Corrupt { path, offset_bytes: LOG_MAX_BYTES, reason });
         }
         let bytes = files.read(&path, LOG_MAX_BYTES).map_err(|e| failed("read", &path, &e))?;
         let bytes = bytes.unwrap_or_default();
-        let Loaded { restored, keep, durable, unknown } = load(&bytes, name, &path)?;
+        let LogContents { restored, keep, durable, unknown } = load(&bytes, name, &path)?;
         if keep == 0 {
             let disk = Disk::create(files, dir, name, wall_ms, &mut std::iter::empty())?;
             return Ok((Disk { lock, ..disk }, restored, generation));
         }
         let mut log = files.open(&path).map_err(|e| failed("open", &path, &e))?;
-        // Had an fsync of an earlier process failed, these bytes may be in the kernel's memory only, and held to be written:
-        // an fsync alone would say that they are on the disk.
+        // After a failed fsync in an earlier process, these pages may be marked clean without being
+        // on disk. Another fsync would not write them, so they are rewritten.
         let tail = bytes.get(durable..keep).unwrap_or(&[]);
         log.rewrite(durable as u64, tail).map_err(|e| failed("rewrite the end of", &path, &e))?;
         log.sync().map_err(|e| failed("fsync", &path, &e))?;
@@ -125,7 +129,7 @@ impl Disk {
         Ok((disk, restored, generation))
     }
 
-    /// Writes a new log beside the old one and puts it in its place.
+    /// Writes a new log beside the old one and renames it into place.
     fn create(
         files: Arc<dyn Files + Sync>,
         dir: &Path,
@@ -136,7 +140,8 @@ impl Disk {
         let fresh = dir.join("log.new");
         let made = Disk::create_at(&fresh, files.clone(), dir, name, wall_ms, entries);
         if made.is_err() {
-            // Half a log is of no use, and the disk may be full. If this fails too, the next one removes it.
+            // The partial file may be filling the disk. If removal fails, the next attempt removes
+            // it.
             let _ = files.remove(&fresh);
         }
         made
@@ -187,7 +192,8 @@ impl Disk {
         })
     }
 
-    /// Remembers something. It is on its way to the disk after [`Disk::write`] and there after [`Disk::sync`].
+    /// Buffers a change. [`Disk::write`] passes it to the kernel, and [`Disk::sync`] makes it
+    /// durable.
     pub(crate) fn append(&mut self, what: &Persist) -> Result<(), Error> {
         if let Persist::Generation(generation) = what {
             return write_generation(&*self.files, &self.dir, *generation);
@@ -203,7 +209,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Notes that this node is alive now.
+    /// Logs the wall clock, from which the next boot measures its downtime.
     pub(crate) fn touch(&mut self) {
         if !self.broken {
             let durable = self.mark.take().unwrap_or(0);
@@ -242,16 +248,16 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.broken
     }
 
-    /// Whether the log has grown enough to be rewritten.
-    pub(crate) fn is_long(&self) -> bool {
+    /// Whether the log has grown enough to be compacted.
+    pub(crate) fn needs_compaction(&self) -> bool {
         !self.broken && self.len > self.snapshot_len * GROWTH + GROWTH_MIN_BYTES
     }
 
-    /// Replaces the log by what is true now; also one that is broken.
+    /// Replaces the log, even a broken one, with a snapshot of the current state.
     pub(crate) fn snapshot<'a>(
         &mut self,
         wall_ms: u64,
@@ -282,14 +288,14 @@ fn read_generation(files: &dyn Files, dir: &Path) -> Result<u64, Error> {
     read_counter(&bytes).ok_or(Error::Corrupt { path, offset_bytes: 0, reason: "checksum" })
 }
 
-/// The content of a generation file; `None` unless it is whole and can be stepped above.
+/// Parses a generation file; `None` if it is corrupt or its counter cannot be incremented.
 pub(crate) fn read_counter(bytes: &[u8]) -> Option<u64> {
     let mut r = Reader::new(bytes);
     let (counter, crc) = (r.u64()?, r.u32()?);
     (crc == crc32(&counter.to_le_bytes()) && counter < GENERATION_MAX).then_some(counter)
 }
 
-/// The content of a generation file.
+/// Encodes a generation file.
 pub(crate) fn counter_bytes(counter: u64) -> Vec<u8> {
     let counter = counter.to_le_bytes();
     [&counter[..], &crc32(&counter).to_le_bytes()].concat()

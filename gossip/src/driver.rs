@@ -1,4 +1,4 @@
-//! The only IO: a UDP socket and the log. It decides nothing.
+//! The IO shell around the core: a UDP socket and the log. It makes no decisions.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,41 +20,41 @@ use crate::error::Error;
 use crate::map::Rev;
 use crate::member::Identity;
 
-/// Datagrams taken in one call; the rest waits for the next, which is due at once.
+/// Datagrams read per call. If more are waiting, the next call is due at once.
 const READ_MAX: usize = 512;
-/// No more are taken in a call that has lasted so long: the loop that owns us has others to serve.
+/// Time limit for reading in one call, because the event loop has other work.
 const READ_US: u128 = 3_000;
-/// Asked of the kernel: some two thousand small datagrams while this process does not run.
+/// Holds about 2,000 small datagrams while this process is not scheduled.
 const RECEIVE_BUFFER_BYTES: i32 = 4 << 20;
-/// News from others is durable at the latest so much later; they have it too.
+/// Longest fsync delay for remote changes, of which peers have copies.
 const SYNC_US: u64 = 1_000_000;
-/// How often the log says that this node lives, even if nothing happens: absence is measured from there.
+/// Interval at which an idle node logs the wall clock, from which downtime is measured.
 const TOUCH_US: u64 = 3_600_000_000;
-/// A call longer than this is counted: the loop that owns us must stay fast.
+/// A longer call counts as slow.
 const SLOW_US: u64 = 100_000;
-/// Refusals of one call that the core is told of; the rest is told when it happens again.
+/// EMSGSIZE errors reported to the core per call. Others are reported when they recur.
 const TOO_LONG_MAX: usize = 16;
-/// Local records that wait for the disk; of more the oldest are not told of.
-const PROMISED_MAX: usize = 16_384;
+/// Local records awaiting an fsync. Beyond this, the oldest get no [`Event::Durable`].
+const UNSYNCED_MAX: usize = 16_384;
 /// Shortest time between two reports of slow calls.
 const SLOW_QUIET_US: u64 = 60_000_000;
 
-/// What a driver is told.
+/// Configuration of a [`Driver`].
 #[derive(Debug, Clone)]
 pub struct DriverConfig {
     pub name: String,
     /// Local UDP address; port 0 picks one.
     pub bind: SocketAddr,
-    /// Where peers reach this node; `None`: the bound address, which then must not be a wildcard. Port 0 stands for the
-    /// bound port.
+    /// The address that peers use; port 0 stands for the bound port. `None` uses `bind`, which then
+    /// must not be a wildcard.
     pub advertise: Option<SocketAddr>,
     /// Directory of the log; `None`: diskless, the boot counter is the wall clock.
     pub dir: Option<PathBuf>,
     pub gossip: Config,
 }
 
-/// The multicast group for [`Config::discover`] of a node with this address and gossip port: one for all flocks, which
-/// their keys keep apart. `None`: a loopback address is on no link.
+/// The multicast group for [`Config::discover`], given a node's address and gossip port. All flocks
+/// share it and are separated by their keys. `None` for a loopback address.
 pub fn group_for(local: std::net::IpAddr, port: u16) -> Option<SocketAddr> {
     crate::sys::group_for(local, port)
 }
@@ -62,14 +62,14 @@ pub fn group_for(local: std::net::IpAddr, port: u16) -> Option<SocketAddr> {
 /// Counters since start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DriverStats {
-    /// Datagrams received, of whatever origin.
+    /// Datagrams received, including invalid ones.
     pub received: u64,
     pub sent: u64,
     /// Bytes sent, without UDP and IP headers.
     pub sent_bytes: u64,
-    /// Datagrams the kernel did not take.
+    /// Datagrams that the kernel refused.
     pub unsent: u64,
-    /// Of these: longer than the link takes.
+    /// The part of `unsent` that failed with EMSGSIZE.
     pub too_long: u64,
     /// Calls that took more than 100 ms.
     pub slow_calls: u64,
@@ -77,29 +77,30 @@ pub struct DriverStats {
     pub slowest_us: u64,
 }
 
-/// Gossip on a socket. The caller owns the [`mio::Poll`] and the clock: `now_us`, monotonic microseconds.
+/// Gossip on a socket. The caller owns the [`mio::Poll`] and the clock: `now_us`, monotonic
+/// microseconds.
 #[derive(Debug)]
 pub struct Driver {
     gossip: Gossip,
     socket: UdpSocket,
-    /// Bound to the group on which nodes without seeds look for the flock.
+    /// Bound to the discovery multicast group.
     group: Option<UdpSocket>,
     addr: SocketAddr,
-    /// Whether what is sent now may not be fragmented.
-    whole: bool,
+    /// The socket's current "don't fragment" setting.
+    dont_fragment: bool,
     too_long: Vec<(SocketAddr, usize)>,
     disk: Option<Worker>,
-    /// Local records on their way to the disk, by ticket.
-    promised: VecDeque<(u64, String, Rev)>,
+    /// Local records awaiting an fsync, with their tickets.
+    unsynced: VecDeque<(u64, String, Rev)>,
     rng: Xoshiro256PlusPlus,
     out: Vec<Output>,
-    /// The socket may hold more: its edge will not come again.
+    /// The socket was not drained, and edge-triggered polling will not report it again.
     unread: bool,
     sync_at_us: Option<u64>,
-    /// The log failed, and nothing is promised.
-    ails: bool,
+    /// The log has failed, so nothing is acknowledged.
+    is_failing: bool,
     touched_us: u64,
-    slow_said_us: Option<u64>,
+    slow_reported_us: Option<u64>,
     stats: DriverStats,
 }
 
@@ -107,7 +108,8 @@ impl Driver {
     /// Reads the log, persists this boot's generation, binds the socket. Nothing is sent yet.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::File`], [`Error::Corrupt`], [`Error::InUse`], [`Error::Socket`], [`Error::Random`].
+    /// [`Error::Name`], [`Error::File`], [`Error::Corrupt`], [`Error::InUse`], [`Error::Socket`],
+    /// [`Error::Random`].
     pub fn open(cfg: DriverConfig, now_us: u64) -> Result<Driver, Error> {
         crate::member::check_name(&cfg.name)?;
         let mut seed = [0; 32];
@@ -141,7 +143,7 @@ impl Driver {
                 })?)
             }
         };
-        crate::sys::set_whole(&socket, addr, false);
+        crate::sys::set_dont_fragment(&socket, addr, false);
         let wall_ms = wall_ms();
         let (disk, restored, generation) = match &cfg.dir {
             None => (None, None, wall_ms.max(1)),
@@ -160,22 +162,22 @@ impl Driver {
             socket,
             group,
             addr,
-            whole: false,
+            dont_fragment: false,
             too_long: Vec::new(),
             disk,
-            promised: VecDeque::new(),
+            unsynced: VecDeque::new(),
             rng: Xoshiro256PlusPlus::from_seed(seed),
             out: Vec::new(),
             unread: true,
             sync_at_us: None,
-            ails: false,
+            is_failing: false,
             touched_us: now_us,
-            slow_said_us: None,
+            slow_reported_us: None,
             stats: DriverStats::default(),
         })
     }
 
-    /// Registers the socket, and the pipe by which the disk's thread reports, for reading under one token.
+    /// Registers the sockets and the writer thread's wakeup pipe under one token.
     ///
     /// # Errors
     /// [`Error::Socket`].
@@ -210,12 +212,13 @@ impl Driver {
         self.addr
     }
 
-    /// The sockets are readable: takes in up to 512 datagrams of each, for some milliseconds; if there are more, [`Driver::next_deadline`] is at once. News
-    /// are appended to `events`.
+    /// Reads up to 512 datagrams from each socket, for at most a few milliseconds, and appends to
+    /// `events`. If more are waiting, [`Driver::next_deadline`] is in the past.
     ///
     /// # Errors
-    /// [`Error::File`]: the log broke. It is said once for each failure (a new log is tried every minute, and
-    /// [`Event::LogRestored`] tells when that has worked); gossip itself goes on. Socket errors of single datagrams are counted.
+    /// [`Error::File`], once for each failure of the log. Gossip continues, a new log is tried
+    /// every minute, and [`Event::LogRestored`] reports success. Socket errors of single datagrams
+    /// are only counted.
     pub fn readable(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), Error> {
         let start = Instant::now();
         let wall_ms = wall_ms();
@@ -235,7 +238,7 @@ impl Driver {
                         more = false;
                         break;
                     }
-                    // An ICMP error of something sent earlier; the core finds out by silence.
+                    // An ICMP error for an earlier datagram. The core detects the loss by timeout.
                     Err(_) => {}
                 }
                 if start.elapsed().as_micros() >= READ_US {
@@ -247,7 +250,7 @@ impl Driver {
         self.finish(now_us, wall_ms, start, events)
     }
 
-    /// Does what is due at `now_us`; harmless when nothing is. The first call starts the core.
+    /// Runs the timers that are due at `now_us`, if any. The first call starts the core.
     ///
     /// # Errors
     /// As [`Driver::readable`].
@@ -291,24 +294,23 @@ impl Driver {
         self.gossip.keys_mut()
     }
 
-    /// Counters.
     pub fn stats(&self) -> DriverStats {
         self.stats
     }
 
-    /// Waits until everything is durable; for an orderly end. Nothing is remembered after it.
+    /// Waits until everything is durable, for a graceful shutdown. Nothing is persisted afterwards.
     ///
     /// # Errors
     /// [`Error::File`].
     pub fn flush(&mut self) -> Result<(), Error> {
         let Some(disk) = &mut self.disk else { return Ok(()) };
-        if disk.ails() {
+        if disk.is_failing() {
             snapshot(disk, &self.gossip, wall_ms());
         }
         disk.finish()
     }
 
-    /// Carries out what the core wants, in its order.
+    /// Executes the core's outputs in order.
     fn finish(
         &mut self,
         now_us: u64,
@@ -326,31 +328,31 @@ impl Driver {
                         local.push((record.key.to_string(), record.version()));
                     }
                     if let Some(disk) = &mut self.disk {
-                        disk.remember(what);
+                        disk.append(what);
                         self.sync_at_us.get_or_insert(now_us + SYNC_US);
                     }
                 }
             }
         }
         for (to, len_bytes) in std::mem::take(&mut self.too_long) {
-            // It notes that and sends nothing: the next long frame is shorter.
+            // This only lowers the path MTU and produces no output.
             let input = Input::TooLong { to, len_bytes };
             self.gossip.step(now_us, wall_ms, input, &mut self.rng, &mut self.out);
         }
         let result = self.store(local, now_us, wall_ms, events);
-        self.turn_took(start.elapsed().as_micros() as u64, now_us, events);
+        self.record_call_time(start.elapsed().as_micros() as u64, now_us, events);
         result
     }
 
-    /// The watchdog of the loop that owns us: slow turns are counted, and told of now and then.
-    fn turn_took(&mut self, took_us: u64, now_us: u64, events: &mut Vec<Event>) {
+    /// Counts slow calls and reports them, rate-limited.
+    fn record_call_time(&mut self, took_us: u64, now_us: u64, events: &mut Vec<Event>) {
         self.stats.slowest_us = self.stats.slowest_us.max(took_us);
         if took_us < SLOW_US {
             return;
         }
         self.stats.slow_calls += 1;
-        if self.slow_said_us.is_none_or(|at| now_us >= at + SLOW_QUIET_US) {
-            self.slow_said_us = Some(now_us);
+        if self.slow_reported_us.is_none_or(|at| now_us >= at + SLOW_QUIET_US) {
+            self.slow_reported_us = Some(now_us);
             events.push(Event::Slow { took_us, calls: self.stats.slow_calls });
         }
     }
@@ -374,17 +376,17 @@ impl Driver {
         if !local.is_empty() || self.sync_at_us.is_some_and(|at| at <= now_us) {
             self.sync_at_us = None;
             let ticket = disk.sync();
-            self.promised.extend(local.into_iter().map(|(key, rev)| (ticket, key, rev)));
+            self.unsynced.extend(local.into_iter().map(|(key, rev)| (ticket, key, rev)));
         }
         let durable = disk.durable();
-        while let Some((_, key, version)) = self.promised.pop_front_if(|p| p.0 <= durable) {
+        while let Some((_, key, version)) = self.unsynced.pop_front_if(|p| p.0 <= durable) {
             events.push(Event::Durable { key, version });
         }
-        while self.promised.len() > PROMISED_MAX {
-            // A disk that takes nothing: who waits for the oldest has given up.
-            self.promised.pop_front();
+        while self.unsynced.len() > UNSYNCED_MAX {
+            // The disk is stuck, and the oldest writer has long timed out.
+            self.unsynced.pop_front();
         }
-        if std::mem::replace(&mut self.ails, disk.ails()) && !self.ails {
+        if std::mem::replace(&mut self.is_failing, disk.is_failing()) && !self.is_failing {
             events.push(Event::LogRestored);
         }
         if disk.wants_snapshot(now_us) {
@@ -394,17 +396,17 @@ impl Driver {
     }
 
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) {
-        let whole = bytes.len() > PACKET_SAFE_BYTES;
-        if whole != self.whole {
-            self.whole = whole;
-            crate::sys::set_whole(&self.socket, self.addr, whole);
+        let dont_fragment = bytes.len() > PACKET_SAFE_BYTES;
+        if dont_fragment != self.dont_fragment {
+            self.dont_fragment = dont_fragment;
+            crate::sys::set_dont_fragment(&self.socket, self.addr, dont_fragment);
         }
         match self.socket.send_to(bytes, to) {
             Ok(_) => {
                 self.stats.sent += 1;
                 self.stats.sent_bytes += bytes.len() as u64;
             }
-            // Full buffer, no route, nobody there: a lost datagram like any other.
+            // A full buffer or a missing route is ordinary packet loss.
             Err(e) => {
                 self.stats.unsent += 1;
                 if e.raw_os_error() == Some(libc::EMSGSIZE) {
@@ -423,14 +425,14 @@ impl Driver {
     }
 }
 
-/// Has the log replaced by what is true now.
+/// Replaces the log with a snapshot of the current state.
 fn snapshot(disk: &mut Worker, gossip: &Gossip, wall_ms: u64) {
     let records = gossip.records().cloned().collect();
     let roster = gossip.roster().collect();
     disk.snapshot(wall_ms, records, roster);
 }
 
-/// Milliseconds since 1970; 0 on a machine whose clock is before.
+/// Milliseconds since the Unix epoch; 0 if the clock is set before it.
 #[must_use]
 pub fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
@@ -443,7 +445,7 @@ mod tests {
     use crate::frame::{KeyRing, SecretKey};
 
     #[test]
-    fn slow_turns_are_all_counted_and_told_once_a_minute() {
+    fn slow_calls_are_counted_and_reported_once_a_minute() {
         let keys = KeyRing::new(&SecretKey::new(1, [3; 32]));
         let gossip = Config::new(keys, Profile::Lan);
         let bind = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -453,7 +455,7 @@ mod tests {
         for (took_us, now_us) in
             [(99_999, 0), (150_000, 1), (300_000, 59_999_999), (200_000, 60_000_001)]
         {
-            driver.turn_took(took_us, now_us, &mut events);
+            driver.record_call_time(took_us, now_us, &mut events);
         }
         let slow = |took_us, calls| Event::Slow { took_us, calls };
         assert_eq!(events, [slow(150_000, 1), slow(200_000, 3)]);

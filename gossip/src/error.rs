@@ -1,4 +1,4 @@
-//! What can go wrong, with what was attempted and on what.
+//! The crate's errors.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,90 +11,60 @@ use crate::map::Rev;
 #[non_exhaustive]
 pub enum Error {
     /// A node name is not `[a-z0-9-]{1,63}`.
-    Name {
-        /// The name as given.
-        name: String,
-    },
+    Name { name: String },
     /// A map key is empty, too long, or holds a byte outside printable ASCII.
-    Key {
-        /// The key as given.
-        key: String,
-    },
+    Key { key: String },
     /// A map body is longer than [`crate::BODY_MAX_BYTES`].
-    Body {
-        /// The key that was to be written.
-        key: String,
-        /// Length of the body.
-        len_bytes: usize,
-    },
+    Body { key: String, len_bytes: usize },
     /// A conditional put found another version than the caller had read.
     Stale {
-        /// The key that was to be written.
         key: String,
-        /// What the map holds now (`None`: nothing).
+        /// The current version; `None` if the key is absent.
         found: Option<Rev>,
     },
     /// The revision counter of a key cannot grow further.
-    Exhausted {
-        /// The key that was to be written.
-        key: String,
-    },
-    /// A writer (or the whole map) holds as much as the limits allow.
-    Quota {
-        /// The key that was refused.
-        key: String,
-        writer: String,
-    },
+    Exhausted { key: String },
+    /// A writer, or the whole map, has reached its quota.
+    Quota { key: String, writer: String },
     /// The writer may not write this key, or did not sign this record.
     Untrusted {
-        /// The key that was refused.
         key: String,
-        /// Who is said to have written it.
+        /// The claimed writer.
         writer: String,
     },
     /// A unicast payload is longer than [`crate::UNICAST_MAX_BYTES`].
-    Payload {
-        to: String,
-        /// Length of the payload.
-        len_bytes: usize,
-    },
+    Payload { to: String, len_bytes: usize },
     /// No member of that name is known.
-    NoSuchMember {
-        /// The name as given.
-        name: String,
-    },
-    /// The member is not dead or gone, so it cannot be forgotten or is no place to send to.
+    NoSuchMember { name: String },
+    /// The member's state forbids the operation: forgetting a live member, or sending to one that
+    /// left.
     WrongState { name: String, operation: &'static str },
-    /// The member has a key: it is forgotten by all when that is deleted.
+    /// The member has a key, so only deleting that key removes it.
     HasKey { name: String },
     /// The key ring has no such key, is full, or the key is the one in use.
     KeyRing { id: u8, operation: &'static str },
-    /// A file operation failed. After a failed write or fsync the log counts as broken and is not written again: a new one
-    /// takes its place as soon as that works.
+    /// A file operation failed. After a failed write or fsync the log is never written again; a new
+    /// one replaces it as soon as possible.
     File {
-        /// The call that failed.
         operation: &'static str,
         path: PathBuf,
-        /// The system's error number (0 when the library gave none).
+        /// 0 if the error had no errno.
         errno: i32,
     },
-    /// A file is not what was written; it is left untouched for inspection.
+    /// A file is corrupt. It is left untouched for inspection.
     Corrupt {
         path: PathBuf,
         /// Offset of the first bad byte range.
         offset_bytes: u64,
-        /// What is wrong there.
         reason: &'static str,
     },
-    /// Another process has the directory of the log.
+    /// Another process has locked the log's directory.
     InUse { path: PathBuf },
     /// A socket operation failed.
     Socket {
-        /// The call that failed.
         operation: &'static str,
         /// The local address.
         addr: SocketAddr,
-        /// The system's error number.
         errno: i32,
     },
     /// The operating system gave no random bytes.
@@ -117,7 +87,7 @@ impl fmt::Display for Error {
             Error::Stale { key, found: Some(rev) } => {
                 write!(f, "{key} was changed meanwhile and is now at revision {}", rev.rev)
             }
-            Error::Stale { key, found: None } => write!(f, "{key} does not exist (any more)"),
+            Error::Stale { key, found: None } => write!(f, "{key} does not exist"),
             Error::Exhausted { key } => write!(f, "the revision counter of {key} is exhausted"),
             Error::Quota { key, writer } => {
                 write!(f, "{key} refused: {writer} holds as many records or bytes as allowed")
@@ -129,9 +99,9 @@ impl fmt::Display for Error {
                 let max = crate::UNICAST_MAX_BYTES;
                 write!(f, "message of {len_bytes} bytes to {to}, the limit is {max}")
             }
-            Error::NoSuchMember { name } => write!(f, "no member is called {name}"),
+            Error::NoSuchMember { name } => write!(f, "no member is named {name}"),
             Error::WrongState { name, operation } => {
-                write!(f, "cannot {operation} {name} in its present state")
+                write!(f, "cannot {operation} {name} in its current state")
             }
             Error::HasKey { name } => write!(
                 f,
@@ -145,7 +115,7 @@ impl fmt::Display for Error {
             Error::Corrupt { path, offset_bytes, reason } => write!(
                 f,
                 "{} cannot be used from byte {offset_bytes} on ({reason}); move it away to start this \
-                 node without its memory, its peers will give it back",
+                 node with an empty log; it will get the data back from its peers",
                 path.display()
             ),
             Error::InUse { path } => write!(

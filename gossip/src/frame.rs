@@ -1,17 +1,19 @@
-//! Sealed datagrams: nobody without the flock's key can say, learn or provoke anything.
+//! Encrypted, authenticated datagrams. Without the gossip key nobody can read a frame, forge one or
+//! provoke a reply.
 //!
 //! ```text
-//! byte 0      version (low nibble) | kind (high nibble: 0 bound, 1 open)
+//! byte 0      version (low nibble) | kind (high nibble: 0 bound, 1 unbound)
 //! byte 1      key id
 //! 2..9        sender's boot id, random per boot  \ together the 96-bit nonce: never
 //! 9..14       counter, big endian                / the same twice under one key
 //! 14..        AES-256-GCM ciphertext and tag
 //! ```
 //!
-//! A *bound* frame has the addressee's name hash and generation in its associated data. They are not sent, so it costs
-//! nothing, and a recorded frame opens neither at another node nor at the same node after a restart, for which a replay
-//! window alone could not care. An *open* frame greets an address whose owner is not known yet; it may only be answered,
-//! never believed.
+//! A *bound* frame has the recipient's name hash and generation in its associated data. They are
+//! not transmitted, so binding is free. A recorded frame decrypts neither at another node nor at
+//! the same node after a restart, which a replay window alone could not ensure. An *unbound* frame
+//! is for an address whose node is not known yet. It may be answered, but never changes the member
+//! list.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,11 +26,12 @@ use crate::member::Nid;
 const VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 14;
 const TAG_BYTES: usize = 16;
-/// What sealing adds to a payload.
-pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
+/// Bytes that encryption adds to a payload.
+pub(crate) const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 /// Boot ids have 56 bits.
 pub(crate) const BOOT_MASK: u64 = (1 << 56) - 1;
-/// Frames of one boot: 34 years at 1,000 a second. The sender falls silent after that rather than use a nonce twice.
+/// Frames per boot: 34 years at 1,000 a second. After that the sender stops rather than reuse a
+/// nonce.
 pub(crate) const COUNTER_MAX: u64 = (1 << 40) - 1;
 /// Keys accepted at once: the old, the present and the next.
 pub const KEYS_MAX: usize = 3;
@@ -52,10 +55,10 @@ struct Key {
     aead: aead::LessSafeKey,
 }
 
-/// The keys a node accepts and the one it uses.
+/// The keys that a node accepts, and the primary key with which it encrypts.
 ///
-/// Rotation in three steps, each once the former has reached everybody: [`KeyRing::accept`] the new key,
-/// [`KeyRing::select`] it, [`KeyRing::remove`] the old one.
+/// Rotation has three steps, each started once all nodes have done the previous one:
+/// [`KeyRing::accept`] the new key, [`KeyRing::select`] it, [`KeyRing::remove`] the old one.
 #[derive(Clone)]
 pub struct KeyRing {
     keys: Vec<Arc<Key>>,
@@ -88,7 +91,7 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Seals with this key from now on.
+    /// Makes this the primary key.
     ///
     /// # Errors
     /// [`Error::KeyRing`] when it is not held.
@@ -115,7 +118,7 @@ impl KeyRing {
         self.keys.iter().map(|k| k.id)
     }
 
-    /// Id of the key in use.
+    /// Id of the primary key.
     pub fn used(&self) -> u8 {
         self.primary.id
     }
@@ -124,7 +127,7 @@ impl KeyRing {
         self.keys.iter().find(|k| k.id == id)
     }
 
-    /// Seals `plain`.
+    /// Encrypts `plain` into a new frame.
     pub(crate) fn seal(&self, to: Binding, boot: u64, counter: u64, plain: &[u8]) -> Vec<u8> {
         let mut frame = vec![0; HEADER_BYTES];
         frame.extend_from_slice(plain);
@@ -132,7 +135,7 @@ impl KeyRing {
         frame
     }
 
-    /// Seals a frame whose first [`HEADER_BYTES`] are to be written and whose rest is to be encrypted.
+    /// Fills in the first [`HEADER_BYTES`] of `frame` and encrypts the rest.
     pub(crate) fn seal_in_place(&self, to: Binding, boot: u64, counter: u64, frame: &mut Vec<u8>) {
         let nonce = nonce_bytes(boot, counter);
         let (header, body) = frame.split_at_mut(HEADER_BYTES);
@@ -151,14 +154,15 @@ impl KeyRing {
         frame.extend_from_slice(tag.as_ref());
     }
 
-    /// Opens a frame addressed to `me`, decrypting into `scratch`. `None` is every reason not to speak.
+    /// Decrypts a frame addressed to `me` into `scratch`. Every failure is `None` and gets no
+    /// reply.
     pub(crate) fn open<'s>(
         &self,
         me: Nid,
         generation: u64,
         frame: &[u8],
         scratch: &'s mut Vec<u8>,
-    ) -> Option<Opened<'s>> {
+    ) -> Option<Plaintext<'s>> {
         let (header, body) = frame.split_at_checked(HEADER_BYTES)?;
         let mut reader = crate::wire::Reader::new(header);
         let first = reader.u8()?;
@@ -168,7 +172,7 @@ impl KeyRing {
         let nonce = aead::Nonce::assume_unique_for_key(nonce);
         let to = match (first & 0x0f, first >> 4) {
             (VERSION, 0) => Binding::To { nid: me, generation },
-            (VERSION, 1) => Binding::Open,
+            (VERSION, 1) => Binding::Unbound,
             _ => return None,
         };
         let (aad, aad_len) = associated(header, to);
@@ -176,7 +180,7 @@ impl KeyRing {
         scratch.extend_from_slice(body);
         let aad = aead::Aad::from(aad.get(..aad_len)?);
         let plain = key.aead.open_in_place(nonce, aad, scratch).ok()?;
-        Some(Opened { bound: to != Binding::Open, key: key.id, boot, counter, plain })
+        Some(Plaintext { bound: to != Binding::Unbound, key: key.id, boot, counter, plain })
     }
 }
 
@@ -188,26 +192,26 @@ impl Key {
     }
 }
 
-/// For whom a frame is sealed.
+/// The recipient to which a frame is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Binding {
     /// One boot of one node.
     To { nid: Nid, generation: u64 },
-    /// Whoever holds the key.
-    Open,
+    /// Any holder of the key.
+    Unbound,
 }
 
 impl Binding {
     fn kind(self) -> u8 {
         match self {
             Binding::To { .. } => 0,
-            Binding::Open => 1,
+            Binding::Unbound => 1,
         }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Opened<'a> {
+pub(crate) struct Plaintext<'a> {
     pub(crate) bound: bool,
     pub(crate) key: u8,
     pub(crate) boot: u64,
@@ -231,7 +235,7 @@ fn associated(header: &[u8], to: Binding) -> ([u8; HEADER_BYTES + 16], usize) {
     let (head, tail) = aad.split_at_mut(HEADER_BYTES);
     head.copy_from_slice(header);
     match to {
-        Binding::Open => (aad, HEADER_BYTES),
+        Binding::Unbound => (aad, HEADER_BYTES),
         Binding::To { nid, generation } => {
             let (left, right) = tail.split_at_mut(8);
             left.copy_from_slice(&nid.0.to_le_bytes());
@@ -241,20 +245,20 @@ fn associated(header: &[u8], to: Binding) -> ([u8; HEADER_BYTES + 16], usize) {
     }
 }
 
-/// Which counters of one sender boot have been seen: the newest and the 128 below it.
+/// The replay window of one sender boot: the newest counter and the 128 below it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Window {
+pub(crate) struct ReplayWindow {
     newest: u64,
     seen: u128,
 }
 
-impl Window {
-    /// All counters up to this one have been seen.
-    pub(crate) fn up_to(newest: u64) -> Window {
-        Window { newest, seen: u128::MAX }
+impl ReplayWindow {
+    /// A window in which all counters up to `newest` count as seen.
+    pub(crate) fn up_to(newest: u64) -> ReplayWindow {
+        ReplayWindow { newest, seen: u128::MAX }
     }
 
-    /// Whether it is too far ahead for what is sent after this counter.
+    /// Whether the window is so far ahead that it would reject the frames after `counter`.
     pub(crate) fn is_beyond(&self, counter: u64) -> bool {
         self.newest > counter.saturating_add(u64::from(u128::BITS))
     }

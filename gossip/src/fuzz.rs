@@ -1,6 +1,7 @@
-//! What a fuzzer calls: plain functions over bytes, one per boundary. They panic if an invariant breaks.
+//! Fuzz targets: plain functions over bytes, one per input boundary. They panic if an invariant
+//! breaks.
 //!
-//! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth keeping.
+//! `fuzz/` wraps each for libFuzzer, and `tests/corpus.rs` replays the corpus.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::frame::{Binding, KeyRing, SecretKey};
 use crate::member::{Identity, Nid};
 use crate::message::{Item, Message, Update, put_record, read_record};
 use crate::rig::Signer;
-use crate::trust::{Everybody, Trust};
+use crate::trust::{Trust, TrustAll};
 use crate::wire::Reader;
 
 mod dialogue;
@@ -37,12 +38,12 @@ const PEER: &str = "peer";
 
 impl Default for Target {
     fn default() -> Target {
-        Target::new(|_| {}, Arc::new(Everybody))
+        Target::new(|_| {}, Arc::new(TrustAll))
     }
 }
 
 impl Target {
-    /// The same where members have keys: the peer has one, and signs nothing.
+    /// A target whose members have keys. The peer has one but signs nothing.
     pub fn keyed() -> Target {
         let known = Signer::new(ME, 1).beside(PEER, 1);
         Target::new(|_| {}, Arc::new(known.beside(ME, 1)))
@@ -74,15 +75,15 @@ impl Target {
         out
     }
 
-    /// Anything at all from a stranger: silence, and nothing changes.
+    /// Arbitrary bytes from an unauthenticated sender must get no reply and change nothing.
     pub fn datagram(&mut self, bytes: &[u8]) {
         let before = self.summary();
         let out = self.step(Input::Datagram { from: addr(2), bytes });
-        assert!(out.is_empty(), "a stranger was answered");
-        assert_eq!(self.summary(), before, "a stranger changed something");
+        assert!(out.is_empty(), "an unauthenticated sender was answered");
+        assert_eq!(self.summary(), before, "an unauthenticated sender changed something");
     }
 
-    /// Anything at all from a peer that holds the key, and half a second to digest it.
+    /// Delivers arbitrary plaintext from a peer with the gossip key, then runs for half a second.
     pub fn content(&mut self, bytes: &[u8]) {
         let mut plain = Nid::of(PEER).0.to_le_bytes().to_vec();
         plain.push(9);
@@ -90,7 +91,7 @@ impl Target {
         self.counter += 1;
         let generation = self.gossip.me().generation;
         let bound = Binding::To { nid: Nid::of(ME), generation };
-        let to = if self.counter.is_multiple_of(16) { Binding::Open } else { bound };
+        let to = if self.counter.is_multiple_of(16) { Binding::Unbound } else { bound };
         let frame = self.keys.seal(to, 77, self.counter, &plain);
         self.step(Input::Datagram { from: addr(2), bytes: &frame });
         self.pass(500_000);
@@ -106,7 +107,7 @@ impl Target {
         self.now_us = end_us;
     }
 
-    /// The generation it has by now.
+    /// The node's current generation.
     pub fn generation(&self) -> u64 {
         self.gossip.me().generation
     }
@@ -116,8 +117,8 @@ impl Target {
     }
 }
 
-/// A log with anything in it: loaded or refused, never a panic, and what is loaded has been checked. Once as the bytes of
-/// the file, and once as the contents of entries (a length byte and so many bytes each) whose checksums are right.
+/// An arbitrary log must be refused or yield only valid entries. The bytes are tried as the file
+/// itself, and as length-prefixed entry contents with valid checksums.
 pub fn log(bytes: &[u8]) {
     generation(bytes);
     checked(bytes);
@@ -135,20 +136,20 @@ fn checked(log: &[u8]) {
         crate::map::check_key(&record.key).expect("checked while loading");
     }
     for member in &restored.roster {
-        crate::check_name(&member.name).expect("checked while loading");
+        crate::member::check_name(&member.name).expect("checked while loading");
     }
-    // And a node that starts with it lives for a while, and writes to each key.
+    // A node must be able to start from it, write to its keys and keep running.
     let mut target =
-        Target::new(|gossip| gossip.restore(1, 1_000_000, restored.clone()), Arc::new(Everybody));
+        Target::new(|gossip| gossip.restore(1, 1_000_000, restored.clone()), Arc::new(TrustAll));
     for key in restored.records.iter().map(|record| &*record.key).take(4) {
         target.step(Input::Put { key, body: vec![2], expect: Default::default() });
     }
     target.pass(2_000_000);
 }
 
-/// A boot counter's file with anything in it: what is read is written the same, and can be stepped above.
+/// An arbitrary generation file must be refused, or round-trip and leave room for an increment.
 pub fn generation(bytes: &[u8]) {
-    let counted = bytes.get(..8).map(|n| [n, &crate::disk::crc32(n).to_le_bytes()].concat());
+    let counted = bytes.get(..8).map(|n| [n, &crc32fast::hash(n).to_le_bytes()].concat());
     for file in [Some(bytes.to_vec()), counted].into_iter().flatten() {
         let Some(counter) = crate::disk::read_counter(&file) else { continue };
         assert!(counter < crate::message::GENERATION_MAX);
@@ -156,7 +157,7 @@ pub fn generation(bytes: &[u8]) {
     }
 }
 
-/// Anything as the messages of a frame: each parses or ends the frame, and what was read reads the same once written.
+/// Arbitrary bytes as a frame's messages: each message ends the frame or round-trips.
 pub fn message(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     while let Some(message) = Message::next(&mut reader) {
@@ -199,10 +200,10 @@ fn same_update(update: &Update<'_>) {
 
 /// Nodes of [`events`].
 const NODES: usize = 3;
-/// Datagrams under way in [`events`]; more are lost.
+/// Datagrams in flight in [`events`]; more are lost.
 const WIRE_MAX: usize = 256;
 
-/// A few nodes whose clock, network and inputs are the fuzzer's.
+/// A few nodes whose clock, network and inputs the fuzzer controls.
 struct Flock {
     nodes: Vec<Gossip>,
     left: [bool; NODES],
@@ -253,7 +254,7 @@ impl Flock {
         self.step(index, Input::Datagram { from, bytes: &bytes });
     }
 
-    /// Lets time pass; who is due acts.
+    /// Advances time and fires due timers.
     fn pass(&mut self, time_us: u64, deliver: bool) {
         let end_us = self.now_us + time_us;
         loop {
@@ -280,8 +281,9 @@ fn address(node: usize) -> SocketAddr {
     addr(10 + node as u16)
 }
 
-/// Any sequence of inputs, delays, losses, repetitions and stalls: no panic, no timer unserved, no packet too long; and
-/// once the network works again the nodes that stayed agree on members and map.
+/// Runs any sequence of inputs, delays, losses, duplicates and stalls. No timer may be left overdue
+/// and no packet may be too long. Once the network heals, the remaining nodes must agree on members
+/// and map.
 pub fn events(bytes: &[u8]) {
     const OPS_MAX: usize = 200;
     let mut flock = Flock::new();
@@ -309,7 +311,7 @@ pub fn events(bytes: &[u8]) {
                 );
             }
             3 => flock.step(node, Input::Join(vec![address(b % NODES)])),
-            // The first always stays.
+            // Node 0 never leaves.
             4 if node > 0 => flock.step(node, Input::Leave),
             5 => flock.step(node, Input::Forget { name: &format!("n{}", b % NODES) }),
             6 => flock.deliver(a * 7 + b, false),
@@ -317,7 +319,7 @@ pub fn events(bytes: &[u8]) {
             8 => flock.wire.clear(),
             9 => flock.pass((b as u64 + 1) * 4_000, false),
             10 => flock.pass((b as u64 + 1) * 20_000, true),
-            // Everybody stands still, then all timers are late.
+            // All nodes stall, so all timers fire late.
             11 => flock.now_us += b as u64 * 50_000,
             _ => {}
         }

@@ -1,45 +1,52 @@
-//! Knowledge: who is in the flock, and one map that every node holds.
+//! Cluster membership and an eventually consistent map that is replicated to every node.
 //!
 //! ```text
-//!             datagrams                                      events: members, records, messages
-//!   peers ◀──────────────▶ frame ◀──▶ swim ◀──▶ map ──────────────────────────▶ the layers above
-//!             (driver)      │          │          │                             put, delete, unicast
-//!                        authentic,  who lives  what is known ──▶ persist ──▶ disk (driver)
-//!                        fresh, ours
+//!             datagrams                              events: members, records, messages
+//!   peers ◀──────────────▶ frame ◀──▶ swim ◀──▶ map ──────────────────▶ the layers above
+//!             (driver)      │          │          │                     put, delete, unicast
+//!                      encryption,  membership  records ──▶ persist ──▶ disk (driver)
+//!                      replay check
 //! ```
 //!
-//! [`Gossip`] is the core: `step(now, input) -> outputs`, without socket, file, clock, thread or random source of its own,
-//! so that one process can run a thousand nodes on virtual time from one seed. [`driver::Driver`] is the shell: a UDP
-//! socket and a log; it decides nothing.
+//! [`Gossip`] is the core: `step(now, input) -> outputs`. It has no socket, file, clock, thread or
+//! random source, so one process can run a thousand nodes on virtual time from one seed.
+//! [`driver::Driver`] is the IO shell: a UDP socket and a log. The `swim` module lists the
+//! protocol's parts and its changes from SWIM and Lifeguard.
 //!
-//! A member's life, as others see it:
+//! A member's states, as others see them:
 //!
 //! ```text
-//!   Alive ──probe failed──▶ Suspect ──own probe failed too, time over──▶ Dead ──forget──▶ (gone)
-//!     ▲ ▲                      │                                          │                 │
-//!     │ └──refuted: incarnation + 1───────────────────────────────────────┘                 │
-//!     └──restarted: generation + 1 (also from Left) ────────────────────────────────────────┘
+//!   Alive ──probe failed──▶ Suspect ──timeout, own probe failed too──▶ Dead ──forget──▶ (gone)
+//!     ▲ ▲                      │                                        │                 │
+//!     │ └──refuted: incarnation + 1─────────────────────────────────────┘                 │
+//!     └──restarted: generation + 1 (also from Left) ──────────────────────────────────────┘
 //! ```
 //!
-//! Where members have keys ([`Trust::knows`]) that end is the deletion of the key: each node then drops the member by itself.
+//! If members have keys ([`Trust::knows`]), deleting a member's key takes the place of `forget`:
+//! each node then removes the member by itself. A *proof* in this crate is a signature.
 //!
 //! Invariants, and the tests that hold them:
-//! - Address, generation, incarnation and farewell of a member count only under its own signature, and so does a message in
-//!   its name; others may suspect it and call it dead. Nothing that a key has signed outlives the key (`tests/thief.rs`).
-//! - What is not sealed with a key of the ring, for this boot of this node, and for the first time, changes nothing and is
-//!   not answered (`tests/hostile.rs`). One exception: a recorded *greeting* replayed to a node that has restarted since
-//!   gets one answer, not longer than itself, sealed for the one who greeted.
-//! - Any order and repetition of the same news ends in the same view and the same map (`swim::tests`, `map::tests`).
-//! - Nobody is declared dead by a node whose own probe reached it, or because it was told so once; at 10 % loss, with a
-//!   one-way cut, or after a stall of its own, no living member dies (`tests/faults.rs`).
-//! - A nonce is never used twice: the boot id is drawn per boot, the counter never wraps, and the sender falls silent first.
-//! - What [`Event::Durable`] names is on disk, the event loop never waits for a disk, and damage on disk is never mistaken
-//!   for emptiness (`disk::tests`, `tests/driver.rs`).
-//! - Every table, queue and packet has a bound; what exceeds it is dropped, counted, and found again by comparison.
+//! - A member's address, generation, incarnation, leave and unicasts count only with its own
+//!   signature. Others can only suspect it and declare it dead. Deleting a key voids everything
+//!   that it signed (`tests/compromised.rs`).
+//! - A frame changes nothing and gets no reply unless it is encrypted with a key of the ring, bound
+//!   to this boot of this node, and not a replay (`tests/hostile.rs`). The one exception is a
+//!   *hello* replayed to a node that has restarted since. It gets one reply, no longer than itself
+//!   and bound to the original sender.
+//! - The same updates in any order, with any duplicates, give the same member list and map
+//!   (`swim::tests`, `map::tests`).
+//! - A node never declares a member dead that its own probe reached, nor on a single report. No
+//!   live member is declared dead at 10 % loss, across a one-way partition, or after a local stall
+//!   (`tests/faults.rs`).
+//! - A nonce is never reused: the boot id is random, and a sender stops before its counter wraps.
+//! - A record reported by [`Event::Durable`] is on disk. The event loop never waits for the disk,
+//!   and a corrupt log is never mistaken for an empty one (`disk::tests`, `tests/driver.rs`).
+//! - Every table, queue and packet is bounded. Excess is dropped and counted, and anti-entropy
+//!   recovers it.
 //!
-//! Refusals: no leader, no quorum, no transactions over several keys, no reading one's own writes at another node; no
-//! trust in a name for the gossip key alone, unless the flock has no other keys ([`Everybody`]: tests); no fragmentation by
-//! IP; no name resolution; no answer to strangers.
+//! Non-goals: a leader, a quorum, multi-key transactions, read-your-writes across nodes, IP
+//! fragmentation, name resolution, replies to unauthenticated senders. The gossip key alone does
+//! not authenticate a name, except with [`TrustAll`] in tests.
 
 mod api;
 mod config;
@@ -47,10 +54,10 @@ mod core;
 mod disk;
 pub mod driver;
 mod error;
-pub mod frame;
+mod frame;
 #[doc(hidden)]
 pub mod fuzz;
-pub mod map;
+mod map;
 mod member;
 mod message;
 mod outbox;
@@ -65,14 +72,12 @@ mod wire;
 
 pub use api::{Event, Expect, Input, Output, Persist};
 pub use config::{
-    BODY_MAX_BYTES, Config, KEY_MAX_BYTES, Limits, MEMBERS_MAX, NAME_MAX_BYTES, PACKET_MAX_BYTES,
-    PACKET_SAFE_BYTES, Profile, SEEDS_MAX, Timing, UNICAST_MAX_BYTES,
+    BODY_MAX_BYTES, Config, Limits, MEMBERS_MAX, PACKET_MAX_BYTES, PACKET_SAFE_BYTES, Profile,
+    SEEDS_MAX, Timing, UNICAST_MAX_BYTES,
 };
 pub use core::{Gossip, PersistedState, Stats};
 pub use error::Error;
-pub use frame::{KeyRing, SecretKey};
+pub use frame::{KEYS_MAX, KeyRing, SecretKey};
 pub use map::{Record, Rev};
-pub use member::{
-    Identity, MEMBER_PROOF_BYTES, Member, MemberInfo, MemberProof, Nid, State, check_name,
-};
-pub use trust::{Delivery, Everybody, PROOF_BYTES, Proof, Trust};
+pub use member::{Identity, Member, MemberInfo, MemberProof, State};
+pub use trust::{Delivery, PROOF_BYTES, Proof, Trust, TrustAll};

@@ -1,18 +1,20 @@
-//! The replicated map: last writer wins, by counter.
+//! The replicated map: last writer wins, ordered by revision.
 //!
 //! ```text
-//!   put ──▶ record ──push──▶ 3 peers, at once ──▶ 3 more each …      news, whole
-//!              │──advert──▶ 3 peers every 200 ms, a few rounds       version only; who lacks it pulls
-//!   ping carries root ──differs──▶ 256 bucket hashes ──▶ listings ──▶ pulls    what rumours missed
+//! push          a new record goes to 3 peers at once, and from each of them to 3 more
+//! advert        its version goes to 3 peers every 200 ms for a few rounds; they pull if needed
+//! anti-entropy  a ping's root hash differs ──▶ 256 bucket hashes ──▶ version lists ──▶ pulls
 //! ```
 //!
-//! Every transfer but the first push is pulled by the one who lacks the record, so that each node bounds what comes in.
+//! Except for the first push, the receiver pulls every transfer, so each node bounds its own
+//! inbound traffic.
 
 mod record;
 mod replica;
 mod store;
 
-pub use record::{Record, Rev, check_key};
+pub(crate) use record::check_key;
+pub use record::{Record, Rev};
 pub(crate) use replica::{MapCtx, Replica};
 
 /// Longest encoded record: body, key, writer and numbers.

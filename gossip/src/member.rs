@@ -1,4 +1,4 @@
-//! Who is in the flock: names, identities and the order in which news about a member supersede each other.
+//! Members: names, identities, states, and the fields that a member signs.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,24 +9,24 @@ use crate::error::Error;
 use crate::trust::{PROOF_BYTES, Proof};
 use crate::wire::{put_addr, put_text, put_varint};
 
-/// A node as it knows itself at start.
+/// A node's own identity at start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// `[a-z0-9-]{1,63}`, unique in the flock.
     pub name: String,
-    /// Boot counter: higher than at any earlier start, persisted before the first datagram. A diskless node takes the
-    /// wall clock in milliseconds.
+    /// Boot counter: higher than at any earlier start, persisted before the first datagram. A
+    /// diskless node takes the wall clock in milliseconds.
     pub generation: u64,
-    /// Where peers reach it.
+    /// The advertised address.
     pub addr: SocketAddr,
 }
 
 /// Short form of a name on the wire: the first eight bytes of its SHA-256.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Nid(pub u64);
+pub(crate) struct Nid(pub(crate) u64);
 
 impl Nid {
-    pub fn of(name: &str) -> Nid {
+    pub(crate) fn of(name: &str) -> Nid {
         Nid(crate::wire::hash64(&[b"node", name.as_bytes()]))
     }
 }
@@ -41,7 +41,7 @@ impl fmt::Debug for Nid {
 ///
 /// # Errors
 /// [`Error::Name`] unless it is `[a-z0-9-]{1,63}`.
-pub fn check_name(name: &str) -> Result<(), Error> {
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if name.is_empty() || name.len() > NAME_MAX_BYTES || !name.bytes().all(good) {
         return Err(Error::Name { name: name.to_owned() });
@@ -49,12 +49,12 @@ pub fn check_name(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// What the flock thinks of a member. The order is the precedence within one incarnation.
+/// A member's state. Within one incarnation, later variants take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Answers, or nobody has complained.
+    /// Not suspected by any node.
     Alive,
-    /// Somebody's probe failed; it may still refute.
+    /// A probe failed. The member may still refute.
     Suspect,
     /// Did not refute in time.
     Dead,
@@ -80,24 +80,24 @@ impl fmt::Display for State {
 }
 
 /// A member as listed by [`crate::Gossip::members`].
-// What changes and is compared comes first: tables rely on it.
+// The hot fields come first, so that they fit the first cache line of a table entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[repr(C)]
 pub struct Member {
     /// Its boot counter.
     pub generation: u64,
-    /// How often it refuted something since its boot.
+    /// The number of refutations since its boot.
     pub incarnation: u64,
     /// Smoothed round trip in microseconds; 0 while unmeasured.
     pub rtt_us: u32,
     pub state: State,
     pub name: Arc<str>,
-    /// Where it is reached.
+    /// The advertised address.
     pub addr: SocketAddr,
 }
 
 impl Member {
-    /// The part that travels, with what proves it.
+    /// The replicated fields, with their signature.
     pub(crate) fn info(&self, proof: Option<MemberProof>) -> MemberInfo {
         MemberInfo {
             name: self.name.to_string(),
@@ -110,25 +110,25 @@ impl Member {
     }
 }
 
-/// A member as it travels and is remembered.
+/// A member as sent on the wire and stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     pub name: String,
-    /// Where it is reached.
+    /// The advertised address.
     pub addr: SocketAddr,
     /// Its boot counter.
     pub generation: u64,
-    /// How often it refuted something since its boot.
+    /// The number of refutations since its boot.
     pub incarnation: u64,
     pub state: State,
-    /// The member's signature over all of the above, where members have keys: that it lives, unless the state is
-    /// [`State::Left`]. Others may say that it is suspect or dead.
+    /// The member's signature over the fields above, if members have keys. Of the state it covers
+    /// only whether it is [`State::Left`], because others declare a member suspect or dead.
     pub proof: Option<MemberProof>,
 }
 
 /// Bytes of a [`MemberProof`].
-pub const MEMBER_PROOF_BYTES: usize = 8 + PROOF_BYTES;
-/// The boot id of a member's frames, and its signature over that and what it says of itself.
+pub(crate) const MEMBER_PROOF_BYTES: usize = 8 + PROOF_BYTES;
+/// The boot id of a member's frames, followed by its signature over that id and its own fields.
 pub type MemberProof = Arc<[u8; MEMBER_PROOF_BYTES]>;
 
 /// Boot id and signature.
@@ -148,12 +148,12 @@ pub(crate) fn join_proof(boot: u64, signature: &[u8; PROOF_BYTES]) -> MemberProo
     MemberProof::new(proof)
 }
 
-/// Keeps what a member signs of itself apart from all else that it signs.
-const CLAIM_DOMAIN: &[u8] = b"quelea member v1\0";
+/// Domain separator for a member's signature over its own fields.
+const SELF_REPORT_DOMAIN: &[u8] = b"quelea member v1\0";
 
-/// What only a member itself can say: where it is, how often it has started and refuted, and that it leaves.
+/// The fields that only a member itself may assert: address, generation, incarnation and leave.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Claim<'a> {
+pub(crate) struct SelfReport<'a> {
     pub(crate) name: &'a str,
     pub(crate) addr: SocketAddr,
     pub(crate) generation: u64,
@@ -161,10 +161,11 @@ pub(crate) struct Claim<'a> {
     pub(crate) left: bool,
 }
 
-impl Claim<'_> {
-    /// What is signed, with the boot id of the member's frames: else whoever speaks first in its name would keep it silent.
+impl SelfReport<'_> {
+    /// The signed bytes. They include the boot id; otherwise an impostor could send first and have
+    /// the member's own frames rejected.
     pub(crate) fn statement(&self, boot: u64) -> Vec<u8> {
-        let mut out = CLAIM_DOMAIN.to_vec();
+        let mut out = SELF_REPORT_DOMAIN.to_vec();
         put_text(&mut out, self.name);
         put_addr(&mut out, self.addr);
         put_varint(&mut out, self.generation);

@@ -1,12 +1,12 @@
-//! What is said inside a frame: `name hash, generation, (tag, length, content)*`.
+//! The plaintext of a frame: `name hash, generation, (tag, length, content)*`.
 //!
-//! A tag that is not known is skipped by its length and bytes behind the known fields of a content are ignored, so that
-//! a newer node may say more.
+//! Unknown tags and trailing bytes in a content are skipped, so later versions can add messages and
+//! fields.
 
 use std::net::SocketAddr;
 
 use crate::map::Record;
-use crate::member::{Claim, MEMBER_PROOF_BYTES, MemberInfo, MemberProof, Nid, State};
+use crate::member::{MEMBER_PROOF_BYTES, MemberInfo, MemberProof, Nid, SelfReport, State};
 use crate::trust::{PROOF_BYTES, Proof};
 use crate::wire::{Reader, put_addr, put_text, put_varint};
 
@@ -14,7 +14,7 @@ use crate::wire::{Reader, put_addr, put_text, put_varint};
 pub(crate) const MEMBER_BUCKETS: usize = 64;
 /// Map buckets compared by a digest.
 pub(crate) const MAP_BUCKETS: usize = 256;
-/// Accusers named with a suspicion; more confirmations change nothing.
+/// Accusers listed in a suspicion. Further confirmations have no effect.
 pub(crate) const ACCUSERS_MAX: usize = 3;
 
 pub(crate) mod tag {
@@ -47,10 +47,10 @@ pub(crate) mod tag {
     pub(crate) const ACK_FOR: u8 = 27;
 }
 
-/// A parsed message; lists are parsed as they are walked.
+/// A parsed message. Lists are parsed lazily.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Message<'a> {
-    /// Are you there? With the sender's summaries of its view and its map.
+    /// A direct probe, with the hashes of the sender's member list and map.
     Ping {
         seq: u32,
         view: u32,
@@ -59,78 +59,79 @@ pub(crate) enum Message<'a> {
     Ack {
         seq: u32,
     },
-    /// I asked for you and heard nothing yet.
+    /// A helper has had no ack from the target yet (Lifeguard).
     Nack {
         seq: u32,
     },
-    /// Are you there? Another member asks, by that number of its own, and wants it signed.
+    /// A helper's ping on behalf of `requester`, whose sequence number is `requester_seq`. The ack
+    /// must be signed.
     PingFor {
         seq: u32,
-        asker: Nid,
-        asked: u32,
+        requester: Nid,
+        requester_seq: u32,
     },
-    /// I am, signed for who asks.
+    /// The signed ack of an indirect probe.
     AckFor {
         seq: u32,
         proof: &'a [u8; PROOF_BYTES],
     },
-    /// Ask that one for me.
+    /// Requests an indirect probe of `target`.
     PingReq {
         seq: u32,
         target: Nid,
     },
     Updates(Reader<'a>),
-    /// Members that the sender only remembers: listed in full, their standing the last that was known.
+    /// Unconfirmed members from the sender's roster, in full form, with their last known status.
     Hints(Reader<'a>),
-    /// Open frame: who is at this address?
+    /// A join request to an address, in an unbound frame.
     Hello(Update<'a>),
-    /// I am, and have been for so many seconds.
+    /// The reply to a hello, with the sender's uptime in seconds.
     HelloAck(Update<'a>, u64),
-    /// Your name hash means nothing to me.
+    /// Requests the recipient's full entry, because its name hash is unknown.
     WhoAreYou,
-    /// Hashes of my member buckets.
+    /// Starts a push/pull with the sender's member bucket hashes.
     MemberDigest([u32; MEMBER_BUCKETS]),
-    /// My entries of the buckets that differ are sent; send me yours of these.
+    /// Follows the sender's entries in the differing buckets, and requests the recipient's.
     MemberWant {
         buckets: u64,
     },
-    /// Tell me of these in full, with what proves it.
+    /// Requests these members in full form, with their signatures.
     MemberPull(Reader<'a>),
-    /// Your generation is not above one that is known of your name, last seen at this address; and what proves that.
+    /// The recipient's generation is not above this known one, last seen at `addr`.
     Outdated {
         generation: u64,
         addr: SocketAddr,
-        proof: Option<Outdated<'a>>,
+        proof: Option<OutdatedProof<'a>>,
     },
-    /// Open frame to everybody on the link: does anybody of the flock hear me?
+    /// A hello to the discovery multicast group, in an unbound frame.
     Beacon(Update<'a>),
-    /// Fills a long frame; say that it has arrived.
+    /// Padding that probes the path MTU and requests a `PathAck`.
     PathProbe,
-    /// A frame of that length with a probe in it has arrived.
+    /// A path probe of this frame length arrived.
     PathAck {
         len: usize,
     },
-    /// A [`crate::swim::Letter`] for the addressee of the frame, from its sender.
+    /// A signed message from the frame's sender; see `swim::unicast`.
     Unicast(&'a [u8]),
-    /// Pass this letter on to that member.
+    /// Requests that a unicast be forwarded to `to`.
     Relay {
         to: Nid,
-        letter: &'a [u8],
+        unicast: &'a [u8],
     },
-    /// A letter of somebody else than the sender of the frame.
+    /// A forwarded unicast from `from`.
     Relayed {
         from: Nid,
-        letter: &'a [u8],
+        unicast: &'a [u8],
     },
-    /// Hashes of my map buckets.
+    /// Starts anti-entropy with the sender's map bucket hashes.
     MapDigest(&'a [u8; 4 * MAP_BUCKETS]),
-    /// All I have between two key hashes.
+    /// All of the sender's versions between two key hashes.
     MapList {
         first: u64,
         last: u64,
         items: Reader<'a>,
     },
-    /// Send me these; the number is an offset.
+    /// Requests records. Each item's `number` is a byte offset.
     MapPull(Reader<'a>),
     MapRecord(&'a [u8]),
     /// A piece of an encoded record.
@@ -145,7 +146,7 @@ pub(crate) enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Next message; `None` at the end or where the bytes make no sense.
+    /// Parses the next message; `None` at the end or on malformed bytes.
     pub(crate) fn next(reader: &mut Reader<'a>) -> Option<Message<'a>> {
         loop {
             let tag = reader.u8()?;
@@ -163,9 +164,11 @@ impl<'a> Message<'a> {
             tag::PING => Message::Ping { seq: r.u32()?, view: r.u32()?, root: r.u64()? },
             tag::ACK => Message::Ack { seq: r.u32()? },
             tag::NACK => Message::Nack { seq: r.u32()? },
-            tag::PING_FOR => {
-                Message::PingFor { seq: r.u32()?, asker: Nid(r.u64()?), asked: r.u32()? }
-            }
+            tag::PING_FOR => Message::PingFor {
+                seq: r.u32()?,
+                requester: Nid(r.u64()?),
+                requester_seq: r.u32()?,
+            },
             tag::ACK_FOR => {
                 Message::AckFor { seq: r.u32()?, proof: r.bytes(PROOF_BYTES)?.try_into().ok()? }
             }
@@ -187,14 +190,14 @@ impl<'a> Message<'a> {
             tag::OUTDATED => Message::Outdated {
                 generation: read_generation(r)?,
                 addr: r.addr()?,
-                proof: Outdated::read(r),
+                proof: OutdatedProof::read(r),
             },
             tag::BEACON => Message::Beacon(Update::read(r)?),
             tag::PATH_PROBE => Message::PathProbe,
             tag::PATH_ACK => Message::PathAck { len: r.len(crate::config::PACKET_MAX_BYTES)? },
             tag::UNICAST => Message::Unicast(r.rest()),
-            tag::RELAY => Message::Relay { to: Nid(r.u64()?), letter: r.rest() },
-            tag::RELAYED => Message::Relayed { from: Nid(r.u64()?), letter: r.rest() },
+            tag::RELAY => Message::Relay { to: Nid(r.u64()?), unicast: r.rest() },
+            tag::RELAYED => Message::Relayed { from: Nid(r.u64()?), unicast: r.rest() },
             tag::MAP_DIGEST => Message::MapDigest(r.bytes(4 * MAP_BUCKETS)?.try_into().ok()?),
             tag::MAP_LIST => Message::MapList { first: r.u64()?, last: r.u64()?, items: *r },
             tag::MAP_PULL => Message::MapPull(*r),
@@ -212,18 +215,22 @@ impl<'a> Message<'a> {
     }
 }
 
-/// The rest of the statement by which a member has claimed a generation.
+/// The remaining fields and the signature of the [`SelfReport`] behind an `Outdated` message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Outdated<'a> {
+pub(crate) struct OutdatedProof<'a> {
     pub(crate) incarnation: u64,
     pub(crate) left: bool,
     pub(crate) proof: &'a [u8; MEMBER_PROOF_BYTES],
 }
 
-impl<'a> Outdated<'a> {
-    fn read(r: &mut Reader<'a>) -> Option<Outdated<'a>> {
+impl<'a> OutdatedProof<'a> {
+    fn read(r: &mut Reader<'a>) -> Option<OutdatedProof<'a>> {
         let (incarnation, left) = (read_generation(r)?, r.u8()? == 1);
-        Some(Outdated { incarnation, left, proof: r.bytes(MEMBER_PROOF_BYTES)?.try_into().ok()? })
+        Some(OutdatedProof {
+            incarnation,
+            left,
+            proof: r.bytes(MEMBER_PROOF_BYTES)?.try_into().ok()?,
+        })
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
@@ -233,51 +240,52 @@ impl<'a> Outdated<'a> {
     }
 }
 
-/// What a piece of news says about a member.
+/// The status that an [`Update`] reports for a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum Status {
     Alive,
     Suspect,
     Dead,
     Left,
-    /// Dropped by an operator; wins over everything of that incarnation.
+    /// Removed by an operator. Overrides every other status of that incarnation.
     Forgotten,
 }
 
-impl From<State> for Standing {
-    fn from(state: State) -> Standing {
+impl From<State> for Status {
+    fn from(state: State) -> Status {
         match state {
-            State::Alive => Standing::Alive,
-            State::Suspect => Standing::Suspect,
-            State::Dead => Standing::Dead,
-            State::Left => Standing::Left,
+            State::Alive => Status::Alive,
+            State::Suspect => Status::Suspect,
+            State::Dead => Status::Dead,
+            State::Left => Status::Left,
         }
     }
 }
 
-impl Standing {
-    /// As a state of a listed member.
+impl Status {
+    /// The corresponding [`State`]; `None` for a forgotten member.
     pub(crate) fn state(self) -> Option<State> {
         Some(match self {
-            Standing::Alive => State::Alive,
-            Standing::Suspect => State::Suspect,
-            Standing::Dead => State::Dead,
-            Standing::Left => State::Left,
-            Standing::Forgotten => return None,
+            Status::Alive => State::Alive,
+            Status::Suspect => State::Suspect,
+            Status::Dead => State::Dead,
+            Status::Left => State::Left,
+            Status::Forgotten => return None,
         })
     }
 }
 
-/// News about one member. Short form: the name hash only, for what the reader should know already.
+/// An update about one member. The short form has only the name hash, for members that the
+/// recipient should already know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Update<'a> {
     pub(crate) nid: Nid,
     pub(crate) full: Option<(&'a str, SocketAddr)>,
     pub(crate) generation: u64,
     pub(crate) incarnation: u64,
-    pub(crate) standing: Standing,
+    pub(crate) status: Status,
     pub(crate) accusers: Accusers,
-    /// The member's signature over its [`Claim`]. It says nothing without the full form.
+    /// The member's signature over its [`SelfReport`]. It can be verified only in the full form.
     pub(crate) proof: Option<&'a [u8; MEMBER_PROOF_BYTES]>,
 }
 
@@ -302,7 +310,7 @@ impl Accusers {
         self.iter().count()
     }
 
-    /// Whether it is new and there was room.
+    /// Returns whether the accuser was new and there was room for it.
     pub(crate) fn add(&mut self, nid: Nid) -> bool {
         if self.iter().any(|n| n == nid) {
             return false;
@@ -319,7 +327,7 @@ impl Accusers {
 
 const FULL: u8 = 8;
 const PROVEN: u8 = 64;
-/// Room to step above any of them must remain.
+/// Exclusive bound on generations and incarnations, so that incrementing cannot overflow.
 pub(crate) const GENERATION_MAX: u64 = 1 << 62;
 
 /// A generation or an incarnation.
@@ -334,13 +342,13 @@ impl<'a> Update<'a> {
             full: Some((&info.name, info.addr)),
             generation: info.generation,
             incarnation: info.incarnation,
-            standing: info.state.into(),
+            status: info.state.into(),
             accusers: Accusers::default(),
             proof: info.proof.as_deref(),
         }
     }
 
-    /// As it is remembered; `None` for the short form and for who is forgotten.
+    /// The persisted form; `None` for a short update or a forgotten member.
     pub(crate) fn to_info(self) -> Option<MemberInfo> {
         let (name, addr) = self.full?;
         Some(MemberInfo {
@@ -348,34 +356,34 @@ impl<'a> Update<'a> {
             addr,
             generation: self.generation,
             incarnation: self.incarnation,
-            state: self.standing.state()?,
+            state: self.status.state()?,
             proof: self.proof.map(|proof| MemberProof::new(*proof)),
         })
     }
 
-    /// What of this only the member itself can say; `None`: the short form does not say it.
-    pub(crate) fn claim(&self) -> Option<Claim<'a>> {
+    /// The fields that the member must have signed; `None` for the short form.
+    pub(crate) fn self_report(&self) -> Option<SelfReport<'a>> {
         let (name, addr) = self.full?;
         let (generation, incarnation) = (self.generation, self.incarnation);
-        Some(Claim { name, addr, generation, incarnation, left: self.standing == Standing::Left })
+        Some(SelfReport { name, addr, generation, incarnation, left: self.status == Status::Left })
     }
 
     pub(crate) fn read(r: &mut Reader<'a>) -> Option<Update<'a>> {
         Update::read_with(r, Nid::of)
     }
 
-    /// The same with another way to the id of a name, for a reader that knows most of them.
+    /// As [`Update::read`], with a custom name hash lookup for callers that cache most of them.
     pub(crate) fn read_with(
         r: &mut Reader<'a>,
         nid_of: impl FnOnce(&str) -> Nid,
     ) -> Option<Update<'a>> {
         let flags = r.u8()?;
-        let standing = match flags & 7 {
-            0 => Standing::Alive,
-            1 => Standing::Suspect,
-            2 => Standing::Dead,
-            3 => Standing::Left,
-            4 => Standing::Forgotten,
+        let status = match flags & 7 {
+            0 => Status::Alive,
+            1 => Status::Suspect,
+            2 => Status::Dead,
+            3 => Status::Left,
+            4 => Status::Forgotten,
             _ => return None,
         };
         let (nid, full) = if flags & FULL != 0 {
@@ -394,20 +402,20 @@ impl<'a> Update<'a> {
             0 => None,
             _ => Some(r.bytes(MEMBER_PROOF_BYTES)?.try_into().ok()?),
         };
-        Some(Update { nid, full, generation, incarnation, standing, accusers, proof })
+        Some(Update { nid, full, generation, incarnation, status, accusers, proof })
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        let standing = match self.standing {
-            Standing::Alive => 0,
-            Standing::Suspect => 1,
-            Standing::Dead => 2,
-            Standing::Left => 3,
-            Standing::Forgotten => 4,
+        let status = match self.status {
+            Status::Alive => 0,
+            Status::Suspect => 1,
+            Status::Dead => 2,
+            Status::Left => 3,
+            Status::Forgotten => 4,
         };
         let full = if self.full.is_some() { FULL } else { 0 };
         let proven = if self.proof.is_some() { PROVEN } else { 0 };
-        out.push(standing | full | proven | (self.accusers.len() as u8) << 4);
+        out.push(status | full | proven | (self.accusers.len() as u8) << 4);
         match self.full {
             Some((name, addr)) => {
                 put_text(out, name);
@@ -424,7 +432,7 @@ impl<'a> Update<'a> {
     }
 }
 
-// Two bits of the flags.
+// The count takes two bits of the flags.
 const _: () = assert!(ACCUSERS_MAX == 3);
 
 /// A version in a listing, an advert or a pull.
@@ -432,7 +440,7 @@ const _: () = assert!(ACCUSERS_MAX == 3);
 pub(crate) struct Item {
     /// Hash of the key.
     pub(crate) key: u64,
-    /// Counter (in a pull: the offset wanted).
+    /// The revision or, in a pull, the requested offset.
     pub(crate) number: u64,
     /// Hash of the record.
     pub(crate) hash: u64,
@@ -442,6 +450,11 @@ pub(crate) struct Item {
 pub(crate) const ITEM_MAX_BYTES: usize = 26;
 
 impl Item {
+    /// Reads items up to the end of a message, whose packet bounds the list.
+    pub(crate) fn read_all(mut r: Reader<'_>) -> Vec<Item> {
+        std::iter::from_fn(|| Item::read(&mut r)).collect()
+    }
+
     pub(crate) fn read(r: &mut Reader<'_>) -> Option<Item> {
         Some(Item { key: r.u64()?, number: r.varint()?, hash: r.u64()? })
     }
@@ -465,7 +478,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &Record) {
     }
 }
 
-/// Encodes all of a record but its signature: what is signed.
+/// Encodes the signed fields of a record.
 pub(crate) fn put_fields(out: &mut Vec<u8>, record: &Record) {
     put_text(out, &record.key);
     put_text(out, &record.writer);
@@ -482,7 +495,7 @@ pub(crate) fn put_fields(out: &mut Vec<u8>, record: &Record) {
     }
 }
 
-/// A record as it stands in the bytes it came in: checked, but its hash is not computed.
+/// A validated record that borrows from its packet. Its hash is not computed yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordView<'a> {
     pub(crate) key: &'a str,
@@ -499,7 +512,7 @@ impl<'a> RecordView<'a> {
         Self::read_within(r, crate::config::BODY_MAX_BYTES)
     }
 
-    /// The same with another bound on the body.
+    /// As [`RecordView::read`], with another limit on the body.
     pub(crate) fn read_within(r: &mut Reader<'a>, body_max_bytes: usize) -> Option<RecordView<'a>> {
         let (key, writer) = (r.text()?, r.text()?);
         crate::map::check_key(key).ok()?;

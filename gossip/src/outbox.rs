@@ -1,4 +1,4 @@
-//! Messages on their way out: grouped by addressee, packed into as few frames as they need.
+//! Outgoing messages, grouped by recipient and packed into as few frames as possible.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use crate::message::tag;
 use crate::pmtu::Paths;
 use crate::wire::put_varint;
 
-/// Room for messages in one packet, after frame, name hash and the longest generation.
+/// Room for messages in one packet, after the frame overhead, name hash and longest generation.
 pub(crate) const ROOM_BYTES: usize = PACKET_SAFE_BYTES - OVERHEAD_BYTES - 8 - 10;
 /// Tag and length of a probe's padding.
 const PROBE_HEAD_BYTES: usize = 3;
@@ -23,7 +23,7 @@ pub(crate) struct Dest {
     pub(crate) to: Binding,
 }
 
-/// Who we are, for every packet's head.
+/// This node's identity, which starts every frame's plaintext.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sender {
     pub(crate) nid: Nid,
@@ -33,16 +33,16 @@ pub(crate) struct Sender {
 /// Collects the messages of one step.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// Whom for, and where it ends in `bytes`.
+    /// Each message's recipient and end offset in `bytes`.
     items: Vec<(Dest, usize)>,
     bytes: Vec<u8>,
-    /// Frames being filled; empty between steps, kept for its room.
+    /// Frames being filled. Empty between steps; kept for its allocation.
     open: Vec<(Dest, Vec<u8>)>,
     boot: u64,
     counter: u64,
     /// Frames sealed so far.
     pub(crate) sealed: u64,
-    /// How long frames may be.
+    /// Path MTUs per peer.
     pub(crate) paths: Paths,
 }
 
@@ -59,11 +59,12 @@ impl Outbox {
     }
 
     /// Boot id, and counter of the last frame.
-    pub(crate) fn place(&self) -> (u64, u64) {
+    pub(crate) fn nonce(&self) -> (u64, u64) {
         (self.boot, self.counter)
     }
 
-    /// Adds one message: tag, length, content, which `write` appends. A message has to fit [`ROOM_BYTES`] with its head.
+    /// Queues a message whose content `write` appends. With tag and length it must fit
+    /// [`ROOM_BYTES`].
     pub(crate) fn push(&mut self, dest: Dest, tag: u8, write: impl FnOnce(&mut Vec<u8>)) {
         self.push_some(dest, tag, |out| {
             write(out);
@@ -71,7 +72,7 @@ impl Outbox {
         });
     }
 
-    /// Adds one message unless `write` says that it wrote nothing; the length of its content.
+    /// As [`Outbox::push`], but queues nothing if `write` returns 0. Returns the content's length.
     pub(crate) fn push_some(
         &mut self,
         dest: Dest,
@@ -84,7 +85,7 @@ impl Outbox {
         Some(len)
     }
 
-    /// The messages, whoever they are for, instead of sealing them.
+    /// Takes all queued messages without encrypting them.
     #[cfg(test)]
     pub(crate) fn drain(&mut self) -> Vec<Vec<u8>> {
         let (mut start, bytes) = (0, std::mem::take(&mut self.bytes));
@@ -92,7 +93,8 @@ impl Outbox {
         items.map(|(_, end)| bytes[std::mem::replace(&mut start, end)..end].to_vec()).collect()
     }
 
-    /// Seals everything. `fill` adds riders to a packet: it gets the addressee and the room left.
+    /// Encrypts and emits all queued messages. `fill` piggybacks updates on a packet, given its
+    /// recipient and remaining room.
     pub(crate) fn flush(
         &mut self,
         keys: &KeyRing,
@@ -112,7 +114,7 @@ impl Outbox {
         let mut start = 0;
         for (dest, end) in items.drain(..) {
             let message = bytes.get(start..end).unwrap_or(&[]);
-            // Most steps answer one peer: then all that follows goes there.
+            // Most steps reply to one peer, so reserve room for all remaining messages.
             let room = if lone { bytes.len() - start } else { message.len() };
             start = end;
             let slot = match open.iter().position(|(d, _)| *d == dest) {
@@ -124,7 +126,7 @@ impl Outbox {
             };
             let Some((_, packet)) = open.get_mut(slot) else { continue };
             let len = plain(packet) + message.len();
-            if len > PACKET_SAFE_BYTES - OVERHEAD_BYTES && len > self.room_for_more(dest, now_us) {
+            if len > PACKET_SAFE_BYTES - OVERHEAD_BYTES && len > self.bulk_limit(dest, now_us) {
                 let full = std::mem::replace(packet, head(me, room));
                 self.seal(keys, dest, full, now_us, out);
                 self.probe(keys, dest, (me, now_us), out);
@@ -143,17 +145,18 @@ impl Outbox {
         (self.items, self.bytes, self.open) = (items, bytes, open);
     }
 
-    /// Longest plain text for an addressee to whom there is more to say than fits; with room for a probe's head.
-    fn room_for_more(&mut self, dest: Dest, now_us: u64) -> usize {
+    /// The plaintext limit for a recipient whose messages exceed a safe-sized frame. It leaves room
+    /// for a path probe's header.
+    fn bulk_limit(&mut self, dest: Dest, now_us: u64) -> usize {
         let found = match dest.to {
-            Binding::Open => PACKET_SAFE_BYTES,
-            Binding::To { nid, .. } => self.paths.room_for_more(nid, dest.addr, now_us),
+            Binding::Unbound => PACKET_SAFE_BYTES,
+            Binding::To { nid, .. } => self.paths.bulk_limit(nid, dest.addr, now_us),
         };
         let safe = PACKET_SAFE_BYTES - OVERHEAD_BYTES;
         safe.max(found.saturating_sub(OVERHEAD_BYTES + PROBE_HEAD_BYTES))
     }
 
-    /// Tries a longer frame, if that is due: there is more to say than fits into one.
+    /// Sends a path MTU probe if one is due.
     fn probe(
         &mut self,
         keys: &KeyRing,
@@ -178,7 +181,7 @@ impl Outbox {
     ) {
         if plain(&packet) + OVERHEAD_BYTES > PACKET_SAFE_BYTES
             && let Binding::To { nid, .. } = dest.to
-            && let Some(size) = self.paths.asks(nid, now_us)
+            && let Some(size) = self.paths.ack_request_size(nid, now_us)
         {
             pad(&mut packet, size);
         }
@@ -203,8 +206,8 @@ impl Outbox {
     }
 }
 
-/// Fills a packet with a probe so that its frame gets this long. The length always takes two bytes (LEB128 may be longer
-/// than it needs to be).
+/// Pads a packet to `frame_bytes` with a path probe. The length always takes two bytes, which
+/// LEB128 allows.
 fn pad(packet: &mut Vec<u8>, frame_bytes: usize) {
     let end = frame_bytes.saturating_sub(OVERHEAD_BYTES);
     let len = end.saturating_sub(plain(packet) + PROBE_HEAD_BYTES);
@@ -212,12 +215,13 @@ fn pad(packet: &mut Vec<u8>, frame_bytes: usize) {
     packet.resize(packet.len() + len, 0);
 }
 
-/// Bytes of a frame being filled that are to be encrypted.
+/// The plaintext length of a frame being filled.
 fn plain(packet: &[u8]) -> usize {
     packet.len() - HEADER_BYTES
 }
 
-/// Appends a message whose content `write` appends, unless it says that it wrote nothing; the length of the content.
+/// Appends a message whose content `write` appends, unless `write` returns 0. Returns the content's
+/// length.
 pub(crate) fn message(
     out: &mut Vec<u8>,
     tag: u8,
@@ -245,7 +249,7 @@ pub(crate) fn message(
     Some(len)
 }
 
-/// A frame that says whom it is from, with room for what follows.
+/// Starts a frame with the sender's identity and capacity for `room` more bytes.
 fn head(me: Sender, room: usize) -> Vec<u8> {
     let bytes = (OVERHEAD_BYTES + 18 + room).min(PACKET_MAX_BYTES);
     let mut frame = Vec::with_capacity(bytes);
@@ -280,11 +284,11 @@ mod tests {
         assert_eq!(out, [9]);
     }
 
-    /// A nonce is never used twice: rather silent.
+    /// Sending stops so that no nonce is reused.
     #[test]
-    fn who_has_no_counter_left_falls_silent() {
+    fn sending_stops_when_the_counter_is_exhausted() {
         let keys = KeyRing::new(&crate::frame::SecretKey::new(1, [7; 32]));
-        let dest = Dest { addr: SocketAddr::from(([10, 0, 0, 1], 1)), to: Binding::Open };
+        let dest = Dest { addr: SocketAddr::from(([10, 0, 0, 1], 1)), to: Binding::Unbound };
         let me = Sender { nid: Nid(1), generation: 1 };
         let mut net = Outbox { boot: 7, counter: COUNTER_MAX - 1, ..Outbox::default() };
         let mut said = || {

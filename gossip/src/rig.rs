@@ -1,14 +1,15 @@
-//! A flock of maps without membership: what ten thousand nodes do with a record, in the memory of one machine.
+//! A test rig that runs the map without membership, so that 10,000 nodes fit in one machine's
+//! memory.
 //!
-//! Ten thousand full member tables would be a hundred million entries. Here all replicas share one table in which everybody
-//! lives; the rest is the real thing: the map's core, its messages, sealed frames, its timers. Probes are reduced to
-//! what the map sees of them: now and then one node shows another its root.
+//! 10,000 full member tables would hold 100 million entries, so all replicas share one in which
+//! every member is alive. The map's core, messages, frames and timers are real. A probe is reduced
+//! to its effect on the map: one node periodically sends another its root hash.
 
+mod compromised;
 mod signer;
-mod thief;
 
+pub use compromised::{CompromisedNode, Forgery, LAST_GENERATION};
 pub use signer::Signer;
-pub use thief::{LAST, Lie, Thief};
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -80,11 +81,11 @@ fn member(name: &str, node: usize) -> Member {
 }
 
 impl MapFlock {
-    /// So many nodes that have known each other for long.
+    /// Creates `count` nodes that have already joined.
     pub fn new(seed: u64, count: usize) -> MapFlock {
         let timing = Timing::of(Profile::Lan);
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        // The table's own node is nobody's: everybody else is in the list that peers are picked from.
+        // The table's own node is a dummy, so that every real node can be picked as a peer.
         let mut table = Table::new(member("rig", 0xff_ffff));
         let mut nodes = Vec::with_capacity(count);
         for node in 0..count {
@@ -95,7 +96,7 @@ impl MapFlock {
                 &name,
                 timing,
                 Limits::default(),
-                std::sync::Arc::new(crate::Everybody),
+                std::sync::Arc::new(crate::TrustAll),
             );
             let mut net = Outbox::default();
             map.start(1);
@@ -134,7 +135,7 @@ impl MapFlock {
         }
     }
 
-    /// Gives a node's map something to do and carries what it sends.
+    /// Runs an action on a node's map and delivers its output.
     fn act(&mut self, node: usize, what: impl FnOnce(&mut Replica, &mut MapCtx<'_>)) {
         let mut out = Vec::new();
         let Some(n) = self.nodes.get_mut(node) else { return };
@@ -174,10 +175,10 @@ impl MapFlock {
             self.act(to, |map, ctx| match message {
                 Message::MapDigest(theirs) => map.on_digest(dest, theirs, ctx),
                 Message::MapList { first, last, items } => {
-                    map.on_list(dest, (first, last), &read_items(items), ctx);
+                    map.on_list(dest, (first, last), &Item::read_all(items), ctx);
                 }
-                Message::MapPull(items) => map.on_pull(dest, &read_items(items), ctx),
-                Message::MapAdvert(items) => map.on_advert(dest, &read_items(items), ctx),
+                Message::MapPull(items) => map.on_pull(dest, &Item::read_all(items), ctx),
+                Message::MapAdvert(items) => map.on_advert(dest, &Item::read_all(items), ctx),
                 Message::MapRecord(bytes) => {
                     if let Some(record) = RecordView::read(&mut Reader::new(bytes)) {
                         map.on_record(&record, ctx);
@@ -231,7 +232,7 @@ impl MapFlock {
         self.now_us = end_us;
     }
 
-    /// How long until all maps are equal, looked at every 10 ms; `None`: longer than the limit.
+    /// The time until all maps are equal, sampled every 10 ms; `None` if it exceeds the limit.
     pub fn until_equal(&mut self, limit_us: u64) -> Option<u64> {
         let start_us = self.now_us;
         while !self.equal() {
@@ -248,8 +249,4 @@ impl MapFlock {
         let first = roots.next();
         roots.all(|root| Some(root) == first)
     }
-}
-
-fn read_items(mut reader: Reader<'_>) -> Vec<Item> {
-    std::iter::from_fn(|| Item::read(&mut reader)).collect()
 }

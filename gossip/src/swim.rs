@@ -1,41 +1,65 @@
 //! Membership: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips, Currey 2017).
 //!
 //! ```text
-//!                 probe failed, or told so            timer ran out AND our own probe failed,
-//!        ┌───────┐ ───────────────────────▶ ┌─────────┐    or told so while suspecting   ┌──────┐
-//!   ────▶│ Alive │                          │ Suspect │ ────────────────────────────────▶│ Dead │
-//!        └───────┘ ◀─────────────────────── └─────────┘                                  └──────┘
-//!             ▲        higher incarnation (only the member itself makes one)                │
-//!             └─────────────────────────────────────────────────────────────────────────────┘
+//!              probe failed, or               timeout and own probe failed, or
+//!        ┌───────┐ ──────────────────▶ ┌─────────┐ ────────────────────────────▶ ┌──────┐
+//!   ────▶│ Alive │  suspicion received │ Suspect │   death received              │ Dead │
+//!        └───────┘ ◀────────────────── └─────────┘                               └──────┘
+//!            ▲       refuted with a higher incarnation                              │
+//!            └──────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Differences from the papers, each for a measured reason:
-//! - every second probe goes to the live successor in hash order, so that a dead node's first failed probe is at most two
-//!   periods away instead of exponentially distributed;
-//! - a rumour of death about a member held alive only starts a suspicion with a probe of our own: two halves that buried
-//!   each other do not bury their own neighbours when they meet again;
-//! - a few hearers of a suspicion probe at once: confirmations (and the suspect's chance to refute) come early;
-//! - a late timer means that *we* stood still: nobody is blamed for that time.
+//! | module | part of the protocol |
+//! |---|---|
+//! | `probe`, `indirect_probe` | failure detector: ping, ping-req, ack, nack, buddy system |
+//! | `suspicion`, `refute` | suspicion timeouts with confirmations; refutation by incarnation |
+//! | `awareness` | Lifeguard's local health multiplier |
+//! | `update`, `table` | precedence of alive, suspect and dead; the member list |
+//! | `broadcast`, `queue` | dissemination: gossip rounds and piggybacking |
+//! | `push_pull` | anti-entropy for the member list |
+//! | `join`, `discover`, `roster` | join, reconnect, leave; discovery; persisted members |
+//! | `name_conflict` | two nodes with one name |
+//! | `signing`, `unicast` | members' signatures; signed messages between members |
+//! | `dispatch` | routing of received messages |
+//!
+//! # Changes from SWIM and Lifeguard
+//!
+//! - Every second probe goes to the live successor in hash order. The first failed probe of a dead
+//!   node is then at most two periods away, instead of exponentially distributed.
+//! - A report that a live member is dead only starts a suspicion and a probe. When a partition
+//!   heals, neither side adopts the other's verdicts on its own members.
+//! - About eight receivers of a suspicion probe the suspect at once, so confirmations and
+//!   refutations come early.
+//! - A suspicion's timeout declares the member dead only on a node whose own probe failed.
+//! - A probe has two rounds of ping-reqs, through different helpers. Its ack timeout follows the
+//!   measured RTT.
+//! - A late timer is treated as a local stall, and extends the running timeouts.
+//! - Updates are ordered by generation (a boot counter) before incarnation, so a restarted node
+//!   needs no old incarnation number.
+//! - Push/pull runs over UDP, only when a ping shows that the member lists differ, and transfers
+//!   only the buckets that differ.
+//! - Members sign their own alive and leave updates and the acks of indirect probes.
 
-mod claim;
-mod contact;
+mod awareness;
+mod broadcast;
 mod discover;
-mod health;
-mod indirect;
-mod letter;
-mod myself;
-mod namesake;
-mod news;
+mod dispatch;
+mod indirect_probe;
+mod join;
+mod name_conflict;
 mod probe;
+mod push_pull;
 mod queue;
+mod refute;
 mod roster;
-mod rumour;
+mod signing;
 mod suspicion;
-mod sync;
 pub(crate) mod table;
+mod unicast;
+mod update;
 
-pub(crate) use contact::Contact;
-pub(crate) use letter::payload_letter;
+pub(crate) use join::Join;
+pub(crate) use unicast::encode_unicast;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,25 +68,26 @@ use rand::Rng;
 
 use crate::api::{Event, Output};
 use crate::config::Timing;
-use crate::frame::Window;
+use crate::frame::ReplayWindow;
 use crate::member::{Member, Nid};
 use crate::outbox::Outbox;
-use crate::swim::claim::Claims;
-use crate::swim::health::Health;
-use crate::swim::letter::Letters;
+use crate::swim::awareness::Awareness;
 use crate::swim::probe::{Probe, Relay};
 use crate::swim::queue::Queue;
+use crate::swim::signing::Verifier;
 use crate::swim::table::Table;
+use crate::swim::unicast::Unicasts;
 use crate::timers::Timers;
-use crate::trust::{Budget, Trust};
+use crate::trust::{TokenBucket, Trust};
 
-/// Forgotten members remembered as such; the oldest give way.
+/// Tombstones of forgotten members. When the table is full, one is evicted.
 const FORGOTTEN_MAX: usize = 1024;
-/// Senders whose names we do not know yet; more are not listened to until some are introduced or silent for so long.
-const STRANGERS_MAX: usize = 1024;
-const STRANGER_US: u64 = 60_000_000;
+/// Tracked senders that are not members yet. Further senders are ignored until some become members
+/// or are idle for `UNKNOWN_SENDER_IDLE_US`.
+const UNKNOWN_SENDERS_MAX: usize = 1024;
+const UNKNOWN_SENDER_IDLE_US: u64 = 60_000_000;
 
-/// What a step works with.
+/// The context of one step.
 pub(crate) struct Ctx<'a> {
     pub(crate) now_us: u64,
     pub(crate) rng: &'a mut dyn Rng,
@@ -83,19 +108,19 @@ enum Timer {
     Relay(u32),
     Suspicion(Nid),
     Flush,
-    Contact,
-    Remembered,
+    Join,
+    Unconfirmed,
     LeaveRound,
-    Namesake,
-    Question(Nid),
+    NameConflict,
+    SignedProbe(Nid),
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stranger {
+struct UnknownSender {
     boot: u64,
-    window: Window,
-    heard_us: u64,
-    /// That it had this generation was known, not only said in its name.
+    window: ReplayWindow,
+    last_seen_us: u64,
+    /// The sender is known to have had this generation, which was not merely claimed in its name.
     proven: bool,
 }
 
@@ -103,7 +128,7 @@ struct Stranger {
 pub(crate) struct Swim {
     pub(crate) table: Table,
     timing: Timing,
-    health: Health,
+    health: Awareness,
     timers: Timers<Timer>,
     queue: Queue,
     flush_at: Option<u64>,
@@ -114,45 +139,46 @@ pub(crate) struct Swim {
     round: Vec<Nid>,
     ring_turn: bool,
     forgotten: BTreeMap<Nid, (u64, u64)>,
-    /// By id and generation: what an earlier boot has said stays seen when a later one speaks. Where members have keys also by boot
-    /// id (else 0): until one has shown which is its own, each that is used in its name is heard.
-    strangers: BTreeMap<(Nid, u64, u64), Stranger>,
-    contact: Contact,
+    /// Replay windows of non-members, by id and generation, so a later boot does not reopen an
+    /// earlier one to replays. If members have keys, the boot id is part of the key (otherwise 0):
+    /// every claimed boot id is accepted until a signature shows the real one.
+    unknown_senders: BTreeMap<(Nid, u64, u64), UnknownSender>,
+    join: Join,
     synced_view: u32,
     sync_after_us: u64,
     sync_wait_us: u64,
-    outbids: u32,
+    generation_bumps: u32,
     conflict_us: u64,
     leave_rounds: Option<u32>,
-    /// The previous incarnation of this node's name; its late messages are ignored.
-    namesake: Option<namesake::Namesake>,
-    /// Whose datagram is being read.
-    speaker: Option<Nid>,
-    /// Generation and incarnation of ours that was last said to be dead.
+    /// Another address that may be using this node's name.
+    name_conflict: Option<name_conflict::NameConflict>,
+    /// The sender of the updates being applied.
+    sender: Option<Nid>,
+    /// Our generation and incarnation in the last report of our death.
     last_death: Option<(u64, u64)>,
     started: bool,
     started_us: u64,
-    /// When the remembered are looked at next.
-    remembered_at: Option<u64>,
+    /// When unconfirmed members are next expired.
+    unconfirmed_due_us: Option<u64>,
     pub(crate) root: u64,
     trust: Arc<dyn Trust>,
-    /// Members have keys: what only a member can say counts under its signature alone.
+    /// Whether members have keys, so that self-reported fields need a signature.
     keyed: bool,
     /// Boot id of our frames.
     boot: u64,
-    claims: Claims,
-    letters: Letters,
-    /// Answers signed and checked for helpers.
-    answers: Budget,
+    verifier: Verifier,
+    unicasts: Unicasts,
+    /// Rate limit for signing and verifying the acks of indirect probes.
+    answers: TokenBucket,
 }
 
 impl Swim {
-    pub(crate) fn new(me: Member, timing: Timing, contact: Contact, trust: Arc<dyn Trust>) -> Swim {
+    pub(crate) fn new(me: Member, timing: Timing, join: Join, trust: Arc<dyn Trust>) -> Swim {
         let keyed = trust.knows(&me.name).is_some();
         Swim {
             table: Table::new(me),
             timing,
-            health: Health::default(),
+            health: Awareness::default(),
             timers: Timers::new(),
             queue: Queue::default(),
             flush_at: None,
@@ -163,27 +189,27 @@ impl Swim {
             round: Vec::new(),
             ring_turn: false,
             forgotten: BTreeMap::new(),
-            strangers: BTreeMap::new(),
-            contact,
+            unknown_senders: BTreeMap::new(),
+            join,
             synced_view: 0,
             sync_after_us: 0,
             sync_wait_us: timing.sync_us,
-            outbids: 0,
+            generation_bumps: 0,
             conflict_us: 0,
             leave_rounds: None,
-            namesake: None,
-            speaker: None,
+            name_conflict: None,
+            sender: None,
             last_death: None,
             started: false,
             started_us: 0,
-            remembered_at: None,
+            unconfirmed_due_us: None,
             root: 0,
             trust,
             keyed,
             boot: 0,
-            claims: Claims::default(),
-            letters: Letters::default(),
-            answers: Budget::new(),
+            verifier: Verifier::default(),
+            unicasts: Unicasts::default(),
+            answers: TokenBucket::new(),
         }
     }
 
@@ -199,11 +225,7 @@ impl Swim {
         self.leave_rounds == Some(0)
     }
 
-    pub(crate) fn is_joined(&self) -> bool {
-        self.contact.joined
-    }
-
-    /// First step: everything starts at a random phase.
+    /// Starts the timers, at a random phase.
     pub(crate) fn start(&mut self, ctx: &mut Ctx<'_>) {
         if std::mem::replace(&mut self.started, true) {
             return;
@@ -213,17 +235,18 @@ impl Swim {
         self.sign_me();
         let phase = self.jitter(self.timing.probe_us, ctx);
         self.timers.set(ctx.now_us + phase, Timer::Probe);
-        self.timers.set(ctx.now_us, Timer::Contact);
+        self.timers.set(ctx.now_us, Timer::Join);
         if self.table.len() > 1 {
-            self.watch_remembered(ctx.now_us);
+            self.arm_unconfirmed_timer(ctx.now_us);
         }
     }
 
-    /// We stood still: what we waited for may have come and gone unseen.
-    pub(crate) fn forgive(&mut self, stall_us: u64, ctx: &mut Ctx<'_>) {
+    /// Credits a local stall: acks may have been missed, so probes are cancelled and suspicions
+    /// extended.
+    pub(crate) fn credit_stall(&mut self, stall_us: u64, ctx: &mut Ctx<'_>) {
         self.probes.clear();
         self.relays.clear();
-        self.health.worse(1);
+        self.health.degrade(1);
         let suspects: Vec<Nid> = self.table.live().to_vec();
         for nid in suspects {
             let Some(entry) = self.table.touch(nid) else { continue };
@@ -238,7 +261,7 @@ impl Swim {
         ctx.event(Event::Stalled { stall_us });
     }
 
-    /// Everything that is due.
+    /// Fires all due timers.
     pub(crate) fn timer(&mut self, ctx: &mut Ctx<'_>) {
         while let Some((at_us, timer)) = self.timers.pop(ctx.now_us) {
             match timer {
@@ -248,32 +271,33 @@ impl Swim {
                 Timer::Suspicion(nid) => self.suspicion_due(nid, at_us, ctx),
                 Timer::Flush if self.flush_at == Some(at_us) => self.flush(ctx),
                 Timer::Flush => {}
-                Timer::Contact => self.contact_tick(ctx),
-                Timer::Remembered => self.confirm_remembered(ctx),
+                Timer::Join => self.join_tick(ctx),
+                Timer::Unconfirmed => self.expire_unconfirmed(ctx),
                 Timer::LeaveRound => self.leave_round(ctx),
-                Timer::Namesake => self.namesake_due(ctx),
-                Timer::Question(nid) => self.question_due(nid, at_us, ctx),
+                Timer::NameConflict => self.name_conflict_due(ctx),
+                Timer::SignedProbe(nid) => self.signed_probe_due(nid, at_us, ctx),
             }
         }
     }
 
-    /// Whether a frame comes from a boot of a member that, as far as we know, a later one has replaced.
-    pub(crate) fn is_outlived(&self, nid: Nid, generation: u64) -> bool {
+    /// Whether a member is known to have a later generation.
+    pub(crate) fn is_stale_generation(&self, nid: Nid, generation: u64) -> bool {
         let later = |e: &table::Entry| e.member.generation > generation;
         nid != self.table.my_nid() && self.table.get(nid).is_some_and(later)
     }
 
-    /// Whether a frame comes from another boot of a dead member under the same generation: that machine lost its boot counter, and
-    /// others may have taken it in already.
-    pub(crate) fn is_reborn(&self, nid: Nid, generation: u64, boot: u64) -> bool {
+    /// Whether a dead member is back with the same generation and another boot id. That machine
+    /// lost its boot counter, and other nodes may already have accepted it.
+    pub(crate) fn reuses_generation(&self, nid: Nid, generation: u64, boot: u64) -> bool {
         let reborn = |e: &table::Entry| {
-            let same = e.member.generation == generation && !e.remembered;
+            let same = e.member.generation == generation && !e.unconfirmed;
             same && !e.member.state.is_live() && e.boot != 0 && e.boot != boot
         };
         nid != self.table.my_nid() && self.table.get(nid).is_some_and(reborn)
     }
 
-    /// Whether a frame is fresh: known boot, counter not seen. `None`: drop it; `Some(false)`: we know no such member.
+    /// The replay check. `None`: drop the frame. `Some(false)`: it is fresh, but its sender is not
+    /// a member.
     pub(crate) fn admit(
         &mut self,
         nid: Nid,
@@ -288,7 +312,7 @@ impl Swim {
             if generation < entry.member.generation {
                 return None;
             }
-            if generation == entry.member.generation && !entry.remembered {
+            if generation == entry.member.generation && !entry.unconfirmed {
                 if entry.boot == 0 {
                     entry.boot = boot;
                 }
@@ -297,28 +321,31 @@ impl Swim {
             }
         }
         let key = (nid, generation, if self.keyed { boot } else { 0 });
-        // A later boot of it was here. Where members have keys, that anybody said so in its name is no reason to drop what it says.
-        let mut later = self.strangers.range((nid, generation + 1, 0)..=(nid, u64::MAX, u64::MAX));
+        // Drop the frame if a later generation was seen. If members have keys, an unproven claim of
+        // one does not count.
+        let mut later =
+            self.unknown_senders.range((nid, generation + 1, 0)..=(nid, u64::MAX, u64::MAX));
         if later.any(|(_, s)| s.proven || !self.keyed) {
             return None;
         }
-        if let Some(s) = self.strangers.get_mut(&key) {
-            s.heard_us = now_us;
+        if let Some(s) = self.unknown_senders.get_mut(&key) {
+            s.last_seen_us = now_us;
             if s.boot == 0 {
                 s.boot = boot;
             }
             return (s.boot == boot && s.window.admit(counter)).then_some(false);
         }
-        if self.strangers.len() >= STRANGERS_MAX {
-            // A frame of theirs could come again then, and be answered once more.
-            self.strangers.retain(|_, s| now_us < s.heard_us + STRANGER_US);
+        if self.unknown_senders.len() >= UNKNOWN_SENDERS_MAX {
+            // An evicted sender's frames can be replayed, and get one more reply.
+            self.unknown_senders.retain(|_, s| now_us < s.last_seen_us + UNKNOWN_SENDER_IDLE_US);
         }
-        if self.strangers.len() >= STRANGERS_MAX {
+        if self.unknown_senders.len() >= UNKNOWN_SENDERS_MAX {
             return None;
         }
-        let mut window = Window::default();
+        let mut window = ReplayWindow::default();
         window.admit(counter);
-        self.strangers.insert(key, Stranger { boot, window, heard_us: now_us, proven: false });
+        self.unknown_senders
+            .insert(key, UnknownSender { boot, window, last_seen_us: now_us, proven: false });
         Some(false)
     }
 

@@ -1,4 +1,4 @@
-//! What std and mio lack: options of UDP sockets, and a socket that hears a multicast group.
+//! Socket calls that std and mio lack: UDP options and multicast membership.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -7,30 +7,31 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use mio::net::UdpSocket;
 
-/// Asks for a receive buffer of this size; the kernel gives what `net.core.rmem_max` allows, which is no error.
+/// Requests a receive buffer size. The kernel silently caps it at `net.core.rmem_max`.
 pub(crate) fn set_receive_buffer(socket: &impl AsRawFd, size_bytes: i32) {
     // Best effort: a smaller buffer works too.
     let _ = set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, size_bytes);
 }
 
-/// Whether datagrams of this socket may not be fragmented, here or on the way (ip(7): `IP_PMTUDISC_PROBE` sets "don't
-/// fragment" and asks no cache that a forged ICMP message could have filled). Else they may be.
-pub(crate) fn set_whole(socket: &impl AsRawFd, local: SocketAddr, whole: bool) {
-    // A kernel that refuses leaves its default, which finds path MTUs by ICMP.
+/// Sets or clears "don't fragment". `IP_PMTUDISC_PROBE` ignores the kernel's path MTU cache, which
+/// forged ICMP messages could poison (ip(7)).
+pub(crate) fn set_dont_fragment(socket: &impl AsRawFd, local: SocketAddr, dont_fragment: bool) {
+    // On failure the kernel keeps its default, ICMP-based discovery.
     let _ = match local.ip() {
         IpAddr::V4(_) => {
-            let mode = if whole { libc::IP_PMTUDISC_PROBE } else { libc::IP_PMTUDISC_DONT };
+            let mode = if dont_fragment { libc::IP_PMTUDISC_PROBE } else { libc::IP_PMTUDISC_DONT };
             set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, mode)
         }
         IpAddr::V6(_) => {
-            let mode = if whole { libc::IPV6_PMTUDISC_PROBE } else { libc::IPV6_PMTUDISC_DONT };
+            let mode =
+                if dont_fragment { libc::IPV6_PMTUDISC_PROBE } else { libc::IPV6_PMTUDISC_DONT };
             set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, mode)
         }
     };
 }
 
-/// A multicast group on the link of a local address: IPv6 names the interface in the address, IPv4 is routed by the
-/// source address (ip(7), `ip_route_output_key` for bound sockets).
+/// Scopes a multicast group to the link of a local address. IPv6 needs the interface index; IPv4
+/// routes by the bound source address (ip(7), `ip_route_output_key`).
 pub(crate) fn on_link(group: SocketAddr, local: IpAddr) -> SocketAddr {
     match (group, local) {
         (SocketAddr::V6(mut v6), IpAddr::V6(local)) if v6.scope_id() == 0 => {
@@ -43,7 +44,8 @@ pub(crate) fn on_link(group: SocketAddr, local: IpAddr) -> SocketAddr {
     }
 }
 
-/// The index of the interface with an address, from `/proc/net/if_inet6`: address, index, prefix, scope, flags, name.
+/// The index of the interface with an address, from `/proc/net/if_inet6`: address, index, prefix,
+/// scope, flags, name.
 fn interface_of(table: &str, local: Ipv6Addr) -> Option<u32> {
     let wanted =
         local.octets().iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
@@ -51,8 +53,8 @@ fn interface_of(table: &str, local: Ipv6Addr) -> Option<u32> {
     u32::from_str_radix(line.split_ascii_whitespace().nth(1)?, 16).ok()
 }
 
-/// A socket that hears what is sent to a group on the link of `local`, and nothing else; several processes may have one.
-/// An error comes with the call that failed.
+/// Opens a socket that receives only this group's traffic on the link of `local`. Several processes
+/// may do so. An error names the call that failed.
 pub(crate) fn join_group(
     group: SocketAddr,
     local: IpAddr,
@@ -112,13 +114,14 @@ fn bind(fd: &OwnedFd, addr: SocketAddr) -> io::Result<()> {
 fn set_option(socket: &impl AsRawFd, level: i32, name: i32, value: i32) -> io::Result<()> {
     let len = size_of::<i32>() as libc::socklen_t;
     let value = std::ptr::from_ref(&value).cast::<libc::c_void>();
-    // SAFETY: `value` points to an i32 that outlives the call and `len` is its size; the fd is open while borrowed.
+    // SAFETY: `value` points to an i32 that outlives the call and `len` is its size; the fd is open
+    // while borrowed.
     let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, value, len) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The group in which a node with this address looks for others: administratively scoped (RFC 2365) or link-local
-/// (RFC 4291), never routed off the link with the default TTL of one.
+/// The discovery group for a node's address: administratively scoped (RFC 2365) or link-local (RFC
+/// 4291). With the default TTL of one it never leaves the link.
 pub(crate) fn group_for(local: IpAddr, port: u16) -> Option<SocketAddr> {
     if local.is_loopback() || local.is_unspecified() {
         return None;

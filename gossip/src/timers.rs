@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// Deadlines in order. Cancelling is the owner's business: what fires is compared with what the owner expects, and is
-/// ignored when it expects something else.
+/// Deadlines in order. Owners cancel lazily: they ignore a timer whose time differs from the
+/// deadline that they stored.
 #[derive(Debug)]
 pub(crate) struct Timers<T> {
     due: BTreeSet<(u64, T)>,

@@ -1,5 +1,6 @@
-//! Whom to believe. The layer above knows the keys of nodes and operators; gossip asks it before it takes anything over, so
-//! that a node that was stolen can speak for nobody but itself.
+//! The interface for signatures and authorization. The layer above knows the keys of nodes and
+//! operators. Gossip consults it before accepting anything, so a compromised node can speak only
+//! for itself.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,44 +9,47 @@ use crate::map::Record;
 
 /// Bytes of a signature.
 pub const PROOF_BYTES: usize = 64;
-/// A signature, shared by the copies of what it signs.
+/// A signature. Clones of a record share it.
 pub type Proof = Arc<[u8; PROOF_BYTES]>;
 
-/// When a record of others is taken.
+/// When to merge a record that depends on others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
     Now,
-    /// Once others are held that it needs: it would replace what is whole by what is not.
+    /// After its dependencies arrive; otherwise an incomplete value would replace a complete one.
     Later,
-    /// It belongs to something that is no more.
+    /// It is part of an obsolete value.
     Never,
 }
 
-/// Signs for this node, and judges what others have signed.
+/// Signs for this node and verifies others' signatures.
 ///
-/// An answer may depend on the bytes asked about and on the records for which [`Trust::learn`] was called, on nothing else:
-/// nodes that hold the same records then agree.
+/// Results may depend only on the arguments and on the records passed to [`Trust::learn`], so that
+/// nodes with the same records agree.
 pub trait Trust: fmt::Debug + Send + Sync {
-    /// This node's signature: the same each time for the same statement, as Ed25519 is, so that a node knows its own words again.
+    /// Signs as this node. It must be deterministic, like Ed25519, so that a node can recognize its
+    /// own signatures.
     fn sign(&self, statement: &[u8]) -> Option<Proof>;
 
-    /// Whether the record's writer may write this key, and did.
+    /// Whether the record's writer may write this key and signed the record.
     fn admits(&self, record: &Record) -> bool;
 
-    /// Whether this member said so.
+    /// Whether `proof` is this member's signature over `statement`.
     fn vouches(&self, member: &str, statement: &[u8], proof: Option<&Proof>) -> bool;
 
-    /// Whether this member has a key. `None`: this trust keeps no keys, and everybody is a member who has the gossip key.
+    /// Whether this member has a key. `None` if no keys are used, so that any holder of the gossip
+    /// key is a member.
     ///
-    /// Where members have keys, one is forgotten by all when its key is deleted, and by nothing else.
+    /// If members have keys, deleting a member's key is the only way to remove it.
     fn knows(&self, member: &str) -> Option<bool>;
 
-    /// A record is held from now on; `body: None`, deleted. If it changes a writer's key, gives it its first one or ends it,
-    /// that writer's name: what it had signed is judged anew, and what it said before its key was here is looked at.
+    /// Observes a merged record or tombstone. Returns a writer's name if the record adds, replaces
+    /// or revokes its key. Gossip then revalidates that writer's records and pending updates.
     fn learn(&self, record: &Record) -> Option<Arc<str>>;
 
-    /// When a record is taken, given those that are held: the layer above may keep one thing in several records. What of them comes to
-    /// [`Delivery::Never`] as a record `K` changes lies below `K/`, and is dropped.
+    /// Decides when to merge a record, given a lookup of the stored ones, so that a value can span
+    /// several records. Parts that become [`Delivery::Never`] when record `K` changes must have
+    /// keys under `K/`, and are dropped.
     fn delivery<'a>(
         &self,
         _record: &Record,
@@ -55,11 +59,11 @@ pub trait Trust: fmt::Debug + Send + Sync {
     }
 }
 
-/// Believes everybody who has the flock's gossip key, and signs nothing: for tests of gossip alone.
+/// Trusts every holder of the gossip key and signs nothing. For tests.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Everybody;
+pub struct TrustAll;
 
-impl Trust for Everybody {
+impl Trust for TrustAll {
     fn sign(&self, _statement: &[u8]) -> Option<Proof> {
         None
     }
@@ -81,29 +85,30 @@ impl Trust for Everybody {
     }
 }
 
-/// Signatures that may still be checked. One takes 90 µs, so that who sends rubbish takes up a share of a core and no more.
+/// A token bucket for signature checks. One takes 90 µs, so forged messages use a bounded share of
+/// a core.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget {
+pub(crate) struct TokenBucket {
     left: u64,
-    /// Up to when what time gives has been added.
+    /// The time up to which tokens have been added.
     at_us: u64,
 }
 
-impl Budget {
-    /// A flock that joins at once is checked without a pause.
+impl TokenBucket {
+    /// Enough to verify a whole flock that joins at once.
     pub(crate) const BURST: u64 = 2_048;
-    /// Time for one more: a quarter of a core.
+    /// The refill interval, which allows a quarter of a core.
     const EACH_US: u64 = 360;
 
-    pub(crate) fn new() -> Budget {
-        Budget { left: Budget::BURST, at_us: 0 }
+    pub(crate) fn new() -> TokenBucket {
+        TokenBucket { left: TokenBucket::BURST, at_us: 0 }
     }
 
-    /// Whether there is time to check one more.
+    /// Takes a token if one is available.
     pub(crate) fn take(&mut self, now_us: u64) -> bool {
-        let more = now_us.saturating_sub(self.at_us) / Budget::EACH_US;
-        self.at_us += more * Budget::EACH_US;
-        self.left = self.left.saturating_add(more).min(Budget::BURST);
+        let more = now_us.saturating_sub(self.at_us) / TokenBucket::EACH_US;
+        self.at_us += more * TokenBucket::EACH_US;
+        self.left = self.left.saturating_add(more).min(TokenBucket::BURST);
         let may = self.left > 0;
         self.left = self.left.saturating_sub(1);
         may
@@ -116,12 +121,12 @@ mod tests {
 
     #[test]
     fn signature_checks_take_a_quarter_of_a_core() {
-        let mut budget = Budget::new();
+        let mut budget = TokenBucket::new();
         let mut checked = |from_us: u64, time_us: u64| {
             (from_us..from_us + time_us).step_by(10).filter(|now_us| budget.take(*now_us)).count()
         };
         let burst = checked(1_000_000, 1_000_000) as u64;
-        assert!((Budget::BURST..Budget::BURST + 2_800).contains(&burst), "{burst}");
+        assert!((TokenBucket::BURST..TokenBucket::BURST + 2_800).contains(&burst), "{burst}");
         let second = checked(2_000_000, 1_000_000);
         assert!((2_770..2_780).contains(&second), "{second}");
     }

@@ -1,11 +1,11 @@
-//! Reading and writing of bytes: little endian, LEB128 counters, every read checked.
+//! Wire encoding: little endian, LEB128 varints, bounds-checked reads.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ring::digest;
 
-/// First eight bytes of the SHA-256 over the parts. Not keyed: inside the flock's frames it guards against accident;
-/// what must withstand a hostile member is signed by operators.
+/// The first eight bytes of the SHA-256 of the parts. It is unkeyed and guards only against
+/// accidents; signatures guard against hostile members.
 pub(crate) fn hash64(parts: &[&[u8]]) -> u64 {
     let mut context = digest::Context::new(&digest::SHA256);
     for part in parts {
@@ -18,7 +18,7 @@ pub(crate) fn hash64(parts: &[&[u8]]) -> u64 {
     u64::from_le_bytes(first)
 }
 
-/// Spreads the bits of two words into one; for table summaries (splitmix64's finaliser).
+/// Mixes two words for bucket hashes (splitmix64's finalizer).
 pub(crate) fn mix(a: u64, b: u64) -> u64 {
     let mut x = a ^ b.rotate_left(29).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -26,7 +26,7 @@ pub(crate) fn mix(a: u64, b: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Reads from untrusted bytes; `None` is "not there" or "not so".
+/// A reader of untrusted bytes. `None` means truncated or malformed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A varint that must fit and stay below a bound.
+    /// A varint of at most `max`.
     pub(crate) fn len(&mut self, max: usize) -> Option<usize> {
         let len = usize::try_from(self.varint()?).ok()?;
         (len <= max).then_some(len)

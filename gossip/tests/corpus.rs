@@ -1,14 +1,14 @@
-//! What the fuzzer has found worth keeping, run again: each file of `fuzz/corpus/TARGET` through the target's function.
+//! Replays each file of `fuzz/corpus/TARGET` through its fuzz target.
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 
 #[test]
-fn frames_of_strangers() {
+fn unauthenticated_frames() {
     corpus::replay(HERE, "datagram", 0, |bytes| gossip::fuzz::Target::default().datagram(bytes));
 }
 
 #[test]
-fn frames_of_peers() {
+fn authenticated_frames() {
     corpus::replay(HERE, "content", 0, |bytes| gossip::fuzz::Target::default().content(bytes));
 }
 

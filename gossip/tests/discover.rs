@@ -1,4 +1,4 @@
-//! Nodes without seeds find each other on their link, and nobody else is answered.
+//! Multicast discovery: nodes without seeds find each other, and other senders get no reply.
 
 mod world;
 
@@ -18,7 +18,7 @@ fn searching(cfg: &mut Config) {
     cfg.discover = Some(group());
 }
 
-/// Datagrams from now on for so long, and those of them that were copies of a beacon.
+/// Counts the datagrams delivered during `time`.
 fn traffic(world: &mut World, time: u64) -> usize {
     world.recording = Some(Vec::new());
     world.run(time);
@@ -32,7 +32,7 @@ fn nodes_without_seeds_become_one_flock() {
         world.spawn_with(count, searching);
         let took = world.until(15 * S, World::agreed);
         assert!(took.is_some(), "{count} nodes");
-        // A newcomer comes into the flock that is there.
+        // A new node joins the existing flock.
         world.spawn_with(1, searching);
         let took = world.until(5 * S, World::agreed).expect("the newcomer is found");
         println!("{count} nodes; a newcomer after {} ms", took / 1000);
@@ -40,7 +40,7 @@ fn nodes_without_seeds_become_one_flock() {
 }
 
 #[test]
-fn a_node_with_nobody_on_its_link_is_the_flock_after_two_beacons() {
+fn lone_node_forms_a_flock_after_unanswered_beacons() {
     let mut world = World::new(1);
     world.spawn_with(1, searching);
     let joined = |w: &World| {
@@ -50,7 +50,7 @@ fn a_node_with_nobody_on_its_link_is_the_flock_after_two_beacons() {
     assert!((S..3 * S).contains(&took), "after {took} us");
 }
 
-/// Two halves of a link that was broken while they formed: neither knows of the other.
+/// The link was partitioned while the flocks formed, so neither knows the other.
 #[test]
 fn flocks_that_formed_apart_meet() {
     let mut world = World::new(2);
@@ -63,7 +63,7 @@ fn flocks_that_formed_apart_meet() {
 }
 
 #[test]
-fn who_is_known_is_not_answered_and_beacons_stay_few() {
+fn known_members_get_no_reply_and_beacons_stay_rare() {
     let mut quiet = World::new(3);
     quiet.spawn(30);
     quiet.run(20 * S);
@@ -73,7 +73,7 @@ fn who_is_known_is_not_answered_and_beacons_stay_few() {
     world.run(20 * S);
     assert!(world.agreed());
     let with = traffic(&mut world, 60 * S);
-    // Twelve beacons a minute, each heard by thirty: 360 datagrams of some ten thousand, and no answers.
+    // Twelve beacons a minute to thirty nodes add 360 datagrams to about 10,000, and no replies.
     assert!(with < without + 30 * 24, "{with} datagrams, {without} without discovery");
 }
 
@@ -118,10 +118,10 @@ fn beacons_of_other_flocks_and_repeated_ones_are_ignored() {
 }
 
 #[test]
-fn a_node_that_does_not_take_part_is_silent() {
+fn node_without_discovery_ignores_beacons() {
     let mut world = World::new(5);
     world.spawn_with(1, searching);
-    // It has seeds and no group: beacons that reach it all the same are not answered.
+    // This node has seeds and no multicast group, so it answers no beacons.
     world.spawn_with(1, |cfg| cfg.seeds = vec![addr(7)]);
     world.run(S);
     world.recording = Some(Vec::new());

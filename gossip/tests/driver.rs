@@ -111,7 +111,7 @@ impl Drop for Flock {
 const LONG: Duration = Duration::from_secs(20);
 
 #[test]
-fn five_drivers_live_and_one_dies() {
+fn five_drivers_replicate_and_detect_a_crash() {
     let mut flock = Flock::new("five");
     for node in 0..5 {
         let cfg = flock.config(node, node % 2 == 0);
@@ -152,7 +152,7 @@ fn five_drivers_live_and_one_dies() {
 }
 
 #[test]
-fn a_flock_that_went_dark_finds_itself_from_its_disks() {
+fn flock_rejoins_from_its_logs_after_a_full_outage() {
     let mut flock = Flock::new("dark");
     for node in 0..3 {
         let cfg = flock.config(node, true);
@@ -170,7 +170,7 @@ fn a_flock_that_went_dark_finds_itself_from_its_disks() {
         *node = None;
     }
     for (node, addr) in ports.iter().enumerate() {
-        // No seeds: the roster on disk has to do.
+        // Without seeds, the roster on disk must suffice.
         let mut cfg = flock.config(node, true);
         cfg.gossip.seeds.clear();
         cfg.bind = *addr;
@@ -183,7 +183,7 @@ fn a_flock_that_went_dark_finds_itself_from_its_disks() {
 }
 
 #[test]
-fn a_log_that_has_grown_is_rewritten_and_holds_the_last() {
+fn compaction_keeps_the_latest_versions() {
     let mut flock = Flock::new("grown");
     let cfg = flock.config(0, true);
     flock.open(0, cfg);
@@ -205,7 +205,7 @@ fn a_log_that_has_grown_is_rewritten_and_holds_the_last() {
 }
 
 #[test]
-fn what_cannot_work_is_refused_with_a_reason() {
+fn invalid_configuration_is_refused_with_a_reason() {
     let flock = Flock::new("refused");
     let mut cfg = flock.config(0, true);
     cfg.name = "Node".to_owned();
@@ -221,7 +221,7 @@ fn what_cannot_work_is_refused_with_a_reason() {
     assert!(error.starts_with("bind on UDP 127.0.0.1"), "{error}");
 }
 
-/// A file system of its own at a directory, for this thread's eyes only.
+/// A small tmpfs in this thread's own mount namespace.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -245,9 +245,10 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The kernel's own ENOSPC: said, gossip goes on and promises nothing; a minute after there is room, all of it is on disk.
+/// A real ENOSPC is reported, and gossip continues without acknowledging writes. A minute after
+/// space is freed, everything is on disk.
 #[test]
-fn a_disk_that_fills_up_is_told_of_and_caught_up_with() {
+fn full_disk_is_reported_and_the_log_recovers() {
     let mut flock = Flock::new("full");
     let dir = flock.dir.clone();
     let Some(_disk) = SmallDisk::mount(&dir, "size=480k") else { return };
@@ -262,7 +263,7 @@ fn a_disk_that_fills_up_is_told_of_and_caught_up_with() {
         let (key, body) = (format!("s/default/app-{n}"), vec![n as u8; 12_000]);
         driver.input(now_us, Input::Put { key: &key, body, expect: Expect::Any }, events)
     };
-    // Until it is told, from whatever turn.
+    // Any later call may return the error.
     let mut wait = |driver: &mut Driver, events: &mut Vec<Event>, now_us: u64| {
         let mut ready = Events::with_capacity(8);
         poll.poll(&mut ready, Some(LONG)).expect("polls");
@@ -284,7 +285,7 @@ fn a_disk_that_fills_up_is_told_of_and_caught_up_with() {
     assert!(driver.gossip().get("s/default/app-11").is_some(), "it goes on without");
     put(driver, &mut events, 12, 3_000_000).expect("said once");
 
-    // Still full a minute later: told again, and the half of a new log is gone.
+    // A minute later the disk is still full: the error recurs, and the partial new log is removed.
     driver.timer(4_000_000, &mut events).expect("not yet due");
     let mut told = driver.timer(64_000_000, &mut events);
     while told.is_ok() {
@@ -327,13 +328,13 @@ fn a_read_only_disk_and_one_in_use_are_refused_by_name() {
     assert!(error.starts_with("create directory ") && error.contains("Read-only"), "{error}");
 }
 
-/// Places that no datagram can be sent to are so many lost datagrams.
+/// A send error counts as packet loss.
 #[test]
-fn what_the_kernel_does_not_send_is_counted() {
+fn send_errors_are_counted() {
     let mut flock = Flock::new("unsent");
     for node in 0..2 {
         let mut cfg = flock.config(node, false);
-        // Of another family; a broadcast (EACCES); no port.
+        // Wrong address family, broadcast (EACCES), and port 0.
         let nowhere = ["[2001:db8::1]:9", "255.255.255.255:9", "127.0.0.1:0"];
         cfg.gossip.seeds.extend(nowhere.map(|addr| addr.parse::<SocketAddr>().expect("one")));
         flock.open(node, cfg);
@@ -344,9 +345,9 @@ fn what_the_kernel_does_not_send_is_counted() {
     });
 }
 
-/// A flood: a bounded number of datagrams in one turn, the rest at once after what else is due.
+/// One call reads a bounded number of datagrams, and the next call is due at once.
 #[test]
-fn a_flood_is_taken_in_by_turns() {
+fn flood_is_read_in_bounded_batches() {
     const TURN: u64 = 512;
     let mut flock = Flock::new("flood");
     let cfg = flock.config(0, false);
@@ -360,7 +361,7 @@ fn a_flood_is_taken_in_by_turns() {
     let driver = flock.nodes[0].as_mut().expect("up");
     let (before, mut events) = (driver.stats().received, Vec::new());
     driver.readable(now, &mut events).expect("no disk");
-    // So many, or for some milliseconds.
+    // The time limit may end the call earlier.
     assert!((1..=TURN).contains(&(driver.stats().received - before)));
     assert_eq!(driver.next_deadline(), Some(0), "there is more, and its edge will not come again");
     let mut turns = 1;
@@ -374,7 +375,7 @@ fn a_flood_is_taken_in_by_turns() {
     assert_eq!(driver.gossip().stats().accepted, 0);
 }
 
-/// Two machines of one image, started in the same instant: their frames never share a nonce.
+/// Machines cloned from one image and started at the same instant must never share a nonce.
 #[test]
 fn clones_draw_their_own_boot_ids() {
     let mut flock = Flock::new("clones");
@@ -389,7 +390,7 @@ fn clones_draw_their_own_boot_ids() {
         let mut driver = Driver::open(cfg, 1).expect("opens");
         driver.timer(1, &mut Vec::new()).expect("starts");
         let mut bytes = [0; 2000];
-        let (len, from) = listener.recv_from(&mut bytes).expect("it greets");
+        let (len, from) = listener.recv_from(&mut bytes).expect("it sends a hello");
         assert_eq!((from, len > 30), (driver.local_addr(), true));
         nonces.insert(bytes[2..9].to_vec());
     }

@@ -1,4 +1,4 @@
-//! Two writers of one key: who had not seen the other's write is told that it lost, and nobody else is.
+//! Concurrent writes to one key: only the writer that lost gets `Event::Superseded`.
 
 mod world;
 
@@ -15,7 +15,7 @@ fn flock(seed: u64) -> World {
     world
 }
 
-/// What a node was told of its lost writes: what it wrote, what came instead, and whether that is certain.
+/// A node's `Superseded` events: its body, the winning body, and whether the loss is certain.
 fn lost(world: &World, node: usize) -> Vec<(&[u8], &[u8], bool)> {
     fn body(record: &Record) -> &[u8] {
         record.body.as_deref().unwrap_or(b"-")
@@ -35,7 +35,7 @@ fn nobody_lost(world: &World) {
 }
 
 #[test]
-fn who_is_overwritten_by_somebody_who_has_seen_it_has_lost_nothing() {
+fn sequential_overwrite_is_no_conflict() {
     let mut world = flock(1);
     for (node, body) in [(0, b"0"), (1, b"1"), (0, b"2"), (2, b"3")] {
         let before = world.nodes[node].gossip.version("s/a").map_or(0, |v| v.hash);
@@ -50,7 +50,7 @@ fn who_is_overwritten_by_somebody_who_has_seen_it_has_lost_nothing() {
 }
 
 #[test]
-fn of_two_writers_at_once_one_is_told_that_it_lost() {
+fn loser_of_a_concurrent_write_is_notified() {
     for seed in 0..8 {
         let mut world = flock(seed);
         world.put(0, "s/a", b"left");
@@ -70,7 +70,7 @@ fn of_two_writers_at_once_one_is_told_that_it_lost() {
 }
 
 #[test]
-fn of_two_sides_the_one_with_fewer_writes_is_told_and_a_deletion_counts_as_one() {
+fn partition_side_with_fewer_writes_loses_and_deletions_count() {
     let mut world = flock(9);
     world.cut = Box::new(|from, to| (from < 2) != (to < 2));
     world.run(5 * S);
@@ -84,7 +84,7 @@ fn of_two_sides_the_one_with_fewer_writes_is_told_and_a_deletion_counts_as_one()
     world.cut = Box::new(|_, _| false);
     world.run(10 * S);
     assert!(world.roots_equal());
-    // One version ahead, it cannot descend from what it does not name.
+    // The winner is one revision ahead and names another predecessor, so the loss is certain.
     assert_eq!(lost(&world, 0), [(&b"left"[..], &b"-"[..], true)]);
     for node in 1..4 {
         assert_eq!(lost(&world, node), [], "node {node}");
@@ -92,7 +92,7 @@ fn of_two_sides_the_one_with_fewer_writes_is_told_and_a_deletion_counts_as_one()
 }
 
 #[test]
-fn who_is_overtaken_by_several_versions_is_told_that_it_may_have_been_seen() {
+fn loss_to_a_much_later_revision_is_reported_as_uncertain() {
     let mut world = flock(10);
     world.cut = Box::new(|from, to| (from < 2) != (to < 2));
     world.put(0, "s/a", b"left");

@@ -1,4 +1,4 @@
-//! What goes wrong in a flock, on virtual time: nobody living is buried, nothing acknowledged is lost.
+//! Faults on virtual time: no live member is declared dead, and no acknowledged write is lost.
 
 mod world;
 
@@ -28,8 +28,8 @@ fn loss_kills_nobody() {
 }
 
 #[test]
-fn who_finds_somebody_dead_does_not_doubt_itself() {
-    // From eight on there are helpers for the second stage of a probe, too.
+fn detecting_a_death_keeps_local_health() {
+    // From eight nodes on, the second stage of a probe has helpers too.
     for (seed, count) in [(21, 4), (22, 8), (23, 9), (24, 50)] {
         let mut world = joined(seed, count);
         world.kill(1);
@@ -52,7 +52,7 @@ fn a_one_way_cut_kills_nobody() {
 }
 
 #[test]
-fn halves_that_meet_again_agree_at_once_and_bury_nobody() {
+fn healed_partition_converges_without_false_deaths() {
     let mut world = joined(5, 40);
     world.cut = Box::new(|from, to| (from < 20) != (to < 20));
     world.run(30 * S);
@@ -91,7 +91,7 @@ fn a_stalled_node_blames_nobody_and_is_back_at_once() {
     }
     world.run(16 * S);
     let noticed = world.state(0, 3);
-    // What has waited is read before the timer's turn.
+    // Inputs that queued up during the stall are handled before the timer.
     for n in 0..5u8 {
         world.put(3, "s/waited", &[n]);
     }
@@ -109,14 +109,15 @@ fn a_stalled_node_blames_nobody_and_is_back_at_once() {
     assert_eq!(stalls, 1, "forgiven once: a suspicion must not be put off again and again");
 }
 
-/// The datagrams that waited for it do not each forgive the same time again: who died meanwhile is found dead.
+/// A stall is credited once, not once per queued datagram, so members that died during it are
+/// detected.
 #[test]
-fn a_stall_is_forgiven_once() {
+fn stall_is_credited_once() {
     let mut world = joined(23, 12);
     world.kill(1);
     let suspect = |w: &World| w.state(0, 1) == Some(State::Suspect);
     assert!(world.until(5 * S, suspect).is_some(), "node 0 suspects it");
-    // Nobody else may tell it.
+    // Node 0 must detect the death by itself.
     world.cut = Box::new(|from, to| (from == 0) != (to == 0));
     world.pause(0);
     world.run(10 * S);
@@ -128,7 +129,8 @@ fn a_stall_is_forgiven_once() {
     assert!(world.until(40 * S, dead).is_some(), "it is found dead");
 }
 
-/// Forgotten while it was only cut off: it steps above that when it hears of it, and nobody asks it for ever who it is.
+/// A node that was forgotten during a partition refutes that, without an endless `WhoAreYou`
+/// exchange.
 #[test]
 fn a_living_node_that_was_forgotten_returns_without_a_storm() {
     let mut world = joined(21, 4);
@@ -146,9 +148,9 @@ fn a_living_node_that_was_forgotten_returns_without_a_storm() {
     assert!(sent < 1000, "{sent} datagrams");
 }
 
-/// As above, but it is on its way out.
+/// The same for a node that is leaving.
 #[test]
-fn a_farewell_of_somebody_forgotten_starts_no_storm() {
+fn leave_of_a_forgotten_member_starts_no_storm() {
     let mut world = joined(22, 4);
     world.input(2, Input::Leave);
     world.run(5 * MS);
@@ -162,7 +164,7 @@ fn a_farewell_of_somebody_forgotten_starts_no_storm() {
 }
 
 #[test]
-fn wild_clocks_harm_nobody() {
+fn extreme_clock_skew_is_harmless() {
     let mut world = joined(7, 10);
     const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3600 * 1000;
     world.nodes[2].wall_skew_ms = TEN_YEARS_MS;
@@ -181,7 +183,8 @@ fn wild_clocks_harm_nobody() {
     }
 }
 
-/// Years ahead for two minutes, as before the first answer of a time server: what others delete is deleted there too.
+/// A clock that is years ahead for two minutes, as before the first NTP reply, must not lose
+/// deletions.
 #[test]
 fn a_clock_that_was_ahead_and_is_set_right_misses_no_deletion() {
     let mut world = joined(24, 4);
@@ -204,14 +207,14 @@ fn a_clock_that_was_ahead_and_is_set_right_misses_no_deletion() {
 }
 
 #[test]
-fn a_machine_that_lost_its_disk_steps_above_its_past() {
+fn node_that_lost_its_disk_raises_its_generation() {
     let mut world = joined(8, 4);
     for _ in 0..3 {
         world.restart(2);
         assert!(world.until(5 * S, World::agreed).is_some());
         world.run(S);
     }
-    // Generation 4 is known of it; it starts from 1 again.
+    // The flock knows generation 4, but the node restarts from 1.
     world.kill(2);
     world.run(5 * S);
     world.forget_generation(2);
@@ -222,7 +225,7 @@ fn a_machine_that_lost_its_disk_steps_above_its_past() {
 }
 
 #[test]
-fn machines_that_lost_their_disks_together_are_no_island() {
+fn seeds_that_lost_their_disks_together_rejoin() {
     let mut world = World::new(16);
     world.spawn_with(5, |cfg| cfg.seeds = vec![addr(0), addr(1)]);
     assert!(world.until(20 * S, World::agreed).is_some());
@@ -238,7 +241,7 @@ fn machines_that_lost_their_disks_together_are_no_island() {
         world.forget_generation(node);
     }
     assert!(world.until(10 * S, World::agreed).is_some(), "both are known to be dead");
-    // Both seeds are found alive by each other: they look no further, and the others have to fetch them.
+    // The two seeds find each other and stop searching, so the other nodes must contact them.
     for node in [0, 1] {
         world.restart(node);
     }
@@ -250,14 +253,14 @@ fn machines_that_lost_their_disks_together_are_no_island() {
 }
 
 #[test]
-fn nodes_that_remember_each_other_from_later_boots_meet() {
+fn nodes_with_mutually_stale_generations_rejoin() {
     let mut world = World::new(17);
     world.spawn_with(2, |cfg| cfg.seeds = vec![addr(0), addr(1)]);
     assert!(world.until(20 * S, World::agreed).is_some());
     for node in [0, 1] {
         world.kill(node);
     }
-    // Boot counters that went back at both, as when images are written anew, but not what they know of others.
+    // Both boot counters went back, as after reimaging, but the rosters survived.
     for (node, other) in [(0, 1), (1, 0)] {
         let info = MemberInfo {
             name: name(other),
@@ -279,7 +282,7 @@ fn nodes_that_remember_each_other_from_later_boots_meet() {
 }
 
 #[test]
-fn two_nodes_of_one_name_are_reported_at_both() {
+fn name_conflict_is_reported_on_both_nodes() {
     let mut world = joined(9, 4);
     world.spawn_as(name(1));
     world.run(20 * S);
@@ -290,15 +293,15 @@ fn two_nodes_of_one_name_are_reported_at_both() {
     assert!(world.nodes[0].gossip.members().count() == 3, "and the flock is not flooded");
 }
 
-/// A cloned disk: the later one stays out, nobody's view changes, and it comes in once the first is gone.
+/// A node with a cloned disk changes no member list, and joins only once the original is gone.
 #[test]
-fn a_second_node_of_one_name_stays_out() {
+fn name_conflict_blocks_the_second_node() {
     for generation in [0, 6] {
         let mut world = joined(12, 4);
         let before = world.nodes[0].gossip.member(&name(1)).expect("listed").clone();
         world.clear_events();
         world.spawn_as(name(1));
-        // As if the clone had started more often.
+        // Give the clone a higher generation.
         for _ in 0..generation {
             world.restart(4);
         }
@@ -311,8 +314,11 @@ fn a_second_node_of_one_name_stays_out() {
             let seen = world.nodes[node].gossip.member(&name(1)).expect("listed");
             let place = |m: &gossip::Member| (m.addr, m.generation, m.state);
             assert_eq!(place(seen), place(&before), "no flapping at node {node}");
-            let news = |e: &(u64, Event)| matches!(e.1, Event::Member(_));
-            assert!(!world.nodes[node].events.iter().any(news), "node {node} heard of a change");
+            let is_member_event = |e: &(u64, Event)| matches!(e.1, Event::Member(_));
+            assert!(
+                !world.nodes[node].events.iter().any(is_member_event),
+                "node {node} heard of a change"
+            );
         }
         assert_eq!(world.nodes[4].gossip.members().count(), 0, "it has joined nobody");
         world.kill(1);
@@ -326,7 +332,7 @@ fn a_second_node_of_one_name_stays_out() {
     }
 }
 
-/// The same node at another address, before anybody missed it, is no namesake.
+/// A node that restarts at another address before it is suspected is no name conflict.
 #[test]
 fn a_node_that_moved_comes_back_at_once() {
     let mut world = joined(13, 4);
@@ -366,7 +372,7 @@ fn a_conditional_put_sees_what_it_replaces() {
 }
 
 #[test]
-fn one_writer_cannot_fill_everybody() {
+fn writer_quota_protects_other_writers() {
     let limits = Limits { writer_records: 50, ..Limits::default() };
     let mut world = World::new(11);
     world.spawn_with(4, |cfg| cfg.limits = limits);
@@ -391,7 +397,7 @@ fn one_writer_cannot_fill_everybody() {
 }
 
 #[test]
-fn a_tombstone_is_dropped_in_the_end_and_nothing_returns() {
+fn tombstone_expires_without_resurrection() {
     let mut world = World::new(12);
     let limits = Limits { tombstone_ms: 15 * 60 * 1000, ..Limits::default() };
     world.spawn_with(3, |cfg| cfg.limits = limits);
@@ -411,7 +417,7 @@ fn a_tombstone_is_dropped_in_the_end_and_nothing_returns() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_flock() {
+fn same_seed_gives_the_same_trace() {
     let trace = |seed| {
         let mut world = World::new(seed);
         world.spawn(12);
@@ -429,9 +435,9 @@ fn the_same_seed_is_the_same_flock() {
 }
 
 #[test]
-fn after_any_weather_the_flock_agrees() {
+fn flock_converges_after_random_faults() {
     for seed in 0..6 {
-        let (members, maps) = world::weather(seed, 8, 30);
+        let (members, maps) = world::chaos(seed, 8, 30);
         let members = members.unwrap_or_else(|| panic!("seed {seed}: members never agreed"));
         let maps = maps.unwrap_or_else(|| panic!("seed {seed}: maps never agreed"));
         assert!(members <= 15 * S, "seed {seed}: members took {} ms", members / MS);
@@ -440,7 +446,7 @@ fn after_any_weather_the_flock_agrees() {
 }
 
 #[test]
-fn between_sites_the_wan_profile_is_calm() {
+fn wan_profile_tolerates_high_latency() {
     let mut world = World::new(14);
     world.latency_us = (40_000, 120_000);
     world.loss = 20;
@@ -449,7 +455,7 @@ fn between_sites_the_wan_profile_is_calm() {
     world.run(10 * S);
     world.clear_events();
     world.put(3, "s/a", &[1; 5000]);
-    // 2.1 s in the middle and 7.2 s at most of 300 seeds.
+    // Over 300 seeds, the median is 2.1 s and the maximum 7.2 s.
     assert!(world.until(10 * S, World::roots_equal).is_some());
     world.run(120 * S);
     assert_eq!(world.deaths(), []);
@@ -459,9 +465,9 @@ fn between_sites_the_wan_profile_is_calm() {
 }
 
 #[test]
-fn who_was_away_longer_than_deletions_are_remembered_asks_for_everything() {
+fn node_offline_beyond_the_tombstone_lifetime_drops_its_records() {
     const DAY_MS: u64 = 24 * 3600 * 1000;
-    // Away for so many days, the flock up for so many seconds before.
+    // Days offline, the flock's uptime in seconds, and the records that survive.
     for (days, up, kept) in [(29, 4000, 1), (31, 4000, 0), (31, 60, 1)] {
         let mut world = World::new(15);
         world.spawn(3);
@@ -470,7 +476,7 @@ fn who_was_away_longer_than_deletions_are_remembered_asks_for_everything() {
         let records: Vec<Record> = world.nodes[2].gossip.records().cloned().collect();
         assert_eq!(records.len(), 1);
         world.kill(2);
-        // Deleted and forgotten meanwhile: as if it had never been.
+        // Simulate a deletion whose tombstone has expired.
         for node in [0, 1] {
             world.kill(node);
             world.restart(node);
@@ -499,10 +505,10 @@ fn a_node_that_moves_is_followed() {
     assert!(world.until(2 * S, moved).is_some());
 }
 
-/// Two seeds lose their disks while a third node is cut off: their boot counters begin anew and reach the same numbers. They have each
-/// other and look for nobody.
+/// Two seeds lose their disks while the third node is cut off, and restart with the generations
+/// that it knows. They find each other and stop searching.
 #[test]
-fn machines_without_their_disks_are_found_by_the_one_that_holds_them_dead() {
+fn seeds_that_reuse_their_generations_are_reconnected() {
     let mut world = World::new(9);
     world.spawn_with(3, |cfg| cfg.seeds = vec![addr(0), addr(1)]);
     assert!(world.until(20 * S, World::agreed).is_some());

@@ -1,4 +1,4 @@
-//! Flocks on virtual time: joining, dying, leaving, spreading.
+//! Normal operation on virtual time: joins, failures, leaves and replication.
 
 mod world;
 
@@ -32,7 +32,7 @@ fn three_nodes_join_and_agree() {
 }
 
 #[test]
-fn each_says_once_that_it_joined_whoever_found_whom() {
+fn joined_is_emitted_once_in_any_contact_order() {
     for seed in 0..60 {
         let mut world = World::new(seed);
         world.loss = 200;
@@ -77,7 +77,7 @@ fn a_restarted_node_is_back_at_once_and_counted_once() {
 }
 
 #[test]
-fn farewell_is_no_death_and_a_departed_member_can_be_forgotten() {
+fn leave_is_no_death_and_the_member_can_be_forgotten() {
     let mut world = joined(4, 6);
     world.input(3, Input::Leave);
     let gone = |w: &World| (0..6).filter(|n| *n != 3).all(|n| w.state(n, 3) == Some(State::Left));
@@ -169,7 +169,7 @@ fn a_member_that_one_node_forgets_is_forgotten_by_all_at_once() {
     world.input(3, Input::Forget { name: &name(7) });
     let forgotten = |w: &World| w.up().all(|n| w.state(n, 7).is_none());
     let took = world.until(20 * S, forgotten).expect("all forget it");
-    assert!(took <= S, "rumours take no comparison of views: {} ms", took / 1000);
+    assert!(took <= S, "a broadcast needs no push/pull: {} ms", took / 1000);
 }
 
 #[test]

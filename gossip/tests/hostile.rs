@@ -1,4 +1,4 @@
-//! Packets that nobody of the flock meant for us: silence, and nothing changes.
+//! Forged, replayed and misaddressed packets get no reply and change nothing.
 
 mod world;
 
@@ -10,12 +10,13 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use world::{MS, S, World, addr, keys, name};
 
-/// Feeds recorded datagrams and counts what came out; the state must stay.
+/// Delivers recorded datagrams, asserts that the state is unchanged, and returns the number of
+/// outputs.
 fn replay(world: &mut World, node: usize, datagrams: &[(usize, Vec<u8>)]) -> usize {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
     let now = world.now;
     let gossip = &mut world.nodes[node].gossip;
-    // Nothing of its own is due while we listen.
+    // Fire due timers first, so that any output is caused by the replay.
     let mut out = Vec::new();
     gossip.step(now, 0, Input::Timer, &mut rng, &mut out);
     out.clear();
@@ -51,7 +52,7 @@ fn replays_are_dropped_at_once_later_elsewhere_and_after_a_restart() {
     world.spawn(5);
     world.recording = Some(Vec::new());
     assert!(world.until(5 * S, World::agreed).is_some());
-    let greetings = world.recording.take().expect("it was on");
+    let hellos = world.recording.take().expect("it was on");
     let datagrams = recorded(1, &mut world, 60 * S);
     assert_eq!(replay(&mut world, 1, &datagrams), 0, "at once");
     assert_eq!(replay(&mut world, 3, &datagrams), 0, "at another node");
@@ -62,19 +63,19 @@ fn replays_are_dropped_at_once_later_elsewhere_and_after_a_restart() {
     assert!(world.until(5 * S, World::agreed).is_some());
     assert_eq!(replay(&mut world, 1, &datagrams), 0, "after a restart, joined");
 
-    // Greetings are open: the seed drops their repetition too, and restarted it answers each once.
-    let to_seed = greetings.into_iter().filter(|(to, ..)| *to == 0);
-    let greetings: Vec<(usize, Vec<u8>)> = to_seed.map(|(_, _, bytes)| (1, bytes)).collect();
-    assert_eq!(replay(&mut world, 0, &greetings), 0);
+    // Hellos are unbound. The seed drops replays, and after a restart answers each once.
+    let to_seed = hellos.into_iter().filter(|(to, ..)| *to == 0);
+    let hellos: Vec<(usize, Vec<u8>)> = to_seed.map(|(_, _, bytes)| (1, bytes)).collect();
+    assert_eq!(replay(&mut world, 0, &hellos), 0);
     world.restart(0);
     assert!(world.until(5 * S, World::agreed).is_some());
-    assert!(replay(&mut world, 0, &greetings) <= 4, "one for each greeting of four nodes");
-    assert_eq!(replay(&mut world, 0, &greetings), 0);
+    assert!(replay(&mut world, 0, &hellos) <= 4, "one for each hello of four nodes");
+    assert_eq!(replay(&mut world, 0, &hellos), 0);
 }
 
-/// A live boot that the others hold to be outlived is told so: once for each answer to a greeting, and shortly.
+/// A live node with a stale generation gets one short `Outdated` reply per hello ack.
 #[test]
-fn an_outlived_boot_is_answered_once_and_shortly() {
+fn stale_generation_gets_one_short_reply() {
     let mut world = World::new(8);
     world.spawn_with(3, |cfg| cfg.seeds = vec![addr(0), addr(1)]);
     assert!(world.until(20 * S, World::agreed).is_some());
@@ -88,24 +89,26 @@ fn an_outlived_boot_is_answered_once_and_shortly() {
         world.kill(node);
         world.forget_generation(node);
     }
-    // Who is left has seen six restarts and doubts itself: its suspicions last up to 18 s.
+    // After six restarts of its peers, the remaining node has poor local health: its suspicions
+    // last up to 18 s.
     assert!(world.until(20 * S, World::agreed).is_some());
     world.cut = Box::new(|from, to| (from < 2) != (to < 2));
     for node in [0, 1] {
         world.restart(node);
     }
     world.run(S);
-    // Node 2 has news to tell: nothing of it may ride on what an outlived boot is told.
+    // Node 2 has a queued update, which must not be piggybacked on the `Outdated` reply.
     world.input(2, Input::Address(addr(2)));
     world.cut = Box::new(|_, _| false);
     world.recording = Some(Vec::new());
     assert!(world.until(10 * S, World::agreed).is_some());
     let all = world.recording.take().expect("it was on");
-    // Up to the first answer: one greeting, what came back, and what was said to that.
-    let back = all.iter().position(|(to, ..)| *to == 2).expect("a greeting was answered");
+    // Find the first hello ack and the reply to it.
+    let back = all.iter().position(|(to, ..)| *to == 2).expect("a hello was answered");
     let told = all.iter().skip(back).find(|(_, from, _)| *from == addr(2));
     let (heard, told) = (&all[back].2, &told.expect("it was told").2);
-    // Sealing 30, name hash and generation 9, the message 10; the shortest news would add 23.
+    // 30 bytes of frame overhead, 9 of name hash and generation, 10 of message. The shortest update
+    // would add 23.
     assert_eq!(told.len(), 49, "nothing rides on it");
     assert!(told.len() <= heard.len(), "{} bytes for {}", told.len(), heard.len());
 
@@ -141,25 +144,25 @@ fn truncated_flipped_and_foreign_frames_are_dropped() {
     assert_eq!(replay(&mut world, 1, &bad), 0);
 
     // A node of another flock that knows all addresses.
-    let strangers = KeyRing::new(&SecretKey::new(1, [8; 32]));
-    let mut cfg = Config::new(strangers, Profile::Lan);
+    let unknown_senders = KeyRing::new(&SecretKey::new(1, [8; 32]));
+    let mut cfg = Config::new(unknown_senders, Profile::Lan);
     cfg.seeds = vec![addr(1)];
     let me = Identity { name: name(9), generation: 1, addr: addr(9) };
-    let mut stranger = Gossip::new(cfg, me).expect("the name is valid");
+    let mut outsider = Gossip::new(cfg, me).expect("the name is valid");
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(3);
     let mut out = Vec::new();
     for now in 1..100 {
-        stranger.step(now * S, 0, Input::Timer, &mut rng, &mut out);
+        outsider.step(now * S, 0, Input::Timer, &mut rng, &mut out);
     }
-    let greetings: Vec<(usize, Vec<u8>)> = out
+    let hellos: Vec<(usize, Vec<u8>)> = out
         .into_iter()
         .filter_map(|o| match o {
             Output::Send { bytes, .. } => Some((9, bytes)),
             _ => None,
         })
         .collect();
-    assert!(greetings.len() > 10);
-    assert_eq!(replay(&mut world, 1, &greetings), 0);
+    assert!(hellos.len() > 10);
+    assert_eq!(replay(&mut world, 1, &hellos), 0);
 }
 
 #[test]
@@ -171,7 +174,7 @@ fn random_bytes_are_dropped() {
         let len = (rng.next_u64() % 1300) as usize;
         rng.fill_bytes(&mut bytes[..len]);
         if round % 2 == 0 && len > 2 {
-            // As far as a stranger can get: version and key id are right.
+            // An unauthenticated sender can still guess the version and key id.
             bytes[0] = 1 | ((round % 4) as u8 / 2) << 4;
             bytes[1] = 1;
         }
@@ -179,9 +182,9 @@ fn random_bytes_are_dropped() {
     }
 }
 
-/// What a broken or hostile node with the flock's key may say: anything, without a panic.
+/// Arbitrary messages from a node with the gossip key must not cause a panic.
 #[test]
-fn authentic_nonsense_does_no_harm() {
+fn malformed_authenticated_messages_do_no_harm() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(5);
     for round in 0..40 {
         let mut target = if round % 2 == 0 { Target::default() } else { Target::keyed() };
@@ -205,8 +208,7 @@ fn authentic_nonsense_does_no_harm() {
     }
 }
 
-/// Under one key no boot of any node seals two frames with one nonce: not after restarts, a lost boot counter, a clock that
-/// went back, or while keys change.
+/// Nonces stay unique across restarts, lost boot counters, clock jumps and key rotation.
 #[test]
 fn no_nonce_is_used_twice() {
     let mut world = World::new(11);
@@ -236,10 +238,10 @@ fn no_nonce_is_used_twice() {
     assert_eq!((boots.len(), frames.len() > 400), (6, true));
 }
 
-/// A frame opens for its addressee only, so what a node has sent is nothing to it; a greeting, which is open, it knows by
-/// its boot id. After a restart it answers each once, as anybody's.
+/// A node cannot decrypt its own bound frames, and recognizes its own hellos by the boot id. After
+/// a restart it answers each hello once, like any other.
 #[test]
-fn what_is_thrown_back_at_its_sender_is_dropped() {
+fn reflected_frames_are_dropped() {
     let mut world = World::new(12);
     world.recording = Some(Vec::new());
     world.spawn_with(3, |cfg| cfg.seeds = vec![addr(0), addr(1), addr(7)]);
@@ -249,12 +251,12 @@ fn what_is_thrown_back_at_its_sender_is_dropped() {
     let sent = world.recording.take().expect("it was on").into_iter();
     let sent: Vec<(usize, Vec<u8>)> =
         sent.filter(|(_, from, _)| *from == addr(1)).map(|(to, _, bytes)| (to, bytes)).collect();
-    let greetings = sent.iter().filter(|(_, bytes)| bytes[0] >> 4 == 1).count();
-    assert!(sent.len() > 50 && greetings > 0);
+    let hellos = sent.iter().filter(|(_, bytes)| bytes[0] >> 4 == 1).count();
+    assert!(sent.len() > 50 && hellos > 0);
     assert_eq!(replay(&mut world, 1, &sent), 0);
     world.restart(1);
     assert!(world.until(5 * S, World::agreed).is_some());
-    assert!(replay(&mut world, 1, &sent) <= greetings);
+    assert!(replay(&mut world, 1, &sent) <= hellos);
     assert_eq!(replay(&mut world, 1, &sent), 0);
 }
 
@@ -269,7 +271,7 @@ fn no_step_of_a_rotation_lets_a_replay_through() {
         |ring, _, next| ring.accept(next).expect("there is room"),
         |ring, _, _| ring.select(2).expect("it is held"),
         |ring, _, _| ring.remove(1).expect("it is not in use"),
-        // And back, as who had to undo it.
+        // Roll the rotation back.
         |ring, old, _| ring.accept(old).expect("there is room"),
         |ring, _, _| ring.select(1).expect("it is held"),
     ];
@@ -287,9 +289,9 @@ fn no_step_of_a_rotation_lets_a_replay_through() {
     assert_eq!(world.deaths(), []);
 }
 
-/// Who is dropped from the list is not dropped from the memory of what it has said.
+/// Forgetting a member keeps its replay window.
 #[test]
-fn what_a_forgotten_member_said_stays_said() {
+fn frames_of_a_forgotten_member_cannot_be_replayed() {
     let mut world = World::new(15);
     world.spawn(4);
     assert!(world.until(5 * S, World::agreed).is_some());
@@ -308,19 +310,20 @@ fn what_a_forgotten_member_said_stays_said() {
     assert_eq!(replay(&mut world, 1, &its), 0);
 }
 
-/// A recorded greeting that is sent to another node from another address: one answer, there, and nothing rides on it.
+/// A hello replayed to another node from a spoofed address gets one reply, with nothing
+/// piggybacked.
 #[test]
-fn a_greeting_sent_from_elsewhere_is_no_amplifier() {
+fn hello_with_a_spoofed_source_is_no_amplifier() {
     let mut world = World::new(14);
     world.recording = Some(Vec::new());
     world.spawn(20);
     assert!(world.until(5 * S, World::agreed).is_some());
     let all = world.recording.take().expect("it was on").into_iter();
-    let greetings: Vec<Vec<u8>> =
+    let hellos: Vec<Vec<u8>> =
         all.map(|(_, _, bytes)| bytes).filter(|bytes| bytes[0] >> 4 == 1).collect();
-    assert!(greetings.len() >= 19);
+    assert!(hellos.len() >= 19);
     world.run(60 * S);
-    // Much to tell.
+    // Fill the broadcast queues.
     for node in 0..20 {
         world.input(node, Input::Address(addr(node)));
     }
@@ -328,7 +331,7 @@ fn a_greeting_sent_from_elsewhere_is_no_amplifier() {
     let now = world.now;
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
     let (mut told, mut asked) = (0, 0);
-    for bytes in &greetings {
+    for bytes in &hellos {
         let mut out = Vec::new();
         let input = Input::Datagram { from: addr(77), bytes };
         world.nodes[5].gossip.step(now, 0, input, &mut rng, &mut out);
@@ -349,7 +352,7 @@ fn sent_to_77(output: &Output) -> Option<usize> {
 }
 
 #[test]
-fn no_length_is_too_short_or_too_long() {
+fn datagrams_of_extreme_lengths_are_dropped() {
     let mut target = Target::default();
     for len in (0..64).chain([1232, 8952, 8953, 65_507]) {
         for first in [0x01, 0x11, 0x21, 0xff] {
@@ -360,9 +363,9 @@ fn no_length_is_too_short_or_too_long() {
     }
 }
 
-/// A generation that no step up from is possible, told as a member tells: it once wrapped around to zero.
+/// A generation that cannot be exceeded must be ignored, not wrapped around to zero.
 #[test]
-fn no_generation_is_too_high_to_be_ignored() {
+fn generation_at_the_maximum_is_ignored() {
     let outdated = |generation: &[u8]| {
         let addr = [4, 127, 0, 0, 1, 9, 0];
         let content = [generation, &addr].concat();
@@ -411,7 +414,7 @@ fn a_ring_with_two_keys_carries_a_flock_through_a_rotation() {
     assert_eq!(world.deaths(), []);
     world.put(0, "s/a", b"x");
     assert!(world.until(2 * S, World::roots_equal).is_some());
-    // Who holds the old key only is a stranger now.
+    // A node with only the old key cannot join.
     world.spawn_with(1, |cfg| cfg.keys = keys());
     world.run(5 * S);
     assert_eq!((world.live(4), world.live(0)), (1, 4));

@@ -1,5 +1,5 @@
-//! Real links: nodes in network namespaces of their own, as threads, on a bridge in another one. All of it vanishes with the
-//! threads.
+//! Real links: each node is a thread in its own network namespace, attached to a bridge in another.
+//! The namespaces end with the threads.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
@@ -15,7 +15,7 @@ use mio::{Events, Poll, Token};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// What a node says of itself, now and then.
+/// A node's periodic status report.
 #[derive(Debug, Clone, Default)]
 struct View {
     live: usize,
@@ -25,7 +25,7 @@ struct View {
 
 /// A node in a namespace.
 struct Node {
-    /// The thread by which the namespace is named.
+    /// The id of the thread that holds the namespace.
     tid: i32,
     go: mpsc::Sender<DriverConfig>,
     views: mpsc::Receiver<View>,
@@ -57,7 +57,7 @@ fn ip(tid: i32, args: &str) {
 }
 
 impl Node {
-    /// An empty namespace; the node starts when it is told how.
+    /// Creates an empty namespace. The node starts when it receives its configuration.
     fn new(puts: usize) -> Node {
         let (tell, told) = mpsc::channel();
         let (go, start) = mpsc::channel::<DriverConfig>();
@@ -74,7 +74,7 @@ impl Node {
         Node { tid, go, views, end, thread: Some(thread) }
     }
 
-    /// Waits until it says what is wanted.
+    /// Waits for a status report that satisfies `done`.
     fn until(&self, what: &str, done: impl Fn(&View) -> bool) -> View {
         let start = Instant::now();
         loop {
@@ -134,7 +134,7 @@ fn config(name: &str, local: IpAddr, key: u8) -> DriverConfig {
     DriverConfig { name: name.into(), bind, advertise: None, dir: None, gossip }
 }
 
-/// A bridge, and nodes on it: their namespaces hold `eth0` of these MTUs.
+/// Creates a bridge and nodes whose `eth0` have these MTUs.
 fn link(count: usize, puts: usize, mtus: &[u16]) -> (Node, Vec<Node>) {
     let bridge = Node::new(0);
     ip(bridge.tid, "link add br0 type bridge mcast_snooping 0");
@@ -160,7 +160,7 @@ fn link(count: usize, puts: usize, mtus: &[u16]) -> (Node, Vec<Node>) {
 }
 
 #[test]
-fn nodes_without_seeds_find_each_other_on_a_bridge_and_strangers_stay_out() {
+fn discovery_works_on_a_bridge_and_excludes_other_flocks() {
     if skip("discovery") {
         return;
     }
@@ -184,13 +184,14 @@ fn nodes_without_seeds_find_each_other_on_a_bridge_and_strangers_stay_out() {
     }
 }
 
-/// The bridge drops what the far port does not take, and tells nobody.
+/// The bridge silently drops frames above the far port's MTU.
 #[test]
-fn long_datagrams_are_found_and_black_holes_left() {
+fn path_mtu_is_found_and_black_holes_are_avoided() {
     if skip("path MTU") {
         return;
     }
-    // Jumbo on all; jumbo to Ethernet; the smallest link of all, which fragments what is safe elsewhere.
+    // Jumbo frames on both ends; jumbo to Ethernet; and a link so narrow that safe-sized frames are
+    // fragmented.
     for (mtus, refused) in [([9000, 9000], false), ([9000, 1500], true), ([1100, 1100], true)] {
         let (_bridge, nodes) = link(2, 40, &mtus);
         for (n, node) in nodes.iter().enumerate() {
@@ -208,7 +209,7 @@ fn long_datagrams_are_found_and_black_holes_left() {
             assert!(long > 2_000, "{long} bytes a datagram on jumbo frames");
         }
         if mtus[0] < 1500 {
-            // Each size above it, and nothing again for ten minutes.
+            // Each larger size is tried, and then not again for ten minutes.
             assert!((1..=8).contains(&sent.too_long), "{sent:?}");
         }
     }

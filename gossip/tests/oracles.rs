@@ -1,4 +1,5 @@
-//! The same story told to us and to the peers: membership as foca sees it in the end, the map as chitchat does.
+//! Differential tests: one scenario must give the same final membership as foca, and the same map
+//! as chitchat.
 
 mod peers;
 mod world;
@@ -13,45 +14,45 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use world::{S, World};
 
-/// What happens to the members of a flock.
+/// A step of a membership scenario.
 #[derive(Debug, Clone, Copy)]
-enum Act {
+enum Action {
     Crash(usize),
     Restart(usize),
     Leave(usize),
     Join,
-    /// Below and from this node on do not hear each other.
-    Cut(usize),
+    /// Partitions the nodes below this index from the rest.
+    PowerCut(usize),
     Heal,
     Loss(u64),
-    /// Long enough for foca to have made up its mind.
+    /// Waits long enough for foca to converge.
     Rest,
 }
 
-/// Everybody's view in the end of what is up, by node that is up.
+/// The final live members, as each running node sees them.
 type Views = BTreeMap<usize, BTreeSet<usize>>;
 
-fn ours(seed: u64, count: usize, story: &[Act]) -> Views {
+fn ours(seed: u64, count: usize, scenario: &[Action]) -> Views {
     let mut world = World::new(seed);
-    // foca's restarted node is given a living address; so are ours.
+    // foca's restarted nodes get a live seed, so ours do too.
     world.spawn_with(count, |cfg| cfg.seeds = (0..count).map(world::addr).collect());
     world.run(30 * S);
-    for act in story {
-        match *act {
-            Act::Crash(node) => world.kill(node),
-            Act::Restart(node) => world.restart(node),
-            Act::Leave(node) => {
+    for action in scenario {
+        match *action {
+            Action::Crash(node) => world.kill(node),
+            Action::Restart(node) => world.restart(node),
+            Action::Leave(node) => {
                 world.input(node, Input::Leave);
                 world.run(S);
                 world.kill(node);
             }
-            Act::Join => {
+            Action::Join => {
                 world.spawn_with(1, |cfg| cfg.seeds = (0..count).map(world::addr).collect())
             }
-            Act::Cut(side) => world.cut = Box::new(move |a, b| (a < side) != (b < side)),
-            Act::Heal => world.cut = Box::new(|_, _| false),
-            Act::Loss(loss) => world.loss = loss,
-            Act::Rest => world.run(180 * S),
+            Action::PowerCut(side) => world.cut = Box::new(move |a, b| (a < side) != (b < side)),
+            Action::Heal => world.cut = Box::new(|_, _| false),
+            Action::Loss(loss) => world.loss = loss,
+            Action::Rest => world.run(180 * S),
         }
     }
     let names: BTreeMap<String, usize> =
@@ -63,57 +64,57 @@ fn ours(seed: u64, count: usize, story: &[Act]) -> Views {
     world.up().map(|node| (node, live(node))).collect()
 }
 
-fn focas(seed: u64, count: usize, story: &[Act]) -> Views {
+fn focas(seed: u64, count: usize, scenario: &[Action]) -> Views {
     let mut world = FocaWorld::new(seed, count);
     world.spawn(count);
     world.run(120 * S);
-    for act in story {
-        match *act {
-            Act::Crash(node) => world.kill(node),
-            Act::Restart(node) => world.restart(node),
-            Act::Leave(node) => world.leave(node),
-            Act::Join => world.spawn(1),
-            Act::Cut(side) => world.cut = Box::new(move |a, b| (a < side) != (b < side)),
-            Act::Heal => world.cut = Box::new(|_, _| false),
-            Act::Loss(loss) => world.loss = loss,
-            Act::Rest => world.run(180 * S),
+    for action in scenario {
+        match *action {
+            Action::Crash(node) => world.kill(node),
+            Action::Restart(node) => world.restart(node),
+            Action::Leave(node) => world.leave(node),
+            Action::Join => world.spawn(1),
+            Action::PowerCut(side) => world.cut = Box::new(move |a, b| (a < side) != (b < side)),
+            Action::Heal => world.cut = Box::new(|_, _| false),
+            Action::Loss(loss) => world.loss = loss,
+            Action::Rest => world.run(180 * S),
         }
     }
     world.up().map(|node| (node, world.live(node))).collect()
 }
 
-/// Both end with one view, and with the same.
-fn same(seed: u64, count: usize, story: &[Act]) {
-    let (ours, theirs) = (ours(seed, count, story), focas(seed, count, story));
-    assert_eq!(ours, theirs, "seed {seed}: ours left, foca's right, after {story:?}");
+/// Asserts that both implementations end with the same views.
+fn same(seed: u64, count: usize, scenario: &[Action]) {
+    let (ours, theirs) = (ours(seed, count, scenario), focas(seed, count, scenario));
+    assert_eq!(ours, theirs, "seed {seed}: ours left, foca's right, after {scenario:?}");
 }
 
 #[test]
 fn crash_join_leave_and_return_end_as_with_foca() {
-    use Act::{Crash, Join, Leave, Rest, Restart};
+    use Action::{Crash, Join, Leave, Rest, Restart};
 
-    let story = [Crash(3), Rest, Join, Leave(5), Rest, Restart(3), Crash(1), Rest];
+    let scenario = [Crash(3), Rest, Join, Leave(5), Rest, Restart(3), Crash(1), Rest];
     for seed in 1..=3 {
-        same(seed, 12, &story);
+        same(seed, 12, &scenario);
     }
 }
 
 #[test]
 fn a_partition_is_seen_and_healed_as_with_foca() {
-    use Act::{Crash, Cut, Heal, Loss, Rest};
+    use Action::{Crash, Heal, Loss, PowerCut, Rest};
 
-    same(4, 10, &[Cut(4), Rest]);
-    // One dies on the other side; foca needs several of its 65 s rounds to find the far side again.
-    same(5, 10, &[Cut(4), Rest, Crash(7), Rest, Heal, Rest, Rest, Rest, Rest]);
+    same(4, 10, &[PowerCut(4), Rest]);
+    // A node dies on the far side. foca needs several of its 65 s rounds to reconnect.
+    same(5, 10, &[PowerCut(4), Rest, Crash(7), Rest, Heal, Rest, Rest, Rest, Rest]);
     same(6, 10, &[Loss(50), Crash(2), Rest]);
 }
 
-/// Stories drawn from a seed; at least the first three nodes stay up.
+/// Random scenarios in which the first three nodes stay up.
 #[test]
-fn drawn_stories_end_as_with_foca() {
+fn random_scenarios_end_as_with_foca() {
     for seed in 10..16 {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let mut story = Vec::new();
+        let mut scenario = Vec::new();
         let mut down = BTreeSet::new();
         let mut left = BTreeSet::new();
         let mut count = 10;
@@ -121,29 +122,31 @@ fn drawn_stories_end_as_with_foca() {
             let node = 3 + (rng.next_u64() % (count - 3)) as usize;
             match rng.next_u64() % 5 {
                 0 | 1 if !down.contains(&node) && !left.contains(&node) => {
-                    story.push(Act::Crash(node));
+                    scenario.push(Action::Crash(node));
                     down.insert(node);
                 }
-                2 if down.remove(&node) => story.push(Act::Restart(node)),
-                3 if !down.contains(&node) && left.insert(node) => story.push(Act::Leave(node)),
+                2 if down.remove(&node) => scenario.push(Action::Restart(node)),
+                3 if !down.contains(&node) && left.insert(node) => {
+                    scenario.push(Action::Leave(node))
+                }
                 4 => {
-                    story.push(Act::Join);
+                    scenario.push(Action::Join);
                     count += 1;
                 }
-                _ => story.push(Act::Rest),
+                _ => scenario.push(Action::Rest),
             }
         }
-        story.push(Act::Rest);
-        same(seed, 10, &story);
+        scenario.push(Action::Rest);
+        same(seed, 10, &scenario);
     }
 }
 
-/// A write of one node to its own keys.
+/// A step of a map scenario. Nodes write only their own keys.
 #[derive(Debug, Clone)]
 enum Write {
     Set(usize, String, String),
     Delete(usize, String),
-    Cut(usize),
+    PowerCut(usize),
     Heal,
     Loss(u64),
     Wait,
@@ -158,7 +161,7 @@ fn script(seed: u64, nodes: usize, writes: usize) -> Vec<Write> {
         script.push(match rng.next_u64() % 12 {
             0 | 1 => Write::Delete(node, key),
             2 => Write::Wait,
-            3 => Write::Cut(1 + node % (nodes - 1)),
+            3 => Write::PowerCut(1 + node % (nodes - 1)),
             4 => Write::Heal,
             5 => Write::Loss([0, 100, 300][node % 3]),
             _ => {
@@ -181,7 +184,7 @@ fn our_map(seed: u64, nodes: usize, script: &[Write]) -> BTreeMap<String, String
             Write::Delete(node, key) => {
                 world.input(*node, Input::Delete { key: &path(*node, key) });
             }
-            Write::Cut(side) => {
+            Write::PowerCut(side) => {
                 let side = *side;
                 world.cut = Box::new(move |a, b| (a < side) != (b < side));
             }
@@ -213,7 +216,7 @@ fn chitchats_map(seed: u64, nodes: usize, script: &[Write]) -> BTreeMap<String, 
             match write {
                 Write::Set(node, key, value) => world.set(*node, key, value).await,
                 Write::Delete(node, key) => world.delete(*node, key).await,
-                Write::Cut(side) => world.partition(Some(*side)),
+                Write::PowerCut(side) => world.partition(Some(*side)),
                 Write::Heal => world.partition(None),
                 Write::Loss(loss) => world.set_loss(*loss),
                 Write::Wait => tokio::time::sleep(Duration::from_secs(2)).await,
@@ -237,7 +240,7 @@ fn chitchats_map(seed: u64, nodes: usize, script: &[Write]) -> BTreeMap<String, 
     })
 }
 
-/// Each node writes under its own name only: chitchat has no other writes. What both keep is the last write of each key.
+/// chitchat allows a node to write only its own keys. Both must keep the last write of each.
 #[test]
 fn single_writer_keys_end_as_with_chitchat() {
     for seed in 1..=6 {

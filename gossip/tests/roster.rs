@@ -1,4 +1,4 @@
-//! Who was in the flock before a restart, on virtual time: known from disks, and from the disks of others.
+//! Members from before a restart, known from a node's own log or from its peers' logs.
 
 mod world;
 
@@ -14,15 +14,16 @@ fn joined(seed: u64, count: usize) -> World {
     world
 }
 
-/// What the disk of a node holds.
+/// A node's persisted state.
 fn disk(world: &World, node: usize) -> PersistedState {
     let roster: Vec<MemberInfo> = world.nodes[node].gossip.roster().collect();
     PersistedState { roster, ..PersistedState::default() }
 }
 
-/// All machines are off; the first comes back with its disk, the second with an empty one, the others later.
+/// All machines are off. The first returns with its disk, the second with an empty one, the others
+/// later.
 #[test]
-fn an_empty_disk_learns_of_the_absent_from_who_remembers_them() {
+fn node_with_an_empty_disk_learns_offline_members_from_hints() {
     let mut world = joined(51, 8);
     let kept = disk(&world, 0);
     (0..8).for_each(|node| world.kill(node));
@@ -37,7 +38,7 @@ fn an_empty_disk_learns_of_the_absent_from_who_remembers_them() {
     assert_eq!(world.live(1), 2, "nobody is taken for alive");
     let told = world.nodes[1].events.iter().filter(|(_, e)| matches!(e, Event::Member(_))).count();
     assert!(told >= 7, "the layers above are told too");
-    // And so does who meets nobody but it.
+    // Hints also reach a node that can only contact the second.
     world.cut = Box::new(|from, to| (from == 0) != (to == 0));
     world.forget_generation(2);
     world.restart(2);
@@ -49,9 +50,9 @@ fn an_empty_disk_learns_of_the_absent_from_who_remembers_them() {
     assert!(took <= 5 * S, "took {} ms", took / MS);
 }
 
-/// Whom nobody sees again is dead for everybody, once.
+/// A member that never returns becomes dead on all nodes.
 #[test]
-fn who_stays_away_is_dead_a_minute_later() {
+fn member_that_stays_offline_is_dead_after_a_minute() {
     let mut world = joined(52, 4);
     let kept = disk(&world, 0);
     (0..4).for_each(|node| world.kill(node));
@@ -67,14 +68,14 @@ fn who_stays_away_is_dead_a_minute_later() {
     }
 }
 
-/// That our disk remembers a member's past is no reason to tell it that it is dead.
+/// An unconfirmed roster entry must not make a node report a live member dead.
 #[test]
 fn a_restart_accuses_nobody() {
-    // One in ten lost: now and then somebody is held dead for that.
+    // At 10 % loss, a few real false deaths are expected.
     let mut accusations = 0;
     for seed in 60..90 {
         let mut world = joined(seed, 12);
-        // So that some ping a node that has not been told of them yet.
+        // Loss makes some nodes ping a restarted one before it has had an update about them.
         world.loss = 100;
         for round in 0..6 {
             for node in [3, 7, round] {
@@ -93,9 +94,10 @@ fn a_restart_accuses_nobody() {
     assert!(accusations <= 3, "{accusations} accused");
 }
 
-/// A machine without its disk greets one that only remembers it, from a later boot: it is told, and steps above that.
+/// A node that lost its disk contacts a peer whose roster has a later generation. It is told so and
+/// raises its own.
 #[test]
-fn who_is_remembered_from_a_later_boot_is_told_at_once() {
+fn later_generation_in_a_peers_roster_is_reported_at_once() {
     let mut world = joined(53, 3);
     (0..3).for_each(|node| world.kill(node));
     let (name, addr) = (world.nodes[0].name.clone(), addr(0));
@@ -105,7 +107,7 @@ fn who_is_remembered_from_a_later_boot_is_told_at_once() {
     world.restart_with(1, restored);
     world.run(10 * S);
     world.clear_events();
-    // Cut off from who remembers it while it finds another: then it has company, and looks no further.
+    // Let it find another peer first, so that it stops sending hellos.
     world.cut = Box::new(|from, to| (from == 1) != (to == 1));
     world.forget_generation(0);
     world.restart(0);
@@ -117,7 +119,7 @@ fn who_is_remembered_from_a_later_boot_is_told_at_once() {
     assert!(world.nodes[0].gossip.me().generation > 9);
 }
 
-/// The disk has a peer's old incarnation, and the answer to a greeting has no proof of the new one.
+/// The log has a peer's old incarnation, and the hello ack has no signature for the new one.
 #[test]
 fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
     let mut world = World::new(54).with_keys();

@@ -1,14 +1,14 @@
-//! What fewer notices of a stall would cost: slower suspicions against the time in which a real death is known.
+//! The trade-off between false deaths during stalls and detection time, as suspicion timeouts grow.
 
 use gossip::State;
 
 use crate::world::{S, World, name};
-use crate::{US, say, seconds};
+use crate::{US, report, seconds};
 
 const NODES: usize = 128;
 const STALL_S: u64 = 16;
 
-/// Suspicions so many times longer than they are: 8 of 128 stand still for 16 s, and one of 128 dies.
+/// For each factor on the suspicion timeouts: 8 of 128 nodes stall for 16 s, and one of 128 dies.
 pub(crate) fn stall_curve(seed: u64, factors: &[u64]) {
     for factor in factors {
         let joined = || {
@@ -35,8 +35,8 @@ pub(crate) fn stall_curve(seed: u64, factors: &[u64]) {
         world.run(60 * S);
         let deaths = world.deaths();
         let healthy = deaths.iter().filter(|d| stalled.iter().all(|n| name(*n) != d.2)).count();
-        say(US, &format!("stall_curve_x{factor}_death_known"), known, "s");
-        say(US, &format!("stall_curve_x{factor}_notices"), deaths.len() as f64, "count");
-        say(US, &format!("stall_curve_x{factor}_healthy"), healthy as f64, "count");
+        report(US, &format!("stall_curve_x{factor}_death_known"), known, "s");
+        report(US, &format!("stall_curve_x{factor}_notices"), deaths.len() as f64, "count");
+        report(US, &format!("stall_curve_x{factor}_healthy"), healthy as f64, "count");
     }
 }

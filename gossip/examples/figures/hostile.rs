@@ -1,4 +1,4 @@
-//! Datagrams that nobody of the flock meant for this node: fuzzed by the million, recorded ones again.
+//! Hostile datagrams: a million fuzzed ones, and replays of recorded ones.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -8,13 +8,12 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
 use crate::world::{MS, S, World, addr};
-use crate::{US, say};
+use crate::{US, report};
 
 const FUZZED: usize = 1_000_000;
 const REPLAYED: usize = 10_000;
 const VICTIM: usize = 1;
 
-/// What hostile datagrams have brought about.
 #[derive(Default)]
 struct Effects {
     datagrams: usize,
@@ -24,7 +23,7 @@ struct Effects {
 }
 
 impl Effects {
-    /// Feeds one datagram and looks at what it did.
+    /// Delivers one datagram and counts its effects.
     fn feed(&mut self, gossip: &mut Gossip, now_us: u64, (from, bytes): (usize, &[u8])) {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
         let summary =
@@ -41,7 +40,7 @@ impl Effects {
     }
 }
 
-/// A node of five, of whose traffic an attacker has recorded all.
+/// Replays and mutates the recorded traffic of one node in a flock of five.
 pub(crate) fn hostile(seed: u64) {
     let mut world = World::new(seed);
     world.spawn(5);
@@ -78,15 +77,15 @@ pub(crate) fn hostile(seed: u64) {
         effects.feed(&mut world.nodes[VICTIM].gossip, now, (round % 7, &bytes));
     }
     let rate = effects.datagrams as f64 / start.elapsed().as_secs_f64();
-    say(US, "hostile_state_changes", effects.changes as f64, "count");
-    say(US, "hostile_panics", effects.panics as f64, "count");
-    say(US, "hostile_replies", effects.replies as f64, "count");
-    say(US, "hostile_datagrams", effects.datagrams as f64, "count");
-    say(US, "hostile_datagrams_refused_per_second", rate, "1/s");
+    report(US, "hostile_state_changes", effects.changes as f64, "count");
+    report(US, "hostile_panics", effects.panics as f64, "count");
+    report(US, "hostile_replies", effects.replies as f64, "count");
+    report(US, "hostile_datagrams", effects.datagrams as f64, "count");
+    report(US, "hostile_datagrams_refused_per_second", rate, "1/s");
     costs(&mut world, &recorded);
 }
 
-/// What a flood costs: nanoseconds until a datagram is refused, the least of some rounds.
+/// Nanoseconds to refuse a datagram, as the best of several rounds.
 fn costs(world: &mut World, recorded: &[(usize, Vec<u8>)]) {
     const ROUNDS: usize = 20;
     const EACH: usize = 2_000;
@@ -116,11 +115,11 @@ fn costs(world: &mut World, recorded: &[(usize, Vec<u8>)]) {
             best = best.min(start.elapsed().as_nanos() as f64 / EACH as f64);
         }
         assert!(out.is_empty(), "{metric} is refused");
-        say(US, metric, best, "ns");
+        report(US, metric, best, "ns");
     }
 }
 
-/// Nothing of the node's own is due while it listens.
+/// Fires the node's due timers, so that any later output is caused by the input.
 fn quiet(world: &mut World) {
     world.run(MS);
     let now = world.now;
@@ -128,7 +127,8 @@ fn quiet(world: &mut World) {
     world.nodes[VICTIM].gossip.step(now, 0, Input::Timer, &mut rng, &mut Vec::new());
 }
 
-/// Random bytes, random bytes with the right version and key id, or a recorded frame with some bits turned.
+/// Random bytes, random bytes with a valid version and key id, or a recorded frame with flipped
+/// bits.
 fn fuzzed(round: usize, recorded: &[(usize, Vec<u8>)], rng: &mut Xoshiro256PlusPlus) -> Vec<u8> {
     if round % 3 == 2 {
         let mut bytes = recorded[round % recorded.len()].1.clone();
@@ -136,7 +136,7 @@ fn fuzzed(round: usize, recorded: &[(usize, Vec<u8>)], rng: &mut Xoshiro256PlusP
             let at = rng.next_u64() as usize % bytes.len();
             bytes[at] ^= 1 << (rng.next_u64() % 8);
         }
-        // Bits may have been turned back.
+        // The flips may have cancelled out.
         if recorded[round % recorded.len()].1 == bytes {
             bytes.push(0);
         }

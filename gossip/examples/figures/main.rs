@@ -1,7 +1,7 @@
-//! The figures of membership and map on virtual time, and those of peers, as JSON lines.
+//! Benchmarks of membership and map on virtual time, against foca and chitchat, as JSON lines.
 //!
-//! `cargo xtask bench gossip` runs it and judges. By hand:
-//! `cargo run --profile sim -p gossip --example figures -- [--quick] [--only PREFIX]`
+//! `cargo xtask bench gossip` runs it and checks the goals. By hand: `cargo run --profile sim -p
+//! gossip --example figures -- [--quick] [--only PREFIX]`
 
 #[path = "curve.rs"]
 mod curve_figures;
@@ -25,14 +25,14 @@ use world::{MS, S, World, name};
 struct Plan {
     /// (nodes, seeds of ours, seeds of the peers).
     sizes: &'static [(usize, u64, u64)],
-    /// The size at which a scenario is run that needs no second one.
+    /// The flock size for scenarios that run at only one size.
     middle: usize,
     seeds: u64,
-    /// Where chitchat is measured: at 1,000 nodes it did not come to an end.
+    /// Flock sizes for chitchat, which does not finish at 1,000 nodes.
     chitchat: &'static [usize],
     maps: &'static [usize],
     stalls_s: &'static [u64],
-    /// How many times longer suspicions are, for the curve of stalls against deaths.
+    /// Factors on the suspicion timeouts for the stall curve.
     slower: &'static [u64],
     peers: bool,
 }
@@ -61,7 +61,7 @@ const QUICK: Plan = Plan {
 
 const US: &str = "quelea";
 
-/// A scenario: how its metrics begin, and what it runs.
+/// A scenario: its metric prefixes and its function.
 type Bench = (&'static [&'static str], fn(&Plan));
 
 const BENCHES: &[Bench] = &[
@@ -120,7 +120,7 @@ const BENCHES: &[Bench] = &[
             peers_figures::one_way(plan.middle, 0);
         }
     }),
-    (&["weather"], |plan| (0..plan.seeds).for_each(weather)),
+    (&["weather"], |plan| (0..plan.seeds).for_each(chaos)),
     (&["rolling_restart"], |plan| restart(plan.middle, 0)),
     (&["mass_loss"], |_| mass_loss(0)),
     (&["burst", "blank"], |plan| burst(plan.middle, 0)),
@@ -159,8 +159,8 @@ fn main() {
     }
 }
 
-/// One figure. What never came is null.
-fn say(who: &str, metric: &str, value: f64, unit: &str) {
+/// Prints one metric. A value that was never reached is null.
+fn report(who: &str, metric: &str, value: f64, unit: &str) {
     let value = if value.is_finite() { format!("{value:.3}") } else { "null".to_owned() };
     println!("{{\"metric\":\"{metric}\",\"who\":\"{who}\",\"value\":{value},\"unit\":\"{unit}\"}}");
 }
@@ -188,22 +188,22 @@ fn join(nodes: usize, seed: u64) {
 fn join_in(mut world: World, kind: &str, nodes: usize) {
     world.spawn(nodes);
     let took = world.until(60 * S, World::agreed);
-    say(US, &format!("{kind}join_all_at_once_{nodes}"), seconds(took), "s");
+    report(US, &format!("{kind}join_all_at_once_{nodes}"), seconds(took), "s");
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
-    say(US, &format!("{kind}join_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
+    report(US, &format!("{kind}join_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
     world.run(5 * S);
     world.spawn(1);
     let took = world.until(60 * S, World::agreed);
-    say(US, &format!("{kind}join_one_more_{nodes}"), seconds(took), "s");
+    report(US, &format!("{kind}join_one_more_{nodes}"), seconds(took), "s");
 }
 
-/// The same where members sign what they say of themselves: 72 bytes more for each that is new to a node.
+/// Join and idle traffic with signatures, which add 72 bytes per member that is new to a node.
 fn signed(nodes: usize, seed: u64) {
     join_in(World::new(seed).with_keys(), "signed_", nodes);
     let mut world = settled(World::new(seed).with_keys(), nodes);
     world.run(60 * S);
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
-    say(US, &format!("signed_idle_{nodes}"), bytes as f64 / nodes as f64 / 60.0, "B/s/node");
+    report(US, &format!("signed_idle_{nodes}"), bytes as f64 / nodes as f64 / 60.0, "B/s/node");
 }
 
 fn idle(nodes: usize, seed: u64) {
@@ -212,10 +212,10 @@ fn idle(nodes: usize, seed: u64) {
     world.run(60 * S);
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
     let sent: u64 = world.nodes.iter().map(|n| n.sent).sum();
-    say(US, &format!("idle_{nodes}"), bytes as f64 / nodes as f64 / 60.0, "B/s/node");
-    say(US, &format!("idle_packets_{nodes}"), sent as f64 / nodes as f64 / 60.0, "1/s/node");
+    report(US, &format!("idle_{nodes}"), bytes as f64 / nodes as f64 / 60.0, "B/s/node");
+    report(US, &format!("idle_packets_{nodes}"), sent as f64 / nodes as f64 / 60.0, "1/s/node");
     let wall = start.elapsed().as_secs_f64();
-    say(US, &format!("sim_speed_{nodes}"), nodes as f64 * 60.0 / wall, "node-s/s");
+    report(US, &format!("sim_speed_{nodes}"), nodes as f64 * 60.0 / wall, "node-s/s");
 }
 
 fn crash(nodes: usize, seed: u64) {
@@ -225,12 +225,12 @@ fn crash(nodes: usize, seed: u64) {
     let start = world.now;
     let dead = |w: &World| w.up().all(|n| w.state(n, 1) == Some(State::Dead));
     let took = world.until(60 * S, dead);
-    say(US, &format!("crash_known_by_all_{nodes}"), seconds(took), "s");
+    report(US, &format!("crash_known_by_all_{nodes}"), seconds(took), "s");
     let first = world.deaths().iter().map(|d| d.0 - start).min();
-    say(US, &format!("crash_first_seen_{nodes}"), seconds(first), "s");
+    report(US, &format!("crash_first_seen_{nodes}"), seconds(first), "s");
     world.run(10 * S);
     let wrong = world.deaths().iter().filter(|d| d.2 != name(1)).count();
-    say(US, &format!("crash_false_deaths_{nodes}"), wrong as f64, "count");
+    report(US, &format!("crash_false_deaths_{nodes}"), wrong as f64, "count");
 }
 
 fn update(nodes: usize, seed: u64) {
@@ -243,17 +243,17 @@ fn update(nodes: usize, seed: u64) {
         let took = world.until(20 * S, World::roots_equal).expect("it spreads");
         worst = worst.max(took);
     }
-    say(US, &format!("update_everywhere_{nodes}"), worst as f64 / S as f64, "s");
+    report(US, &format!("update_everywhere_{nodes}"), worst as f64 / S as f64, "s");
     world.run(3 * S);
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
-    say(US, &format!("update_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
+    report(US, &format!("update_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
 }
 
 fn loss(nodes: usize, seed: u64, loss: u64) {
     let mut world = joined(nodes, seed);
     world.loss = loss;
     world.run(60 * S);
-    say(
+    report(
         US,
         &format!("false_deaths_{}pct_{nodes}", loss / 10),
         world.deaths().len() as f64,
@@ -262,16 +262,16 @@ fn loss(nodes: usize, seed: u64, loss: u64) {
     let suspect = |e: &&(u64, Event)| matches!(&e.1, Event::Member(m) if m.state == State::Suspect);
     let suspicions: usize =
         world.nodes.iter().map(|n| n.events.iter().filter(suspect).count()).sum();
-    say(US, &format!("suspicions_{}pct_{nodes}", loss / 10), suspicions as f64, "count");
+    report(US, &format!("suspicions_{}pct_{nodes}", loss / 10), suspicions as f64, "count");
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
     let rate = bytes as f64 / nodes as f64 / 60.0;
-    say(US, &format!("traffic_{}pct_{nodes}", loss / 10), rate, "B/s/node");
+    report(US, &format!("traffic_{}pct_{nodes}", loss / 10), rate, "B/s/node");
     if loss == 200 {
         world.clear_events();
         world.kill(1);
         let dead = |w: &World| w.up().all(|n| w.state(n, 1) == Some(State::Dead));
         let took = world.until(60 * S, dead);
-        say(US, &format!("crash_at_20pct_{nodes}"), seconds(took), "s");
+        report(US, &format!("crash_at_20pct_{nodes}"), seconds(took), "s");
     }
 }
 
@@ -279,7 +279,7 @@ fn one_way(nodes: usize, seed: u64) {
     let mut world = joined(nodes, seed);
     world.cut = Box::new(|from, to| from == 2 && to == 3);
     world.run(120 * S);
-    say(US, &format!("one_way_deaths_{nodes}"), world.deaths().len() as f64, "count");
+    report(US, &format!("one_way_deaths_{nodes}"), world.deaths().len() as f64, "count");
 }
 
 fn stall(seed: u64, lengths: &[u64]) {
@@ -303,7 +303,7 @@ fn stall(seed: u64, lengths: &[u64]) {
         let deaths = world.deaths();
         let healthy = deaths.iter().filter(|d| !names.contains(&d.2)).count();
         let event = |metric: &str, value: f64, unit| {
-            say(US, &format!("stall_{stall_s}s_{metric}"), value, unit);
+            report(US, &format!("stall_{stall_s}s_{metric}"), value, unit);
         };
         event("healthy_deaths", healthy as f64, "count");
         event("notices", deaths.len() as f64, "count");
@@ -313,7 +313,7 @@ fn stall(seed: u64, lengths: &[u64]) {
     }
 }
 
-/// Deaths of the flock: members and incarnations declared dead, however many hear of it.
+/// Distinct (member, incarnation) pairs declared dead, however many nodes reported each.
 fn declared(world: &World) -> usize {
     let mut deaths = BTreeSet::new();
     for (_, event) in world.nodes.iter().flat_map(|n| &n.events) {
@@ -326,7 +326,7 @@ fn declared(world: &World) -> usize {
     deaths.len()
 }
 
-/// One update with as many nodes as no machine could hold member tables for.
+/// Spreads updates through flocks too large for per-node member tables.
 fn map_only(nodes: usize, seed: u64) {
     let mut flock = MapFlock::new(seed, nodes);
     flock.run(S);
@@ -338,10 +338,10 @@ fn map_only(nodes: usize, seed: u64) {
         worst = worst.max(flock.until_equal(20 * S).unwrap_or(u64::MAX));
     }
     let worst = (worst < u64::MAX).then_some(worst);
-    say(US, &format!("update_map_only_{nodes}"), seconds(worst), "s");
+    report(US, &format!("update_map_only_{nodes}"), seconds(worst), "s");
     flock.run(3 * S);
     let bytes = flock.sent_bytes as f64 / nodes as f64;
-    say(US, &format!("update_map_only_bytes_{nodes}"), bytes, "B/node");
+    report(US, &format!("update_map_only_bytes_{nodes}"), bytes, "B/node");
 }
 
 fn mass_loss(seed: u64) {
@@ -351,10 +351,10 @@ fn mass_loss(seed: u64) {
             world.kill(1 + node);
         }
         let took = world.until(60 * S, World::agreed);
-        say(US, &format!("mass_loss_{killed}_of_{nodes}"), seconds(took), "s");
+        report(US, &format!("mass_loss_{killed}_of_{nodes}"), seconds(took), "s");
         let real: Vec<String> = (1..=killed).map(name).collect();
         let wrong = world.deaths().iter().filter(|d| !real.contains(&d.2)).count();
-        say(US, &format!("mass_loss_false_deaths_{nodes}"), wrong as f64, "count");
+        report(US, &format!("mass_loss_false_deaths_{nodes}"), wrong as f64, "count");
     }
 }
 
@@ -365,27 +365,27 @@ fn burst(nodes: usize, seed: u64) {
         world.put(0, &format!("s/default/app-{i}"), &[i as u8; 700]);
     }
     let took = world.until(60 * S, World::roots_equal);
-    say(US, &format!("burst_1000_records_{nodes}"), seconds(took), "s");
+    report(US, &format!("burst_1000_records_{nodes}"), seconds(took), "s");
     let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
-    say(US, &format!("burst_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
-    say(US, &format!("burst_bytes_of_writer_{nodes}"), world.nodes[0].sent_bytes as f64, "B");
-    say(US, &format!("burst_deaths_{nodes}"), world.deaths().len() as f64, "count");
+    report(US, &format!("burst_bytes_{nodes}"), bytes as f64 / nodes as f64, "B/node");
+    report(US, &format!("burst_bytes_of_writer_{nodes}"), world.nodes[0].sent_bytes as f64, "B");
+    report(US, &format!("burst_deaths_{nodes}"), world.deaths().len() as f64, "count");
     let start = world.now;
     world.spawn(1);
     world.until(60 * S, World::roots_equal);
-    say(US, &format!("blank_node_catches_up_{nodes}"), seconds(Some(world.now - start)), "s");
+    report(US, &format!("blank_node_catches_up_{nodes}"), seconds(Some(world.now - start)), "s");
 }
 
-fn weather(seed: u64) {
+fn chaos(seed: u64) {
     let nodes = 12;
     for seed in seed * 20..seed * 20 + 20 {
-        let (members, maps) = world::weather(seed, nodes, 60);
-        say(US, &format!("weather_view_{nodes}"), seconds(members), "s");
-        say(US, &format!("weather_roots_{nodes}"), seconds(maps), "s");
+        let (members, maps) = world::chaos(seed, nodes, 60);
+        report(US, &format!("weather_view_{nodes}"), seconds(members), "s");
+        report(US, &format!("weather_roots_{nodes}"), seconds(maps), "s");
     }
 }
 
-/// All nodes restart within 60 s, none remembers anything but its boot counter, the first is the only seed.
+/// All nodes restart within 60 s with only their boot counters. The first is the only seed.
 fn restart(nodes: usize, seed: u64) {
     let mut world = joined(nodes, seed);
     for node in 0..nodes {
@@ -394,7 +394,7 @@ fn restart(nodes: usize, seed: u64) {
         world.restart(node);
         world.run(60 * S / nodes as u64 / 2);
     }
-    say(
+    report(
         US,
         &format!("rolling_restart_view_{nodes}"),
         seconds(world.until(60 * S, World::agreed)),
@@ -416,12 +416,12 @@ fn partition(nodes: usize, seed: u64) {
     world.cut = Box::new(|_, _| false);
     let healed = world.now;
     let view = world.until(60 * S, World::agreed);
-    say(US, &format!("heal_one_view_{nodes}"), seconds(view), "s");
+    report(US, &format!("heal_one_view_{nodes}"), seconds(view), "s");
     let left = world.until(60 * S, World::roots_equal);
     let took = left.map(|_| world.now - healed);
-    say(US, &format!("heal_equal_roots_{nodes}"), seconds(took), "s");
+    report(US, &format!("heal_equal_roots_{nodes}"), seconds(took), "s");
     world.run(5 * S);
-    say(US, &format!("heal_deaths_{nodes}"), world.deaths().len() as f64, "count");
+    report(US, &format!("heal_deaths_{nodes}"), world.deaths().len() as f64, "count");
     let kept = world.nodes[0].gossip.range("s/").count();
-    say(US, &format!("heal_records_lost_{nodes}"), 50.0 - kept as f64, "count");
+    report(US, &format!("heal_records_lost_{nodes}"), 50.0 - kept as f64, "count");
 }

@@ -1,13 +1,13 @@
-//! What foca and chitchat need for the same, on the same network and from the same seeds.
+//! The same scenarios for foca and chitchat, with the same network and seeds.
 
 use std::time::Duration;
 
 use crate::peers::chitchat::{self, ChitchatWorld};
 use crate::peers::foca::FocaWorld;
 use crate::world::{MS, S};
-use crate::{say, seconds};
+use crate::{report, seconds};
 
-/// Everybody knows everybody: foca alone needs minutes for that.
+/// A flock with preloaded member lists, since foca takes minutes to converge by itself.
 fn foca(nodes: usize, seed: u64) -> FocaWorld {
     let mut world = FocaWorld::new(seed, nodes);
     world.spawn(nodes);
@@ -22,14 +22,14 @@ pub(crate) fn join(nodes: usize, seed: u64) {
     let mut world = FocaWorld::new(seed, nodes);
     world.spawn(nodes);
     let took = world.until(300 * S, FocaWorld::agreed);
-    say("foca", &format!("join_all_at_once_{nodes}"), seconds(took), "s");
+    report("foca", &format!("join_all_at_once_{nodes}"), seconds(took), "s");
 }
 
 pub(crate) fn idle(nodes: usize, seed: u64) {
     let mut world = foca(nodes, seed);
     world.run(60 * S);
     let rate = world.sent_bytes() as f64 / nodes as f64 / 60.0;
-    say("foca", &format!("idle_{nodes}"), rate, "B/s/node");
+    report("foca", &format!("idle_{nodes}"), rate, "B/s/node");
 }
 
 pub(crate) fn crash(nodes: usize, seed: u64) {
@@ -38,9 +38,9 @@ pub(crate) fn crash(nodes: usize, seed: u64) {
     world.kill(1);
     let start = world.now;
     let took = world.until(60 * S, |w| w.up().all(|n| w.knows_dead(n, 1)));
-    say("foca", &format!("crash_known_by_all_{nodes}"), seconds(took), "s");
+    report("foca", &format!("crash_known_by_all_{nodes}"), seconds(took), "s");
     let first = world.deaths().iter().map(|d| d.0 - start).min();
-    say("foca", &format!("crash_first_seen_{nodes}"), seconds(first), "s");
+    report("foca", &format!("crash_first_seen_{nodes}"), seconds(first), "s");
 }
 
 pub(crate) fn loss(nodes: usize, seed: u64) {
@@ -49,7 +49,7 @@ pub(crate) fn loss(nodes: usize, seed: u64) {
         world.loss = loss;
         world.run(60 * S);
         let deaths = world.deaths().len() as f64;
-        say("foca", &format!("false_deaths_{}pct_{nodes}", loss / 10), deaths, "count");
+        report("foca", &format!("false_deaths_{}pct_{nodes}", loss / 10), deaths, "count");
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn one_way(nodes: usize, seed: u64) {
     let mut world = foca(nodes, seed);
     world.cut = Box::new(|from, to| from == 2 && to == 3);
     world.run(120 * S);
-    say("foca", &format!("one_way_deaths_{nodes}"), world.deaths().len() as f64, "count");
+    report("foca", &format!("one_way_deaths_{nodes}"), world.deaths().len() as f64, "count");
 }
 
 pub(crate) fn stall(seed: u64, lengths: &[u64]) {
@@ -74,8 +74,8 @@ pub(crate) fn stall(seed: u64, lengths: &[u64]) {
         world.run(104 * S);
         let deaths = world.deaths();
         let healthy = deaths.iter().filter(|d| !stalled.contains(&d.2)).count();
-        say("foca", &format!("stall_{stall_s}s_healthy_deaths"), healthy as f64, "count");
-        say("foca", &format!("stall_{stall_s}s_notices"), deaths.len() as f64, "count");
+        report("foca", &format!("stall_{stall_s}s_healthy_deaths"), healthy as f64, "count");
+        report("foca", &format!("stall_{stall_s}s_notices"), deaths.len() as f64, "count");
     }
 }
 
@@ -85,10 +85,11 @@ pub(crate) fn partition(nodes: usize, seed: u64) {
     world.run(60 * S);
     world.cut = Box::new(|_, _| false);
     let took = world.until(300 * S, FocaWorld::agreed);
-    say("foca", &format!("heal_one_view_{nodes}"), seconds(took), "s");
+    report("foca", &format!("heal_one_view_{nodes}"), seconds(took), "s");
 }
 
-/// Idle traffic and one update; chitchat draws its own random numbers, so that this alone differs from run to run.
+/// Idle traffic and update latency. chitchat has its own RNG, so only these results vary between
+/// runs.
 pub(crate) fn map(nodes: usize, seed: u64) {
     chitchat::run(async {
         let world = ChitchatWorld::new(seed, nodes).await;
@@ -100,8 +101,8 @@ pub(crate) fn map(nodes: usize, seed: u64) {
         tokio::time::sleep(Duration::from_secs(10)).await;
         let (bytes, longest) = world.take_sent();
         let rate = bytes as f64 / nodes as f64 / 10.0;
-        say("chitchat", &format!("idle_{nodes}"), rate, "B/s/node");
-        say("chitchat", &format!("longest_datagram_{nodes}"), longest as f64, "B");
+        report("chitchat", &format!("idle_{nodes}"), rate, "B/s/node");
+        report("chitchat", &format!("longest_datagram_{nodes}"), longest as f64, "B");
         let value = "x".repeat(700);
         let mut worst = Duration::ZERO;
         for round in 0..5 {
@@ -115,6 +116,6 @@ pub(crate) fn map(nodes: usize, seed: u64) {
             }
             worst = worst.max(start.elapsed());
         }
-        say("chitchat", &format!("update_everywhere_{nodes}"), worst.as_secs_f64(), "s");
+        report("chitchat", &format!("update_everywhere_{nodes}"), worst.as_secs_f64(), "s");
     });
 }

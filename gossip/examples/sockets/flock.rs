@@ -1,4 +1,4 @@
-//! The parent of the processes: starts them, tells them what to do, and reads on their own clocks when they learnt what.
+//! The parent process: starts the nodes, sends commands, and collects their timestamped reports.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -8,36 +8,35 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use crate::node::clock_us;
-use crate::story::{self, PATIENCE_S, Samples};
+use crate::scenario::{self, Samples, TIMEOUT_S};
 
 pub(crate) struct Flock {
     children: Vec<Child>,
-    said: Receiver<(usize, String)>,
-    /// When a node said something first; by node, word and the rest of the line.
+    reports: Receiver<(usize, String)>,
+    /// The time of each distinct report, by node, keyword and argument.
     first_us: BTreeMap<(usize, String, String), u64>,
-    /// What it said last under a word.
+    /// Each node's latest report per keyword.
     last: BTreeMap<(usize, String), (u64, String)>,
 }
 
-/// How a flock came together.
-pub(crate) struct Joined {
-    /// From the first node's start to the moment at which the last node knew all.
+pub(crate) struct JoinTimes {
+    /// From the first node's start until all nodes know all members.
     pub(crate) took_s: f64,
-    /// When each started after the first, microseconds.
+    /// Each node's start, relative to the first.
     pub(crate) starts_us: Vec<u64>,
-    /// Processor time a node took, and waited for, from its program's start.
+    /// CPU time per node since its process started. `waited_s` is its run queue time.
     pub(crate) ran_s: f64,
     pub(crate) waited_s: f64,
 }
 
 impl Flock {
-    /// So many processes that are ready to start.
+    /// Spawns `count` processes and waits until they are ready to start.
     pub(crate) fn open(count: usize, cold: bool) -> Flock {
-        // A free port for the seed: bound, named, and let go.
+        // Find a free port for the seed.
         let seed = UdpSocket::bind("127.0.0.1:0").and_then(|s| s.local_addr()).expect("loopback");
-        let (tell, said) = channel();
+        let (send, reports) = channel();
         let (first_us, last) = (BTreeMap::new(), BTreeMap::new());
-        let mut flock = Flock { children: Vec::new(), said, first_us, last };
+        let mut flock = Flock { children: Vec::new(), reports, first_us, last };
         let exe = std::env::current_exe().expect("our path");
         for index in 0..count {
             let mut child = Command::new(&exe)
@@ -48,10 +47,10 @@ impl Flock {
                 .spawn()
                 .expect("starts");
             let stdout = child.stdout.take().expect("piped");
-            let tell = tell.clone();
+            let send = send.clone();
             std::thread::spawn(move || {
                 for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                    if tell.send((index, line)).is_err() {
+                    if send.send((index, line)).is_err() {
                         return;
                     }
                 }
@@ -63,14 +62,14 @@ impl Flock {
         flock
     }
 
-    pub(crate) fn join(&mut self) -> Joined {
+    pub(crate) fn join(&mut self) -> JoinTimes {
         let all: Vec<usize> = (0..self.children.len()).collect();
-        all.iter().for_each(|n| self.tell(*n, "go"));
+        all.iter().for_each(|n| self.send(*n, "go"));
         let known_us = self.until("live", &all.len().to_string(), &all);
         let at = |n: &usize| self.first_us[&(*n, "start".to_owned(), String::new())];
         let starts: Vec<u64> = all.iter().map(at).collect();
         let first_us = starts.iter().copied().min().unwrap_or(0);
-        Joined {
+        JoinTimes {
             took_s: seconds(known_us - first_us),
             starts_us: starts.into_iter().map(|at| at - first_us).collect(),
             ran_s: self.schedstat_s(0),
@@ -78,32 +77,32 @@ impl Flock {
         }
     }
 
-    /// What comes after the join.
-    pub(crate) fn live_on(&mut self, samples: &mut Samples) {
+    /// Runs the update, idle and crash phases.
+    pub(crate) fn run_scenario(&mut self, samples: &mut Samples) {
         let all: Vec<usize> = (0..self.children.len()).collect();
-        self.rest(story::REST_S);
-        for round in 0..story::UPDATES {
-            let (writer, key) = (round % all.len(), story::key(round));
-            self.tell(writer, &format!("put {key}"));
+        self.rest(scenario::REST_S);
+        for round in 0..scenario::UPDATES {
+            let (writer, key) = (round % all.len(), scenario::key(round));
+            self.send(writer, &format!("put {key}"));
             let known_us = self.until("has", &key, &all);
             let put_us = self.first_us[&(writer, "put".to_owned(), key)];
             samples.update_s.push(seconds(known_us - put_us));
-            self.rest(story::BETWEEN_UPDATES_S);
+            self.rest(scenario::BETWEEN_UPDATES_S);
         }
-        self.rest(story::SETTLE_S);
+        self.rest(scenario::SETTLE_S);
         let before = self.sent();
-        self.rest(story::IDLE_S);
+        self.rest(scenario::IDLE_S);
         let rates = self.sent().into_iter().zip(before).map(|((at_us, bytes), (from_us, had))| {
             (bytes - had) as f64 / seconds(at_us - from_us)
         });
         samples.idle_rate.push(rates.sum::<f64>() / all.len() as f64);
-        for victim in 1..=story::CRASHES {
+        for victim in 1..=scenario::CRASHES {
             let killed_us = clock_us();
             self.children[victim].kill().expect("it lives");
             let left: Vec<usize> = all.iter().copied().filter(|n| *n == 0 || *n > victim).collect();
-            let known_us = self.until("dead", &story::name(victim), &left);
+            let known_us = self.until("dead", &scenario::name(victim), &left);
             samples.crash_s.push(seconds(known_us - killed_us));
-            self.rest(story::BETWEEN_CRASHES_S);
+            self.rest(scenario::BETWEEN_CRASHES_S);
         }
     }
 
@@ -115,7 +114,7 @@ impl Flock {
         rtts.filter_map(|rtt| rtt.parse::<u64>().ok()).map(|rtt| (rtt / 2).max(1)).collect()
     }
 
-    /// When, and how many bytes each node had sent.
+    /// Each node's timestamp and bytes sent so far.
     fn sent(&mut self) -> Vec<(u64, u64)> {
         let all: Vec<usize> = (0..self.children.len()).collect();
         let running: Vec<usize> =
@@ -123,35 +122,36 @@ impl Flock {
         let word = |n: usize| (n, "sent".to_owned());
         for node in &running {
             self.last.remove(&word(*node));
-            self.tell(*node, "stat");
+            self.send(*node, "stat");
         }
         while running.iter().any(|n| !self.last.contains_key(&word(*n))) {
-            self.hear(Duration::from_secs(PATIENCE_S));
+            self.receive(Duration::from_secs(TIMEOUT_S));
         }
         let sent = running.iter().map(|n| &self.last[&word(*n)]);
         sent.map(|(at_us, bytes)| (*at_us, bytes.parse().expect("a number"))).collect()
     }
 
-    /// Waits until all have said so; when the last of them did.
-    fn until(&mut self, word: &str, rest: &str, who: &[usize]) -> u64 {
+    /// Waits for this report from all of `nodes`, and returns the time of the last.
+    fn until(&mut self, word: &str, rest: &str, nodes: &[usize]) -> u64 {
         loop {
-            let said = who.iter().map(|n| (*n, word.to_owned(), rest.to_owned()));
-            let when: Option<Vec<u64>> = said.map(|key| self.first_us.get(&key).copied()).collect();
+            let reports = nodes.iter().map(|n| (*n, word.to_owned(), rest.to_owned()));
+            let when: Option<Vec<u64>> =
+                reports.map(|key| self.first_us.get(&key).copied()).collect();
             if let Some(last_us) = when.and_then(|when| when.into_iter().max()) {
                 return last_us;
             }
-            assert!(self.hear(Duration::from_secs(PATIENCE_S)), "{word} {rest}: never by all");
+            assert!(self.receive(Duration::from_secs(TIMEOUT_S)), "{word} {rest}: never by all");
         }
     }
 
     pub(crate) fn rest(&mut self, time_s: u64) {
         let end = Instant::now() + Duration::from_secs(time_s);
-        while self.hear(end.saturating_duration_since(Instant::now())) {}
+        while self.receive(end.saturating_duration_since(Instant::now())) {}
     }
 
-    /// One line of a child; `false`: none came in time.
-    fn hear(&mut self, patience: Duration) -> bool {
-        let Ok((node, line)) = self.said.recv_timeout(patience) else { return false };
+    /// Reads one line from a child; `false` on timeout.
+    fn receive(&mut self, timeout: Duration) -> bool {
+        let Ok((node, line)) = self.reports.recv_timeout(timeout) else { return false };
         let mut words = line.splitn(3, ' ');
         let word = words.next().unwrap_or("").to_owned();
         let at_us = words.next().and_then(|at| at.parse().ok()).expect("a time");
@@ -161,12 +161,13 @@ impl Flock {
         true
     }
 
-    fn tell(&mut self, node: usize, line: &str) {
+    fn send(&mut self, node: usize, line: &str) {
         let stdin = self.children[node].stdin.as_mut().expect("piped");
         writeln!(stdin, "{line}").expect("it listens");
     }
 
-    /// A number of proc_pid_schedstat(5), nanoseconds, as seconds a child: 0 that it ran, 1 that it could have and did not.
+    /// A column of proc_pid_schedstat(5) in seconds, averaged over the children: 0 is CPU time, 1
+    /// run queue time.
     fn schedstat_s(&self, column: usize) -> f64 {
         let number = |child: &Child| {
             let text = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).ok()?;

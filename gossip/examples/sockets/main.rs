@@ -1,41 +1,41 @@
-//! The same story over real sockets and on virtual time, taking turns: do they agree?
+//! Checks the simulator against real sockets by running one scenario on both, alternately.
 //!
-//! One process a node on 127.0.0.1; JSON lines. What is compared, by definition the same on both sides:
-//! - `join`: from the first node's start to the moment at which the last node knows all. All sockets are open before; each
-//!   node knows the first one's address and nothing else.
-//! - `update`: from a node's writing of 700 bytes to the moment at which the last node has them.
-//! - `idle`: bytes of UDP payload that a node sends a second.
-//! - `crash`: from a kill to the moment at which the last of the others holds it dead.
+//! Each node is a process on 127.0.0.1, and the output is JSON lines. Both sides measure:
+//! - `join`: from the first node's start until all nodes know all members. All sockets are open
+//!   beforehand, and each node knows only the first one's address.
+//! - `update`: from a write of 700 bytes until the last node has it.
+//! - `idle`: bytes of UDP payload sent per node and second.
+//! - `crash`: from a kill until the last other node has declared it dead.
 //!
-//! Moments are of the nodes' own clock (one for all processes of a machine), when they learnt it. The simulation is given
-//! what it cannot know: when each node of the round started after the first, the latencies on the sockets (half of the
-//! round trips that the nodes measure themselves), and a boot counter as long as that of a real node.
+//! The nodes timestamp events with the machine's monotonic clock. The simulation is given the
+//! measured start times, the measured latencies (half of the nodes' RTTs), and a generation as long
+//! as a real node's.
 //!
-//! A join takes 0.06 to 0.6 s by chance alone, on both sides: who is met in which rumour round. Two medians of five are
-//! often more than 25 % apart, two of twenty-five hardly ever; so it is repeated that often.
+//! On both sides a join takes 0.06 to 0.6 s, depending on the random choice of peers. Medians of 5
+//! runs often differ by more than 25 %, and medians of 25 hardly ever do.
 //!
-//! `cargo xtask bench gossip --only sockets` judges. By hand:
-//! `cargo run --profile sim -p gossip --example sockets [-- NODES [JOINS [STORIES]]]`
+//! `cargo xtask bench gossip --only sockets` checks the goal. By hand: `cargo run --profile sim -p
+//! gossip --example sockets [-- NODES [JOINS [STORIES]]]`
 
 mod flock;
 mod node;
-mod story;
-mod twin;
+mod scenario;
+mod simulation;
 #[path = "../../tests/world/mod.rs"]
 mod world;
 
 use flock::Flock;
-use story::{CRASHES, Samples, quantile};
-use twin::Twin;
+use scenario::{CRASHES, Samples, quantile};
+use simulation::Simulation;
 
-/// Runs of the simulation for each on sockets.
+/// Simulated runs per real run.
 const SEEDS: u64 = 5;
 const NODES: usize = 50;
 const JOINS: usize = 25;
 const STORIES: usize = 3;
 /// Rounds in which the processes are started cold, too.
 const COLD: usize = 5;
-/// What nodes need to measure some round trips.
+/// Time for the nodes to measure some RTTs.
 const PROBES_S: u64 = 1;
 
 fn main() {
@@ -60,8 +60,8 @@ fn compare(nodes: usize, joins: usize, stories: usize) {
     let [mut cold, mut starts, mut latency, mut ran, mut waited] = [const { Vec::new() }; 5];
     for round in 0..joins {
         if round < COLD {
-            // As processes start: whoever is faster than the seed greets a port where nobody listens yet. The simulator
-            // has no such time, so this is told and not compared.
+            // In a cold start, fast nodes contact the seed before it listens. The simulator does
+            // not model that, so this figure is reported but not compared.
             cold.push(Flock::open(nodes, true).join().took_s);
         }
         let mut flock = Flock::open(nodes, false);
@@ -71,7 +71,7 @@ fn compare(nodes: usize, joins: usize, stories: usize) {
         ran.push(joined.ran_s);
         waited.push(joined.waited_s);
         if round < stories {
-            flock.live_on(&mut real);
+            flock.run_scenario(&mut real);
         } else {
             flock.rest(PROBES_S);
         }
@@ -79,28 +79,29 @@ fn compare(nodes: usize, joins: usize, stories: usize) {
         drop(flock);
         latency.extend(latencies_us.iter().map(|us| *us as f64 / 1e6));
         for seed in 0..SEEDS {
-            let mut twin = Twin::open(round as u64 * SEEDS + seed, nodes, &latencies_us);
-            simulated.join_s.push(twin.join(&joined.starts_us));
+            let mut simulation =
+                Simulation::open(round as u64 * SEEDS + seed, nodes, &latencies_us);
+            simulated.join_s.push(simulation.join(&joined.starts_us));
             if round < stories {
-                twin.live_on(&mut simulated);
+                simulation.run_scenario(&mut simulated);
             }
         }
     }
     for (side, samples) in [("real", &real), ("sim", &simulated)] {
-        say(&format!("{side}_join"), nodes, &samples.join_s, "s");
-        say(&format!("{side}_update"), nodes, &samples.update_s, "s");
-        say(&format!("{side}_idle"), nodes, &samples.idle_rate, "B/s/node");
-        say(&format!("{side}_crash"), nodes, &samples.crash_s, "s");
+        report(&format!("{side}_join"), nodes, &samples.join_s, "s");
+        report(&format!("{side}_update"), nodes, &samples.update_s, "s");
+        report(&format!("{side}_idle"), nodes, &samples.idle_rate, "B/s/node");
+        report(&format!("{side}_crash"), nodes, &samples.crash_s, "s");
     }
-    say("real_cold_join", nodes, &cold, "s");
-    say("real_last_start", nodes, &starts, "s");
-    say("real_latency", nodes, &latency, "s");
-    say("real_join_ran", nodes, &ran, "s/node");
-    say("real_join_waited", nodes, &waited, "s/node");
+    report("real_cold_join", nodes, &cold, "s");
+    report("real_last_start", nodes, &starts, "s");
+    report("real_latency", nodes, &latency, "s");
+    report("real_join_ran", nodes, &ran, "s/node");
+    report("real_join_waited", nodes, &waited, "s/node");
 }
 
-/// The median, the first and the last tenth, and of how many samples.
-fn say(metric: &str, nodes: usize, samples: &[f64], unit: &str) {
+/// Prints the median, the 10th and 90th percentiles, and the sample count.
+fn report(metric: &str, nodes: usize, samples: &[f64], unit: &str) {
     if samples.is_empty() {
         return;
     }

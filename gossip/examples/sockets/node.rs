@@ -1,6 +1,6 @@
-//! One process of the flock: says when it learnt what, does what it is told.
+//! One node process: executes the parent's commands and reports its events.
 //!
-//! Lines out are `WORD MICROSECONDS REST` on the clock that all processes of a machine share.
+//! Output lines are `KEYWORD MICROSECONDS ARGUMENT`, on the machine's monotonic clock.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -13,7 +13,7 @@ use gossip::{Config, Event, Expect, Input, KeyRing, Profile, SecretKey, State};
 use mio::{Events, Interest, Poll, Token};
 use nix::time::{ClockId, clock_gettime};
 
-use crate::story::{self, BODY};
+use crate::scenario::{self, BODY};
 
 /// Microseconds of `CLOCK_MONOTONIC`.
 pub(crate) fn clock_us() -> u64 {
@@ -26,13 +26,14 @@ struct Node {
     live: usize,
 }
 
-/// Opens its socket and says so, and starts when the first line comes. `cold`: it opens its socket only then.
+/// Opens the socket, reports that, and starts at the first input line. If `cold`, it opens the
+/// socket only then.
 pub(crate) fn run(index: usize, seed: SocketAddr, cold: bool) {
     let stdin = std::io::stdin().as_fd().try_clone_to_owned().expect("a pipe");
-    let mut told = BufReader::new(File::from(stdin));
+    let mut commands = BufReader::new(File::from(stdin));
     let mut wait = || {
-        say("open", clock_us(), "");
-        told.read_line(&mut String::new()).expect("a pipe");
+        report("open", clock_us(), "");
+        commands.read_line(&mut String::new()).expect("a pipe");
     };
     if cold {
         wait();
@@ -40,17 +41,18 @@ pub(crate) fn run(index: usize, seed: SocketAddr, cold: bool) {
     let bind = if index == 0 { seed } else { SocketAddr::from(([127, 0, 0, 1], 0)) };
     let mut gossip = Config::new(KeyRing::new(&SecretKey::new(1, [1; 32])), Profile::Lan);
     gossip.seeds = vec![seed];
-    let cfg = DriverConfig { name: story::name(index), bind, advertise: None, dir: None, gossip };
+    let cfg =
+        DriverConfig { name: scenario::name(index), bind, advertise: None, dir: None, gossip };
     let driver = Driver::open(cfg, clock_us()).expect("opens");
     if !cold {
         wait();
     }
-    say("start", clock_us(), "");
-    Node { driver, live: 0 }.serve(&mut told);
+    report("start", clock_us(), "");
+    Node { driver, live: 0 }.serve(&mut commands);
 }
 
 impl Node {
-    fn serve(&mut self, told: &mut BufReader<File>) {
+    fn serve(&mut self, commands: &mut BufReader<File>) {
         let mut poll = Poll::new().expect("epoll");
         self.driver.register(poll.registry(), Token(0)).expect("registers");
         let mut stdin = mio::unix::SourceFd(&0);
@@ -65,58 +67,58 @@ impl Node {
                 self.driver.readable(now_us, &mut events).expect("diskless");
             }
             if ready.iter().any(|event| event.token() == Token(1)) {
-                if !self.obey(told, &mut events) {
+                if !self.execute(commands, &mut events) {
                     return;
                 }
-                while !told.buffer().is_empty() && self.obey(told, &mut events) {}
+                while !commands.buffer().is_empty() && self.execute(commands, &mut events) {}
             }
             if self.driver.next_deadline().is_some_and(|at| at <= now_us) {
                 self.driver.timer(now_us, &mut events).expect("diskless");
             }
-            self.tell(&events);
+            self.send(&events);
         }
     }
 
-    /// One line of the parent; `false` at the end.
-    fn obey(&mut self, told: &mut BufReader<File>, events: &mut Vec<Event>) -> bool {
+    /// Executes one command from the parent; `false` at the end of input.
+    fn execute(&mut self, commands: &mut BufReader<File>, events: &mut Vec<Event>) -> bool {
         let mut line = String::new();
-        told.read_line(&mut line).expect("a pipe");
+        commands.read_line(&mut line).expect("a pipe");
         let now_us = clock_us();
         match line.trim().split_once(' ') {
             Some(("put", key)) => {
-                say("put", now_us, key);
+                report("put", now_us, key);
                 let input = Input::Put { key, body: BODY.to_vec(), expect: Expect::Any };
                 self.driver.input(now_us, input, events).expect("diskless");
             }
             _ if line.trim() == "stat" => {
-                // A round trip is two ways through the kernel, and the peer's waking up and answering.
+                // An RTT includes two passes through the kernel and the peer's wakeup.
                 let members = self.driver.gossip().members();
                 let rtts = members.filter(|m| m.rtt_us > 0).map(|m| m.rtt_us.to_string());
-                say("rtt", now_us, &rtts.collect::<Vec<_>>().join(" "));
-                say("sent", now_us, &self.driver.stats().sent_bytes.to_string());
+                report("rtt", now_us, &rtts.collect::<Vec<_>>().join(" "));
+                report("sent", now_us, &self.driver.stats().sent_bytes.to_string());
             }
             _ => return false,
         }
         true
     }
 
-    fn tell(&mut self, events: &[Event]) {
+    fn send(&mut self, events: &[Event]) {
         let now_us = clock_us();
         for event in events {
             match event {
-                Event::Member(m) if m.state == State::Dead => say("dead", now_us, &m.name),
-                Event::Changed(r) => say("has", now_us, &r.key),
+                Event::Member(m) if m.state == State::Dead => report("dead", now_us, &m.name),
+                Event::Changed(r) => report("has", now_us, &r.key),
                 _ => {}
             }
         }
         let live = 1 + self.driver.gossip().members().filter(|m| m.state.is_live()).count();
         if std::mem::replace(&mut self.live, live) != live {
-            say("live", now_us, &live.to_string());
+            report("live", now_us, &live.to_string());
         }
     }
 }
 
-fn say(word: &str, at_us: u64, rest: &str) {
+fn report(word: &str, at_us: u64, rest: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{word} {at_us} {rest}").and_then(|()| out.flush()).expect("the parent listens");
 }

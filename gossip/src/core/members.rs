@@ -1,4 +1,4 @@
-//! What members are asked and told by name.
+//! Inputs that address a member by name, and changes of members' keys.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Gossip {
             step.out.push(Output::Event(Event::Unicast { from, payload }));
             return Ok(());
         }
-        // Who is only called dead may hear it.
+        // A member that is declared dead may still be reachable.
         if member.state == State::Left {
             return Err(Error::WrongState { name: to.to_owned(), operation: "send to" });
         }
@@ -42,7 +42,7 @@ impl Gossip {
         if self.member(name).is_none() {
             return Err(Error::NoSuchMember { name: name.to_owned() });
         }
-        self.with_swim(step, |swim, ctx| swim.question(Nid::of(name), ctx));
+        self.with_swim(step, |swim, ctx| swim.start_signed_probe(Nid::of(name), ctx));
         Ok(())
     }
 
@@ -60,36 +60,37 @@ impl Gossip {
         Err(Error::WrongState { name: name.to_owned(), operation: "forget" })
     }
 
-    /// Keys of members have changed by records that were taken since `before`. On disk a member goes before its key does: of a
-    /// log that is cut between the two nothing remains that the old key signed.
+    /// Revalidates members whose keys were changed by the outputs since `before`. A member's
+    /// removal is logged before its key's, so a log cut between the two keeps nothing that the old
+    /// key signed.
     pub(super) fn rekeyed(&mut self, names: &[Arc<str>], before: usize, step: &mut Step<'_>) {
         let records = step.out.split_off(before.min(step.out.len()));
         self.with_swim(step, |swim, ctx| names.iter().for_each(|name| swim.rekeyed(name, ctx)));
         step.out.extend(records);
     }
 
-    /// A frame that is repeated, or of which somebody else with the flock's key has used the counter: what its authors have
-    /// signed counts all the same, and nothing else. Whether any of it was news.
+    /// Handles a frame whose counter was already seen: a replay, or a counter that another holder
+    /// of the gossip key used up. Only signed content counts. Returns whether any of it was new.
     pub(super) fn signed_only(
         &mut self,
         nid: Nid,
-        (generation, place): (u64, (u64, u64)),
+        (generation, nonce): (u64, (u64, u64)),
         mut reader: Reader<'_>,
         step: &mut Step<'_>,
     ) -> bool {
-        let mut news = false;
+        let mut any_new = false;
         while self.swim.is_keyed()
             && let Some(message) = Message::next(&mut reader)
         {
-            news |= self.with_swim(step, |swim, ctx| match message {
-                Message::Updates(updates) => swim.on_claims(updates, ctx),
-                Message::Unicast(letter) => {
-                    swim.on_letter(nid, Some((generation, place)), letter, ctx)
+            any_new |= self.with_swim(step, |swim, ctx| match message {
+                Message::Updates(updates) => swim.apply_signed_only(updates, ctx),
+                Message::Unicast(unicast) => {
+                    swim.on_unicast(nid, Some((generation, nonce)), unicast, ctx)
                 }
-                Message::Relayed { from, letter } => swim.on_letter(from, None, letter, ctx),
+                Message::Relayed { from, unicast } => swim.on_unicast(from, None, unicast, ctx),
                 _ => false,
             });
         }
-        news
+        any_new
     }
 }

@@ -1,37 +1,39 @@
-//! The end of the world at every file operation: what was promised survives, and nothing is invented.
+//! Crash tests: after a crash at any file operation, acknowledged records survive and no others
+//! appear.
 //!
-//! The disk here is a model: what is written or renamed counts only once it was made durable, and a power cut leaves of the
-//! rest as much or as little as a kernel may have written back.
+//! The disk is a model. Writes and renames are durable only after an fsync; a power cut keeps any
+//! part of the rest that a kernel might have written back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use super::*;
 
-/// What a power cut leaves of what was not made durable.
+/// The part of the unsynced data that survives a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cut {
+enum PowerCut {
     Nothing,
-    /// Everything: the process was killed, the kernel lives.
+    /// Only the process was killed; the kernel kept running.
     Everything,
-    /// Names, and so many bytes of each file's new content.
+    /// Names, and this many bytes of each file's new content.
     Torn(usize),
     /// Names and lengths, but the new content is zeros.
     Zeros,
-    /// Names and lengths, but of each file's new content the first so many bytes are zeros: later pages went first.
+    /// Names and lengths, but this many bytes at the start of the new content are zeros, because
+    /// later pages were written first.
     Hole(usize),
-    /// For each file another one of these, and of each rename the old name or the new one: nothing orders them.
+    /// A random one of the above per file, and the old or the new name per rename.
     Mixed(u64),
 }
 
-/// What happens at the chosen operation.
+/// The fault injected at the chosen operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// The process ends before it; of a write, so many bytes are done.
+    /// The process dies before the operation, or after `written` bytes of a write.
     Crash { written: usize },
-    /// It fails with EIO, and a failed fsync has dropped what it should have written.
+    /// The operation fails with EIO. A failed fsync drops its dirty pages.
     Error,
-    /// From here on there is no room: what needs some fails with ENOSPC, a write with half of it done.
+    /// The disk is full from here on: allocations fail with ENOSPC, and a write stops halfway.
     Full,
 }
 
@@ -39,38 +41,43 @@ enum Fault {
 struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
-    /// Up to here the kernel holds the pages clean: on the disk, or dropped by an fsync that failed, after which a later one
-    /// says nothing.
+    /// Pages before this offset are clean: on disk, or dropped by a failed fsync. A later fsync
+    /// skips them.
     clean: usize,
 }
 
 impl Inode {
-    /// The first bytes of the file were everything that is dirty written back.
+    /// The file's first `len` bytes as they would be after a full writeback.
     fn written(&self, len: usize) -> Vec<u8> {
         let held = |at: usize| self.durable.get(at).copied().unwrap_or(0);
         let byte = |at: usize| if at < self.clean { held(at) } else { self.content[at] };
         (0..len.min(self.content.len())).map(byte).collect()
     }
 
-    /// What a power cut leaves.
-    fn after(&self, cut: Cut, number: u64) -> Inode {
+    /// The file after a power cut.
+    fn after(&self, cut: PowerCut, number: u64) -> Inode {
         let (all, old) = (self.content.len(), self.durable.len());
         let mut content = match cut {
-            Cut::Everything => return self.clone(),
-            Cut::Mixed(seed) => {
-                let kinds =
-                    [Cut::Nothing, Cut::Torn(all), Cut::Zeros, Cut::Torn(37), Cut::Hole(50)];
+            PowerCut::Everything => return self.clone(),
+            PowerCut::Mixed(seed) => {
+                let kinds = [
+                    PowerCut::Nothing,
+                    PowerCut::Torn(all),
+                    PowerCut::Zeros,
+                    PowerCut::Torn(37),
+                    PowerCut::Hole(50),
+                ];
                 return self.after(kinds[crate::wire::mix(seed, number) as usize % 5], number);
             }
-            Cut::Nothing => self.durable.clone(),
-            // What was cut off is still there.
+            PowerCut::Nothing => self.durable.clone(),
+            // The truncation did not reach the disk.
             _ if all < old => self.durable.clone(),
-            Cut::Torn(bytes) => self.written(old + bytes),
-            Cut::Zeros | Cut::Hole(_) => self.written(all),
+            PowerCut::Torn(bytes) => self.written(old + bytes),
+            PowerCut::Zeros | PowerCut::Hole(_) => self.written(all),
         };
         let zeros = match cut {
-            Cut::Zeros => all,
-            Cut::Hole(bytes) => old + bytes,
+            PowerCut::Zeros => all,
+            PowerCut::Hole(bytes) => old + bytes,
             _ => old,
         };
         let end = zeros.min(content.len());
@@ -109,7 +116,7 @@ impl Model {
         self.0.lock().unwrap()
     }
 
-    /// Counts an operation that changes something; the fault, if this is its turn.
+    /// Counts a mutating operation, and fails it if the fault is due.
     fn op(&self, needs_room: bool) -> Result<(), (io::Error, Fault)> {
         let mut state = self.state();
         let crash = Fault::Crash { written: 0 };
@@ -138,11 +145,11 @@ impl Model {
     }
 
     /// The machine after a power cut, with the next fault.
-    fn reboot(&self, cut: Cut, fault: Option<(usize, Fault)>) -> Model {
+    fn reboot(&self, cut: PowerCut, fault: Option<(usize, Fault)>) -> Model {
         let old = self.state();
         let new_names = |stem: &str| match cut {
-            Cut::Nothing => false,
-            Cut::Mixed(seed) => crate::wire::mix(seed, stem.len() as u64) & 1 == 1,
+            PowerCut::Nothing => false,
+            PowerCut::Mixed(seed) => crate::wire::mix(seed, stem.len() as u64) & 1 == 1,
             _ => true,
         };
         let mut names = BTreeMap::new();
@@ -256,7 +263,7 @@ impl LogFile for ModelFile {
     }
 
     fn rewrite(&mut self, from: u64, bytes: &[u8]) -> io::Result<()> {
-        // It stands there already, so that half of it is all of it.
+        // The same bytes are already there, so a partial write equals a full one.
         let result = self.model.plain(false);
         let mut state = self.model.state();
         let (inode, from) = (&mut state.inodes[self.inode], from as usize);
@@ -287,12 +294,12 @@ impl LogFile for ModelFile {
 
 pub(super) const DIR: &str = "/state/gossip";
 
-/// What a node was promised by its disk, and what it said to it at all.
+/// The history of writes and acknowledgements.
 #[derive(Debug, Default, Clone)]
-struct Told {
-    /// Highest revision of each key that was durable when the disk said so.
-    promised: BTreeMap<String, u64>,
-    said: BTreeSet<(String, u64)>,
+struct History {
+    /// Highest revision of each key that was acknowledged as durable.
+    acknowledged: BTreeMap<String, u64>,
+    appended: BTreeSet<(String, u64)>,
     /// Highest generation that a boot has used or persisted.
     generation: u64,
     boots: usize,
@@ -303,21 +310,21 @@ fn record(key: &str, rev: u64) -> Record {
     Record::new(key, rev, 1000 + rev, "w".into(), 0, Some(body.into()))
 }
 
-/// A boot on this disk: checks what came back, then writes, syncs, snapshots and writes again.
-fn boot(model: &Model, told: &mut Told) -> Result<(), Error> {
+/// Simulates one boot: checks the restored state, then writes, syncs, snapshots and writes again.
+fn boot(model: &Model, history: &mut History) -> Result<(), Error> {
     let (mut disk, restored, generation) =
         Disk::open_on(Arc::new(model.clone()), Path::new(DIR), "me", 5)?;
-    assert!(generation > told.generation, "generation {generation} was used before");
-    told.generation = generation;
-    told.boots += 1;
+    assert!(generation > history.generation, "generation {generation} was used before");
+    history.generation = generation;
+    history.boots += 1;
     let held: BTreeMap<&str, u64> = restored.records.iter().map(|r| (&*r.key, r.rev)).collect();
-    for (key, rev) in &told.promised {
+    for (key, rev) in &history.acknowledged {
         let found = held.get(key.as_str());
         assert!(found.is_some_and(|f| f >= rev), "{key} {rev} was promised, {found:?} came back");
     }
     for r in &restored.records {
         assert_eq!(*r, record(&r.key, r.rev), "altered");
-        assert!(told.said.contains(&(r.key.to_string(), r.rev)), "{} invented", r.key);
+        assert!(history.appended.contains(&(r.key.to_string(), r.rev)), "{} invented", r.key);
     }
     let mut now: BTreeMap<String, u64> =
         restored.records.iter().map(|r| (r.key.to_string(), r.rev)).collect();
@@ -325,7 +332,7 @@ fn boot(model: &Model, told: &mut Told) -> Result<(), Error> {
     for round in 1..=3 {
         for key in ["a".to_owned(), format!("b{round}")] {
             let rev = base + round;
-            told.said.insert((key.clone(), rev));
+            history.appended.insert((key.clone(), rev));
             now.insert(key.clone(), rev);
             disk.append(&Persist::Record { record: record(&key, rev), local: true })?;
         }
@@ -336,31 +343,31 @@ fn boot(model: &Model, told: &mut Told) -> Result<(), Error> {
         } else {
             disk.sync()?;
         }
-        if disk.is_sound() {
-            told.promised = now.clone();
+        if disk.is_healthy() {
+            history.acknowledged = now.clone();
         }
     }
-    let outbid = told.generation + 5;
-    disk.append(&Persist::Generation(outbid))?;
-    told.generation = outbid;
+    let bumped = history.generation + 5;
+    disk.append(&Persist::Generation(bumped))?;
+    history.generation = bumped;
     disk.touch();
     disk.sync()
 }
 
-const CUTS: [Cut; 13] = [
-    Cut::Nothing,
-    Cut::Everything,
-    Cut::Zeros,
-    Cut::Torn(1),
-    Cut::Torn(11),
-    Cut::Torn(60),
-    Cut::Torn(200),
-    Cut::Hole(1),
-    Cut::Hole(60),
-    Cut::Mixed(1),
-    Cut::Mixed(2),
-    Cut::Mixed(3),
-    Cut::Mixed(4),
+const CUTS: [PowerCut; 13] = [
+    PowerCut::Nothing,
+    PowerCut::Everything,
+    PowerCut::Zeros,
+    PowerCut::Torn(1),
+    PowerCut::Torn(11),
+    PowerCut::Torn(60),
+    PowerCut::Torn(200),
+    PowerCut::Hole(1),
+    PowerCut::Hole(60),
+    PowerCut::Mixed(1),
+    PowerCut::Mixed(2),
+    PowerCut::Mixed(3),
+    PowerCut::Mixed(4),
 ];
 
 fn model(fault: Option<(usize, Fault)>) -> Model {
@@ -369,8 +376,8 @@ fn model(fault: Option<(usize, Fault)>) -> Model {
     model
 }
 
-/// What each kind of power cut leaves now.
-pub(super) fn cut_off(disk: &Model) -> [Model; CUTS.len()] {
+/// The disk after each kind of power cut.
+pub(super) fn after_each_power_cut(disk: &Model) -> [Model; CUTS.len()] {
     CUTS.map(|cut| disk.reboot(cut, None))
 }
 
@@ -381,33 +388,34 @@ pub(super) fn slow() -> (Model, Arc<Mutex<()>>) {
     (model, gate)
 }
 
-/// Operations of a first boot.
+/// The number of file operations in a first boot.
 fn ops() -> usize {
     let model = model(None);
-    boot(&model, &mut Told::default()).unwrap();
+    boot(&model, &mut History::default()).unwrap();
     model.ops()
 }
 
 #[test]
-fn a_power_cut_at_every_operation_keeps_what_was_promised() {
+fn power_cut_at_every_operation_keeps_acknowledged_records() {
     let all = ops();
     assert!(all > 25, "{all} operations are enumerated");
     let mut cases = 0;
     for first in 1..=all {
         for cut in CUTS {
-            let mut told = Told::default();
+            let mut history = History::default();
             let broken = model(Some((first, Fault::Crash { written: 20 })));
-            let end = boot(&broken, &mut told);
+            let end = boot(&broken, &mut history);
             assert!(matches!(end, Err(Error::File { .. })), "it ends at {first}: {end:?}");
-            // And again while it recovers, at every operation of that.
+            // Crash again at every operation of the recovery.
             for second in 1..=all + 1 {
-                let mut told = told.clone();
+                let mut history = history.clone();
                 let fault = (second <= all).then_some((second, Fault::Crash { written: 20 }));
                 let again = broken.reboot(cut, fault);
-                let ended = boot(&again, &mut told);
+                let ended = boot(&again, &mut history);
                 assert!(matches!(ended, Ok(()) | Err(Error::File { .. })), "{ended:?}");
                 let last = again.reboot(cut, None);
-                boot(&last, &mut told).unwrap_or_else(|e| panic!("{first} {cut:?} {second}: {e}"));
+                boot(&last, &mut history)
+                    .unwrap_or_else(|e| panic!("{first} {cut:?} {second}: {e}"));
                 cases += 1;
             }
         }
@@ -420,49 +428,50 @@ fn a_write_torn_at_every_byte_is_cut_off() {
     let all = ops();
     for point in 1..=all {
         for written in 0..300 {
-            let mut told = Told::default();
+            let mut history = History::default();
             let broken = model(Some((point, Fault::Crash { written })));
-            let _ = boot(&broken, &mut told);
-            boot(&broken.reboot(Cut::Everything, None), &mut told)
+            let _ = boot(&broken, &mut history);
+            boot(&broken.reboot(PowerCut::Everything, None), &mut history)
                 .unwrap_or_else(|e| panic!("{point} at {written} bytes: {e}"));
         }
     }
 }
 
-/// A disk that fails once: what is promised afterwards is true, also after a second fsync that says nothing, for the next
-/// process on this kernel, and after a power cut under that one.
+/// After one I/O error, every later acknowledgement must be true: after a second fsync that
+/// succeeds vacuously, for the next process, and after a power cut under that process.
 #[test]
-fn an_error_at_every_operation_is_never_papered_over() {
-    for (point, end) in (1..=ops()).flat_map(|point| (1..=LAST).map(move |end| (point, end))) {
+fn io_error_at_every_operation_never_causes_a_false_ack() {
+    for (point, end) in (1..=ops()).flat_map(|point| (1..=WRITES).map(move |end| (point, end))) {
         for cut in CUTS {
-            let mut told = Told::default();
+            let mut history = History::default();
             let broken = model(Some((point, Fault::Error)));
-            let _ = lives_on(&broken, &mut told, end);
+            let _ = run_through_errors(&broken, &mut history, end);
             let place = format!("{point}, {end}, {cut:?}");
-            if cut != Cut::Everything {
+            if cut != PowerCut::Everything {
                 // Another process, before the kernel goes down.
-                let mut told = told.clone();
-                let next = broken.reboot(Cut::Everything, None);
-                let sound = lives_on(&next, &mut told, 2).map_err(|e| format!("{place}: {e}"));
+                let mut history = history.clone();
+                let next = broken.reboot(PowerCut::Everything, None);
+                let sound =
+                    run_through_errors(&next, &mut history, 2).map_err(|e| format!("{place}: {e}"));
                 assert_eq!(sound, Ok(true));
                 let last = next.reboot(cut, None);
-                boot(&last, &mut told).unwrap_or_else(|e| panic!("{place}, later: {e}"));
+                boot(&last, &mut history).unwrap_or_else(|e| panic!("{place}, later: {e}"));
             }
             let next = broken.reboot(cut, None);
-            boot(&next, &mut told).unwrap_or_else(|e| panic!("{place}: {e}"));
+            boot(&next, &mut history).unwrap_or_else(|e| panic!("{place}: {e}"));
         }
     }
 }
 
-/// No room from every operation on, and some again later.
+/// The disk fills up at each operation in turn, and has space again later.
 #[test]
-fn a_full_disk_is_said_to_be_and_written_to_once_it_is_not() {
+fn full_disk_is_reported_and_writing_resumes() {
     let mut refused = 0;
     for point in 1..=ops() {
         for cut in CUTS {
-            let mut told = Told::default();
+            let mut history = History::default();
             let full = model(Some((point, Fault::Full)));
-            match lives_on(&full, &mut told, LAST) {
+            match run_through_errors(&full, &mut history, WRITES) {
                 Ok(sound) => assert!(sound, "{point}: there is room again"),
                 Err(Error::File { errno, .. }) => {
                     assert_eq!(errno, libc::ENOSPC);
@@ -471,38 +480,38 @@ fn a_full_disk_is_said_to_be_and_written_to_once_it_is_not() {
                 Err(other) => panic!("{point}: {other}"),
             }
             let next = full.reboot(cut, None);
-            boot(&next, &mut told).unwrap_or_else(|e| panic!("{point} {cut:?}: {e}"));
+            boot(&next, &mut history).unwrap_or_else(|e| panic!("{point} {cut:?}: {e}"));
         }
     }
     assert!(refused > 0, "without a boot counter no node starts");
 }
 
-/// Writes of [`lives_on`].
-const LAST: u64 = 9;
+/// The number of writes in [`run_through_errors`].
+const WRITES: u64 = 9;
 
-/// As [`boot`], but errors are what a node in service makes of them: said, and on it goes, with a new log later. Whether
-/// that one is sound.
-fn lives_on(model: &Model, told: &mut Told, end: u64) -> Result<bool, Error> {
+/// As [`boot`], but continues after errors and starts a new log later, as a running node does.
+/// Returns whether the final log is healthy.
+fn run_through_errors(model: &Model, history: &mut History, end: u64) -> Result<bool, Error> {
     let (mut disk, restored, generation) =
         Disk::open_on(Arc::new(model.clone()), Path::new(DIR), "me", 5)?;
-    told.generation = generation;
+    history.generation = generation;
     let mut now = BTreeMap::new();
     let base = restored.records.first().map_or(0, |r| r.rev);
     for (write, rev) in (1..=end).map(|write| (write, base + write)) {
-        told.said.insert(("a".into(), rev));
+        history.appended.insert(("a".into(), rev));
         now.insert("a".to_owned(), rev);
         let _ = disk.append(&Persist::Record { record: record("a", rev), local: true });
         if write == 7 && matches!(model.state().fault, Some((_, Fault::Full))) {
             model.state().fault = None;
         }
-        let anew = write == 3 || (write > 5 && !disk.is_sound());
+        let anew = write == 3 || (write > 5 && !disk.is_healthy());
         let done =
             if anew { disk.snapshot(9, [record("a", rev)].iter(), &[]) } else { disk.sync() };
-        if done.is_ok() && disk.is_sound() {
-            told.promised = now.clone();
+        if done.is_ok() && disk.is_healthy() {
+            history.acknowledged = now.clone();
         }
     }
-    let promised = told.promised.get("a") == Some(&(base + end));
-    assert_eq!(promised, disk.is_sound(), "what is not durable is not said to be");
-    Ok(disk.is_sound())
+    let acknowledged = history.acknowledged.get("a") == Some(&(base + end));
+    assert_eq!(acknowledged, disk.is_healthy(), "what is not durable is not said to be");
+    Ok(disk.is_healthy())
 }

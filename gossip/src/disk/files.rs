@@ -1,4 +1,4 @@
-//! The file operations of the log, apart from it, so that a test can fail or end the world at each of them.
+//! The log's file operations, behind a trait so that tests can inject an error or a crash at each.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -6,41 +6,41 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
 pub(super) trait Files: fmt::Debug + Send {
-    /// Makes a directory and its parents; fine when it is there. `true` when it was not.
+    /// Creates a directory and its parents. Returns `true` if it did not exist.
     fn make_dir(&self, dir: &Path) -> io::Result<bool>;
     /// Length of a file; `None` when there is none.
     fn len(&self, path: &Path) -> io::Result<Option<u64>>;
-    /// Content of a file, at most so many bytes; `None` when there is none.
+    /// Up to `max` bytes of a file; `None` if it does not exist.
     fn read(&self, path: &Path, max: u64) -> io::Result<Option<Vec<u8>>>;
-    /// Keeps others out of a directory for as long as what is returned lives; `None` for good where there are no others.
-    /// An error of `EWOULDBLOCK`: somebody else has it.
+    /// Locks a directory until the returned file is dropped; a model returns `None`. Fails with
+    /// `EWOULDBLOCK` if another process holds the lock.
     fn lock(&self, dir: &Path) -> io::Result<Option<File>>;
-    /// A new, empty file in place of any of that name: never the same one again, whose fsync may have failed.
+    /// Creates an empty file, replacing any of that name. It is a new inode, because an fsync of
+    /// the old one may have failed.
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>>;
-    /// An existing file, to write to.
+    /// Opens an existing file for writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn LogFile>>;
-    /// Removes a file; fine when there is none.
+    /// Removes a file if it exists.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Puts one file in the place of another.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// A file that grows at its end.
+/// An append-only file.
 pub(super) trait LogFile: fmt::Debug + Send {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Cuts it to `from` and these bytes behind it, which stand there already: they are written again. What is written next
-    /// follows there.
+    /// Writes the existing `bytes` at offset `from` again and truncates the file after them. Later
+    /// writes append there.
     fn rewrite(&mut self, from: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes its content durable.
     fn sync(&mut self) -> io::Result<()>;
 }
 
 #[derive(Debug)]
-pub(super) struct Real;
+pub(super) struct RealFiles;
 
-impl Files for Real {
+impl Files for RealFiles {
     fn make_dir(&self, dir: &Path) -> io::Result<bool> {
         let new = !dir.try_exists()?;
         fs::create_dir_all(dir).map(|()| new)
@@ -58,7 +58,8 @@ impl Files for Real {
     }
 
     fn lock(&self, dir: &Path) -> io::Result<Option<File>> {
-        // flock(2) on the directory itself: gone with the process, whatever its end, and no file is left.
+        // flock(2) on the directory itself is released however the process ends, and leaves no lock
+        // file.
         let file = File::open(dir)?;
         match file.try_lock() {
             Ok(()) => Ok(Some(file)),
@@ -96,7 +97,7 @@ impl LogFile for File {
     }
 
     fn rewrite(&mut self, from: u64, bytes: &[u8]) -> io::Result<()> {
-        // In place, and cut only then: a crash in between finds the bytes that stood there.
+        // Overwrite first and truncate afterwards, so that a crash in between finds the old bytes.
         self.seek(SeekFrom::Start(from))?;
         self.write_all(bytes)?;
         self.set_len(from + bytes.len() as u64)

@@ -1,22 +1,22 @@
-//! A log as bytes, for who simulates a disk and what a power cut leaves of a write: the real entries, the real reader.
+//! An in-memory log for simulated disks and torn writes. It uses the real encoder and reader.
 
 use crate::api::Persist;
 use crate::core::PersistedState;
 use crate::disk::log::{Entry, load_bytes};
 use crate::error::Error;
 
-/// A log of which the end is on its way to the disk.
+/// A log whose tail is still being written.
 #[derive(Debug, Clone)]
 pub struct LogImage {
-    /// All of it, as it would be had the write ended.
+    /// The log as it is once the write completes.
     pub bytes: Vec<u8>,
-    /// Where the durable part ends, and then where each entry behind it does.
+    /// The end offset of the durable part, followed by that of each tail entry.
     pub ends: Vec<usize>,
 }
 
 impl LogImage {
-    /// The log of a node of this name that was told that `durable` is on its disk and is writing `tail` in one go, as
-    /// [`crate::driver`] writes: the end of what is durable is marked first.
+    /// Encodes the synced state `durable` and an unsynced batch `tail`. As in [`crate::driver`], a
+    /// mark precedes the batch.
     pub fn new(name: &str, durable: &PersistedState, tail: &[Persist]) -> LogImage {
         let (mut bytes, wall_ms) = (Vec::new(), durable.saved_ms);
         Entry::Header { name, wall_ms }.write(&mut bytes);
@@ -33,7 +33,7 @@ impl LogImage {
         LogImage { bytes, ends }
     }
 
-    /// What a boot of that node makes of these bytes.
+    /// Loads the bytes as node `name` would at boot.
     ///
     /// # Errors
     /// [`Error::Corrupt`].

@@ -1,17 +1,19 @@
-//! What stands in the log: entries, and how much of one that a crash has cut or a disk has damaged is good.
+//! The log's format, and recovery from torn writes and corruption.
 //!
 //! ```text
 //! entry   magic u16, length u32, CRC u32, kind u8, content
 //! ```
 //!
-//! The log starts as a snapshot and grows by appending. An entry of kind *mark* says up to where an earlier fsync has
-//! made everything durable. Bytes that make no sense in front of a mark are damage: the log is refused and left alone.
-//! Behind the last mark they are the torn end of a write that nobody was promised: they are cut off.
+//! The log starts as a snapshot and grows by appending. A *mark* entry records the offset that an
+//! earlier fsync made durable. Invalid bytes before that offset are corruption: the log is refused
+//! and left untouched. Invalid bytes after it are a torn, unacknowledged write and are truncated.
 //!
-//! The header names the lowest version of this format whose readers are right about the log. Such a reader passes over entries of kinds
-//! that it does not know, and over what stands behind the content that it knows; it writes these entries into each new log again.
+//! The header names the oldest format version that can read the log. A reader skips entries of
+//! unknown kinds and trailing bytes in known ones. It copies the unknown entries into each new log.
 
 use std::path::Path;
+
+use crc32fast::hash as crc32;
 
 use crate::api::Persist;
 use crate::core::PersistedState;
@@ -25,9 +27,9 @@ const MAGIC: u16 = 0x51e1;
 const HEAD_BYTES: usize = 2 + 4 + 4;
 /// Longest entry: a record with its kind.
 const ENTRY_MAX_BYTES: usize = crate::map::ENCODED_MAX_BYTES + 64;
-/// The version that is written: a reader of this one is right about it.
+/// The format version written into the header.
 const VERSION: u64 = 1;
-/// Entries of unknown kinds that are kept, in bytes; of more than these the oldest are dropped.
+/// Total size of the unknown entries that are kept. Beyond it, the oldest are dropped.
 const UNKNOWN_MAX_BYTES: usize = 1 << 20;
 
 mod kind {
@@ -52,12 +54,12 @@ pub(super) enum Entry<'a> {
         durable: u64,
         wall_ms: u64,
     },
-    /// Of a later build, as it stood there.
+    /// An entry of a later version, verbatim.
     Unknown(Vec<u8>),
 }
 
 impl<'a> Entry<'a> {
-    /// What is written of this to the log; nothing of the generation, which has a file of its own.
+    /// The log entry for a change; `None` for the generation, which has its own file.
     pub(super) fn of(what: &'a Persist) -> Option<Entry<'a>> {
         Some(match what {
             Persist::Record { record, .. } => Entry::Record(record),
@@ -105,7 +107,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Fills in the head of the entry that begins at `start`.
+/// Fills in the header of the entry that begins at `start`.
 fn seal(out: &mut [u8], start: usize) {
     let content = out.get(start + HEAD_BYTES..).unwrap_or(&[]);
     let (len, crc) = (content.len() as u32, crc32(content));
@@ -121,7 +123,7 @@ fn seal(out: &mut [u8], start: usize) {
 fn entry(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let mut r = Reader::new(bytes);
     let (magic, len, crc) = (r.u16()?, r.u32()? as usize, r.u32()?);
-    // Zeros after a magic would be a valid empty entry: a lost page is not one.
+    // A zeroed page after a magic would otherwise parse as a valid empty entry.
     if magic != MAGIC || len == 0 || len > ENTRY_MAX_BYTES {
         return None;
     }
@@ -129,22 +131,23 @@ fn entry(bytes: &[u8]) -> Option<(&[u8], usize)> {
     (crc32(content) == crc).then_some((content, HEAD_BYTES + len))
 }
 
-/// What a log says.
-pub(super) struct Loaded {
+/// The result of reading a log.
+pub(super) struct LogContents {
     pub(super) restored: PersistedState,
-    /// How much of it is good.
+    /// Length of the valid prefix.
     pub(super) keep: usize,
-    /// How much of that was on the disk for certain when the last mark was written.
+    /// Length of the prefix that the last mark records as durable.
     pub(super) durable: usize,
-    /// The content of entries that only a later build knows, in their order.
+    /// Entries of a later version, in order.
     pub(super) unknown: Vec<Vec<u8>>,
 }
 
 /// Reads a log.
 ///
 /// # Errors
-/// [`Error::Corrupt`] when something durable is damaged, or the log is another node's, or one that only a later version can read.
-pub(super) fn load(bytes: &[u8], name: &str, path: &Path) -> Result<Loaded, Error> {
+/// [`Error::Corrupt`] if the durable part is damaged, or the log belongs to another node or needs a
+/// later version.
+pub(super) fn load(bytes: &[u8], name: &str, path: &Path) -> Result<LogContents, Error> {
     let corrupt = |offset: usize, reason| Error::Corrupt {
         path: path.to_owned(),
         offset_bytes: offset as u64,
@@ -167,7 +170,7 @@ pub(super) fn load(bytes: &[u8], name: &str, path: &Path) -> Result<Loaded, Erro
     }
     let durable = usize::try_from(state.durable).unwrap_or(at).min(at);
     let unknown = std::mem::take(&mut state.unknown);
-    Ok(Loaded { restored: state.finish(), keep: at, durable, unknown })
+    Ok(LogContents { restored: state.finish(), keep: at, durable, unknown })
 }
 
 /// For the fuzzer: [`load`] without a file.
@@ -175,7 +178,7 @@ pub(crate) fn load_bytes(bytes: &[u8], name: &str) -> Result<PersistedState, Err
     load(bytes, name, Path::new("log")).map(|loaded| loaded.restored)
 }
 
-/// For the fuzzer: contents as a log of this node would hold them, behind a header.
+/// For the fuzzer: builds a log with a header and valid checksums around `contents`.
 pub(crate) fn log_of<'a>(name: &str, contents: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     Entry::Header { name, wall_ms: 1 }.write(&mut out);
@@ -188,7 +191,7 @@ pub(crate) fn log_of<'a>(name: &str, contents: impl Iterator<Item = &'a [u8]>) -
     out
 }
 
-/// Whether some mark after a bad place says that the place had been durable.
+/// Whether a later mark records that the invalid offset `at` had been durable.
 fn durable_beyond(rest: &[u8], at: u64) -> bool {
     let magic = MAGIC.to_le_bytes();
     let places = rest.windows(2).enumerate().filter(|(_, w)| *w == magic);
@@ -209,14 +212,12 @@ struct Replay {
 
 impl Replay {
     fn apply(&mut self, content: &[u8], name: &str) -> Result<(), &'static str> {
-        const BAD: &str = "entry makes no sense";
+        const BAD: &str = "malformed entry";
         let mut r = Reader::new(content);
         match r.u8().ok_or(BAD)? {
             kind::HEADER => {
                 if r.varint().ok_or(BAD)? > VERSION {
-                    return Err(
-                        "written by a later version, which says that this one cannot read it",
-                    );
+                    return Err("it needs a later version of Quelea");
                 }
                 if r.text() != Some(name) {
                     return Err("written by a node of another name");
@@ -261,26 +262,4 @@ impl Replay {
             saved_ms: self.saved_ms,
         }
     }
-}
-
-/// CRC-32 (IEEE 802.3).
-pub(crate) fn crc32(bytes: &[u8]) -> u32 {
-    const TABLE: [u32; 256] = {
-        let mut table = [0; 256];
-        let mut i = 0;
-        while i < 256 {
-            let (mut crc, mut bit) = (i as u32, 0);
-            while bit < 8 {
-                crc = if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 };
-                bit += 1;
-            }
-            table[i] = crc;
-            i += 1;
-        }
-        table
-    };
-    !bytes.iter().fold(!0, |crc: u32, byte| {
-        // The index is a byte.
-        crc >> 8 ^ TABLE[usize::from(crc as u8 ^ byte)]
-    })
 }

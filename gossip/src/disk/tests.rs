@@ -59,7 +59,7 @@ fn filled(dir: &Dir) {
 }
 
 #[test]
-fn everything_comes_back_and_the_generation_counts() {
+fn reopening_restores_state_and_increments_the_generation() {
     let dir = Dir::new("back");
     filled(&dir);
     let (mut disk, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
@@ -78,7 +78,7 @@ fn everything_comes_back_and_the_generation_counts() {
 }
 
 #[test]
-fn entries_of_a_later_build_are_passed_over_and_kept() {
+fn unknown_entries_are_skipped_and_preserved() {
     let dir = Dir::new("later");
     filled(&dir);
     let later = |log: &mut Vec<u8>, content: &[u8]| Entry::Unknown(content.to_vec()).write(log);
@@ -98,7 +98,7 @@ fn entries_of_a_later_build_are_passed_over_and_kept() {
 }
 
 #[test]
-fn a_torn_end_is_cut_at_every_length_and_what_was_synced_stays() {
+fn torn_tail_is_truncated_and_synced_entries_stay() {
     let dir = Dir::new("torn");
     filled(&dir);
     let whole = fs::read(dir.log()).unwrap();
@@ -111,7 +111,7 @@ fn a_torn_end_is_cut_at_every_length_and_what_was_synced_stays() {
         fs::write(dir.log(), &longer[..len]).unwrap();
         let (_, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
         assert_eq!(restored.records.len(), 3, "cut at {len}");
-        // Lost pages in the middle of what nobody was promised.
+        // Lost pages in the middle of the unsynced tail.
         let mut holes = longer.clone();
         holes[whole.len() + 2..len.max(whole.len() + 3)].fill(0);
         fs::write(dir.log(), &holes).unwrap();
@@ -141,7 +141,7 @@ fn damage_in_front_of_a_mark_is_refused_and_left_alone() {
 }
 
 #[test]
-fn what_a_crash_between_write_and_rename_leaves_is_ignored() {
+fn leftover_temporary_files_are_ignored() {
     let dir = Dir::new("leftover");
     filled(&dir);
     for junk in ["log.new", "generation.new"] {
@@ -158,25 +158,25 @@ fn what_a_crash_between_write_and_rename_leaves_is_ignored() {
 }
 
 #[test]
-fn a_disk_that_fails_is_given_up_and_says_so_once() {
+fn failed_log_is_abandoned_and_reported_once() {
     let dir = Dir::new("fails");
     filled(&dir);
     let (mut disk, ..) = Disk::open(&dir.0, "me", 5).unwrap();
-    // A descriptor that cannot be written stands for a disk that cannot.
+    // A read-only descriptor simulates a failing disk.
     disk.log = Box::new(File::open(dir.log()).unwrap());
     disk.append(&persist("x", 1, b"y")).unwrap();
     assert!(matches!(disk.sync(), Err(Error::File { operation: "write", errno: 9, .. })));
-    assert!(!disk.is_sound());
+    assert!(!disk.is_healthy());
     disk.append(&persist("x", 2, b"y")).unwrap();
-    assert_eq!((disk.sync(), disk.is_long()), (Ok(()), false));
+    assert_eq!((disk.sync(), disk.needs_compaction()), (Ok(()), false));
 }
 
 #[test]
-fn one_process_at_a_time_has_the_directory() {
+fn directory_is_locked_against_a_second_process() {
     let dir = Dir::new("lock");
     filled(&dir);
     let (mut disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
-    // Also behind a snapshot, which is another file.
+    // The lock outlives a snapshot, which replaces the file.
     disk.snapshot(9, restored.records.iter(), &[]).unwrap();
     let error = Disk::open(&dir.0, "me", 5).expect_err("somebody has it");
     assert!(matches!(error, Error::InUse { .. }), "{error}");
@@ -189,7 +189,7 @@ fn one_process_at_a_time_has_the_directory() {
 fn a_log_that_needs_a_later_version_is_refused_by_name() {
     let dir = Dir::new("version");
     fs::create_dir_all(&dir.0).unwrap();
-    // A header names the version that its reader has to know, a name, a time, and what later builds have behind that.
+    // A header: required version, name, time, and trailing bytes of a later version.
     for (version, readable) in [(1, true), (2, false)] {
         let mut bytes = Vec::new();
         Entry::Unknown(vec![0, version, 2, b'm', b'e', 5, 77, 77]).write(&mut bytes);
@@ -205,6 +205,6 @@ fn a_log_that_needs_a_later_version_is_refused_by_name() {
 }
 
 #[test]
-fn crc_is_the_usual_one() {
+fn checksum_is_crc32_ieee() {
     assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
 }

@@ -1,8 +1,8 @@
-//! The log's own thread. An fsync behind somebody else's dirty pages can take seconds; a node that waits for it in its
-//! event loop is taken for dead meanwhile.
+//! The log's writer thread. An fsync behind another process's dirty pages can take seconds, and a
+//! node that blocked its event loop for so long would be declared dead.
 //!
-//! A log that failed is not written again: a minute later, and every minute from then on, a new one is begun with all that is
-//! known. Nothing is said to be durable before that has worked.
+//! A failed log is never written again. A new one is started from a snapshot a minute later, and
+//! every minute until that succeeds. Nothing is reported as durable meanwhile.
 
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,18 +18,19 @@ use crate::error::Error;
 use crate::map::Record;
 use crate::member::MemberInfo;
 
-/// Jobs on their way to the disk. What exceeds it is left out: the disk is minutes behind. A new log brings it in.
+/// Queued jobs. Beyond this the disk is minutes behind: further jobs are dropped, and the next
+/// snapshot includes their changes.
 const PENDING_MAX: u64 = 200_000;
-/// From a failure to the new log, and from one try to the next.
+/// Delay before each attempt to replace a failed log.
 const RETRY_US: u64 = 60_000_000;
 
 enum Job {
-    Remember(Persist),
+    Append(Persist),
     Touch,
     Sync {
         ticket: u64,
     },
-    /// Holds all that was to be durable under this ticket.
+    /// Includes everything that this ticket covers.
     Snapshot {
         ticket: u64,
         wall_ms: u64,
@@ -39,8 +40,8 @@ enum Job {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    /// Highest ticket whose sync is over.
+struct Progress {
+    /// Highest ticket whose sync has completed.
     durable: AtomicU64,
     done_jobs: AtomicU64,
     long: AtomicBool,
@@ -50,20 +51,21 @@ struct Shared {
     error: Mutex<Option<Error>>,
 }
 
-/// Hands work to the thread; never waits but in [`Worker::finish`].
+/// The handle of the writer thread. Only [`Worker::finish`] blocks.
 #[derive(Debug)]
 pub(crate) struct Worker {
     jobs: Option<Sender<Job>>,
-    shared: Arc<Shared>,
-    /// Readable when a sync is over.
+    progress: Arc<Progress>,
+    /// Becomes readable when a sync completes.
     pub(crate) done: pipe::Receiver,
     thread: Option<JoinHandle<()>>,
     sent_jobs: u64,
     sent_snapshots: u64,
     ticket: u64,
-    /// Something found no room: the log lacks it, and nothing behind it may be promised.
+    /// A job was dropped from the full queue. The log is incomplete, so nothing later may be
+    /// acknowledged.
     lost: bool,
-    /// When a new log is due, while this one is of no use.
+    /// When to replace the failed log.
     retry_us: Option<u64>,
 }
 
@@ -73,8 +75,8 @@ impl Worker {
         let failed = |operation, e: &std::io::Error| super::failed(operation, &path, e);
         let (wake, done) = pipe::new().map_err(|e| failed("pipe for", &e))?;
         let (jobs, inbox) = mpsc::channel();
-        let shared = Arc::new(Shared::default());
-        let theirs = shared.clone();
+        let progress = Arc::new(Progress::default());
+        let theirs = progress.clone();
         let thread = std::thread::Builder::new()
             .name("gossip-disk".to_owned())
             .spawn(move || run(disk, &inbox, &theirs, wake))
@@ -82,7 +84,7 @@ impl Worker {
         let (jobs, thread) = (Some(jobs), Some(thread));
         Ok(Worker {
             jobs,
-            shared,
+            progress,
             done,
             thread,
             sent_jobs: 0,
@@ -93,16 +95,16 @@ impl Worker {
         })
     }
 
-    pub(crate) fn remember(&mut self, what: Persist) {
-        self.lost |= !self.send(Job::Remember(what));
+    pub(crate) fn append(&mut self, what: Persist) {
+        self.lost |= !self.send(Job::Append(what));
     }
 
-    /// Notes on disk that this node is alive now.
+    /// Logs the wall clock; see [`Disk::touch`].
     pub(crate) fn touch(&mut self) {
         self.send(Job::Touch);
     }
 
-    /// Makes everything so far durable; the ticket shows up in [`Worker::durable`].
+    /// Requests an fsync. [`Worker::durable`] reaches the returned ticket when it is done.
     pub(crate) fn sync(&mut self) -> u64 {
         self.ticket += 1;
         if !self.lost {
@@ -120,20 +122,20 @@ impl Worker {
 
     pub(crate) fn durable(&mut self) -> u64 {
         let mut bytes = [0; 64];
-        // Emptied for the next edge; the number counts, not the bytes.
+        // Drain the pipe to rearm the edge-triggered wakeup.
         while matches!(self.done.read(&mut bytes), Ok(n) if n > 0) {}
-        self.shared.durable.load(Ordering::Acquire)
+        self.progress.durable.load(Ordering::Acquire)
     }
 
-    /// Whether the log is to be replaced by what is true now: it has grown, or is of no use.
+    /// Whether the log needs a snapshot, because it has grown or failed.
     pub(crate) fn wants_snapshot(&mut self, now_us: u64) -> bool {
-        // One snapshot at a time: until it is written the log stays as long as it was.
-        if self.shared.snapshots.load(Ordering::Acquire) != self.sent_snapshots {
+        // One snapshot at a time: the log counts as long until it is written.
+        if self.progress.snapshots.load(Ordering::Acquire) != self.sent_snapshots {
             return false;
         }
-        if !self.ails() {
+        if !self.is_failing() {
             self.retry_us = None;
-            return self.shared.long.load(Ordering::Relaxed);
+            return self.progress.long.load(Ordering::Relaxed);
         }
         let due = self.retry_us.is_some_and(|at| at <= now_us);
         if due || self.retry_us.is_none() {
@@ -142,20 +144,20 @@ impl Worker {
         due
     }
 
-    /// Whether the log lacks something, and nothing is durable at present.
-    pub(crate) fn ails(&self) -> bool {
-        self.lost || self.shared.broken.load(Ordering::Acquire)
+    /// Whether the log is incomplete, so that nothing can be acknowledged.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.lost || self.progress.broken.load(Ordering::Acquire)
     }
 
-    /// What went wrong, once.
+    /// Returns the thread's last error, once.
     ///
     /// # Errors
     /// [`Error::File`].
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if !self.shared.failed.load(Ordering::Acquire) {
+        if !self.progress.failed.load(Ordering::Acquire) {
             return Ok(());
         }
-        lock(&self.shared.error).take().map_or(Ok(()), Err)
+        lock(&self.progress.error).take().map_or(Ok(()), Err)
     }
 
     /// Waits until everything is durable and the thread is gone.
@@ -163,14 +165,14 @@ impl Worker {
         self.sync();
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // It does not panic; if it did, the error below or silence is all there is to say.
+            // The thread does not panic, and a panic would leave nothing more to report.
             let _ = thread.join();
         }
         self.check()
     }
 
     fn send(&mut self, job: Job) -> bool {
-        let done = self.shared.done_jobs.load(Ordering::Relaxed);
+        let done = self.progress.done_jobs.load(Ordering::Relaxed);
         let room = self.sent_jobs - done <= PENDING_MAX;
         let sent = room && self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
         self.sent_jobs += u64::from(sent);
@@ -185,12 +187,12 @@ impl Drop for Worker {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing under it can be half done.
+    // The guarded value is valid at every point.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn run(mut disk: Disk, inbox: &Receiver<Job>, shared: &Shared, mut wake: pipe::Sender) {
-    // Everything that waits goes out in one write and, if wanted, one fsync.
+fn run(mut disk: Disk, inbox: &Receiver<Job>, progress: &Progress, mut wake: pipe::Sender) {
+    // All queued jobs share one write and at most one fsync.
     while let Ok(first) = inbox.recv() {
         let mut result = Ok(());
         let mut ticket = None;
@@ -198,7 +200,7 @@ fn run(mut disk: Disk, inbox: &Receiver<Job>, shared: &Shared, mut wake: pipe::S
         for job in std::iter::once(first).chain(std::iter::from_fn(|| inbox.try_recv().ok())) {
             jobs += 1;
             result = result.and(match job {
-                Job::Remember(what) => disk.append(&what),
+                Job::Append(what) => disk.append(&what),
                 Job::Touch => {
                     disk.touch();
                     Ok(())
@@ -218,16 +220,16 @@ fn run(mut disk: Disk, inbox: &Receiver<Job>, shared: &Shared, mut wake: pipe::S
             Some(_) => disk.sync(),
             None => disk.write(),
         });
-        shared.done_jobs.fetch_add(jobs, Ordering::Relaxed);
-        shared.long.store(disk.is_long(), Ordering::Relaxed);
-        shared.broken.store(!disk.is_sound(), Ordering::Release);
-        shared.snapshots.fetch_add(snapshots, Ordering::Release);
+        progress.done_jobs.fetch_add(jobs, Ordering::Relaxed);
+        progress.long.store(disk.needs_compaction(), Ordering::Relaxed);
+        progress.broken.store(!disk.is_healthy(), Ordering::Release);
+        progress.snapshots.fetch_add(snapshots, Ordering::Release);
         if let Err(error) = result {
-            *lock(&shared.error) = Some(error);
-            shared.failed.store(true, Ordering::Release);
+            *lock(&progress.error) = Some(error);
+            progress.failed.store(true, Ordering::Release);
         }
-        if let Some(ticket) = ticket.filter(|_| disk.is_sound()) {
-            shared.durable.store(ticket, Ordering::Release);
+        if let Some(ticket) = ticket.filter(|_| disk.is_healthy()) {
+            progress.durable.store(ticket, Ordering::Release);
         }
         // A full pipe is readable already.
         let _ = wake.write(&[1]);

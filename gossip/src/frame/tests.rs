@@ -24,7 +24,7 @@ fn round_trip_and_binding() {
     assert_eq!(opens(&ring, 4, &frame), None, "another boot of the addressee");
     let other = ring.seal(Binding::To { nid: Nid(8), generation: 3 }, 9, 2, b"hello");
     assert_eq!(opens(&ring, 3, &other), None, "another addressee");
-    let open = ring.seal(Binding::Open, 9, 3, b"hello");
+    let open = ring.seal(Binding::Unbound, 9, 3, b"hello");
     assert_eq!(opens(&ring, 3, &open).as_deref(), Some(&b"hello"[..]));
 }
 
@@ -60,7 +60,7 @@ fn rotation_keeps_both_sides_talking() {
 
 #[test]
 fn window_admits_each_counter_once() {
-    let mut window = Window::default();
+    let mut window = ReplayWindow::default();
     assert!(!window.admit(0));
     for counter in [1, 5, 3, 200, 199, 73] {
         assert!(window.admit(counter), "{counter}");

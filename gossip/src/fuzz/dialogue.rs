@@ -1,5 +1,5 @@
-//! A peer with the key that speaks the language: whole messages with fields of the fuzzer's choice, records in pieces when
-//! they are asked for, keys that change, clocks that jump, and a disk that remembers what the node was told.
+//! Structure-aware fuzzing by peers with the gossip key: well-formed messages with arbitrary
+//! fields, records served in pieces, key rotation, clock jumps, and a model of the disk.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,16 +15,16 @@ use crate::disk::LogImage;
 use crate::frame::{Binding, KeyRing, SecretKey};
 use crate::map::Record;
 use crate::member::{Identity, MemberInfo, Nid};
-use crate::message::{Accusers, GENERATION_MAX, Item, Message, Standing, Update, put_record, tag};
+use crate::message::{Accusers, GENERATION_MAX, Item, Message, Status, Update, put_record, tag};
 use crate::outbox::message;
 use crate::wire::{Reader, hash64, put_addr, put_varint};
 
 const OPS_MAX: usize = 96;
-/// Whom is spoken of, and who speaks.
+/// Member names: the target, the senders, and others.
 const NAMES: [&str; 6] = [ME, "peer", "other", "third", "a-name-of-more-than-sixteen-bytes", "z"];
-const SPEAKERS: usize = 3;
+const PEERS: usize = 3;
 const RECORDS: usize = 6;
-/// Numbers at which counters go wrong.
+/// Boundary values for counters.
 const EDGES: [u64; 8] =
     [0, 1, 127, 1 << 40, GENERATION_MAX - 2, GENERATION_MAX - 1, GENERATION_MAX, u64::MAX];
 
@@ -65,13 +65,8 @@ impl Choices<'_> {
 
     fn update(&mut self) -> Update<'static> {
         let flags = self.byte();
-        let standings = [
-            Standing::Alive,
-            Standing::Suspect,
-            Standing::Dead,
-            Standing::Left,
-            Standing::Forgotten,
-        ];
+        let statuses =
+            [Status::Alive, Status::Suspect, Status::Dead, Status::Left, Status::Forgotten];
         let name = self.name();
         let mut accusers = Accusers::default();
         for _ in 0..flags >> 6 {
@@ -82,7 +77,7 @@ impl Choices<'_> {
             full: (flags & 8 != 0).then(|| (name, self.addr())),
             generation: self.number(),
             incarnation: self.number(),
-            standing: standings[usize::from(flags & 7) % 5],
+            status: statuses[usize::from(flags & 7) % 5],
             accusers,
             proof: None,
         }
@@ -100,15 +95,15 @@ impl Choices<'_> {
     }
 }
 
-/// What a disk that is told everything holds.
+/// A model disk that applies every [`Persist`].
 #[derive(Default)]
-struct Told {
+struct ModelDisk {
     records: BTreeMap<String, Record>,
     roster: BTreeMap<String, MemberInfo>,
 }
 
-impl Told {
-    fn remember(&mut self, what: Persist) {
+impl ModelDisk {
+    fn apply(&mut self, what: Persist) {
         match what {
             Persist::Record { record, .. } => {
                 self.records.insert(record.key.to_string(), record);
@@ -127,7 +122,7 @@ impl Told {
     }
 }
 
-struct Talk {
+struct Session {
     gossip: Gossip,
     rng: Xoshiro256PlusPlus,
     /// All keys; the node may hold fewer.
@@ -135,22 +130,22 @@ struct Talk {
     now_us: u64,
     wall_ms: u64,
     counter: u64,
-    generations: [u64; SPEAKERS],
+    generations: [u64; PEERS],
     records: BTreeMap<u64, Record>,
-    /// What the node has asked for.
+    /// The node's outstanding pulls.
     pulls: Vec<Item>,
     seqs: Vec<u32>,
-    /// What the node took from whom, of which boot.
+    /// Frames that the node accepted, with their sender and generation.
     sent: Vec<(usize, u64, Vec<u8>)>,
-    told: Told,
+    disk: ModelDisk,
 }
 
 fn key(id: u8) -> SecretKey {
     SecretKey::new(id, [id; 32])
 }
 
-impl Talk {
-    fn new() -> Talk {
+impl Session {
+    fn new() -> Session {
         let mut keys = KeyRing::new(&key(1));
         let cfg = Config::new(keys.clone(), Profile::Lan);
         for id in [2, 3] {
@@ -160,23 +155,23 @@ impl Talk {
         let gossip = Gossip::new(cfg, me).expect("the name is valid");
         let rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let (records, pulls, seqs, sent) = Default::default();
-        let mut talk = Talk {
+        let mut session = Session {
             gossip,
             rng,
             keys,
             now_us: 1,
             wall_ms: 10_000_000_000,
             counter: 0,
-            generations: [9; SPEAKERS],
+            generations: [9; PEERS],
             records,
             pulls,
             seqs,
             sent,
-            told: Told::default(),
+            disk: ModelDisk::default(),
         };
-        talk.step(Input::Timer);
-        talk.step(Input::Put { key: "s/0", body: vec![1; 3000], expect: Default::default() });
-        talk
+        session.step(Input::Timer);
+        session.step(Input::Put { key: "s/0", body: vec![1; 3000], expect: Default::default() });
+        session
     }
 
     fn step(&mut self, input: Input<'_>) {
@@ -186,18 +181,18 @@ impl Talk {
         assert!((before..GENERATION_MAX).contains(&after), "generation {before} became {after}");
         for output in out {
             match output {
-                Output::Send { bytes, .. } => self.heard(&bytes),
-                Output::Persist(what) => self.told.remember(what),
+                Output::Send { bytes, .. } => self.receive(&bytes),
+                Output::Persist(what) => self.disk.apply(what),
                 Output::Event(_) => {}
             }
         }
     }
 
-    /// Takes note of what the node asks.
-    fn heard(&mut self, frame: &[u8]) {
+    /// Records the pulls and probes in a frame from the node.
+    fn receive(&mut self, frame: &[u8]) {
         assert!(frame.len() <= crate::PACKET_MAX_BYTES);
         let mut scratch = Vec::new();
-        let opened = (0..SPEAKERS).find_map(|n| {
+        let opened = (0..PEERS).find_map(|n| {
             let me = Nid::of(NAMES[n + 1]);
             self.keys.open(me, self.generations[n], frame, &mut scratch).map(|o| o.plain.to_vec())
         });
@@ -215,23 +210,23 @@ impl Talk {
         }
     }
 
-    /// Sends messages as one of the speakers.
-    fn say(&mut self, choices: &mut Choices<'_>, messages: &[u8]) {
-        let who = choices.below(SPEAKERS * 4);
-        let (open, who) = (who >= SPEAKERS * 3, who % SPEAKERS);
-        let mut plain = Nid::of(NAMES[who + 1]).0.to_le_bytes().to_vec();
-        put_varint(&mut plain, self.generations[who]);
+    /// Sends messages as one of the peers.
+    fn send(&mut self, choices: &mut Choices<'_>, messages: &[u8]) {
+        let peer = choices.below(PEERS * 4);
+        let (open, peer) = (peer >= PEERS * 3, peer % PEERS);
+        let mut plain = Nid::of(NAMES[peer + 1]).0.to_le_bytes().to_vec();
+        put_varint(&mut plain, self.generations[peer]);
         plain.extend_from_slice(messages);
         self.counter += 1;
         let me = self.gossip.me();
         let bound = Binding::To { nid: Nid::of(ME), generation: me.generation };
-        let to = if open { Binding::Open } else { bound };
-        let frame = self.keys.seal(to, 70 + who as u64, self.counter, &plain);
+        let to = if open { Binding::Unbound } else { bound };
+        let frame = self.keys.seal(to, 70 + peer as u64, self.counter, &plain);
         let before = self.gossip.stats().accepted;
-        self.step(Input::Datagram { from: addr(1 + who as u16), bytes: &frame });
+        self.step(Input::Datagram { from: addr(1 + peer as u16), bytes: &frame });
         if self.gossip.stats().accepted > before {
-            // Else it was as good as lost, and may come yet.
-            self.sent.push((who, self.generations[who], frame));
+            // A rejected frame counts as lost, so sending it again is no replay.
+            self.sent.push((peer, self.generations[peer], frame));
         }
     }
 
@@ -307,7 +302,7 @@ impl Talk {
         }
     }
 
-    /// What was asked for, or nearly that.
+    /// Writes a requested piece, sometimes with one wrong field.
     fn piece(&mut self, choices: &mut Choices<'_>, out: &mut Vec<u8>) {
         let Some(item) = self.pulls.pop() else { return };
         let Some(record) = self.records.get(&item.key) else { return };
@@ -326,7 +321,7 @@ impl Talk {
         out.extend_from_slice(&rest[..len]);
     }
 
-    /// All that is asked for, truly.
+    /// Serves all outstanding pulls correctly.
     fn serve(&mut self, choices: &mut Choices<'_>) {
         for _ in 0..40 {
             let mut out = Vec::new();
@@ -338,7 +333,7 @@ impl Talk {
             if self.pulls.is_empty() && out.len() <= 2 {
                 break;
             }
-            self.say(choices, &out);
+            self.send(choices, &out);
         }
     }
 
@@ -359,7 +354,7 @@ impl Talk {
                 relayed: choices.below(2) == 1,
             }),
             6 => self.step(Input::TooLong { to: choices.addr(), len_bytes: 1452 }),
-            // Refusals are right answers here: full, not held, in use.
+            // Errors are expected here: ring full, unknown key, primary key.
             7 => match (choices.below(3), choices.below(4) as u8) {
                 (0, id) => drop(self.gossip.keys_mut().accept(&self::key(id))),
                 (1, id) => drop(self.gossip.keys_mut().select(id)),
@@ -375,7 +370,7 @@ impl Talk {
             // The wall clock jumps, by up to a century, there and back.
             0 => self.wall_ms += 1 << choices.below(42),
             1 => self.wall_ms = self.wall_ms.saturating_sub(1 << choices.below(42)),
-            // Nobody is served meanwhile.
+            // The node stalls.
             2 => self.now_us += time_us * 20,
             _ => {}
         }
@@ -390,31 +385,30 @@ impl Talk {
         self.wall_ms += time_us / 1000;
     }
 
-    /// The same frame again: nothing happens, but that a boot which is outlived by now may be told so, once.
+    /// A replayed frame must have no effect, except for one `Outdated` reply to a stale generation.
     fn replay(&mut self, choices: &mut Choices<'_>) {
         let at = choices.below(self.sent.len().max(1));
-        let Some((who, generation, frame)) = self.sent.get(at).cloned() else { return };
-        let outlived =
-            self.gossip.member(NAMES[who + 1]).is_some_and(|m| m.generation > generation);
+        let Some((peer, generation, frame)) = self.sent.get(at).cloned() else { return };
+        let stale = self.gossip.member(NAMES[peer + 1]).is_some_and(|m| m.generation > generation);
         for again in 0..2 {
             let before = self.gossip.stats();
             let summary = (self.gossip.view(), self.gossip.root(), self.gossip.cursor());
             self.step(Input::Datagram { from: addr(5), bytes: &frame });
             let after = self.gossip.stats();
             assert_eq!((self.gossip.view(), self.gossip.root(), self.gossip.cursor()), summary);
-            let may = u64::from(outlived && again == 0);
+            let may = u64::from(stale && again == 0);
             assert!(after.accepted <= before.accepted + may, "a replay was taken");
             assert!(after.sent <= before.sent + may, "a replay was answered");
         }
     }
 
-    /// What was persisted is what is held, and comes back from a log.
+    /// The persisted state must equal the state in memory, and survive a round trip through a log.
     fn restart(self) {
         let held = |g: &Gossip| g.records().cloned().collect::<Vec<_>>();
         let names = |g: &Gossip| g.members().map(|m| m.name.to_string()).collect::<Vec<_>>();
         let restored = PersistedState {
-            records: self.told.records.into_values().collect(),
-            roster: self.told.roster.into_values().collect(),
+            records: self.disk.records.into_values().collect(),
+            roster: self.disk.roster.into_values().collect(),
             saved_ms: 1,
         };
         let image = LogImage::new(ME, &restored, &[]);
@@ -433,10 +427,11 @@ impl Talk {
     }
 }
 
-/// Any conversation with peers that hold the key: no panic, no timer unserved, no replay that does anything, no generation
-/// that falls; and at its end a restart finds what was held.
+/// Runs any exchange with peers that hold the gossip key. No timer may be left overdue, no replay
+/// may have an effect, the generation must not decrease, and a final restart must restore the
+/// state.
 pub fn dialogue(bytes: &[u8]) {
-    let mut talk = Talk::new();
+    let mut session = Session::new();
     let mut choices = Choices(bytes.iter());
     for _ in 0..OPS_MAX {
         if choices.0.as_slice().is_empty() {
@@ -446,19 +441,19 @@ pub fn dialogue(bytes: &[u8]) {
             0..=7 => {
                 let mut messages = Vec::new();
                 for _ in 0..=choices.below(3) {
-                    talk.message(&mut choices, &mut messages);
+                    session.message(&mut choices, &mut messages);
                 }
-                talk.say(&mut choices, &messages);
+                session.send(&mut choices, &messages);
             }
-            8 | 9 => talk.serve(&mut choices),
-            10 | 11 => talk.local(&mut choices),
-            12 => talk.replay(&mut choices),
+            8 | 9 => session.serve(&mut choices),
+            10 | 11 => session.local(&mut choices),
+            12 => session.replay(&mut choices),
             13 => {
-                let who = choices.below(SPEAKERS);
-                talk.generations[who] = choices.number().min(GENERATION_MAX);
+                let peer = choices.below(PEERS);
+                session.generations[peer] = choices.number().min(GENERATION_MAX);
             }
-            _ => talk.pass(&mut choices),
+            _ => session.pass(&mut choices),
         }
     }
-    talk.restart();
+    session.restart();
 }

@@ -1,4 +1,4 @@
-//! One record of the map, its version and the order that decides which version stays.
+//! A record of the map, its version, and the order that resolves conflicts.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -7,37 +7,37 @@ use crate::config::{BODY_MAX_BYTES, KEY_MAX_BYTES};
 use crate::error::Error;
 use crate::trust::Proof;
 
-/// Keeps the signature of a record apart from all others of the same key.
+/// Domain separator for record signatures.
 const RECORD_DOMAIN: &[u8] = b"quelea record v1\0";
 
-/// A version of a record: the counter, and the hash that tells apart two writers who counted alike.
+/// A record's version. The hash distinguishes concurrent writes with the same revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rev {
-    /// Counter, one higher at each write of the key.
+    /// The revision; it grows with each write of the key.
     pub rev: u64,
     /// Hash of the whole record.
     pub hash: u64,
 }
 
-/// A record as every node holds it. Cloning shares the bytes.
+/// A record of the map. Clones share the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The key, printable ASCII.
     pub key: Arc<str>,
-    /// Counter, one higher at each write.
+    /// The revision; it grows with each write of the key.
     pub rev: u64,
     /// The writer's wall clock; breaks ties only, and ages tombstones.
     pub at_ms: u64,
-    /// The node where it was written.
+    /// The node or operator that wrote it.
     pub writer: Arc<str>,
-    /// Hash of the version it replaced, 0 for none: who wrote that version learns whether it was seen.
+    /// Hash of the replaced version, or 0. It lets that version's writer detect a concurrent write.
     pub prev: u64,
     /// The body; `None` is a tombstone.
     pub body: Option<Arc<[u8]>>,
     /// Hash over everything above.
     pub hash: u64,
-    /// The writer's signature over [`Record::statement`]; `None` where nobody asks for one. Two signatures of one record do
-    /// not make two versions.
+    /// The writer's signature over [`Record::statement`]; `None` if the flock uses no signatures.
+    /// It is not part of the version.
     pub proof: Option<Proof>,
 }
 
@@ -55,7 +55,8 @@ impl Record {
         Record { key: Arc::from(key), rev, at_ms, writer, prev, body, hash, proof: None }
     }
 
-    /// What its writer signs: every field, so that nobody can make a second version out of a signed one.
+    /// The bytes that the writer signs. They cover every field, so no second version can be derived
+    /// from a signed one.
     pub fn statement(&self) -> Vec<u8> {
         let mut out = RECORD_DOMAIN.to_vec();
         crate::message::put_fields(&mut out, self);
@@ -69,15 +70,15 @@ impl Record {
         self
     }
 
-    /// As it travels and is kept in files.
+    /// The encoding used on the wire and in files.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         crate::message::put_record(&mut out, self);
         out
     }
 
-    /// Reads what [`Record::encode`] wrote; nothing behind it may follow. Nothing in it is verified: its body may be longer than the map
-    /// takes, as where it was joined from several records.
+    /// Decodes the output of [`Record::encode`], rejecting trailing bytes. The signature is not
+    /// verified. The body may exceed the map's limit, as it does when reassembled from chunks.
     pub fn decode(bytes: &[u8]) -> Option<Record> {
         let mut reader = crate::wire::Reader::new(bytes);
         let view = crate::message::RecordView::read_within(&mut reader, bytes.len())?;
@@ -98,8 +99,8 @@ impl Record {
         self.key.len() + self.body.as_ref().map_or(0, |b| b.len())
     }
 
-    /// The order that decides: counter, clock, writer, hash. Total, so that every node keeps the same version; the
-    /// counter comes first, so that a node whose clock says 2099 does not win for ever.
+    /// The conflict order: revision, clock, writer, hash. It is total, so all nodes keep the same
+    /// version. The revision comes first, so a node whose clock says 2099 does not win forever.
     pub fn order(&self, other: &Record) -> Ordering {
         (self.rev, self.at_ms, &*self.writer, self.hash).cmp(&(
             other.rev,
@@ -123,7 +124,7 @@ fn content_hash(
     for (slot, n) in numbers.chunks_exact_mut(8).zip([rev, at_ms, prev]) {
         slot.copy_from_slice(&n.to_le_bytes());
     }
-    // Lengths are at most 255 and 63; they keep (key, writer) pairs apart.
+    // The lengths, at most 255 and 63, make the (key, writer) encoding unambiguous.
     lens.copy_from_slice(&[key.len() as u8, writer.len() as u8, u8::from(body.is_some())]);
     let parts: [&[u8]; 4] = [&head, key.as_bytes(), writer.as_bytes(), body.unwrap_or(&[])];
     crate::wire::hash64(&parts)
@@ -133,7 +134,7 @@ fn content_hash(
 ///
 /// # Errors
 /// [`Error::Key`].
-pub fn check_key(key: &str) -> Result<(), Error> {
+pub(crate) fn check_key(key: &str) -> Result<(), Error> {
     if key.is_empty() || key.len() > KEY_MAX_BYTES || !key.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(Error::Key { key: key.chars().take(80).collect() });
     }

@@ -1,7 +1,8 @@
-//! Keeping the records of all nodes equal: rumours, comparisons and pulls.
+//! One node's replica of the map: local writes, and validating and merging remote records.
 
+mod anti_entropy;
+mod broadcast;
 mod pull;
-mod spread;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,30 +14,30 @@ use crate::api::{Event, Expect, Output, Persist};
 use crate::config::{Limits, Timing};
 use crate::error::Error;
 use crate::map::record::{self, Record};
-use crate::map::store::{Merged, Store, key_hash};
+use crate::map::store::{MergeOutcome, Store, key_hash};
 use crate::outbox::{Dest, Outbox};
 use crate::swim::table::Table;
 use crate::timers::Timers;
 use crate::trust::{Delivery, Trust};
 
-use pull::{Pull, Wanted};
-use spread::Rumour;
+use broadcast::Broadcast;
+use pull::{Pull, PullRequest};
 
-const HOUSE_US: u64 = 60_000_000;
-/// A node up for so long knows what the flock knows.
+const EXPIRE_INTERVAL_US: u64 = 60_000_000;
+/// A peer with this uptime is assumed to have the current map.
 const SETTLED_S: u64 = 3600;
-/// A revision never reaches this, so that the next one always fits.
+/// Upper bound on revisions, so that incrementing cannot overflow.
 const REV_MAX: u64 = 1 << 62;
 
-/// Signatures of others checked in a slot of time: half of a core at 90 µs each.
+/// Record signatures verified per `CHECK_SLOT_US`: half a core at 90 µs each.
 const CHECKS_MAX: u32 = 550;
 const CHECK_SLOT_US: u64 = 100_000;
-/// Records that wait for others; the rest is found by the next comparison.
-const EARLY_MAX: usize = 256;
-/// Handed-in records of which it is remembered that they were; the loser of a concurrent edit of an older one is not told.
-const HANDED_IN_MAX: usize = 1024;
+/// Records deferred until their dependencies arrive. Anti-entropy recovers any excess.
+const DEFERRED_MAX: usize = 256;
+/// Submitted records that are tracked. An untracked one gets no [`Event::Superseded`].
+const SUBMITTED_MAX: usize = 1024;
 
-/// What a step of the map works with.
+/// The context of one step of the map.
 pub(crate) struct MapCtx<'a> {
     pub(crate) now_us: u64,
     pub(crate) wall_ms: u64,
@@ -49,84 +50,83 @@ pub(crate) struct MapCtx<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Flush,
-    Compare,
+    AntiEntropy,
     Pull(u64),
-    House,
+    Expire,
 }
 
-/// How a record came here.
+/// How a record reached this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Local,
-    /// Signed by somebody else, who gave it to this node.
-    HandedIn,
-    /// As news: others may lack it too.
-    Rumour,
-    /// By comparison: probably everybody else has it.
+    /// Signed by an operator and submitted at this node.
+    Submitted,
+    /// By broadcast, so other nodes may lack it too.
+    Broadcast,
+    /// By anti-entropy, so other nodes probably have it.
     Repair,
 }
 
-/// What became of a record.
+/// The outcome of [`Replica::accept`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Taken {
-    /// It is held now.
+pub(crate) enum AcceptOutcome {
     New,
-    /// We hold this or a newer version.
+    /// This version or a newer one is already stored.
     Known,
-    /// Its writer, or the map, is full.
+    /// The writer or the map is over quota.
     Full,
-    /// Its writer may not write it, or did not.
+    /// The writer may not write the key, or the signature is invalid.
     Untrusted,
-    /// Too much came at once: its signature was not looked at.
-    Later,
-    /// It waits for others that it needs.
-    Early,
+    /// The verification rate limit was reached; the signature was not checked.
+    RateLimited,
+    /// Deferred until the records that it depends on arrive.
+    Deferred,
 }
 
-/// A comparison that waits for rumours to make it needless.
+/// An anti-entropy round, delayed in case broadcasts make it unnecessary.
 #[derive(Debug, Clone, Copy)]
-struct Compare {
+struct AntiEntropy {
     dest: Dest,
     at_us: u64,
     root: u64,
 }
 
-/// The map of one node and its exchange with others.
+/// The map of one node and its replication state.
 #[derive(Debug)]
 pub(crate) struct Replica {
     store: Store,
     me: Arc<str>,
     timing: Timing,
     timers: Timers<Timer>,
-    rumours: BTreeMap<u64, Rumour>,
-    /// Rumours still to be pushed whole, oldest first.
+    broadcasts: BTreeMap<u64, Broadcast>,
+    /// Key hashes of the records still to be pushed, oldest first.
     fresh: VecDeque<u64>,
     flush_at: Option<u64>,
     flushed_us: u64,
     pulls: BTreeMap<u64, Pull>,
-    waiting: BTreeMap<u64, Wanted>,
-    compare: Option<Compare>,
+    waiting: BTreeMap<u64, PullRequest>,
+    compare: Option<AntiEntropy>,
     compare_after_us: u64,
     compare_wait_us: u64,
     compared_root: u64,
     skipped: u32,
     serve_slot: u64,
     served_bytes: usize,
-    /// Records up to this cursor are older than tombstones live.
-    outlived: Option<u64>,
-    /// Writers whose refusal was reported.
+    /// Records up to this cursor were restored after an absence longer than the tombstone lifetime.
+    too_old: Option<u64>,
+    /// Writers already reported as over quota.
     over_quota: BTreeSet<Arc<str>>,
     trust: Arc<dyn Trust>,
-    /// Newest versions that need others, by key hash, and how they came.
-    early: BTreeMap<u64, (Record, Source)>,
-    /// Whose keys were replaced or ended, by what the disk brought.
+    /// Records that await their dependencies, by key hash.
+    deferred: BTreeMap<u64, (Record, Source)>,
+    /// Writers whose keys were replaced or revoked, according to the restored records.
     replaced: Vec<Arc<str>>,
-    /// Whose keys have changed since the core looked: members have to be judged anew, too.
+    /// Writers whose keys changed in this step. The core revalidates them as members too.
     pub(crate) rekeyed: Vec<Arc<str>>,
-    /// Hashes of records that somebody else signed and that were handed in here, by key, so that who loses a concurrent edit
-    /// is told where it was made.
-    handed_in: BTreeMap<u64, u64>,
-    /// Signatures checked in this slot of time.
+    /// Record hashes of operators' submissions at this node, by key hash, so that a lost concurrent
+    /// edit is reported where it was submitted.
+    submitted: BTreeMap<u64, u64>,
+    /// The current window of the verification rate limit.
     check_slot: u64,
     checked: u32,
 }
@@ -134,13 +134,13 @@ pub(crate) struct Replica {
 impl Replica {
     pub(crate) fn new(me: &str, timing: Timing, limits: Limits, trust: Arc<dyn Trust>) -> Replica {
         let mut timers = Timers::new();
-        timers.set(0, Timer::House);
+        timers.set(0, Timer::Expire);
         Replica {
             store: Store::new(limits),
             me: me.into(),
             timing,
             timers,
-            rumours: BTreeMap::new(),
+            broadcasts: BTreeMap::new(),
             fresh: VecDeque::new(),
             flush_at: None,
             flushed_us: 0,
@@ -153,13 +153,13 @@ impl Replica {
             skipped: 0,
             serve_slot: 0,
             served_bytes: 0,
-            outlived: None,
+            too_old: None,
             over_quota: BTreeSet::new(),
             trust,
-            early: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             replaced: Vec::new(),
             rekeyed: Vec::new(),
-            handed_in: BTreeMap::new(),
+            submitted: BTreeMap::new(),
             check_slot: 0,
             checked: 0,
         }
@@ -177,16 +177,16 @@ impl Replica {
         self.store.tombstone_ms()
     }
 
-    /// Housekeeping starts with the first step, wherever the clock stands then.
+    /// Schedules tombstone expiry relative to the first step.
     pub(crate) fn start(&mut self, now_us: u64) {
-        self.timers.cancel(0, Timer::House);
-        self.timers.set(now_us + HOUSE_US, Timer::House);
+        self.timers.cancel(0, Timer::Expire);
+        self.timers.set(now_us + EXPIRE_INTERVAL_US, Timer::Expire);
     }
 
-    /// Drops what the disk should have lost.
-    pub(crate) fn judge_restored(&mut self, ctx: &mut MapCtx<'_>) {
+    /// Drops restored records whose removal did not reach the disk.
+    pub(crate) fn revalidate_restored(&mut self, ctx: &mut MapCtx<'_>) {
         for writer in std::mem::take(&mut self.replaced) {
-            self.judge_anew(&writer, ctx);
+            self.revalidate_writer(&writer, ctx);
         }
         self.drop_outdated("", ctx);
     }
@@ -196,10 +196,10 @@ impl Replica {
             match timer {
                 Timer::Flush if self.flush_at == Some(at_us) => self.flush(ctx),
                 Timer::Flush => {}
-                Timer::Compare => self.compare_due(at_us, ctx),
+                Timer::AntiEntropy => self.anti_entropy_due(at_us, ctx),
                 Timer::Pull(key) => self.pull_due(key, at_us, ctx),
-                Timer::House => {
-                    self.timers.set(ctx.now_us + HOUSE_US, Timer::House);
+                Timer::Expire => {
+                    self.timers.set(ctx.now_us + EXPIRE_INTERVAL_US, Timer::Expire);
                     for key in self.store.expire(ctx.wall_ms) {
                         let key = key.to_string();
                         ctx.out.push(Output::Persist(Persist::Dropped { key }));
@@ -209,29 +209,32 @@ impl Replica {
         }
     }
 
-    /// Takes records back from disk. `outlived`: tombstones may have come and gone since they were written.
-    pub(crate) fn restore(&mut self, records: Vec<Record>, outlived: bool) {
+    /// Loads records from disk. `too_old` means that tombstones may have been written and expired
+    /// since.
+    pub(crate) fn restore(&mut self, records: Vec<Record>, too_old: bool) {
         for record in records {
-            // They were checked when they came; a hundred thousand signatures would take ten seconds at each start. But the disk
-            // may have lost that some were dropped: where a key was replaced or ended, what it signed is judged anew.
+            // Signatures were verified on arrival, and 100,000 of them would add ten seconds to
+            // each start. But removals may not have reached the disk, so writers whose keys were
+            // replaced or revoked are revalidated.
             let replaced = record.prev != 0 || record.is_tombstone();
             self.replaced.extend(self.trust.learn(&record).filter(|_| replaced));
             let _ = self.store.merge(record);
         }
-        if outlived {
-            self.outlived = Some(self.store.cursor());
+        if too_old {
+            self.too_old = Some(self.store.cursor());
         }
     }
 
-    /// A peer answered that has been up for so long. If we were away too long and it was there, what we brought is dropped
-    /// in favour of what it holds. If the whole flock was away, nobody has been up long, and everything is kept.
-    pub(crate) fn meet(&mut self, up_s: u64, ctx: &mut MapCtx<'_>) {
-        let Some(cursor) = self.outlived.filter(|_| up_s >= SETTLED_S) else { return };
-        self.outlived = None;
-        let brought = self.store.changes("", 0).take_while(|(place, _)| *place <= cursor);
-        let keys: Vec<u64> = brought
-            // Deletions of these are never forgotten: what we bring is as good as what others hold.
-            .filter(|(_, record)| !self.store.is_lasting(&record.key))
+    /// Handles a peer's uptime. If this node was offline too long and the peer stayed up, the
+    /// restored records are dropped in favour of the peer's. After an outage of the whole flock no
+    /// peer has a long uptime, so everything is kept.
+    pub(crate) fn on_peer_uptime(&mut self, up_s: u64, ctx: &mut MapCtx<'_>) {
+        let Some(cursor) = self.too_old.filter(|_| up_s >= SETTLED_S) else { return };
+        self.too_old = None;
+        let restored = self.store.changes("", 0).take_while(|(place, _)| *place <= cursor);
+        let keys: Vec<u64> = restored
+            // Tombstones of these keys never expire, so no deletion can have been missed.
+            .filter(|(_, record)| !self.store.has_permanent_tombstone(&record.key))
             .map(|(_, record)| key_hash(&record.key))
             .collect();
         for key in keys {
@@ -239,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// A record is no longer held, and nothing remembers that it was.
+    /// Removes a record without leaving a tombstone.
     fn drop_record(&mut self, key: u64, ctx: &mut MapCtx<'_>) {
         let Some(record) = self.store.remove(key) else { return };
         let key = record.key.to_string();
@@ -247,8 +250,8 @@ impl Replica {
         ctx.out.push(Output::Event(Event::Dropped { key }));
     }
 
-    /// A writer's key has changed: what the old one signed is void.
-    fn judge_anew(&mut self, writer: &str, ctx: &mut MapCtx<'_>) {
+    /// Drops the records that a writer's current key did not sign.
+    fn revalidate_writer(&mut self, writer: &str, ctx: &mut MapCtx<'_>) {
         for key in self.store.written_by(writer) {
             let void = self.store.by_hash(key).is_some_and(|r| !self.trust.admits(r));
             if void {
@@ -257,7 +260,7 @@ impl Replica {
         }
     }
 
-    /// Writes a record here.
+    /// Writes a record locally.
     pub(crate) fn put(
         &mut self,
         key: &str,
@@ -280,7 +283,7 @@ impl Replica {
         self.write(key, Some(body.into()), ctx)
     }
 
-    /// Deletes a record; fine when there is none.
+    /// Deletes a record if it exists.
     pub(crate) fn delete(&mut self, key: &str, ctx: &mut MapCtx<'_>) -> Result<(), Error> {
         record::check_key(key)?;
         match self.store.get(key) {
@@ -299,22 +302,22 @@ impl Replica {
         if rev >= REV_MAX {
             return Err(Error::Exhausted { key: key.to_owned() });
         }
-        // Where old records can be told from forged ones somebody may have kept them: by the clock, what is written now beats
-        // those of which nobody here remembers how far they had counted.
+        // An old signed record stays valid, and someone may have kept a copy. Starting revisions at
+        // the wall clock beats such copies even if this node no longer knows their revision.
         let signed = self.trust.knows(&self.me).is_some();
         let now = if signed { ctx.wall_ms.min(REV_MAX) } else { 0 };
         let rev = now.max(rev + 1);
         let record = Record::new(key, rev, ctx.wall_ms, self.me.clone(), prev, body);
         let proof = self.trust.sign(&record.statement());
-        match self.take(key_hash(key), record.signed(proof), Source::Local, ctx) {
-            Taken::New => Ok(()),
+        match self.accept(key_hash(key), record.signed(proof), Source::Local, ctx) {
+            AcceptOutcome::New => Ok(()),
             // A higher revision is always newer, so only a quota can refuse it.
             _ => Err(Error::Quota { key: key.to_owned(), writer: self.me.to_string() }),
         }
     }
 
-    /// Takes a record that somebody else has signed and handed in at this node.
-    pub(crate) fn hand_in(&mut self, record: Record, ctx: &mut MapCtx<'_>) -> Result<(), Error> {
+    /// Merges a record that an operator signed and submitted at this node.
+    pub(crate) fn submit(&mut self, record: Record, ctx: &mut MapCtx<'_>) -> Result<(), Error> {
         record::check_body(&record.key, record.body.as_deref().unwrap_or_default())?;
         let (hash, version) = (key_hash(&record.key), record.hash);
         if self.store.by_hash(hash) == Some(&record) {
@@ -322,70 +325,77 @@ impl Replica {
         }
         let (key, writer) = (record.key.clone(), record.writer.clone());
         let names = || (key.to_string(), writer.to_string());
-        match self.take(hash, record, Source::HandedIn, ctx) {
-            Taken::New => {
-                if self.handed_in.len() >= HANDED_IN_MAX {
-                    self.handed_in.pop_first();
+        match self.accept(hash, record, Source::Submitted, ctx) {
+            AcceptOutcome::New => {
+                if self.submitted.len() >= SUBMITTED_MAX {
+                    self.submitted.pop_first();
                 }
-                self.handed_in.insert(hash, version);
+                self.submitted.insert(hash, version);
                 Ok(())
             }
-            Taken::Known => {
+            AcceptOutcome::Known => {
                 let found = self.store.by_hash(hash).map(Record::version);
                 Err(Error::Stale { key: names().0, found })
             }
-            Taken::Full => {
+            AcceptOutcome::Full => {
                 let (key, writer) = names();
                 Err(Error::Quota { key, writer })
             }
-            // It is taken with those that it needs.
-            Taken::Early => Ok(()),
-            Taken::Untrusted | Taken::Later => {
+            // It is merged when its dependencies arrive.
+            AcceptOutcome::Deferred => Ok(()),
+            AcceptOutcome::Untrusted | AcceptOutcome::RateLimited => {
                 let (key, writer) = names();
                 Err(Error::Untrusted { key, writer })
             }
         }
     }
 
-    /// Merges a record and does what follows from it.
-    fn take(&mut self, key: u64, record: Record, source: Source, ctx: &mut MapCtx<'_>) -> Taken {
+    /// Validates and merges a record, then broadcasts and persists it.
+    fn accept(
+        &mut self,
+        key: u64,
+        record: Record,
+        source: Source,
+        ctx: &mut MapCtx<'_>,
+    ) -> AcceptOutcome {
         if record.rev > REV_MAX {
-            return Taken::Untrusted;
+            return AcceptOutcome::Untrusted;
         }
-        if !self.store.is_news(key, &record) {
-            return Taken::Known;
+        if !self.store.is_newer(key, &record) {
+            return AcceptOutcome::Known;
         }
         if source != Source::Local {
-            if source != Source::HandedIn && !self.may_check(ctx) {
-                return Taken::Later;
+            if source != Source::Submitted && !self.may_check(ctx) {
+                return AcceptOutcome::RateLimited;
             }
             if !self.trust.admits(&record) {
-                return Taken::Untrusted;
+                return AcceptOutcome::Untrusted;
             }
         }
         match self.delivery(&record) {
             Delivery::Now => {}
             Delivery::Later => {
                 let newer = |(held, _): &(Record, Source)| held.order(&record) != Ordering::Less;
-                if !self.early.get(&key).is_some_and(newer) && self.early.len() < EARLY_MAX {
-                    self.early.insert(key, (record, source));
+                if !self.deferred.get(&key).is_some_and(newer) && self.deferred.len() < DEFERRED_MAX
+                {
+                    self.deferred.insert(key, (record, source));
                 }
-                return Taken::Early;
+                return AcceptOutcome::Deferred;
             }
-            Delivery::Never => return Taken::Known,
+            Delivery::Never => return AcceptOutcome::Known,
         }
         match self.store.merge_at(key, record.clone()) {
-            Merged::Known => Taken::Known,
-            Merged::Refused => {
+            MergeOutcome::Known => AcceptOutcome::Known,
+            MergeOutcome::Refused => {
                 self.report_quota(&record, source, ctx);
-                Taken::Full
+                AcceptOutcome::Full
             }
-            Merged::New(old) => {
+            MergeOutcome::New(old) => {
                 let name = record.key.clone();
-                self.taken(key, old, record, source, ctx);
+                self.on_merged(key, old, record, source, ctx);
                 self.drop_outdated(&format!("{name}/"), ctx);
-                self.take_early(ctx);
-                Taken::New
+                self.accept_deferred(ctx);
+                AcceptOutcome::New
             }
         }
     }
@@ -394,17 +404,18 @@ impl Replica {
         self.trust.delivery(record, &|key| self.store.get(key))
     }
 
-    /// Takes what waited for the record that has just come.
-    fn take_early(&mut self, ctx: &mut MapCtx<'_>) {
+    /// Merges deferred records whose dependencies have arrived.
+    fn accept_deferred(&mut self, ctx: &mut MapCtx<'_>) {
         let due = |(record, _): &(Record, Source)| self.delivery(record) != Delivery::Later;
-        let due = self.early.iter().find(|(_, early)| due(early)).map(|(key, _)| *key);
-        if let Some((key, (record, source))) = due.and_then(|key| self.early.remove_entry(&key)) {
-            // Others follow with it.
-            self.take(key, record, source, ctx);
+        let due = self.deferred.iter().find(|(_, deferred)| due(deferred)).map(|(key, _)| *key);
+        if let Some((key, (record, source))) = due.and_then(|key| self.deferred.remove_entry(&key))
+        {
+            // This recurses for the remaining ones.
+            self.accept(key, record, source, ctx);
         }
     }
 
-    /// Drops what belongs to something that is no more.
+    /// Drops the records under a prefix that [`Trust::delivery`] considers obsolete.
     fn drop_outdated(&mut self, prefix: &str, ctx: &mut MapCtx<'_>) {
         let outdated = |record: &&Record| self.delivery(record) == Delivery::Never;
         let outdated = self.store.range(prefix).filter(outdated);
@@ -414,8 +425,8 @@ impl Replica {
         }
     }
 
-    /// A record is new here.
-    fn taken(
+    /// Broadcasts, persists and reports a newly merged record.
+    fn on_merged(
         &mut self,
         key: u64,
         old: Option<Record>,
@@ -428,19 +439,19 @@ impl Replica {
         {
             ctx.out.push(Output::Event(event));
         }
-        let local = matches!(source, Source::Local | Source::HandedIn);
+        let local = matches!(source, Source::Local | Source::Submitted);
         let changed = self.trust.learn(&record);
-        self.rumour(key, source, ctx);
+        self.broadcast(key, source, ctx);
         ctx.out.push(Output::Persist(Persist::Record { record: record.clone(), local }));
         ctx.out.push(Output::Event(Event::Changed(record)));
         if let Some(writer) = changed {
-            self.judge_anew(&writer, ctx);
+            self.revalidate_writer(&writer, ctx);
             self.rekeyed.push(writer);
         }
     }
 
-    /// Whether there is time to check one more signature. Who sends rubbish takes up this share of a core and no more; what is
-    /// put off is found again by the next comparison.
+    /// Rate-limits signature checks, so that forged records use a bounded share of a core.
+    /// Anti-entropy recovers the records that are skipped.
     fn may_check(&mut self, ctx: &MapCtx<'_>) -> bool {
         let slot = ctx.now_us / CHECK_SLOT_US;
         if slot != self.check_slot {
@@ -450,14 +461,15 @@ impl Replica {
         self.checked <= CHECKS_MAX
     }
 
-    /// Somebody replaced what we wrote without having seen it.
+    /// Returns an event if `by` replaced a local write without having seen it.
     fn superseded(&mut self, key: u64, mine: &Record, by: &Record) -> Option<Event> {
-        let handed_in = self.handed_in.remove(&key) == Some(mine.hash);
+        let submitted = self.submitted.remove(&key) == Some(mine.hash);
         let ours = mine.writer == self.me && by.writer != self.me;
-        if !(handed_in || ours) || by.prev == mine.hash {
+        if !(submitted || ours) || by.prev == mine.hash {
             return None;
         }
-        // Further ahead, it may descend from ours through versions we have not seen; not if both replaced the same one.
+        // A much higher revision may descend from ours through versions that we missed, unless both
+        // replaced the same version.
         let sure = by.rev <= mine.rev + 1 || by.prev == mine.prev;
         let (mine, by) = (Box::new(mine.clone()), Box::new(by.clone()));
         Some(Event::Superseded { mine, by, sure })
@@ -466,7 +478,7 @@ impl Replica {
     fn report_quota(&mut self, record: &Record, source: Source, ctx: &mut MapCtx<'_>) {
         const REPORTS_MAX: usize = 1024;
         let new = !self.over_quota.contains(&record.writer) && self.over_quota.len() < REPORTS_MAX;
-        if !matches!(source, Source::Local | Source::HandedIn) && new {
+        if !matches!(source, Source::Local | Source::Submitted) && new {
             self.over_quota.insert(record.writer.clone());
             ctx.out.push(Output::Event(Event::Quota { writer: record.writer.to_string() }));
         }

@@ -1,4 +1,4 @@
-//! The records of one node, their summaries and the quotas.
+//! One node's records, with their bucket hashes and quotas.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,18 +12,18 @@ use crate::wire::{hash64, mix};
 
 const BUCKET_SHIFT: u32 = 64 - MAP_BUCKETS.trailing_zeros();
 
-/// What a merge did.
+/// The outcome of [`Store::merge`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Merged {
-    /// We hold this or a newer version.
+pub(crate) enum MergeOutcome {
+    /// This version or a newer one is already stored.
     Known,
-    /// It is held now and replaced this.
+    /// The record was stored, replacing this version.
     New(Option<Record>),
-    /// Its writer, or the map, is full.
+    /// The writer or the map is over quota.
     Refused,
 }
 
-/// What one writer, or everybody, holds: the living, and deletions that are still remembered.
+/// Quota usage of one writer or of the whole map.
 #[derive(Debug, Clone, Copy, Default)]
 struct Usage {
     records: usize,
@@ -55,7 +55,7 @@ impl Usage {
     }
 }
 
-/// Records by the hash of the key, in the order of keys as well.
+/// Records, indexed by key hash and by key.
 #[derive(Debug)]
 pub(crate) struct Store {
     records: BTreeMap<u64, Record>,
@@ -65,17 +65,17 @@ pub(crate) struct Store {
     writers: BTreeMap<Arc<str>, Usage>,
     all: Usage,
     tombstones: BTreeSet<(u64, u64)>,
-    /// Tombstones older than this take no part any more and go a little later. The two steps keep nodes whose clocks
-    /// differ from handing them to and fro.
+    /// Older tombstones are no longer replicated, and are removed a little later. The two steps
+    /// keep nodes with skewed clocks from passing them back and forth.
     floor_ms: u64,
     limits: Limits,
-    /// Key hash by place in the order of local changes, and back. A key has only its last place.
+    /// The change log: key hash by cursor, with `cursors` as its inverse. Each key appears once.
     changes: BTreeMap<u64, u64>,
-    places: BTreeMap<u64, u64>,
+    cursors: BTreeMap<u64, u64>,
     cursor: u64,
 }
 
-/// Hash of a key: its place in listings.
+/// The hash of a key, which orders version lists.
 pub(crate) fn key_hash(key: &str) -> u64 {
     hash64(&[b"key", key.as_bytes()])
 }
@@ -93,7 +93,7 @@ impl Store {
             floor_ms: 0,
             limits,
             changes: BTreeMap::new(),
-            places: BTreeMap::new(),
+            cursors: BTreeMap::new(),
             cursor: 0,
         }
     }
@@ -110,7 +110,7 @@ impl Store {
         self.records.get(&key)
     }
 
-    /// Whether a record is held as it is, or a newer one: nothing has to be made of its bytes then.
+    /// Whether this exact record or a newer one is stored, so that the view need not be decoded.
     pub(crate) fn holds(&self, hash: u64, view: &RecordView<'_>) -> bool {
         self.by_hash(hash).is_some_and(|ours| {
             let same = || {
@@ -154,7 +154,7 @@ impl Store {
     ) -> impl Iterator<Item = (u64, &'a Record)> {
         let later = self.changes.range((Bound::Excluded(after), Bound::Unbounded));
         later
-            .filter_map(|(place, hash)| Some((*place, self.by_hash(*hash)?)))
+            .filter_map(|(at, hash)| Some((*at, self.by_hash(*hash)?)))
             .filter(move |(_, record)| record.key.starts_with(prefix))
     }
 
@@ -166,7 +166,7 @@ impl Store {
         self.buckets.map(|b| (b ^ b >> 32) as u32)
     }
 
-    /// Key-hash ranges in which a peer's digest differs, neighbours joined.
+    /// Key-hash ranges in which a peer's digest differs. Adjacent buckets are merged.
     pub(crate) fn differing(&self, theirs: &[u8; 4 * MAP_BUCKETS]) -> Vec<(u64, u64)> {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let ours = self.digest();
@@ -190,31 +190,32 @@ impl Store {
     pub(crate) fn list(&self, first: u64, last: u64) -> impl Iterator<Item = Item> {
         let last = last.max(first);
         self.records.range(first..=last).filter_map(|(hash, record)| {
-            let part = self.takes_part(record);
+            let part = self.is_replicated(record);
             part.then_some(Item { key: *hash, number: record.rev, hash: record.hash })
         })
     }
 
-    fn takes_part(&self, record: &Record) -> bool {
+    fn is_replicated(&self, record: &Record) -> bool {
         !record.is_tombstone()
             || record.at_ms >= self.floor_ms
-            || self.limits.is_lasting(&record.key)
+            || self.limits.has_permanent_tombstone(&record.key)
     }
 
-    /// Whether a deletion of this key is never forgotten.
-    pub(crate) fn is_lasting(&self, key: &str) -> bool {
-        self.limits.is_lasting(key)
+    /// Whether tombstones of this key never expire.
+    pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
+        self.limits.has_permanent_tombstone(key)
     }
 
-    /// Whether a record would replace what is held, if there is room for it: asked before its signature is checked.
-    pub(crate) fn is_news(&self, hash: u64, record: &Record) -> bool {
+    /// Whether a record would be stored, quota permitting. Called before the costly signature
+    /// check.
+    pub(crate) fn is_newer(&self, hash: u64, record: &Record) -> bool {
         match self.by_hash(hash) {
             Some(old) => old.key == record.key && old.order(record) == Ordering::Less,
-            None => self.takes_part(record),
+            None => self.is_replicated(record),
         }
     }
 
-    /// What a writer has written, tombstones too.
+    /// Key hashes of a writer's records and tombstones.
     pub(crate) fn written_by(&self, writer: &str) -> Vec<u64> {
         if !self.writers.contains_key(writer) {
             return Vec::new();
@@ -223,7 +224,7 @@ impl Store {
         theirs.map(|(hash, _)| *hash).collect()
     }
 
-    /// Whether a version is one that we should get.
+    /// Whether this version should be pulled.
     pub(crate) fn lacks(&self, item: &Item) -> bool {
         match self.by_hash(item.key) {
             None => true,
@@ -233,52 +234,52 @@ impl Store {
         }
     }
 
-    /// Keeps the newer of what we hold and what arrived.
-    pub(crate) fn merge(&mut self, record: Record) -> Merged {
+    /// Keeps the newer of the stored and the given version.
+    pub(crate) fn merge(&mut self, record: Record) -> MergeOutcome {
         self.merge_at(key_hash(&record.key), record)
     }
 
-    /// The same, for a caller that has hashed the key.
-    pub(crate) fn merge_at(&mut self, hash: u64, mut record: Record) -> Merged {
+    /// As [`Store::merge`], with a precomputed key hash.
+    pub(crate) fn merge_at(&mut self, hash: u64, mut record: Record) -> MergeOutcome {
         let old = self.by_hash(hash);
         match old {
-            Some(old) if old.key != record.key => return Merged::Refused,
-            Some(old) if old.order(&record) != Ordering::Less => return Merged::Known,
-            // A deletion of long ago of something we never had.
-            None if !self.takes_part(&record) => return Merged::Known,
+            Some(old) if old.key != record.key => return MergeOutcome::Refused,
+            Some(old) if old.order(&record) != Ordering::Less => return MergeOutcome::Known,
+            // An expired tombstone for a key that we do not have.
+            None if !self.is_replicated(&record) => return MergeOutcome::Known,
             _ => {}
         }
         if !self.has_room(old, &record) {
-            return Merged::Refused;
+            return MergeOutcome::Refused;
         }
         if let Some((writer, _)) = self.writers.get_key_value(&record.writer) {
             record.writer = writer.clone();
         }
         let Some(held) = self.records.get_mut(&hash) else {
             self.insert(hash, record);
-            return Merged::New(None);
+            return MergeOutcome::New(None);
         };
-        // The key keeps its place among the keys.
+        // Share the allocation that the key index holds.
         record.key = held.key.clone();
         let old = std::mem::replace(held, record.clone());
         self.discount(hash, &old);
         self.count(hash, &record);
         self.cursor += 1;
         self.changes.insert(self.cursor, hash);
-        if let Some(before) = self.places.insert(hash, self.cursor) {
+        if let Some(before) = self.cursors.insert(hash, self.cursor) {
             self.changes.remove(&before);
         }
-        Merged::New(Some(old))
+        MergeOutcome::New(Some(old))
     }
 
-    /// Whether the quotas allow it. What lives counts against one bound, and what is remembered as deleted against another, so
-    /// that history never keeps out what exists. Replacing never fails for the size of the old version.
+    /// Whether the quotas allow the write. Live records and tombstones have separate quotas, so
+    /// deletions never block new records. The replaced version does not count.
     fn has_room(&self, old: Option<&Record>, new: &Record) -> bool {
         let usage = self.writers.get(&new.writer).copied().unwrap_or_default();
         let same_writer = old.is_some_and(|old| old.writer == new.writer);
         if new.is_tombstone() {
             let replaces = same_writer && old.is_some_and(Record::is_tombstone);
-            return self.limits.is_lasting(&new.key)
+            return self.limits.has_permanent_tombstone(&new.key)
                 || replaces
                 || usage.tombstones < self.limits.writer_tombstones;
         }
@@ -299,38 +300,38 @@ impl Store {
         self.count(hash, &record);
         self.cursor += 1;
         self.changes.insert(self.cursor, hash);
-        self.places.insert(hash, self.cursor);
+        self.cursors.insert(hash, self.cursor);
         self.keys.insert(record.key.clone(), hash);
         self.records.insert(hash, record);
     }
 
-    /// Removes without a trace.
+    /// Removes a record without leaving a tombstone.
     pub(crate) fn remove(&mut self, hash: u64) -> Option<Record> {
         let record = self.records.remove(&hash)?;
         self.keys.remove(&record.key);
-        if let Some(place) = self.places.remove(&hash) {
-            self.changes.remove(&place);
+        if let Some(at) = self.cursors.remove(&hash) {
+            self.changes.remove(&at);
         }
         self.discount(hash, &record);
         Some(record)
     }
 
-    /// Takes a record into the sums and quotas.
+    /// Adds a record to the bucket hashes and quotas.
     fn count(&mut self, hash: u64, record: &Record) {
-        self.account(hash, record);
+        self.toggle_hash(hash, record);
         self.all.add(record);
         match self.writers.get_mut(&record.writer) {
             Some(usage) => usage.add(record),
             None => self.writers.entry(record.writer.clone()).or_default().add(record),
         }
-        if record.is_tombstone() && !self.limits.is_lasting(&record.key) {
+        if record.is_tombstone() && !self.limits.has_permanent_tombstone(&record.key) {
             self.tombstones.insert((record.at_ms, hash));
         }
     }
 
-    /// Takes a record out of the sums and quotas.
+    /// Subtracts a record from the bucket hashes and quotas.
     fn discount(&mut self, hash: u64, record: &Record) {
-        self.account(hash, record);
+        self.toggle_hash(hash, record);
         self.all.take(record);
         if let Some(usage) = self.writers.get_mut(&record.writer) {
             usage.take(record);
@@ -343,8 +344,8 @@ impl Store {
         }
     }
 
-    fn account(&mut self, hash: u64, record: &Record) {
-        if self.takes_part(record)
+    fn toggle_hash(&mut self, hash: u64, record: &Record) {
+        if self.is_replicated(record)
             && let Some(bucket) = self.buckets.get_mut((hash >> BUCKET_SHIFT) as usize)
         {
             let part = mix(hash, record.hash);
@@ -353,18 +354,20 @@ impl Store {
         }
     }
 
-    /// Moves the floor to the present and returns the keys of tombstones that are dropped for good. Back, too: a clock that
-    /// was years ahead for a minute must not leave this node deaf to every deletion from then on.
+    /// Moves the tombstone floor to `wall_ms` and returns the keys of removed tombstones. The floor
+    /// can move backwards: a clock that was briefly years ahead must not make this node ignore all
+    /// later deletions.
     pub(crate) fn expire(&mut self, wall_ms: u64) -> Vec<Arc<str>> {
         let floor_ms = wall_ms.saturating_sub(self.limits.tombstone_ms);
         let (low, high) = (floor_ms.min(self.floor_ms), floor_ms.max(self.floor_ms));
         let crossed: Vec<u64> =
             self.tombstones.range((low, 0)..(high, 0)).map(|(_, hash)| *hash).collect();
-        // Out of the sums while they still take part, or into them once they do again.
+        // At the lower floor the crossed tombstones are replicated, so this toggles them in the
+        // bucket hashes.
         self.floor_ms = low;
         for hash in crossed {
             if let Some(record) = self.by_hash(hash).cloned() {
-                self.account(hash, &record);
+                self.toggle_hash(hash, &record);
             }
         }
         self.floor_ms = floor_ms;

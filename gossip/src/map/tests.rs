@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use crate::config::Limits;
 use crate::map::record::Record;
-use crate::map::store::{Merged, Store, key_hash};
+use crate::map::store::{MergeOutcome, Store, key_hash};
 use crate::message::MAP_BUCKETS;
 
 prop_compose! {
@@ -60,7 +60,7 @@ proptest! {
         let mut store = merged(&records);
         let (before, root) = (dump(&store), store.root());
         for record in &records {
-            prop_assert_eq!(store.merge(record.clone()), Merged::Known);
+            prop_assert_eq!(store.merge(record.clone()), MergeOutcome::Known);
         }
         prop_assert_eq!((dump(&store), store.root()), (before, root));
     }
@@ -72,7 +72,7 @@ proptest! {
         prop_assert_eq!(dump(&left), dump(&right));
     }
 
-    /// Against the naive model: per key the greatest by the order.
+    /// Compares with a naive model that keeps the greatest version per key.
     #[test]
     fn the_greatest_version_stays(records in records()) {
         let store = merged(&records);
@@ -83,9 +83,9 @@ proptest! {
         prop_assert!(dump(&store).iter().all(|kept| records.contains(kept)));
     }
 
-    /// Whatever two nodes hold: after both pulled what the listings of differing buckets show, they hold the same.
+    /// Any two stores are equal after each has pulled from the other's differing buckets.
     #[test]
-    fn comparison_finds_every_difference(a in records(), b in records()) {
+    fn anti_entropy_finds_every_difference(a in records(), b in records()) {
         let (mut a, mut b) = (merged(&a), merged(&b));
         for _ in 0..2 {
             for (first, last) in b.differing(&digest(&a)) {
@@ -125,20 +125,20 @@ fn quotas_hold_and_deletions_pass() {
     let put = |key: &str, rev, writer: &str, body: Option<&[u8]>| {
         Record::new(key, rev, 0, writer.into(), 0, body.map(Into::into))
     };
-    assert_eq!(store.merge(put("a", 1, "w", Some(b"1"))), Merged::New(None));
-    assert_eq!(store.merge(put("b", 1, "w", Some(b"1"))), Merged::New(None));
-    assert_eq!(store.merge(put("c", 1, "w", Some(b"1"))), Merged::Refused);
-    assert!(matches!(store.merge(put("a", 2, "w", Some(b"2"))), Merged::New(Some(_))));
-    assert_eq!(store.merge(put("c", 1, "v", Some(b"1"))), Merged::New(None));
-    assert_eq!(store.merge(put("d", 1, "v", Some(b"1"))), Merged::Refused, "the map is full");
-    assert!(matches!(store.merge(put("c", 2, "w", None)), Merged::New(Some(_))));
+    assert_eq!(store.merge(put("a", 1, "w", Some(b"1"))), MergeOutcome::New(None));
+    assert_eq!(store.merge(put("b", 1, "w", Some(b"1"))), MergeOutcome::New(None));
+    assert_eq!(store.merge(put("c", 1, "w", Some(b"1"))), MergeOutcome::Refused);
+    assert!(matches!(store.merge(put("a", 2, "w", Some(b"2"))), MergeOutcome::New(Some(_))));
+    assert_eq!(store.merge(put("c", 1, "v", Some(b"1"))), MergeOutcome::New(None));
+    assert_eq!(store.merge(put("d", 1, "v", Some(b"1"))), MergeOutcome::Refused, "the map is full");
+    assert!(matches!(store.merge(put("c", 2, "w", None)), MergeOutcome::New(Some(_))));
     assert_eq!(store.usage().0, 2, "a deletion makes room");
-    assert_eq!(store.merge(put("d", 1, "v", Some(b"1"))), Merged::New(None));
+    assert_eq!(store.merge(put("d", 1, "v", Some(b"1"))), MergeOutcome::New(None));
 }
 
-/// 243 ended pods a day filled a node's share of the map within a month, and new claims were refused.
+/// With a shared quota, 243 ended pods a day would block a node's new claims within a month.
 #[test]
-fn what_has_ended_keeps_out_nothing_that_lives() {
+fn tombstones_do_not_block_live_records() {
     let mut store = Store::new(Limits::default());
     let (life, end) = (Some([1].as_slice().into()), None);
     for pod in 0..8_192 {
@@ -149,14 +149,14 @@ fn what_has_ended_keeps_out_nothing_that_lives() {
     }
     assert_eq!(
         store.merge(Record::new("a/n1/next", 1, 1, "n1".into(), 0, life)),
-        Merged::New(None)
+        MergeOutcome::New(None)
     );
     assert_eq!(store.usage().0, 1);
 }
 
-/// What an operator has deleted stays deleted for who was away for years, however much was deleted since.
+/// An operator's deletion must reach a node that was offline for years, however many followed it.
 #[test]
-fn lasting_deletions_outlive_every_absence_and_every_bound() {
+fn permanent_tombstones_ignore_expiry_and_quota() {
     const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
     let limits = Limits { lasting: &["s/"], writer_tombstones: 2, ..Limits::default() };
     let mut store = Store::new(limits);
@@ -164,13 +164,13 @@ fn lasting_deletions_outlive_every_absence_and_every_bound() {
         Record::new(&format!("s/{app}"), rev, 1, "alice".into(), 0, body.map(Into::into))
     };
     for app in 0..10 {
-        assert_eq!(store.merge(record(app, 1, Some(b"1"))), Merged::New(None));
-        assert!(matches!(store.merge(record(app, 2, None)), Merged::New(Some(_))));
+        assert_eq!(store.merge(record(app, 1, Some(b"1"))), MergeOutcome::New(None));
+        assert!(matches!(store.merge(record(app, 2, None)), MergeOutcome::New(Some(_))));
     }
     assert_eq!(store.expire(10 * YEAR_MS), []);
     assert_eq!(store.list(0, u64::MAX).count(), 10, "they are told to who returns");
-    assert_eq!(store.merge(record(3, 1, Some(b"1"))), Merged::Known);
-    assert!(matches!(store.merge(record(3, 3, Some(b"2"))), Merged::New(Some(_))));
+    assert_eq!(store.merge(record(3, 1, Some(b"1"))), MergeOutcome::Known);
+    assert!(matches!(store.merge(record(3, 3, Some(b"2"))), MergeOutcome::New(Some(_))));
 }
 
 #[test]
@@ -180,17 +180,17 @@ fn bytes_are_quotas_too() {
     let put = |key: &str, rev, writer: &str, len: usize| {
         Record::new(key, rev, 0, writer.into(), 0, Some(vec![0; len].into()))
     };
-    assert_eq!(store.merge(put("a", 1, "w", 9)), Merged::New(None));
-    assert_eq!(store.merge(put("b", 1, "w", 0)), Merged::Refused, "the key counts");
-    assert_eq!(store.merge(put("a", 2, "w", 10)), Merged::Refused);
-    assert!(matches!(store.merge(put("a", 2, "w", 8)), Merged::New(Some(_))));
-    assert_eq!(store.merge(put("b", 1, "w", 0)), Merged::New(None));
-    assert_eq!(store.merge(put("c", 1, "v", 5)), Merged::Refused, "all together");
-    assert_eq!(store.merge(put("c", 1, "v", 4)), Merged::New(None));
-    // What is taken over from another writer counts against the new one.
-    assert_eq!(store.merge(put("c", 2, "w", 4)), Merged::Refused);
-    assert!(matches!(store.merge(put("a", 3, "v", 0)), Merged::New(Some(_))));
-    assert!(matches!(store.merge(put("c", 2, "w", 4)), Merged::New(Some(_))));
+    assert_eq!(store.merge(put("a", 1, "w", 9)), MergeOutcome::New(None));
+    assert_eq!(store.merge(put("b", 1, "w", 0)), MergeOutcome::Refused, "the key counts");
+    assert_eq!(store.merge(put("a", 2, "w", 10)), MergeOutcome::Refused);
+    assert!(matches!(store.merge(put("a", 2, "w", 8)), MergeOutcome::New(Some(_))));
+    assert_eq!(store.merge(put("b", 1, "w", 0)), MergeOutcome::New(None));
+    assert_eq!(store.merge(put("c", 1, "v", 5)), MergeOutcome::Refused, "all together");
+    assert_eq!(store.merge(put("c", 1, "v", 4)), MergeOutcome::New(None));
+    // A record overwritten by another writer counts against that writer.
+    assert_eq!(store.merge(put("c", 2, "w", 4)), MergeOutcome::Refused);
+    assert!(matches!(store.merge(put("a", 3, "v", 0)), MergeOutcome::New(Some(_))));
+    assert!(matches!(store.merge(put("c", 2, "w", 4)), MergeOutcome::New(Some(_))));
     assert_eq!(store.usage(), (3, 7));
 }
 
@@ -201,30 +201,30 @@ fn deleted() -> (Store, Record) {
     let mut store = Store::new(Limits { tombstone_ms: TOMBSTONE_MS, ..Limits::default() });
     store.merge(Record::new("s/a", 1, 500, "w".into(), 0, Some([1].as_slice().into())));
     let tombstone = Record::new("s/a", 2, 1_000, "w".into(), 0, None);
-    assert!(matches!(store.merge(tombstone.clone()), Merged::New(Some(_))));
+    assert!(matches!(store.merge(tombstone.clone()), MergeOutcome::New(Some(_))));
     (store, tombstone)
 }
 
 #[test]
-fn a_tombstone_behind_the_floor_takes_no_part_and_goes_a_little_later() {
+fn expired_tombstone_stops_replicating_and_is_removed_later() {
     let (mut store, tombstone) = deleted();
     let listed = |store: &Store| store.list(0, u64::MAX).count();
     assert_eq!(store.expire(1_000 + TOMBSTONE_MS), []);
     assert_eq!((listed(&store), store.root() == 0), (1, false), "it is told for its whole time");
     assert_eq!(store.expire(1_001 + TOMBSTONE_MS), []);
     assert_eq!((listed(&store), store.root()), (0, 0), "it takes no part");
-    assert_eq!(store.merge(tombstone.clone()), Merged::Known, "and is held");
+    assert_eq!(store.merge(tombstone.clone()), MergeOutcome::Known, "and is held");
     assert_eq!(store.expire(1_000 + TOMBSTONE_MS + TOMBSTONE_MS / 8), []);
     assert_eq!(store.expire(1_001 + TOMBSTONE_MS + TOMBSTONE_MS / 8), ["s/a".into()]);
     assert_eq!((store.len(), store.usage()), (0, (0, 0)));
-    assert_eq!(store.merge(tombstone), Merged::Known, "nobody brings it back");
+    assert_eq!(store.merge(tombstone), MergeOutcome::Known, "nobody brings it back");
     assert_eq!(store.len(), 0);
 }
 
-/// Clocks differ: who still tells of a deletion is not asked for it by who has retired it, nor by who has dropped it again
-/// and again.
+/// With skewed clocks, a node that has retired a tombstone must not pull it again from one that
+/// still lists it.
 #[test]
-fn nodes_whose_clocks_differ_do_not_hand_tombstones_to_and_fro() {
+fn clock_skew_does_not_bounce_tombstones() {
     let (slow, _) = deleted();
     let (mut fast, _) = deleted();
     for wall_ms in 1_001 + TOMBSTONE_MS..=1_000 + TOMBSTONE_MS + TOMBSTONE_MS / 8 {
@@ -232,14 +232,14 @@ fn nodes_whose_clocks_differ_do_not_hand_tombstones_to_and_fro() {
         let wanted = slow.list(0, u64::MAX).filter(|item| fast.lacks(item)).count();
         assert_eq!(wanted, 0, "at {wall_ms}");
     }
-    // Nor does the old record come back through it.
+    // The deleted record is not resurrected either.
     let old = Record::new("s/a", 1, 500, "w".into(), 0, Some([1].as_slice().into()));
-    assert_eq!(fast.merge(old), Merged::Known);
+    assert_eq!(fast.merge(old), MergeOutcome::Known);
 }
 
-/// Each key once, at its last change, behind the cursor and under the prefix alone.
+/// Each key appears once, at its latest change, filtered by cursor and prefix.
 #[test]
-fn a_cursor_shows_what_came_after_it() {
+fn changes_start_after_the_cursor() {
     let mut store = Store::new(Limits::default());
     let mut put = |key: &str, rev| {
         store.merge(Record::new(key, rev, 0, "w".into(), 0, Some([1].as_slice().into())));
@@ -247,7 +247,7 @@ fn a_cursor_shows_what_came_after_it() {
     };
     let (first, second) = (put("s/a", 1), put("s/b", 1));
     let (third, fourth) = (put("t/a", 1), put("s/a", 2));
-    assert_eq!(put("s/a", 1), fourth, "no news");
+    assert_eq!(put("s/a", 1), fourth, "an older version is no change");
     let changes = |prefix: &str, after| -> Vec<(u64, String, u64)> {
         let changes = store.changes(prefix, after);
         changes.map(|(at, r)| (at, r.key.to_string(), r.rev)).collect()

@@ -20,10 +20,10 @@ prop_compose! {
         full in proptest::option::of(("[a-z0-9-]{1,63}", addr())),
         generation in 0..GENERATION_MAX,
         incarnation in 0..GENERATION_MAX,
-        standing in 0..5u8,
+        status in 0..5u8,
         accusers in proptest::collection::vec(nid(), 0..5),
     ) -> (Nid, Option<(String, SocketAddr)>, u64, u64, u8, Vec<Nid>) {
-        (nid, full, generation, incarnation, standing, accusers)
+        (nid, full, generation, incarnation, status, accusers)
     }
 }
 
@@ -50,13 +50,13 @@ proptest! {
     }
 
     #[test]
-    fn updates_round_trip((nid, full, generation, incarnation, standing, nids) in update()) {
-        let standings = [
-            Standing::Alive,
-            Standing::Suspect,
-            Standing::Dead,
-            Standing::Left,
-            Standing::Forgotten,
+    fn updates_round_trip((nid, full, generation, incarnation, status, nids) in update()) {
+        let statuses = [
+            Status::Alive,
+            Status::Suspect,
+            Status::Dead,
+            Status::Left,
+            Status::Forgotten,
         ];
         let mut accusers = Accusers::default();
         for nid in nids {
@@ -64,9 +64,9 @@ proptest! {
         }
         let nid = full.as_ref().map_or(nid, |(name, _)| Nid::of(name));
         let full = full.as_ref().map(|(name, addr)| (name.as_str(), *addr));
-        let standing = standings[usize::from(standing)];
+        let status = statuses[usize::from(status)];
         let proof = (incarnation % 2 == 1).then_some(&[9; MEMBER_PROOF_BYTES]);
-        let update = Update { nid, full, generation, incarnation, standing, accusers, proof };
+        let update = Update { nid, full, generation, incarnation, status, accusers, proof };
         let mut bytes = Vec::new();
         update.write(&mut bytes);
         let mut reader = Reader::new(&bytes);
@@ -109,7 +109,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_later_version_adds_is_skipped() {
+fn unknown_tags_and_trailing_fields_are_skipped() {
     let mut bytes = vec![200, 3, 1, 2, 3];
     bytes.extend_from_slice(&[tag::ACK, 6, 7, 0, 0, 0, 99, 99]);
     let mut reader = Reader::new(&bytes);

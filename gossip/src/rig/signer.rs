@@ -1,7 +1,8 @@
-//! A stand-in for signatures, for tests, fuzzers, benches and the simulator: as long as real ones, a thousandth of their time.
+//! Fake signatures for tests, fuzzers, benchmarks and the simulator: as long as real ones, and a
+//! thousand times faster.
 //!
-//! Whoever is given a key signs with it, and can check with it: nothing here is secret. What counts is that a node signs with
-//! the key that it was given, and that the others have that key from the record `k/n/<node>`, which only the authority writes.
+//! Keys are symmetric and not secret. A node signs with its assigned key, and others verify with
+//! the record `k/n/<node>`, which only the authority writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,14 +12,14 @@ use ring::digest;
 use crate::map::Record;
 use crate::trust::{Proof, Trust};
 
-/// Who writes the members' keys.
+/// The writer of key records.
 const AUTHORITY: &str = "authority";
 const PREFIX: &str = "k/n/";
 
-/// A member's key: each issue is another one.
+/// A member's key. Each issued key is distinct.
 type Key = u64;
 
-/// Signs for one node, and judges by the keys that its records hold.
+/// Signs for one node, and verifies with the keys in its records.
 #[derive(Debug, Clone)]
 pub struct Signer {
     name: String,
@@ -37,19 +38,20 @@ fn sign(name: &str, key: Key, statement: &[u8]) -> Proof {
 }
 
 impl Signer {
-    /// A node with this issue of its key, that knows nobody's.
+    /// A signer with this key and no known peers.
     pub fn new(name: &str, key: Key) -> Signer {
         Signer { name: name.to_owned(), key, keys: Arc::default() }
     }
 
-    /// Another node, that has learned what this one has, and the other way round: keys of a large flock are held once.
+    /// A signer for another node that shares this one's key table, so a large flock stores its keys
+    /// once.
     #[must_use]
     pub fn beside(&self, name: &str, key: Key) -> Signer {
         self.keys().insert(name.to_owned(), key);
         Signer { name: name.to_owned(), key, keys: self.keys.clone() }
     }
 
-    /// The record by which the authority gives a node a key; `None`: by which it takes it away.
+    /// The record that issues a key to a node, or revokes it if `key` is `None`.
     pub fn issue(node: &str, key: Option<Key>, rev: u64) -> Record {
         let body = key.map(|key| key.to_le_bytes().as_slice().into());
         let record = Record::new(&format!("{PREFIX}{node}"), rev, 1, AUTHORITY.into(), 0, body);

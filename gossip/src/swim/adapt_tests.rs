@@ -1,4 +1,4 @@
-//! Tests of what adapts and what is bounded: waits follow measured round trips, suspicions the size of the flock, tables their limits.
+//! Tests of adaptive timeouts (by RTT and flock size) and of table limits.
 
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -8,14 +8,14 @@ use super::*;
 use crate::api::Persist;
 use crate::config::{MEMBERS_MAX, Profile};
 use crate::member::State;
-use crate::message::{Accusers, Standing, Update};
+use crate::message::{Accusers, Status, Update};
 use crate::outbox::Dest;
 
 const MS: u64 = 1_000;
 const LAN: Timing = Timing::of(Profile::Lan);
 
-/// One core and its time.
-struct One {
+/// A membership core with a virtual clock.
+struct Fixture {
     swim: Swim,
     now_us: u64,
     rng: Xoshiro256PlusPlus,
@@ -25,16 +25,17 @@ struct One {
 
 fn alive(name: &str) -> Update<'_> {
     let (nid, full) = (Nid::of(name), Some((name, addr(2))));
-    let (standing, accusers) = (Standing::Alive, Accusers::default());
-    Update { nid, full, generation: 1, incarnation: 0, standing, accusers, proof: None }
+    let (status, accusers) = (Status::Alive, Accusers::default());
+    Update { nid, full, generation: 1, incarnation: 0, status, accusers, proof: None }
 }
 
-impl One {
-    /// That knows so many others (two at least: each is told of the other), and has told all of it.
-    fn knowing(others: usize) -> One {
+impl Fixture {
+    /// A node with `others` peers and an empty broadcast queue. It needs two peers to drain the
+    /// queue, since none is sent updates about itself.
+    fn knowing(others: usize) -> Fixture {
         let rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let (net, out) = (Outbox::default(), Vec::new());
-        let mut one = One { swim: swim(), now_us: 5, rng, net, out };
+        let mut one = Fixture { swim: swim(), now_us: 5, rng, net, out };
         for n in 0..others {
             one.act(|swim, ctx| swim.apply(&alive(&format!("m{n}")), ctx));
         }
@@ -50,7 +51,8 @@ impl One {
         what(&mut self.swim, &mut Ctx { now_us: self.now_us, rng, net, out })
     }
 
-    /// How long a probe of it waits before it asks for help. It is answered then, or after so long.
+    /// Probes a member and returns the ack timeout. The ack arrives after `answer_us`, or at that
+    /// timeout.
     fn probe(&mut self, nid: Nid, answer_us: Option<u64>) -> u64 {
         assert!(self.act(|swim, ctx| swim.probe(nid, ctx)));
         let (seq, start_us) = (self.swim.seq, self.now_us);
@@ -68,15 +70,15 @@ impl One {
 }
 
 #[test]
-fn round_trips_are_measured_and_a_probe_waits_by_them() {
-    let (mut one, nid) = (One::knowing(2), Nid::of("m0"));
+fn ack_timeout_follows_the_measured_rtt() {
+    let (mut one, nid) = (Fixture::knowing(2), Nid::of("m0"));
     assert_eq!(one.probe(nid, Some(800)), LAN.ack_min_us, "nothing is known");
     assert_eq!(one.rtt_us(nid), 800);
     one.probe(nid, Some(1_600));
     assert_eq!(one.rtt_us(nid), 900, "an eighth of the difference (RFC 6298)");
     assert_eq!(one.probe(nid, None), LAN.ack_min_us, "short ones shorten nothing");
     assert_eq!(one.rtt_us(nid), 900, "an answer after a second ping could belong to either");
-    let (mut one, nid) = (One::knowing(2), Nid::of("m0"));
+    let (mut one, nid) = (Fixture::knowing(2), Nid::of("m0"));
     for _ in 0..16 {
         one.probe(nid, Some(60 * MS));
     }
@@ -91,16 +93,16 @@ fn round_trips_are_measured_and_a_probe_waits_by_them() {
 #[test]
 fn suspicions_last_longer_in_larger_flocks() {
     let lasts = |others: usize| {
-        let mut one = One::knowing(others);
+        let mut one = Fixture::knowing(others);
         let accused = Update {
-            standing: Standing::Suspect,
+            status: Status::Suspect,
             accusers: Accusers::one(Nid::of("m1")),
             ..alive("m0")
         };
         one.act(|swim, ctx| swim.apply(&accused, ctx));
         let entry = one.swim.table.get(Nid::of("m0")).expect("listed");
         let suspicion = entry.suspicion.as_ref().expect("suspected");
-        // It has failed to reach nobody itself: it leaves some time to who has.
+        // Without a failed probe of its own, the node adds a grace period.
         let lasts_us = suspicion.deadline_us - suspicion.since_us - suspicion.grace_us;
         (suspicion.min_us, lasts_us)
     };
@@ -110,41 +112,41 @@ fn suspicions_last_longer_in_larger_flocks() {
 }
 
 #[test]
-fn senders_without_a_name_are_bounded() {
-    let mut one = One::knowing(0);
-    for n in 0..STRANGERS_MAX as u64 {
+fn unknown_senders_are_bounded() {
+    let mut one = Fixture::knowing(0);
+    for n in 0..UNKNOWN_SENDERS_MAX as u64 {
         assert_eq!(one.swim.admit(Nid(n), 1, (7, 1), 0), Some(false));
     }
     assert_eq!(one.swim.admit(Nid(1 << 40), 1, (7, 1), 0), None, "not listened to");
     assert_eq!(one.swim.admit(Nid(3), 1, (7, 2), 0), Some(false), "who is in goes on");
-    assert_eq!(one.swim.strangers.len(), STRANGERS_MAX);
-    // Introduced, it makes room.
+    assert_eq!(one.swim.unknown_senders.len(), UNKNOWN_SENDERS_MAX);
+    // A sender that becomes a member frees its slot.
     one.act(|swim, ctx| swim.apply(&Update { nid: Nid(3), ..alive("m3") }, ctx));
     assert_eq!(one.swim.admit(Nid(1 << 40), 1, (7, 1), 0), Some(false));
-    // So do those that are silent, else a thousand names that were heard once would keep out all newcomers for good.
-    let late = STRANGER_US - 1;
+    // So do idle senders; otherwise a thousand one-time names would block all joins forever.
+    let late = UNKNOWN_SENDER_IDLE_US - 1;
     assert_eq!(one.swim.admit(Nid(4), 1, (7, 2), late), Some(false), "not silent");
     assert_eq!(one.swim.admit(Nid(1 << 41), 1, (7, 1), late), None, "not yet");
     assert_eq!(one.swim.admit(Nid(1 << 41), 1, (7, 1), late + 1), Some(false));
-    assert_eq!(one.swim.strangers.len(), 2);
+    assert_eq!(one.swim.unknown_senders.len(), 2);
     assert_eq!(one.swim.admit(Nid(4), 1, (7, 2), late + 1), None, "its counters stay seen");
 }
 
 #[test]
-fn greetings_of_a_hundred_thousand_boots_are_bounded() {
-    let mut one = One::knowing(0);
+fn hellos_from_a_hundred_thousand_boots_are_bounded() {
+    let mut one = Fixture::knowing(0);
     let mut answered = 0;
     for boot in 1..=100_000 {
         // In five seconds.
-        answered += u64::from(one.swim.contact.admit(boot, 1, boot * 50));
+        answered += u64::from(one.swim.join.admit(boot, 1, boot * 50));
     }
-    assert_eq!(answered, 5 * contact::ANSWERS_PER_S + 1, "the last is in the sixth");
-    assert!(one.swim.contact.greeters() <= contact::GREETERS_MAX);
+    assert_eq!(answered, 5 * join::ANSWERS_PER_S + 1, "the last is in the sixth");
+    assert!(one.swim.join.hello_windows() <= join::HELLO_WINDOWS_MAX);
 }
 
 #[test]
 fn members_and_forgotten_ones_are_bounded() {
-    let mut one = One::knowing(0);
+    let mut one = Fixture::knowing(0);
     for n in 0..MEMBERS_MAX as u64 {
         one.act(|swim, ctx| swim.apply(&Update { nid: Nid(n << 40), ..alive("m") }, ctx));
     }
@@ -152,7 +154,7 @@ fn members_and_forgotten_ones_are_bounded() {
     one.out.clear();
     let gone = MEMBERS_MAX as u64 - 1;
     for n in 0..gone {
-        let left = Update { nid: Nid(n << 40), standing: Standing::Left, ..alive("m") };
+        let left = Update { nid: Nid(n << 40), status: Status::Left, ..alive("m") };
         one.act(|swim, ctx| swim.apply(&left, ctx));
         assert!(one.act(|swim, ctx| swim.forget(left.nid, ctx)));
     }
@@ -162,23 +164,24 @@ fn members_and_forgotten_ones_are_bounded() {
 }
 
 #[test]
-fn probes_for_oneself_and_for_others_are_bounded() {
-    let mut one = One::knowing(400);
+fn direct_and_indirect_probes_are_bounded() {
+    let mut one = Fixture::knowing(400);
     let probed = (0..400)
         .filter(|n| one.act(|swim, ctx| swim.probe(Nid::of(&format!("m{n}")), ctx)))
         .count();
     assert_eq!((probed, one.swim.probes.len()), (64, 64));
-    let origin = Dest { addr: addr(3), to: crate::frame::Binding::Open };
+    let origin = Dest { addr: addr(3), to: crate::frame::Binding::Unbound };
     for n in 0..400 {
         one.act(|swim, ctx| swim.on_ping_req(origin, n, Nid::of(&format!("m{n}")), ctx));
     }
     assert_eq!(one.swim.relays.len(), 256);
 }
 
-/// The greatest generation is what the next boot starts from: without it a boot counter that was lost once is lost again.
+/// The next boot starts from the persisted generation. Without it, a lost boot counter would be
+/// lost again.
 #[test]
-fn who_steps_above_its_past_persists_that_before_it_says_so() {
-    let mut one = One::knowing(2);
+fn generation_bump_is_persisted_before_it_is_broadcast() {
+    let mut one = Fixture::knowing(2);
     one.out.clear();
     one.act(|swim, ctx| swim.apply(&Update { generation: 9, ..alive("me") }, ctx));
     assert_eq!(one.swim.table.me().generation, 10);
@@ -186,17 +189,17 @@ fn who_steps_above_its_past_persists_that_before_it_says_so() {
     assert_eq!(first, Some(&Output::Persist(Persist::Generation(10))), "{:?}", one.out);
 }
 
-/// What peers say makes it suspect; only who failed to reach it calls it dead.
+/// Peers' reports make a member suspect. Only a failed local probe makes it dead.
 #[test]
-fn whom_its_own_probes_reach_it_never_calls_dead() {
-    let (mut one, nid) = (One::knowing(20), Nid::of("m0"));
-    let mut accused = Update { standing: Standing::Suspect, ..alive("m0") };
+fn member_that_acks_local_probes_is_never_declared_dead() {
+    let (mut one, nid) = (Fixture::knowing(20), Nid::of("m0"));
+    let mut accused = Update { status: Status::Suspect, ..alive("m0") };
     for n in 1..=3 {
         accused.accusers.add(Nid::of(&format!("m{n}")));
     }
     one.act(|swim, ctx| swim.apply(&accused, ctx));
-    let state = |one: &One| one.swim.table.get(nid).map(|e| e.member.state);
-    let pass = |one: &mut One, time_us: u64, answers: bool| {
+    let state = |one: &Fixture| one.swim.table.get(nid).map(|e| e.member.state);
+    let pass = |one: &mut Fixture, time_us: u64, answers: bool| {
         let end_us = one.now_us + time_us;
         while let Some(at_us) = one.swim.next_deadline().filter(|at| *at <= end_us) {
             one.now_us = at_us;
@@ -215,8 +218,8 @@ fn whom_its_own_probes_reach_it_never_calls_dead() {
 }
 
 #[test]
-fn what_a_rejoin_needs_is_persisted_and_passing_weather_is_not() {
-    let mut one = One::knowing(2);
+fn address_generation_and_leave_are_persisted_but_suspicion_is_not() {
+    let mut one = Fixture::knowing(2);
     let mut persisted = |update: Update<'_>| {
         one.out.clear();
         one.act(|swim, ctx| swim.apply(&update, ctx));
@@ -235,12 +238,12 @@ fn what_a_rejoin_needs_is_persisted_and_passing_weather_is_not() {
     assert_eq!(persisted(Update { generation: 2, ..moved }), [(2, addr(9), State::Alive)]);
     let later = Update { generation: 2, incarnation: 2, ..moved };
     assert_eq!(
-        persisted(Update { accusers: Accusers::one(Nid(7)), standing: Standing::Suspect, ..later }),
+        persisted(Update { accusers: Accusers::one(Nid(7)), status: Status::Suspect, ..later }),
         []
     );
-    assert_eq!(persisted(Update { standing: Standing::Dead, ..later }), []);
+    assert_eq!(persisted(Update { status: Status::Dead, ..later }), []);
     assert_eq!(persisted(Update { incarnation: 3, ..later }), []);
-    let left = Update { incarnation: 3, standing: Standing::Left, ..later };
+    let left = Update { incarnation: 3, status: Status::Left, ..later };
     assert_eq!(persisted(left), [(2, addr(9), State::Left)]);
     assert_eq!(persisted(left), [], "once");
 }

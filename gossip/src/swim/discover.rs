@@ -1,8 +1,9 @@
-//! Finding the flock on one's own link, without an address: a beacon to a multicast group, answered by a few.
+//! Discovery without seeds: a multicast beacon on the local link, answered by a few members.
 //!
-//! A beacon is an open frame, as a greeting is: sealed with the flock's key, never believed, answered once. Whoever knows
-//! the sender already is silent, so a flock at rest hears one beacon in five seconds and nobody answers it. A newcomer is
-//! answered by about three, however many hear it. Two flocks that formed apart on one link meet by the same beacons.
+//! A beacon is an unbound frame like a hello: encrypted with the gossip key, answered once, and
+//! never trusted. Nodes that know the sender do not reply, so an idle flock sends one beacon every
+//! five seconds and nothing else. A new node gets about three replies, whatever the flock's size.
+//! Beacons also merge two flocks that formed separately on one link.
 
 use std::net::SocketAddr;
 
@@ -11,16 +12,16 @@ use crate::outbox::Dest;
 use crate::swim::table::below;
 use crate::swim::{Ctx, Swim};
 
-/// Time between two beacons of a flock with company, whoever sends them.
+/// Flock-wide interval between beacons once there are two members.
 const BEACON_US: u64 = 5_000_000;
-/// Nodes that answer a newcomer, about.
+/// Expected number of replies to a new node's beacon.
 const ANSWERERS: usize = 3;
-/// Beacons one node answers a second; the rest is ignored: the sender will be heard again, or by others.
+/// Beacons answered per second. Other nodes or a later beacon cover the rest.
 const ANSWERS_PER_S: u32 = 16;
-/// Unanswered beacons after which a node without seeds takes itself for the flock.
+/// Unanswered beacons after which a node without seeds forms a new flock.
 const TRIES: u32 = 4;
 
-/// State of the search on the link.
+/// Discovery state and its rate limit.
 #[derive(Debug, Default)]
 pub(crate) struct Discover {
     group: Option<SocketAddr>,
@@ -34,7 +35,7 @@ impl Discover {
         Discover { group, ..Discover::default() }
     }
 
-    /// Whether an answer may still come, after so many rounds alone.
+    /// Whether a reply may still come after this many rounds.
     pub(super) fn waits(&self, rounds: u32) -> bool {
         self.group.is_some() && rounds < TRIES
     }
@@ -50,20 +51,21 @@ impl Discover {
 }
 
 impl Swim {
-    /// Sends a beacon if one is due: at every look while alone, seldom when not.
+    /// Sends a beacon if one is due: every round while no peer is alive, otherwise rarely.
     pub(super) fn beacon(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(addr) = self.contact.discover.group else { return };
-        let company = self.table.live().len() as u64;
-        if company > 0 && ctx.now_us < self.contact.discover.beacon_us + BEACON_US * (company + 1) {
+        let Some(addr) = self.join.discover.group else { return };
+        let peers = self.table.live().len() as u64;
+        if peers > 0 && ctx.now_us < self.join.discover.beacon_us + BEACON_US * (peers + 1) {
             return;
         }
-        self.contact.discover.beacon_us = ctx.now_us;
-        let dest = Dest { addr, to: crate::frame::Binding::Open };
+        self.join.discover.beacon_us = ctx.now_us;
+        let dest = Dest { addr, to: crate::frame::Binding::Unbound };
         let me = self.table.me().info(None);
         ctx.net.push(dest, tag::BEACON, |out| Update::of(&me).write(out));
     }
 
-    /// Somebody looks for the flock on this link. It is answered, not believed: it might be a recording. Whether it was.
+    /// Answers a beacon without trusting it, since it may be a replay. Returns whether it was
+    /// answered.
     pub(crate) fn on_beacon(
         &mut self,
         from: SocketAddr,
@@ -71,7 +73,9 @@ impl Swim {
         (boot, counter): (u64, u64),
         ctx: &mut Ctx<'_>,
     ) -> bool {
-        if self.contact.discover.group.is_none() || self.leave_rounds.is_some() || self.stays_out()
+        if self.join.discover.group.is_none()
+            || self.leave_rounds.is_some()
+            || self.is_join_blocked()
         {
             return false;
         }
@@ -79,14 +83,14 @@ impl Swim {
             let same = e.member.generation == u.generation && (e.boot == 0 || e.boot == boot);
             e.member.state.is_live() && same
         });
-        let hearers = self.table.live().len() + 1;
-        if known || below(ctx.rng, hearers) >= ANSWERERS {
+        let members = self.table.live().len() + 1;
+        if known || below(ctx.rng, members) >= ANSWERERS {
             return false;
         }
-        let fresh = self.contact.discover.may_answer(ctx.now_us)
-            && self.contact.admit(boot, counter, ctx.now_us);
+        let fresh =
+            self.join.discover.may_answer(ctx.now_us) && self.join.admit(boot, counter, ctx.now_us);
         if fresh {
-            self.answer(from, u, boot, ctx);
+            self.reply_to_hello(from, u, boot, ctx);
         }
         fresh
     }

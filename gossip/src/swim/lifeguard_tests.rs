@@ -1,4 +1,5 @@
-//! Tests of Lifeguard (Dadgar, Phillips, Currey 2017), each part by its name there: local health, nack, suspicion that shrinks, buddy.
+//! Tests of Lifeguard (Dadgar, Phillips, Currey 2017): local health, nacks, dynamic suspicion
+//! timeouts and the buddy system.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use super::*;
 use crate::config::Profile;
 use crate::frame::{KeyRing, SecretKey};
 use crate::member::State;
-use crate::message::{Accusers, Message, Standing, Update};
+use crate::message::{Accusers, Message, Status, Update};
 use crate::outbox::{Dest, Sender};
 use crate::wire::Reader;
 
@@ -20,17 +21,17 @@ const NACK_US: u64 = Timing::of(Profile::Lan).nack_us();
 /// Enough for two stages of three helpers each.
 const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
-/// What a datagram says, as far as these tests ask.
+/// A sent message, reduced to the fields that these tests check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum SentMessage {
     Ping(u32),
     Ack(u32),
     Nack(u32),
     PingReq(u32, Nid),
-    News(Nid, u64, Standing),
+    Update(Nid, u64, Status),
 }
 
-/// One membership core that knows all of [`NAMES`], and its time.
+/// A membership core that knows all of [`NAMES`], with a virtual clock.
 struct Peer {
     nid: Nid,
     swim: Swim,
@@ -48,9 +49,9 @@ fn dest(name: &str) -> Dest {
     Dest { addr: place(name), to }
 }
 
-fn update(name: &str, standing: Standing, accusers: Accusers) -> Update<'_> {
+fn update(name: &str, status: Status, accusers: Accusers) -> Update<'_> {
     let (nid, full) = (Nid::of(name), Some((name, place(name))));
-    Update { nid, full, generation: 1, incarnation: 0, standing, accusers, proof: None }
+    Update { nid, full, generation: 1, incarnation: 0, status, accusers, proof: None }
 }
 
 impl Peer {
@@ -66,18 +67,18 @@ impl Peer {
         let swim = Swim::new(
             me,
             Timing::of(Profile::Lan),
-            Contact::new(&[], None),
-            std::sync::Arc::new(crate::Everybody),
+            Join::new(&[], None),
+            std::sync::Arc::new(crate::TrustAll),
         );
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let mut net = Outbox::default();
         net.start(&mut rng);
         let mut peer = Peer { nid: Nid::of(name), swim, now_us: 5, rng, net };
         for other in NAMES.iter().filter(|n| **n != name) {
-            let alive = update(other, Standing::Alive, Accusers::default());
+            let alive = update(other, Status::Alive, Accusers::default());
             peer.act(|swim, ctx| swim.apply(&alive, ctx));
         }
-        peer.quiet();
+        peer.drain_queue();
         peer
     }
 
@@ -87,12 +88,12 @@ impl Peer {
         what(&mut self.swim, &mut Ctx { now_us: self.now_us, rng, net, out: &mut out })
     }
 
-    /// Datagrams for whom, with the news that ride along.
+    /// Outgoing datagrams by recipient, with piggybacked updates.
     fn frames(&mut self) -> Vec<(&'static str, Vec<u8>)> {
         let (mut out, swim) = (Vec::new(), &mut self.swim);
         let me = Sender { nid: self.nid, generation: 1 };
-        let ride = |dest, packet: &mut Vec<u8>, room| swim.ride(dest, packet, room);
-        self.net.flush(&keys(), me, self.now_us, &mut out, ride);
+        let piggyback = |dest, packet: &mut Vec<u8>, room| swim.piggyback(dest, packet, room);
+        self.net.flush(&keys(), me, self.now_us, &mut out, piggyback);
         let to = |addr| NAMES.into_iter().find(|n| place(n) == addr).unwrap();
         let frame = |output| match output {
             Output::Send { to: addr, bytes } => (to(addr), bytes),
@@ -101,30 +102,30 @@ impl Peer {
         out.into_iter().map(frame).collect()
     }
 
-    /// What was sent, by addressee.
-    fn said(&mut self) -> Vec<(&'static str, Vec<Said>)> {
+    /// Outgoing messages by recipient.
+    fn sent(&mut self) -> Vec<(&'static str, Vec<SentMessage>)> {
         let frames = self.frames();
         frames.into_iter().map(|(to, frame)| (to, opened(to, &frame, read))).collect()
     }
 
-    fn said_to(&mut self, name: &str) -> Vec<Said> {
-        self.said().into_iter().filter(|(to, _)| *to == name).flat_map(|(_, said)| said).collect()
+    fn sent_to(&mut self, name: &str) -> Vec<SentMessage> {
+        self.sent().into_iter().filter(|(to, _)| *to == name).flat_map(|(_, sent)| sent).collect()
     }
 
-    /// Everybody has been told all that there is to tell.
-    fn quiet(&mut self) {
+    /// Drains the broadcast queue.
+    fn drain_queue(&mut self) {
         for _ in 0..100 {
             self.act(|swim, ctx| swim.flush(ctx));
-            self.said();
+            self.sent();
         }
         assert!(self.swim.queue.is_empty());
     }
 
-    fn hear(&mut self, from: &str, message: Message<'_>) {
+    fn receive(&mut self, from: &str, message: Message<'_>) {
         self.act(|swim, ctx| swim.on_message(Nid::of(from), dest(from), &message, ctx));
     }
 
-    /// Lets a time pass; timers fire when they are due.
+    /// Advances time and fires due timers.
     fn pass(&mut self, time_us: u64) {
         let end_us = self.now_us + time_us;
         while let Some(at_us) = self.swim.next_deadline().filter(|at| *at <= end_us) {
@@ -138,16 +139,16 @@ impl Peer {
         self.swim.table.get(Nid::of(name)).unwrap().member.state
     }
 
-    /// Starts a probe; its number.
+    /// Starts a probe and returns its sequence number.
     fn probe(&mut self, name: &str) -> u32 {
         assert!(self.act(|swim, ctx| swim.probe(Nid::of(name), ctx)));
-        match self.said_to(name).first() {
-            Some(Said::Ping(seq)) => *seq,
+        match self.sent_to(name).first() {
+            Some(SentMessage::Ping(seq)) => *seq,
             other => panic!("{other:?}"),
         }
     }
 
-    /// How long it suspects, from the first accusation, without the time it leaves to those who failed to reach it.
+    /// The suspicion timeout from the first accusation, without the grace period.
     fn suspects_us(&self, name: &str) -> u64 {
         let suspicion = self.swim.table.get(Nid::of(name)).unwrap().suspicion.as_ref().unwrap();
         let grace_us = if suspicion.verified { 0 } else { suspicion.grace_us };
@@ -159,7 +160,7 @@ fn keys() -> KeyRing {
     KeyRing::new(&SecretKey::new(1, [7; 32]))
 }
 
-/// What is behind the head of a frame.
+/// Decrypts a frame and passes its messages to `read`.
 fn opened<T>(to: &str, frame: &[u8], read: impl FnOnce(Reader<'_>) -> T) -> T {
     let mut scratch = Vec::new();
     let opened = keys().open(Nid::of(to), 1, frame, &mut scratch).unwrap();
@@ -168,84 +169,88 @@ fn opened<T>(to: &str, frame: &[u8], read: impl FnOnce(Reader<'_>) -> T) -> T {
     read(reader)
 }
 
-fn read(mut reader: Reader<'_>) -> Vec<Said> {
-    let mut said = Vec::new();
+fn read(mut reader: Reader<'_>) -> Vec<SentMessage> {
+    let mut sent = Vec::new();
     while let Some(message) = Message::next(&mut reader) {
         match message {
-            Message::Ping { seq, .. } => said.push(Said::Ping(seq)),
-            Message::Ack { seq } => said.push(Said::Ack(seq)),
-            Message::Nack { seq } => said.push(Said::Nack(seq)),
-            Message::PingReq { seq, target } => said.push(Said::PingReq(seq, target)),
+            Message::Ping { seq, .. } => sent.push(SentMessage::Ping(seq)),
+            Message::Ack { seq } => sent.push(SentMessage::Ack(seq)),
+            Message::Nack { seq } => sent.push(SentMessage::Nack(seq)),
+            Message::PingReq { seq, target } => sent.push(SentMessage::PingReq(seq, target)),
             Message::Updates(mut updates) => {
                 while let Some(u) = Update::read(&mut updates) {
-                    said.push(Said::News(u.nid, u.incarnation, u.standing));
+                    sent.push(SentMessage::Update(u.nid, u.incarnation, u.status));
                 }
             }
             _ => {}
         }
     }
-    said
+    sent
 }
 
-/// Hands every datagram of one to another.
-fn carry(from: (&str, &mut Peer), to: (&str, &mut Peer)) {
+/// Delivers all datagrams from one peer to another.
+fn deliver(from: (&str, &mut Peer), to: (&str, &mut Peer)) {
     for (_, frame) in from.1.frames().into_iter().filter(|(name, _)| *name == to.0) {
         opened(to.0, &frame, |mut reader| {
             while let Some(message) = Message::next(&mut reader) {
-                to.1.hear(from.0, message);
+                to.1.receive(from.0, message);
             }
         });
     }
 }
 
 #[test]
-fn nack_a_helper_that_reaches_nobody_says_so_once_and_goes_on_waiting() {
+fn helper_nacks_once_and_still_forwards_a_late_ack() {
     let mut helper = Peer::new("b");
-    helper.hear("a", Message::PingReq { seq: 9, target: Nid::of("c") });
-    let Some(Said::Ping(seq)) = helper.said_to("c").first().copied() else { panic!("no ping") };
+    helper.receive("a", Message::PingReq { seq: 9, target: Nid::of("c") });
+    let Some(SentMessage::Ping(seq)) = helper.sent_to("c").first().copied() else {
+        panic!("no ping")
+    };
     helper.pass(NACK_US - 1);
-    assert_eq!(helper.said_to("a"), [], "there is time left");
+    assert_eq!(helper.sent_to("a"), [], "there is time left");
     helper.pass(1);
-    assert_eq!(helper.said_to("a"), [Said::Nack(9)]);
+    assert_eq!(helper.sent_to("a"), [SentMessage::Nack(9)]);
     helper.pass(PROBE_US / 2);
-    assert_eq!(helper.said_to("a"), [], "once");
-    helper.hear("c", Message::Ack { seq });
-    assert_eq!(helper.said_to("a"), [Said::Ack(9)], "late is better than never");
-    helper.hear("a", Message::PingReq { seq: 10, target: Nid::of("c") });
+    assert_eq!(helper.sent_to("a"), [], "once");
+    helper.receive("c", Message::Ack { seq });
+    assert_eq!(helper.sent_to("a"), [SentMessage::Ack(9)], "late is better than never");
+    helper.receive("a", Message::PingReq { seq: 10, target: Nid::of("c") });
     helper.pass(NACK_US);
-    assert!(helper.said_to("a").contains(&Said::Nack(10)));
+    assert!(helper.sent_to("a").contains(&SentMessage::Nack(10)));
     helper.pass(PROBE_US * 10);
-    assert_eq!(helper.said_to("a"), [], "once, also in the end");
+    assert_eq!(helper.sent_to("a"), [], "once, also in the end");
     assert!(helper.swim.relays.is_empty());
 }
 
 #[test]
-fn nack_is_not_said_of_who_answers_and_at_once_of_who_is_unknown() {
+fn helper_nacks_an_unknown_target_at_once_and_a_responsive_one_never() {
     let mut helper = Peer::new("b");
-    helper.hear("a", Message::PingReq { seq: 9, target: Nid::of("c") });
-    let Some(Said::Ping(seq)) = helper.said_to("c").first().copied() else { panic!("no ping") };
-    helper.hear("d", Message::Ack { seq });
-    assert_eq!(helper.said_to("a"), [], "another's answer is none");
-    helper.hear("c", Message::Ack { seq });
-    assert_eq!(helper.said_to("a"), [Said::Ack(9)]);
+    helper.receive("a", Message::PingReq { seq: 9, target: Nid::of("c") });
+    let Some(SentMessage::Ping(seq)) = helper.sent_to("c").first().copied() else {
+        panic!("no ping")
+    };
+    helper.receive("d", Message::Ack { seq });
+    assert_eq!(helper.sent_to("a"), [], "another's answer is none");
+    helper.receive("c", Message::Ack { seq });
+    assert_eq!(helper.sent_to("a"), [SentMessage::Ack(9)]);
     helper.pass(PROBE_US * 2);
-    assert_eq!(helper.said_to("a"), []);
-    helper.hear("a", Message::PingReq { seq: 10, target: Nid::of("nobody") });
-    assert_eq!(helper.said_to("a"), [Said::Nack(10)]);
+    assert_eq!(helper.sent_to("a"), []);
+    helper.receive("a", Message::PingReq { seq: 10, target: Nid::of("nobody") });
+    assert_eq!(helper.sent_to("a"), [SentMessage::Nack(10)]);
 }
 
-/// Probes `b`, which says nothing and answered after `rtt_us` so far. Of the helpers of either stage so many hear of it after
-/// `way_us`, and the prober as long after each helper's nack. The health of the prober.
+/// Probes a silent `b` with a known RTT of `rtt_us`, and returns the prober's health score. `nacks`
+/// is the number of helpers that nack in each stage, and `way_us` the one-way latency to them.
 fn health_after(nacks: [usize; 2], way_us: u64, rtt_us: u32) -> u32 {
     let mut prober = Peer::new("a");
     prober.swim.table.touch(Nid::of("b")).unwrap().member.rtt_us = rtt_us;
     let seq = prober.probe("b");
     let end_us = prober.now_us + PROBE_US;
-    let ask = Said::PingReq(seq, Nid::of("b"));
+    let ask = SentMessage::PingReq(seq, Nid::of("b"));
     let mut coming: Vec<(u64, &str)> = Vec::new();
     let mut stages = nacks.into_iter();
     while prober.now_us < end_us {
-        let asked = prober.said().into_iter().filter(|(_, said)| said.contains(&ask));
+        let asked = prober.sent().into_iter().filter(|(_, sent)| sent.contains(&ask));
         let helpers: Vec<&str> = asked.map(|(to, _)| to).collect();
         if !helpers.is_empty() {
             assert_eq!(helpers.len(), 3, "{helpers:?}");
@@ -253,20 +258,20 @@ fn health_after(nacks: [usize; 2], way_us: u64, rtt_us: u32) -> u32 {
             for name in helpers.into_iter().take(nacking) {
                 let mut helper = Peer::new(name);
                 let from_us = helper.now_us;
-                helper.hear("a", Message::PingReq { seq, target: Nid::of("b") });
-                while helper.said_to("a").is_empty() {
+                helper.receive("a", Message::PingReq { seq, target: Nid::of("b") });
+                while helper.sent_to("a").is_empty() {
                     helper.pass(1_000);
                 }
                 coming.push((prober.now_us + 2 * way_us + helper.now_us - from_us, name));
             }
-            // Whom nobody asked, nobody counts.
-            (0..3).for_each(|_| prober.hear("b", Message::Nack { seq }));
+            // Nacks from a member that was not asked do not count.
+            (0..3).for_each(|_| prober.receive("b", Message::Nack { seq }));
         }
         assert_eq!(prober.state("b"), State::Alive);
         prober.pass(1_000);
         let now_us = prober.now_us;
         for (_, name) in coming.extract_if(.., |(at_us, _)| *at_us <= now_us) {
-            prober.hear(name, Message::Nack { seq });
+            prober.receive(name, Message::Nack { seq });
         }
     }
     assert_eq!(stages.next(), None, "both stages");
@@ -275,7 +280,7 @@ fn health_after(nacks: [usize; 2], way_us: u64, rtt_us: u32) -> u32 {
 }
 
 #[test]
-fn nack_who_hears_none_doubts_itself_and_who_hears_most_does_not() {
+fn missing_nacks_degrade_local_health() {
     for (nacks, health) in
         [([0, 0], 1), ([3, 0], 1), ([0, 3], 1), ([3, 1], 0), ([1, 3], 0), ([3, 3], 0)]
     {
@@ -284,7 +289,7 @@ fn nack_who_hears_none_doubts_itself_and_who_hears_most_does_not() {
 }
 
 #[test]
-fn nack_of_the_last_who_are_asked_comes_in_time() {
+fn nacks_of_the_last_stage_arrive_in_time() {
     for way_us in [0, 1_000, 10_000, 20_000, 24_000] {
         assert_eq!(health_after([3, 3], way_us, 0), 0, "{way_us} us each way");
     }
@@ -292,24 +297,27 @@ fn nack_of_the_last_who_are_asked_comes_in_time() {
 }
 
 #[test]
-fn nack_is_not_owed_by_who_was_asked_too_late_for_it() {
-    // A slow target is waited for so long that the second stage begins just before the end.
+fn no_nack_is_expected_from_a_helper_asked_too_late() {
+    // A slow target's ack timeout is so long that the second stage starts just before the probe
+    // ends.
     let slow_us = PROBE_US as u32;
     assert_eq!(health_after([2, 0], 500, slow_us), 0);
     assert_eq!(health_after([1, 0], 500, slow_us), 1);
 }
 
 #[test]
-fn local_health_stretches_how_long_a_probe_waits() {
+fn local_health_scales_probe_timeouts() {
     for score in [0, 1, 3, 8, 20] {
         let mut prober = Peer::new("a");
-        prober.swim.health.worse(score);
+        prober.swim.health.degrade(score);
         let times = u64::from(score.min(8)) + 1;
         let seq = prober.probe("b");
         prober.pass(ACK_US * times - 1);
-        assert_eq!(prober.said(), [], "score {score}: nobody is asked for help yet");
+        assert_eq!(prober.sent(), [], "score {score}: nobody is asked for help yet");
         prober.pass(1);
-        assert!(prober.said().iter().any(|(_, s)| s.contains(&Said::PingReq(seq, Nid::of("b")))));
+        assert!(
+            prober.sent().iter().any(|(_, s)| s.contains(&SentMessage::PingReq(seq, Nid::of("b"))))
+        );
         prober.pass((PROBE_US - ACK_US) * times - 1);
         assert_eq!(prober.state("b"), State::Alive, "score {score}: it has time to answer");
         prober.pass(1);
@@ -318,15 +326,15 @@ fn local_health_stretches_how_long_a_probe_waits() {
 }
 
 #[test]
-fn local_health_recovers_by_answers_and_suffers_by_refuting() {
+fn acks_improve_local_health_and_refuting_degrades_it() {
     let mut prober = Peer::new("a");
-    prober.swim.health.worse(2);
+    prober.swim.health.degrade(2);
     for left in [1, 0, 0] {
         let seq = prober.probe("b");
-        prober.hear("b", Message::Ack { seq });
+        prober.receive("b", Message::Ack { seq });
         assert_eq!(prober.swim.health(), left);
     }
-    let accused = update("a", Standing::Suspect, Accusers::one(Nid::of("b")));
+    let accused = update("a", Status::Suspect, Accusers::one(Nid::of("b")));
     prober.act(|swim, ctx| swim.apply(&accused, ctx));
     assert_eq!(prober.swim.health(), 1, "who is suspected asks why");
 }
@@ -337,7 +345,7 @@ fn suspicion_shrinks_with_each_confirmation_and_only_with_new_ones() {
     let (min_us, max_us) = (timing.suspicion_min_us, timing.suspicion_max_us);
     let mut peer = Peer::new("a");
     let mut accuse = |by: &str| {
-        let suspect = update("b", Standing::Suspect, Accusers::one(Nid::of(by)));
+        let suspect = update("b", Status::Suspect, Accusers::one(Nid::of(by)));
         peer.act(|swim, ctx| swim.apply(&suspect, ctx));
         peer.suspects_us("b")
     };
@@ -351,14 +359,14 @@ fn suspicion_shrinks_with_each_confirmation_and_only_with_new_ones() {
 
 #[test]
 fn suspicion_that_is_confirmed_ends_earlier() {
-    // How long after its own failed probe somebody is declared dead, with so many others who say the same.
+    // The time from the failed local probe to the death, with these confirmations.
     let dies_us = |confirmed: &[&str]| {
         let mut peer = Peer::new("a");
         peer.probe("b");
         peer.pass(PROBE_US);
         let since_us = peer.now_us;
         for by in confirmed {
-            let suspect = update("b", Standing::Suspect, Accusers::one(Nid::of(by)));
+            let suspect = update("b", Status::Suspect, Accusers::one(Nid::of(by)));
             peer.act(|swim, ctx| swim.apply(&suspect, ctx));
         }
         while peer.state("b") != State::Dead {
@@ -371,112 +379,116 @@ fn suspicion_that_is_confirmed_ends_earlier() {
 }
 
 #[test]
-fn buddy_a_suspect_is_told_in_the_ping_to_it_and_refutes_in_the_answer() {
+fn buddy_ping_notifies_the_suspect_and_the_ack_carries_the_refutation() {
     let (mut prober, mut suspect) = (Peer::new("a"), Peer::new("b"));
     let seq = prober.probe("b");
-    prober.hear("b", Message::Ack { seq });
+    prober.receive("b", Message::Ack { seq });
     let seq = prober.probe("b");
-    prober.hear("b", Message::Ack { seq });
-    let accused = update("b", Standing::Suspect, Accusers::one(Nid::of("c")));
+    prober.receive("b", Message::Ack { seq });
+    let accused = update("b", Status::Suspect, Accusers::one(Nid::of("c")));
     prober.act(|swim, ctx| swim.apply(&accused, ctx));
     prober.swim.probes.clear();
-    // Also when the rumour has been told as often as rumours are.
-    prober.quiet();
+    // The suspect is notified even after the broadcast has finished.
+    prober.drain_queue();
     assert!(prober.act(|swim, ctx| swim.probe(Nid::of("b"), ctx)));
-    let ping = prober.said_to("b");
-    let news = Said::News(Nid::of("b"), 0, Standing::Suspect);
-    assert!(matches!(ping[..], [Said::Ping(_), n] if n == news), "one datagram: {ping:?}");
+    let ping = prober.sent_to("b");
+    let expected = SentMessage::Update(Nid::of("b"), 0, Status::Suspect);
+    assert!(
+        matches!(ping[..], [SentMessage::Ping(_), n] if n == expected),
+        "one datagram: {ping:?}"
+    );
     // Again, to the suspect itself.
     prober.swim.probes.clear();
     assert!(prober.act(|swim, ctx| swim.probe(Nid::of("b"), ctx)));
-    carry(("a", &mut prober), ("b", &mut suspect));
+    deliver(("a", &mut prober), ("b", &mut suspect));
     assert_eq!(suspect.swim.table.me().incarnation, 1, "it refutes");
     assert_eq!(prober.state("b"), State::Suspect);
-    carry(("b", &mut suspect), ("a", &mut prober));
+    deliver(("b", &mut suspect), ("a", &mut prober));
     assert_eq!(prober.state("b"), State::Alive, "in the datagram with the ack");
     assert!(prober.swim.probes.is_empty());
 }
 
 #[test]
-fn buddy_who_is_not_suspected_hears_nothing_of_it() {
+fn buddy_ping_to_an_alive_member_carries_no_update() {
     let mut prober = Peer::new("a");
     assert!(prober.act(|swim, ctx| swim.probe(Nid::of("b"), ctx)));
-    assert!(matches!(prober.said_to("b")[..], [Said::Ping(_)]));
+    assert!(matches!(prober.sent_to("b")[..], [SentMessage::Ping(_)]));
 }
 
-/// Hears that `b` is suspected by `c`, and lets the time of the suspicion pass. Everything that was sent to `b`.
-fn hears_of_a_suspicion(word: Option<Standing>) -> (Peer, Vec<Said>) {
+/// Receives `c`'s suspicion of `b` and lets it time out. Returns all messages sent to `b`.
+fn receives_a_suspicion(verdict: Option<Status>) -> (Peer, Vec<SentMessage>) {
     let mut peer = Peer::new("a");
-    let suspect = update("b", Standing::Suspect, Accusers::one(Nid::of("c")));
+    let suspect = update("b", Status::Suspect, Accusers::one(Nid::of("c")));
     peer.act(|swim, ctx| swim.apply(&suspect, ctx));
-    // It may have been drawn to ask at once; that is not what this is about.
+    // The node may have been chosen to probe at once, which this test excludes.
     peer.swim.probes.clear();
-    peer.quiet();
+    peer.drain_queue();
     peer.pass(peer.suspects_us("b") + PROBE_US - 1);
-    let mut said = peer.said_to("b");
-    if let Some(standing) = word {
-        let word = update("b", standing, Accusers::default());
-        peer.act(|swim, ctx| swim.apply(&word, ctx));
+    let mut sent = peer.sent_to("b");
+    if let Some(status) = verdict {
+        let verdict = update("b", status, Accusers::default());
+        peer.act(|swim, ctx| swim.apply(&verdict, ctx));
     }
     peer.pass(PROBE_US + ACK_US);
-    said.extend(peer.said_to("b"));
-    (peer, said)
+    sent.extend(peer.sent_to("b"));
+    (peer, sent)
 }
 
-fn asks(said: &[Said]) -> bool {
-    said.iter().any(|said| matches!(said, Said::Ping(_)))
+fn has_ping(sent: &[SentMessage]) -> bool {
+    sent.iter().any(|sent| matches!(sent, SentMessage::Ping(_)))
 }
 
 #[test]
-fn who_only_heard_of_a_suspicion_leaves_the_end_to_the_accuser() {
-    let (peer, said) = hears_of_a_suspicion(Some(Standing::Dead));
+fn unverified_suspicion_waits_for_the_accusers_verdict() {
+    let (peer, sent) = receives_a_suspicion(Some(Status::Dead));
     assert_eq!(peer.state("b"), State::Dead);
-    assert!(!asks(&said), "{said:?}");
-    // Of an accuser that is silent nobody waits for ever.
-    let (mut peer, said) = hears_of_a_suspicion(None);
-    assert!(asks(&said), "{said:?}");
+    assert!(!has_ping(&sent), "{sent:?}");
+    // If the accuser stays silent, the node probes by itself.
+    let (mut peer, sent) = receives_a_suspicion(None);
+    assert!(has_ping(&sent), "{sent:?}");
     peer.pass(2 * PROBE_US);
     assert_eq!(peer.state("b"), State::Dead);
 }
 
 #[test]
-fn a_rumour_of_death_is_asked_after_and_not_passed_on() {
+fn death_report_is_verified_before_it_is_broadcast() {
     let mut peer = Peer::new("a");
-    let dead = update("b", Standing::Dead, Accusers::default());
+    let dead = update("b", Status::Dead, Accusers::default());
     peer.act(|swim, ctx| swim.apply(&dead, ctx));
     assert_eq!(peer.state("b"), State::Suspect);
-    let mut said = peer.said();
+    let mut sent = peer.sent();
     for _ in 0..100 {
         peer.pass(1_000);
-        said.extend(peer.said());
+        sent.extend(peer.sent());
     }
-    let others = said.iter().filter(|(to, _)| *to != "b").flat_map(|(_, said)| said);
-    let told = others.filter(|said| matches!(said, Said::News(nid, ..) if *nid == Nid::of("b")));
-    assert_eq!(told.count(), 0, "{said:?}");
-    // Nor does a comparison of views say it, and the member itself hears of it at once.
+    let others = sent.iter().filter(|(to, _)| *to != "b").flat_map(|(_, sent)| sent);
+    let told =
+        others.filter(|sent| matches!(sent, SentMessage::Update(nid, ..) if *nid == Nid::of("b")));
+    assert_eq!(told.count(), 0, "{sent:?}");
+    // Push/pull does not spread it either, but the member itself is notified at once.
     peer.act(|swim, ctx| {
         ctx.net.push(dest("c"), crate::message::tag::UPDATES, |out| {
-            swim.write_entry(Nid::of("b"), crate::swim::rumour::Form::Full, out);
+            swim.write_entry(Nid::of("b"), crate::swim::broadcast::Form::Full, out);
         });
     });
-    assert_eq!(peer.said_to("c"), [Said::News(Nid::of("b"), 0, Standing::Alive)]);
+    assert_eq!(peer.sent_to("c"), [SentMessage::Update(Nid::of("b"), 0, Status::Alive)]);
     peer.swim.probes.clear();
     assert!(peer.act(|swim, ctx| swim.probe(Nid::of("b"), ctx)));
-    assert!(peer.said_to("b").contains(&Said::News(Nid::of("b"), 0, Standing::Suspect)));
-    // Who does not answer is dead, and that is passed on.
+    assert!(peer.sent_to("b").contains(&SentMessage::Update(Nid::of("b"), 0, Status::Suspect)));
+    // Without an ack the member is declared dead, and that is broadcast.
     peer.pass(4 * PROBE_US);
     assert_eq!(peer.state("b"), State::Dead);
-    let news = Said::News(Nid::of("b"), 0, Standing::Dead);
-    assert!(peer.said().iter().any(|(to, said)| *to != "b" && said.contains(&news)));
+    let expected = SentMessage::Update(Nid::of("b"), 0, Status::Dead);
+    assert!(peer.sent().iter().any(|(to, sent)| *to != "b" && sent.contains(&expected)));
 }
 
 #[test]
-fn who_helps_to_reach_a_member_that_it_only_remembers_does_not_call_it_dead() {
+fn helper_does_not_report_an_unconfirmed_target_dead() {
     let mut helper = Peer::new("b");
     let past = helper.swim.table.get(Nid::of("c")).unwrap().info();
     helper.swim.table.remove(Nid::of("c"));
-    helper.swim.remember(&past, 5);
-    helper.hear("a", Message::PingReq { seq: 9, target: Nid::of("c") });
-    let said = helper.said_to("c");
-    assert!(matches!(said[..], [Said::Ping(_)]), "{said:?}");
+    helper.swim.add_unconfirmed(&past, 5);
+    helper.receive("a", Message::PingReq { seq: 9, target: Nid::of("c") });
+    let sent = helper.sent_to("c");
+    assert!(matches!(sent[..], [SentMessage::Ping(_)]), "{sent:?}");
 }

@@ -1,21 +1,22 @@
-//! Asking members whether they are there, directly and through others.
+//! The failure detector: direct and indirect probes.
 
 use crate::member::{Nid, State};
 use crate::message::tag;
 use crate::outbox::Dest;
-use crate::swim::indirect::Asker;
+use crate::swim::indirect_probe::Requester;
 use crate::swim::{Ctx, Swim, Timer, table};
 
-/// Members asked to probe for us.
+/// Helpers per stage of indirect probes (SWIM's k).
 const HELPERS: usize = 3;
-/// Times we ask again, each time through other helpers: at 20 % loss one probe in 500 then fails by chance alone.
+/// Stages of indirect probes, each through other helpers. At 20 % loss, one probe in 500 then fails
+/// by chance.
 const STAGES: u8 = 2;
 /// Probes of our own in flight; further verifications wait.
 const PROBES_MAX: usize = 64;
-/// Probes in flight for others; further requests get a nack at once.
+/// Indirect probes in flight for other members. Further requests get a nack at once.
 const RELAYS_MAX: usize = 256;
 
-/// A probe of ours.
+/// A probe started by this node.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) target: Nid,
@@ -25,13 +26,13 @@ pub(super) struct Probe {
     due_us: u64,
     end_us: u64,
     pub(super) helpers: Vec<Nid>,
-    /// The first so many of them had time to say no.
-    owing: usize,
+    /// The number of leading `helpers` that had time to nack.
+    nacks_expected: usize,
     nacks: u32,
     stage: u8,
 }
 
-/// A probe for somebody else.
+/// An indirect probe on behalf of another member.
 #[derive(Debug)]
 pub(super) struct Relay {
     pub(super) origin: Dest,
@@ -43,9 +44,9 @@ pub(super) struct Relay {
 
 impl Swim {
     pub(super) fn probe_tick(&mut self, ctx: &mut Ctx<'_>) {
-        // Ill, we wait longer for answers but hardly ask less often: a lost rack would be noticed late.
+        // Poor local health at most doubles the interval, or a lost rack would be detected late.
         let longest_us = self.timing.probe_us * 2;
-        let wait_us = self.health.stretch(self.timing.probe_us).min(longest_us);
+        let wait_us = self.health.scale(self.timing.probe_us).min(longest_us);
         // A little jitter keeps nodes started together from ticking together.
         let spread = self.jitter(wait_us / 10, ctx);
         self.timers.set(ctx.now_us + wait_us - wait_us / 20 + spread, Timer::Probe);
@@ -90,9 +91,9 @@ impl Swim {
         let Some(entry) = self.table.get(target) else { return false };
         let generation = entry.member.generation;
         let rtt_us = u64::from(entry.member.rtt_us) * 2 + 4 * u64::from(entry.rttvar_us);
-        let end_us = ctx.now_us + self.health.stretch(self.timing.probe_us);
+        let end_us = ctx.now_us + self.health.scale(self.timing.probe_us);
         let wait_us = rtt_us.clamp(self.timing.ack_min_us, self.timing.probe_us * 2 / 3);
-        let due_us = ctx.now_us + self.health.stretch(wait_us);
+        let due_us = ctx.now_us + self.health.scale(wait_us);
         let seq = self.next_seq(ctx);
         let probe = Probe {
             target,
@@ -101,7 +102,7 @@ impl Swim {
             due_us,
             end_us,
             helpers: Vec::new(),
-            owing: 0,
+            nacks_expected: 0,
             nacks: 0,
             stage: 0,
         };
@@ -111,30 +112,30 @@ impl Swim {
         true
     }
 
-    fn ping(&mut self, target: Nid, seq: u32, asker: Option<Asker>, ctx: &mut Ctx<'_>) {
+    fn ping(&mut self, target: Nid, seq: u32, requester: Option<Requester>, ctx: &mut Ctx<'_>) {
         let Some(entry) = self.table.get(target) else { return };
         let dest = entry.dest(target);
-        // That we remember its past (we may be asked to help by who knows it) is no reason to say that it is dead.
-        let accused = entry.member.state != State::Alive && !entry.remembered;
+        // A helper may know the target only from its roster, which is no reason to report it dead.
+        let accused = entry.member.state != State::Alive && !entry.unconfirmed;
         let (view, root) = (self.table.view(), self.root);
-        let kind = if asker.is_some() { tag::PING_FOR } else { tag::PING };
+        let kind = if requester.is_some() { tag::PING_FOR } else { tag::PING };
         ctx.net.push(dest, kind, |out| {
             out.extend_from_slice(&seq.to_le_bytes());
-            if let Some((asker, asked)) = asker {
-                out.extend_from_slice(&asker.0.to_le_bytes());
-                out.extend_from_slice(&asked.to_le_bytes());
+            if let Some((requester, requester_seq)) = requester {
+                out.extend_from_slice(&requester.0.to_le_bytes());
+                out.extend_from_slice(&requester_seq.to_le_bytes());
                 return;
             }
             out.extend_from_slice(&view.to_le_bytes());
             out.extend_from_slice(&root.to_le_bytes());
         });
         if accused {
-            // Lifeguard's buddy system: the accused hears of it first.
+            // Lifeguard's buddy system: the ping tells the suspect to refute.
             self.push_update(dest, target, false, ctx);
         }
     }
 
-    /// No answer in time: ask for help, or give up.
+    /// Handles an ack timeout: starts the next stage of indirect probes, or fails the probe.
     pub(super) fn probe_stage(&mut self, seq: u32, at_us: u64, ctx: &mut Ctx<'_>) {
         let Some(probe) = self.probes.get_mut(&seq).filter(|p| p.due_us == at_us) else { return };
         let target = probe.target;
@@ -164,44 +165,45 @@ impl Swim {
         if let Some(probe) = self.probes.get_mut(&seq) {
             probe.helpers.extend(helpers);
             if in_time {
-                probe.owing = probe.helpers.len();
+                probe.nacks_expected = probe.helpers.len();
             }
         }
         self.ping(target, seq, None, ctx);
     }
 
     fn probe_failed(&mut self, probe: &Probe, ctx: &mut Ctx<'_>) {
-        // Who is suspect by now was no help; when a rack goes, that is not our illness.
+        // Suspect helpers are not counted, so that losing a rack does not lower our own health.
         let alive = |n: &&Nid| self.table.get(**n).is_some_and(|e| e.member.state == State::Alive);
-        let helpers = probe.helpers.iter().take(probe.owing).filter(alive).count() as u32;
+        let helpers = probe.helpers.iter().take(probe.nacks_expected).filter(alive).count() as u32;
         if probe.nacks * 2 <= helpers {
-            // Helpers that do not even say no: perhaps it is us.
-            self.health.worse(1);
-            // Or we are taken for an outlived boot: then frames for us are sealed for another, but a greeting is answered.
+            // Missing nacks suggest that the problem is local.
+            self.health.degrade(1);
+            // Or peers know a later generation of us and bind their frames to it. A hello still
+            // gets a reply.
             if let Some(addr) = self.table.get(probe.target).map(|e| e.member.addr) {
-                self.greet(addr, ctx);
+                self.send_hello(addr, ctx);
             }
         }
-        self.question_once(probe.target, ctx);
+        self.send_signed_ping(probe.target, ctx);
         let current = |e: &&table::Entry| e.member.generation == probe.generation;
         if self.table.get(probe.target).filter(current).is_some_and(|e| e.member.state.is_live()) {
-            self.accuse_by_me(probe.target, ctx);
+            self.accuse_after_probe(probe.target, ctx);
         }
     }
 
     /// An ack, from the target or through a helper.
     pub(super) fn on_ack(&mut self, from: Nid, seq: u32, ctx: &mut Ctx<'_>) {
         if let Some(probe) = self.probes.get(&seq) {
-            // Where members have keys, what a helper says of others is signed by them.
+            // If members have keys, a helper must forward the target's signed ack instead.
             if from != probe.target && (self.keyed || !probe.helpers.contains(&from)) {
                 return;
             }
-            // Karn: after a second ping an ack could belong to either.
+            // Karn's algorithm: after a retransmission, the ack could belong to either ping.
             let rtt_us = (probe.stage == 0).then_some(ctx.now_us.saturating_sub(probe.sent_us));
             let target = probe.target;
             self.timers.cancel(probe.due_us, Timer::ProbeStage(seq));
             self.probes.remove(&seq);
-            self.health.better();
+            self.health.improve();
             if let (Some(rtt_us), Some(entry)) = (rtt_us, self.table.touch(target)) {
                 measure(entry, rtt_us);
             }
@@ -225,7 +227,7 @@ impl Swim {
         }
     }
 
-    /// Somebody wants us to probe.
+    /// Probes `target` on behalf of another member.
     pub(super) fn on_ping_req(&mut self, origin: Dest, seq: u32, target: Nid, ctx: &mut Ctx<'_>) {
         let known = self.table.get(target).is_some() && target != self.table.my_nid();
         if !known || self.relays.len() >= RELAYS_MAX {
@@ -236,10 +238,10 @@ impl Swim {
         let relay = Relay { origin, seq, target, due_us, nacked: false };
         self.relays.insert(own, relay);
         self.timers.set(due_us, Timer::Relay(own));
-        self.ping(target, own, self.asker(origin, seq), ctx);
+        self.ping(target, own, self.requester(origin, seq), ctx);
     }
 
-    /// No answer for the one who asked: say so, and wait a little longer.
+    /// Sends a nack to the prober, then waits one more period for a late ack.
     pub(super) fn relay_due(&mut self, seq: u32, at_us: u64, ctx: &mut Ctx<'_>) {
         let Some(relay) = self.relays.get_mut(&seq).filter(|r| r.due_us == at_us) else { return };
         if relay.nacked {
@@ -258,7 +260,7 @@ fn nack(origin: Dest, seq: u32, ctx: &mut Ctx<'_>) {
     ctx.net.push(origin, tag::NACK, |out| out.extend_from_slice(&seq.to_le_bytes()));
 }
 
-/// RFC 6298 section 2.
+/// Updates the smoothed RTT and its variance (RFC 6298 section 2).
 fn measure(entry: &mut table::Entry, rtt_us: u64) {
     let rtt = u32::try_from(rtt_us).unwrap_or(u32::MAX).max(1);
     if entry.member.rtt_us == 0 {

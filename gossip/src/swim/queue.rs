@@ -1,63 +1,63 @@
-//! News still to be passed on, least passed on first.
+//! The broadcast queue: updates with the fewest transmits go first.
 
 use std::collections::BTreeMap;
 
 use crate::member::Nid;
 use crate::swim::table::{Entry, Table};
 
-/// Places that mean nothing any more are swept out when they outnumber the others by so many.
+/// Stale items are swept when they outnumber the valid ones by this many.
 const STALE_MAX: usize = 64;
 
-/// Places for which a level keeps its room once all is told.
+/// Capacity that each level keeps once the queue is empty.
 const ROOM_MAX: usize = 64;
 
-/// Only names are queued; what is said about them is taken from the table when a packet leaves, so that it is never
-/// older than what we know. Bounded by the table.
+/// Only member ids are queued. The update is read from the table when a packet is sent, so it is
+/// never stale. The table bounds the queue.
 ///
-/// A member's entry holds the stamp of its place in line. A place with another stamp is stale: news that is overtaken
-/// by newer news costs nothing to take out. At a thousand members in turmoil most of what a node does is this.
+/// A member's entry holds the stamp of its queue item, and an item with another stamp is stale.
+/// Superseding an update is therefore free, which matters because it is most of a node's work
+/// during churn among a thousand members.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// By times sent; in each the newest last, which goes first.
-    levels: Vec<Vec<Place>>,
-    /// Stamps of names that are queued but not listed: forgotten ones.
+    /// Items by transmit count. Each level is a stack, so the newest goes first.
+    levels: Vec<Vec<Item>>,
+    /// Stamps of queued members without a table entry, that is, forgotten ones.
     unlisted: BTreeMap<Nid, u64>,
     stamp: u64,
     len: usize,
-    /// Places, stale ones too.
-    places: usize,
-    taken: Vec<(usize, Place)>,
-    /// Empty between sendings, kept for its room, as the one above.
-    known: Vec<Place>,
+    /// Number of items, including stale ones.
+    items: usize,
+    taken: Vec<(usize, Item)>,
+    /// Empty between calls and kept for its allocation, like `taken`.
+    known: Vec<Item>,
 }
 
-/// A place in line.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Item {
     stamp: u64,
     nid: Nid,
-    /// Where its entry was when it was put in line.
+    /// The index of its table entry when it was queued.
     entry: u32,
 }
 
-/// What becomes of a name when its turn comes.
+/// The outcome of offering an update to a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum Packing {
     Sent,
-    Passed,
-    /// There is no room for it, nor for those behind it.
+    Skipped,
+    /// The packet has no room for this or any later update.
     Full,
 }
 
 impl Queue {
-    /// Puts news about a member first in line.
+    /// Queues an update about a member, with top priority.
     pub(crate) fn push(&mut self, nid: Nid, table: &mut Table) {
         self.stamp += 1;
         let listed = table.touch(nid);
-        let known =
-            self.unlisted.remove(&nid).is_some() || listed.as_ref().is_some_and(|e| e.news != 0);
+        let known = self.unlisted.remove(&nid).is_some()
+            || listed.as_ref().is_some_and(|e| e.queue_stamp != 0);
         match listed {
-            Some(entry) => (entry.news, entry.heard) = (self.stamp, 0),
+            Some(entry) => (entry.queue_stamp, entry.duplicates) = (self.stamp, 0),
             None => {
                 self.unlisted.insert(nid, self.stamp);
             }
@@ -67,17 +67,17 @@ impl Queue {
             self.levels.push(Vec::new());
         }
         if let Some(first) = self.levels.first_mut() {
-            first.push(Place { stamp: self.stamp, nid, entry: table.last() });
-            self.places += 1;
+            first.push(Item { stamp: self.stamp, nid, entry: table.last() });
+            self.items += 1;
         }
-        if self.places > 2 * self.len + STALE_MAX {
+        if self.items > 2 * self.len + STALE_MAX {
             self.sweep(table);
         }
     }
 
-    /// A member that was in line perhaps is listed no more.
+    /// Accounts for a member that was removed from the table and may have been queued.
     pub(crate) fn unlist(&mut self, entry: &Entry) {
-        self.len -= usize::from(entry.news != 0);
+        self.len -= usize::from(entry.queue_stamp != 0);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -88,54 +88,56 @@ impl Queue {
         self.len == 0
     }
 
-    /// Others said what we hold: one sending is saved.
-    pub(crate) fn heard(nid: Nid, table: &mut Table) {
-        if let Some(entry) = table.touch(nid).filter(|e| e.news != 0) {
-            entry.heard = entry.heard.saturating_add(1);
+    /// Counts a duplicate from a peer, which saves one transmit.
+    pub(crate) fn count_duplicate(nid: Nid, table: &mut Table) {
+        if let Some(entry) = table.touch(nid).filter(|e| e.queue_stamp != 0) {
+            entry.duplicates = entry.duplicates.saturating_add(1);
         }
     }
 
-    /// Gives the names in the order of sending, and how often each was sent, to `write` until there is no room, counts one sending of each that was
-    /// sent, and drops what was sent `limit` times, or half as often and heard for the rest. Returns how many were sent.
+    /// Offers members and their transmit counts to `write` in priority order until the packet is
+    /// full, and returns how many were sent. An update is dropped after `limit` transmits; received
+    /// duplicates count for up to half of them.
     pub(crate) fn send(
         &mut self,
         table: &mut Table,
         limit: usize,
-        mut write: impl FnMut(Nid, usize, &Table) -> Turn,
+        mut write: impl FnMut(Nid, usize, &Table) -> Packing,
     ) -> usize {
         let mut taken = std::mem::take(&mut self.taken);
         let mut known = std::mem::take(&mut self.known);
         let mut full = false;
-        for (sends, level) in self.levels.iter_mut().enumerate() {
-            // A packet has one addressee, so at most one name is passed over.
-            let mut passed = None;
-            while let Some(place) = level.last().copied().filter(|_| !full) {
-                if stamp_of(&self.unlisted, table, place) != place.stamp {
-                    self.places -= 1;
+        for (transmits, level) in self.levels.iter_mut().enumerate() {
+            // A packet has one recipient, so at most one member is skipped.
+            let mut skipped = None;
+            while let Some(item) = level.last().copied().filter(|_| !full) {
+                if stamp_of(&self.unlisted, table, item) != item.stamp {
+                    self.items -= 1;
                     level.pop();
                     continue;
                 }
-                // It was just looked at. Names that are not listed are heard of by nobody.
-                let heard = table.get(place.nid).map_or(0, |e| usize::from(e.heard));
-                if sends * 2 >= limit && sends + heard >= limit {
+                // This lookup hits the table's cache. Duplicates are not counted for forgotten
+                // members.
+                let duplicates = table.get(item.nid).map_or(0, |e| usize::from(e.duplicates));
+                if transmits * 2 >= limit && transmits + duplicates >= limit {
                     level.pop();
-                    known.push(place);
+                    known.push(item);
                     continue;
                 }
-                let turn = write(place.nid, sends, table);
-                match turn {
-                    Turn::Full => full = true,
-                    Turn::Sent => {
+                let packing = write(item.nid, transmits, table);
+                match packing {
+                    Packing::Full => full = true,
+                    Packing::Sent => {
                         level.pop();
-                        taken.push((sends, place));
+                        taken.push((transmits, item));
                     }
-                    Turn::Passed => {
+                    Packing::Skipped => {
                         level.pop();
-                        assert!(passed.replace(place).is_none(), "one name at most is passed over");
+                        assert!(skipped.replace(item).is_none(), "one name at most is passed over");
                     }
                 }
             }
-            level.extend(passed);
+            level.extend(skipped);
             if full {
                 break;
             }
@@ -144,13 +146,13 @@ impl Queue {
         self.demote(&taken, limit, table);
         taken.clear();
         self.taken = taken;
-        known.drain(..).for_each(|place| self.drop_news(place, table));
+        known.drain(..).for_each(|item| self.drop_item(item, table));
         self.known = known;
-        if self.places > 2 * self.len + STALE_MAX {
+        if self.items > 2 * self.len + STALE_MAX {
             self.sweep(table);
         }
         if self.len == 0 {
-            // A turmoil of a thousand members needs 24 kB a level, once.
+            // Churn among a thousand members briefly needs 24 kB per level.
             self.levels.iter_mut().for_each(|level| level.shrink_to(ROOM_MAX));
             self.taken.shrink_to(ROOM_MAX);
             self.known.shrink_to(ROOM_MAX);
@@ -158,40 +160,42 @@ impl Queue {
         sent
     }
 
-    /// Moves what was sent one level down. `taken` is in the order of sending.
-    fn demote(&mut self, taken: &[(usize, Place)], limit: usize, table: &mut Table) {
+    /// Moves sent items to the next level. `taken` is in send order.
+    fn demote(&mut self, taken: &[(usize, Item)], limit: usize, table: &mut Table) {
         for group in taken.chunk_by(|a, b| a.0 == b.0) {
-            let Some(sends) = group.first().map(|(sends, _)| sends + 1) else { continue };
-            if sends >= limit {
-                for (_, place) in group {
-                    self.drop_news(*place, table);
+            let Some(transmits) = group.first().map(|(transmits, _)| transmits + 1) else {
+                continue;
+            };
+            if transmits >= limit {
+                for (_, item) in group {
+                    self.drop_item(*item, table);
                 }
                 continue;
             }
-            if self.levels.len() <= sends {
-                self.levels.resize_with(sends + 1, Vec::new);
+            if self.levels.len() <= transmits {
+                self.levels.resize_with(transmits + 1, Vec::new);
             }
-            let Some(level) = self.levels.get_mut(sends) else { continue };
-            let last = level.last().map_or(0, |place| place.stamp);
-            let oldest = group.last().map_or(0, |(_, place)| place.stamp);
-            level.extend(group.iter().rev().map(|(_, place)| *place));
+            let Some(level) = self.levels.get_mut(transmits) else { continue };
+            let last = level.last().map_or(0, |item| item.stamp);
+            let oldest = group.last().map_or(0, |(_, item)| item.stamp);
+            level.extend(group.iter().rev().map(|(_, item)| *item));
             if oldest < last {
-                // Two runs in order: one merge.
-                level.sort_by_key(|place| place.stamp);
+                // The level is two sorted runs, so this is a single merge.
+                level.sort_by_key(|item| item.stamp);
             }
         }
     }
 
-    fn drop_news(&mut self, place: Place, table: &mut Table) {
-        // Its entry was just looked at.
-        table.get_at(place.entry, place.nid);
-        match table.touch(place.nid).filter(|e| e.news != 0) {
-            Some(entry) => entry.news = 0,
+    fn drop_item(&mut self, item: Item, table: &mut Table) {
+        // Primes the table's lookup cache.
+        table.get_at(item.entry, item.nid);
+        match table.touch(item.nid).filter(|e| e.queue_stamp != 0) {
+            Some(entry) => entry.queue_stamp = 0,
             None => {
-                self.unlisted.remove(&place.nid);
+                self.unlisted.remove(&item.nid);
             }
         }
-        self.places -= 1;
+        self.items -= 1;
         self.len -= 1;
     }
 
@@ -199,14 +203,14 @@ impl Queue {
         for level in &mut self.levels {
             level.retain(|p| stamp_of(&self.unlisted, table, *p) == p.stamp);
         }
-        self.places = self.levels.iter().map(Vec::len).sum();
+        self.items = self.levels.iter().map(Vec::len).sum();
     }
 }
 
-/// The stamp of a name's place in line; 0 when it is not in line.
-fn stamp_of(unlisted: &BTreeMap<Nid, u64>, table: &Table, place: Place) -> u64 {
-    let listed = table.get_at(place.entry, place.nid).map_or(0, |e| e.news);
-    if listed == 0 { unlisted.get(&place.nid).copied().unwrap_or(0) } else { listed }
+/// The stamp of a member's valid queue item; 0 if it is not queued.
+fn stamp_of(unlisted: &BTreeMap<Nid, u64>, table: &Table, item: Item) -> u64 {
+    let listed = table.get_at(item.entry, item.nid).map_or(0, |e| e.queue_stamp);
+    if listed == 0 { unlisted.get(&item.nid).copied().unwrap_or(0) } else { listed }
 }
 
 #[cfg(test)]
@@ -225,30 +229,30 @@ mod tests {
         Member { name: name.into(), addr, generation: 1, incarnation: 0, state, rtt_us: 0 }
     }
 
-    /// What it should do, in the plainest way: (sends, newest first) decides.
+    /// A naive model, ordered by transmit count and then newest first.
     #[derive(Default)]
     struct Model {
-        places: BTreeMap<Nid, (usize, u64)>,
-        heard: BTreeMap<Nid, usize>,
+        items: BTreeMap<Nid, (usize, u64)>,
+        duplicates: BTreeMap<Nid, usize>,
         stamp: u64,
     }
 
     impl Model {
         fn push(&mut self, nid: Nid) {
             self.stamp += 1;
-            self.places.insert(nid, (0, u64::MAX - self.stamp));
-            self.heard.remove(&nid);
+            self.items.insert(nid, (0, u64::MAX - self.stamp));
+            self.duplicates.remove(&nid);
         }
 
         fn send(&mut self, room: usize, limit: usize, not: Nid) -> Vec<Nid> {
             let mut line: Vec<((usize, u64), Nid)> =
-                self.places.iter().map(|(nid, place)| (*place, *nid)).collect();
+                self.items.iter().map(|(nid, item)| (*item, *nid)).collect();
             line.sort();
             let mut sent = Vec::new();
-            for ((sends, _), nid) in line {
-                let heard = self.heard.get(&nid).copied().unwrap_or(0);
-                if sends * 2 >= limit && sends + heard >= limit {
-                    self.places.remove(&nid);
+            for ((transmits, _), nid) in line {
+                let duplicates = self.duplicates.get(&nid).copied().unwrap_or(0);
+                if transmits * 2 >= limit && transmits + duplicates >= limit {
+                    self.items.remove(&nid);
                 } else if nid != not {
                     if sent.len() == room {
                         break;
@@ -257,10 +261,10 @@ mod tests {
                 }
             }
             for nid in &sent {
-                let Some(place) = self.places.get_mut(nid) else { continue };
-                place.0 += 1;
-                if place.0 >= limit {
-                    self.places.remove(nid);
+                let Some(item) = self.items.get_mut(nid) else { continue };
+                item.0 += 1;
+                if item.0 >= limit {
+                    self.items.remove(nid);
                 }
             }
             sent
@@ -268,12 +272,12 @@ mod tests {
     }
 
     #[test]
-    fn room_for_a_turmoil_is_given_back() {
+    fn capacity_is_released_after_churn() {
         let mut table = Table::new(member("me"));
         let mut queue = Queue::default();
         (1..2000).for_each(|n| queue.push(Nid(n), &mut table));
         while !queue.is_empty() {
-            queue.send(&mut table, 3, |_, _, _| Turn::Sent);
+            queue.send(&mut table, 3, |_, _, _| Packing::Sent);
         }
         let room = queue.levels.iter().map(Vec::capacity).max();
         assert!(room.is_some_and(|room| room <= 2 * ROOM_MAX), "{room:?}");
@@ -283,7 +287,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Op {
         Push(u64),
-        Hear(u64),
+        Duplicate(u64),
         Send(usize, usize, u64),
         Remove(u64),
         Insert(u64),
@@ -292,7 +296,7 @@ mod tests {
     fn op() -> impl Strategy<Value = Op> {
         prop_oneof![
             (1..12u64).prop_map(Op::Push),
-            (1..12u64).prop_map(Op::Hear),
+            (1..12u64).prop_map(Op::Duplicate),
             (0..6usize, 1..6usize, 0..12u64)
                 .prop_map(|(room, limit, not)| Op::Send(room, limit, not)),
             (1..12u64).prop_map(Op::Remove),
@@ -302,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_queue_is_as_its_model(ops in proptest::collection::vec(op(), 0..400)) {
+        fn queue_matches_its_model(ops in proptest::collection::vec(op(), 0..400)) {
             let mut table = Table::new(member("me"));
             let (mut queue, mut model) = (Queue::default(), Model::default());
             for op in ops {
@@ -311,17 +315,17 @@ mod tests {
                         queue.push(Nid(n), &mut table);
                         model.push(Nid(n));
                     }
-                    Op::Hear(n) => {
-                        Queue::heard(Nid(n), &mut table);
-                        if table.get(Nid(n)).is_some() && model.places.contains_key(&Nid(n)) {
-                            *model.heard.entry(Nid(n)).or_default() += 1;
+                    Op::Duplicate(n) => {
+                        Queue::count_duplicate(Nid(n), &mut table);
+                        if table.get(Nid(n)).is_some() && model.items.contains_key(&Nid(n)) {
+                            *model.duplicates.entry(Nid(n)).or_default() += 1;
                         }
                     }
                     Op::Insert(n) => {
                         if table.get(Nid(n)).is_none() {
                             table.insert(Nid(n), member("other"), false, 0);
                         }
-                        // As the core does whenever somebody is met.
+                        // The core broadcasts every new member.
                         queue.push(Nid(n), &mut table);
                         model.push(Nid(n));
                     }
@@ -336,21 +340,21 @@ mod tests {
                         let mut sent = Vec::new();
                         let count = queue.send(&mut table, limit, |nid, _, _| {
                             if nid == Nid(not) {
-                                return Turn::Passed;
+                                return Packing::Skipped;
                             }
                             if sent.len() == room {
-                                return Turn::Full;
+                                return Packing::Full;
                             }
                             sent.push(nid);
-                            Turn::Sent
+                            Packing::Sent
                         });
                         prop_assert_eq!(count, sent.len());
                         prop_assert_eq!(sent, model.send(room, limit, Nid(not)));
                     }
                 }
-                prop_assert_eq!(queue.is_empty(), model.places.is_empty());
-                prop_assert_eq!(queue.len, model.places.len());
-                prop_assert!(queue.places <= 2 * queue.len + STALE_MAX + 1);
+                prop_assert_eq!(queue.is_empty(), model.items.is_empty());
+                prop_assert_eq!(queue.len, model.items.len());
+                prop_assert!(queue.items <= 2 * queue.len + STALE_MAX + 1);
             }
         }
     }

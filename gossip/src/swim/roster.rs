@@ -1,35 +1,35 @@
-//! Members of whom only the past is known: from our own disk, or by a hint of a peer that has them from its.
+//! Unconfirmed members: known only from this node's log, or from a peer's log through a hint.
 //!
 //! ```text
-//!              news of any standing, at the remembered incarnation or a later one
-//!  ┌────────────┐ ─────────────────────────────────────────────────────────────▶ that standing
-//!  │ remembered │
-//!  └────────────┘ ── none for a minute ──▶ Dead, for everybody
+//!                  any update at the same or a later incarnation
+//!  ┌─────────────┐ ─────────────────────────────────────────────▶ that update's state
+//!  │ unconfirmed │
+//!  └─────────────┘ ── no update for a minute ──▶ Dead, on all nodes
 //! ```
 //!
-//! A remembered member is listed as dead and tried. A comparison of views names it in a message of its own, as a hint: it
-//! introduces whom the reader has never heard of, so that a node with an empty disk knows of those who are away, and
-//! takes back or accuses nobody.
+//! An unconfirmed member is listed as dead and contacted. Push/pull sends it separately, as a hint.
+//! A hint only adds members that the recipient does not know, so a node with an empty disk learns
+//! of offline members. It never revives or accuses a known one.
 
 use crate::api::{Event, Output, Persist};
 use crate::config::MEMBERS_MAX;
-use crate::frame::Window;
+use crate::frame::ReplayWindow;
 use crate::member::{Member, MemberInfo, MemberProof, Nid, State};
-use crate::message::{Standing, Update};
+use crate::message::{Status, Update};
 use crate::swim::{Ctx, Swim, Timer};
 use crate::wire::Reader;
 
-/// How long nobody else can confirm what is remembered before we call it dead.
-const REMEMBERED_US: u64 = 60_000_000;
+/// Time after which an unconfirmed member counts as dead.
+const UNCONFIRMED_US: u64 = 60_000_000;
 
 impl Swim {
-    /// A member from our own disk.
-    pub(crate) fn remember(&mut self, info: &MemberInfo, now_us: u64) {
+    /// Adds a member from this node's log.
+    pub(crate) fn add_unconfirmed(&mut self, info: &MemberInfo, now_us: u64) {
         let nid = Nid::of(&info.name);
         if self.table.get(nid).is_some() || self.table.len() >= MEMBERS_MAX {
             return;
         }
-        // Signatures on our own disk have been checked; keys may have gone since.
+        // Logged signatures were verified earlier, but the key may have been deleted since.
         if self.keyed && (info.proof.is_none() || self.trust.knows(&info.name) != Some(true)) {
             return;
         }
@@ -48,29 +48,33 @@ impl Swim {
         }
     }
 
-    /// What a peer remembers.
+    /// Handles hints from a peer's roster.
     pub(super) fn on_hints(&mut self, mut hints: Reader<'_>, ctx: &mut Ctx<'_>) {
         while let Some(hint) = Update::read_with(&mut hints, |name| self.table.nid_of(name)) {
             self.hint(&hint, ctx);
         }
-        // Hints come with their proofs.
-        self.forget_lacking();
+        // Hints always carry their signatures, so none is requested.
+        self.clear_missing_proofs();
     }
 
     fn hint(&mut self, u: &Update<'_>, ctx: &mut Ctx<'_>) {
         let Some((name, addr)) = u.full else { return };
-        if u.nid == self.table.my_nid() || self.stays_out() {
+        if u.nid == self.table.my_nid() || self.is_join_blocked() {
             return;
         }
-        if self.forgotten.get(&u.nid).is_some_and(|place| (u.generation, u.incarnation) <= *place) {
+        if self
+            .forgotten
+            .get(&u.nid)
+            .is_some_and(|version| (u.generation, u.incarnation) <= *version)
+        {
             return;
         }
         let known = self.table.get(u.nid);
-        let news = known.is_none_or(|e| e.remembered && e.member.generation < u.generation);
-        if !news || (self.keyed && !self.is_proven(u, ctx)) {
+        let is_new = known.is_none_or(|e| e.unconfirmed && e.member.generation < u.generation);
+        if !is_new || (self.keyed && !self.is_proven(u, ctx)) {
             return;
         }
-        let left = u.standing == Standing::Left;
+        let left = u.status == Status::Left;
         let member = Member {
             name: name.into(),
             addr,
@@ -80,19 +84,19 @@ impl Swim {
             rtt_us: 0,
         };
         match self.table.get(u.nid) {
-            // A later boot was seen than the one that we remember.
+            // The hint has a later generation than ours.
             Some(_) => {
                 self.table.update(u.nid, |entry| {
                     entry.member = member.clone();
-                    (entry.boot, entry.window) = (0, Window::default());
+                    (entry.boot, entry.window) = (0, ReplayWindow::default());
                 });
             }
-            // Nobody gives way to hearsay.
+            // A hint never evicts a member.
             None if self.table.len() >= MEMBERS_MAX => return,
             None => {
                 self.forgotten.remove(&u.nid);
                 self.table.insert(u.nid, member.clone(), true, ctx.now_us);
-                self.watch_remembered(ctx.now_us);
+                self.arm_unconfirmed_timer(ctx.now_us);
             }
         }
         let proof = u.proof.map(|proof| MemberProof::new(*proof));
@@ -103,35 +107,35 @@ impl Swim {
         ctx.event(Event::Member(member));
     }
 
-    /// Sees to it that who was remembered just now is not remembered for ever.
-    pub(super) fn watch_remembered(&mut self, now_us: u64) {
-        if self.remembered_at.is_none() {
-            self.remembered_at = Some(now_us + REMEMBERED_US);
-            self.timers.set(now_us + REMEMBERED_US, Timer::Remembered);
+    /// Arms the timer that expires unconfirmed members.
+    pub(super) fn arm_unconfirmed_timer(&mut self, now_us: u64) {
+        if self.unconfirmed_due_us.is_none() {
+            self.unconfirmed_due_us = Some(now_us + UNCONFIRMED_US);
+            self.timers.set(now_us + UNCONFIRMED_US, Timer::Unconfirmed);
         }
     }
 
-    /// Whom nobody has confirmed for so long is dead for us as for everybody.
-    pub(super) fn confirm_remembered(&mut self, ctx: &mut Ctx<'_>) {
-        self.remembered_at = None;
-        let remembered = self.table.iter().filter(|(_, e)| e.remembered);
-        let (due, later): (Vec<_>, Vec<_>) = remembered
+    /// Turns members that have stayed unconfirmed for too long into ordinary dead ones.
+    pub(super) fn expire_unconfirmed(&mut self, ctx: &mut Ctx<'_>) {
+        self.unconfirmed_due_us = None;
+        let unconfirmed = self.table.iter().filter(|(_, e)| e.unconfirmed);
+        let (due, later): (Vec<_>, Vec<_>) = unconfirmed
             .map(|(nid, e)| (nid, e.changed_us))
-            .partition(|(_, since_us)| since_us + REMEMBERED_US <= ctx.now_us);
+            .partition(|(_, since_us)| since_us + UNCONFIRMED_US <= ctx.now_us);
         if let Some(since_us) = later.iter().map(|(_, since_us)| *since_us).min() {
-            self.watch_remembered(since_us);
+            self.arm_unconfirmed_timer(since_us);
         }
         for (nid, _) in due {
-            self.table.update(nid, |entry| entry.remembered = false);
-            // What it has said meanwhile stays seen.
-            self.introduce(nid);
+            self.table.update(nid, |entry| entry.unconfirmed = false);
+            // Keep its replay window.
+            self.adopt_replay_window(nid);
             let Some(entry) = self.table.get(nid) else { continue };
             ctx.event(Event::Member(entry.member.clone()));
         }
     }
 
-    /// Makes room. It is still on the disk, and on those of others.
-    pub(super) fn unremember(&mut self, nid: Nid) -> bool {
+    /// Evicts an unconfirmed member from memory. It stays in the logs.
+    pub(super) fn evict_unconfirmed(&mut self, nid: Nid) -> bool {
         let entry = self.table.remove(nid);
         if let Some(entry) = &entry {
             self.queue.unlist(entry);

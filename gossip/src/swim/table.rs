@@ -1,4 +1,4 @@
-//! The members we know, their summary hashes, and who of them may be picked.
+//! The member list, with its bucket hashes and random peer selection.
 
 mod entry;
 
@@ -14,29 +14,29 @@ use crate::member::{Member, Nid};
 use crate::message::MEMBER_BUCKETS;
 use entry::NOT_LIVE;
 
-/// Steps from a guessed place; hashes need a few, more is a sign of chosen ids.
+/// Linear steps from the interpolated position. Hashes need only a few; more suggest crafted ids.
 const STEPS_MAX: usize = 32;
-/// Neighbouring places in the index of names that one may stand in.
+/// Adjacent slots of the name index in which a name may be stored.
 const NAME_SLOTS: usize = 4;
 
 /// All members, this node included.
 ///
-/// Ids are hashes, so where one stands in the order is known nearly exactly from its value: a look-up reads one or two
-/// cache lines of a compact list, and the member. A thousand tables of a thousand members do not fit any cache, and
-/// a tree of whole members took a fifth of the time of such a simulation.
+/// Ids are hashes, so interpolation finds an id's position almost exactly. A lookup reads one or
+/// two cache lines of a compact list, and then the entry. This matters in a simulation of a
+/// thousand tables of a thousand members, where a tree of members costs a fifth of the run time.
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// In the order of ids, with the place of the entry.
+    /// Sorted ids, each with its index into `entries`.
     order: Vec<(Nid, u32)>,
     entries: Vec<Option<Entry>>,
     free: Vec<u32>,
-    /// Places of entries by a quick hash of the name, with another part of the hash; where there is no room a later one stands
-    /// over an earlier one: a guess at whose name it is.
+    /// A lossy index from a name's quick hash to (hash tag, entry index). Collisions overwrite
+    /// older slots, so each hit is checked.
     names: Vec<(u32, u32)>,
-    /// Place of the last entry that was found: who is looked up is looked up again in the same breath.
+    /// Index of the last entry found, because lookups usually repeat.
     last: Cell<u32>,
     me: Nid,
-    /// Live members but this node, for O(1) random picks.
+    /// Live members except this node, for O(1) random picks.
     live: Vec<Nid>,
     buckets: [u64; MEMBER_BUCKETS],
     all: u64,
@@ -72,92 +72,92 @@ impl Table {
         self.order.len()
     }
 
-    /// Live members but this node.
+    /// Live members except this node.
     pub(crate) fn live(&self) -> &[Nid] {
         &self.live
     }
 
     pub(crate) fn get(&self, nid: Nid) -> Option<&Entry> {
-        self.entry(self.place(nid)?)
+        self.entry(self.index(nid)?)
     }
 
-    /// Where its entry is.
-    fn place(&self, nid: Nid) -> Option<u32> {
+    /// The member's index into `entries`.
+    fn index(&self, nid: Nid) -> Option<u32> {
         let last = self.last.get();
         if self.entry(last).is_some_and(|e| e.nid == nid) {
             return Some(last);
         }
-        let place = self.order.get(self.find(nid).ok()?)?.1;
-        self.last.set(place);
-        Some(place)
+        let index = self.order.get(self.find(nid).ok()?)?.1;
+        self.last.set(index);
+        Some(index)
     }
 
-    /// Place of the entry that was found last.
+    /// Index of the last entry found.
     pub(crate) fn last(&self) -> u32 {
         self.last.get()
     }
 
-    /// The same as [`Table::get`], for one whose entry was at that place some time ago.
-    pub(crate) fn get_at(&self, place: u32, nid: Nid) -> Option<&Entry> {
-        self.last.set(place);
+    /// As [`Table::get`], trying a previously seen index first.
+    pub(crate) fn get_at(&self, index: u32, nid: Nid) -> Option<&Entry> {
+        self.last.set(index);
         self.get(nid)
     }
 
-    /// [`Nid::of`], which takes longer than all else about a piece of known news: from the table when the name is in it.
+    /// A cached [`Nid::of`], which would otherwise dominate the cost of a duplicate update.
     pub(crate) fn nid_of(&self, name: &str) -> Nid {
         self.named(name).map_or_else(|| Nid::of(name), |entry| entry.nid)
     }
 
-    /// By name, if the index has it.
+    /// Looks a name up in the lossy index.
     fn named(&self, name: &str) -> Option<&Entry> {
         let hash = quick_hash(name);
-        let (place, entry) = self.name_slots(hash).find_map(|at| {
-            let (tag, place) = *self.names.get(at)?;
-            let entry = self.entry(place).filter(|_| tag == tag_of(hash))?;
-            entry.is_named(name).then_some((place, entry))
+        let (index, entry) = self.name_slots(hash).find_map(|at| {
+            let (tag, index) = *self.names.get(at)?;
+            let entry = self.entry(index).filter(|_| tag == tag_of(hash))?;
+            entry.is_named(name).then_some((index, entry))
         })?;
-        self.last.set(place);
+        self.last.set(index);
         Some(entry)
     }
 
-    /// Where a name of this hash may stand.
+    /// The index slots for a name with this hash.
     fn name_slots(&self, hash: u64) -> impl Iterator<Item = usize> + use<> {
         let mask = self.names.len().wrapping_sub(1);
         (0..NAME_SLOTS).map(move |step| (hash as usize).wrapping_add(step) & mask)
     }
 
-    fn note_name(&mut self, place: u32) {
+    fn note_name(&mut self, index: u32) {
         if self.entries.len() * 2 > self.names.len() {
-            // Twice as many as names, at least, and a power of two.
+            // Grow to a power of two of at least twice the number of names.
             let len = (self.entries.len() * 2).next_power_of_two();
             self.names = vec![(0, u32::MAX); len];
-            (0..self.entries.len() as u32).for_each(|place| self.set_name(place));
+            (0..self.entries.len() as u32).for_each(|index| self.set_name(index));
         }
-        self.set_name(place);
+        self.set_name(index);
     }
 
-    fn set_name(&mut self, place: u32) {
-        let Some(hash) = self.entry(place).map(|e| quick_hash(e.name())) else { return };
+    fn set_name(&mut self, index: u32) {
+        let Some(hash) = self.entry(index).map(|e| quick_hash(e.name())) else { return };
         let stale = |at: &usize| {
             let other = self.names.get(*at).map_or(u32::MAX, |(_, other)| *other);
-            other == place || self.entry(other).is_none()
+            other == index || self.entry(other).is_none()
         };
         let free = self.name_slots(hash).find(stale).or(self.name_slots(hash).next());
         if let Some(slot) = free.and_then(|at| self.names.get_mut(at)) {
-            *slot = (tag_of(hash), place);
+            *slot = (tag_of(hash), index);
         }
     }
 
-    fn entry(&self, place: u32) -> Option<&Entry> {
-        self.entries.get(place as usize)?.as_ref()
+    fn entry(&self, index: u32) -> Option<&Entry> {
+        self.entries.get(index as usize)?.as_ref()
     }
 
     fn get_mut(&mut self, nid: Nid) -> Option<&mut Entry> {
-        let place = self.place(nid)?;
-        self.entries.get_mut(place as usize)?.as_mut()
+        let index = self.index(nid)?;
+        self.entries.get_mut(index as usize)?.as_mut()
     }
 
-    /// Where an id stands in the order, or would stand: a guess from its value, then a step at a time.
+    /// The position of an id in `order`, or its insertion point: interpolation, then linear steps.
     fn find(&self, nid: Nid) -> Result<usize, usize> {
         let count = self.order.len();
         let guess = (u128::from(nid.0) * count as u128) >> 64;
@@ -174,16 +174,16 @@ impl Table {
                 _ => return Err(at),
             }
         }
-        // Ids that somebody chose, not hashes of names.
+        // The ids are not uniformly distributed.
         self.order.binary_search_by_key(&nid, |(nid, _)| *nid)
     }
 
-    /// The entries from one place in the order to another.
-    fn between(&self, places: Range<usize>) -> impl Iterator<Item = (Nid, &Entry)> {
-        let order = self.order.get(places).unwrap_or_default();
-        order.iter().filter_map(|(nid, place)| {
-            self.last.set(*place);
-            Some((*nid, self.entry(*place)?))
+    /// The entries in a range of `order`.
+    fn between(&self, positions: Range<usize>) -> impl Iterator<Item = (Nid, &Entry)> {
+        let order = self.order.get(positions).unwrap_or_default();
+        order.iter().filter_map(|(nid, index)| {
+            self.last.set(*index);
+            Some((*nid, self.entry(*index)?))
         })
     }
 
@@ -191,38 +191,38 @@ impl Table {
         self.between(0..self.order.len())
     }
 
-    /// Everybody but this node.
+    /// All members except this node.
     pub(crate) fn others(&self) -> impl Iterator<Item = (Nid, &Entry)> {
         self.iter().filter(|(nid, _)| *nid != self.me)
     }
 
-    pub(crate) fn insert(&mut self, nid: Nid, member: Member, remembered: bool, now_us: u64) {
-        let entry = Entry::new(nid, member, remembered, now_us);
+    pub(crate) fn insert(&mut self, nid: Nid, member: Member, unconfirmed: bool, now_us: u64) {
+        let entry = Entry::new(nid, member, unconfirmed, now_us);
         match self.find(nid) {
-            // The caller has looked; a second one takes the place of the first.
+            // Callers check for duplicates; if there is one anyway, it is replaced.
             Ok(_) => {
                 self.toggle(nid);
                 if let Some(known) = self.get_mut(nid) {
-                    let (live_at, news) = (known.live_at, known.news);
+                    let (live_at, queue_stamp) = (known.live_at, known.queue_stamp);
                     *known = entry;
-                    (known.live_at, known.news) = (live_at, news);
+                    (known.live_at, known.queue_stamp) = (live_at, queue_stamp);
                 }
             }
             Err(at) => {
-                let place = self.free.pop().unwrap_or(self.entries.len() as u32);
-                match self.entries.get_mut(place as usize) {
+                let index = self.free.pop().unwrap_or(self.entries.len() as u32);
+                match self.entries.get_mut(index as usize) {
                     Some(slot) => *slot = Some(entry),
                     None => self.entries.push(Some(entry)),
                 }
-                self.order.insert(at, (nid, place));
-                self.note_name(place);
+                self.order.insert(at, (nid, index));
+                self.note_name(index);
             }
         }
         self.toggle(nid);
         self.relist(nid);
     }
 
-    /// Changes a member and keeps the summaries true.
+    /// Changes an entry and updates the bucket hashes and the live list.
     pub(crate) fn update<R>(
         &mut self,
         nid: Nid,
@@ -242,7 +242,7 @@ impl Table {
         Some(result)
     }
 
-    /// Changes what no summary covers.
+    /// Mutable access for fields that the bucket hashes do not cover.
     pub(crate) fn touch(&mut self, nid: Nid) -> Option<&mut Entry> {
         self.get_mut(nid)
     }
@@ -252,12 +252,12 @@ impl Table {
         self.unlist(nid);
         self.toggle(nid);
         let at = self.find(nid).ok()?;
-        let (_, place) = self.order.remove(at);
-        self.free.push(place);
-        self.entries.get_mut(place as usize)?.take()
+        let (_, index) = self.order.remove(at);
+        self.free.push(index);
+        self.entries.get_mut(index as usize)?.take()
     }
 
-    /// Summary of the whole view.
+    /// The hash of the whole member list.
     pub(crate) fn view(&self) -> u32 {
         (self.all ^ self.all >> 32) as u32
     }
@@ -281,8 +281,8 @@ impl Table {
         self.between(from..to)
     }
 
-    /// The live member that follows this node in the order of name hashes: it is ours to watch. Whom our own probe has
-    /// missed already is passed over, so that a gap of several is found as fast as one.
+    /// The next live member after this node in id order. Members that already failed our probe are
+    /// skipped, so several adjacent failures are detected as fast as one.
     pub(crate) fn successor(&self) -> Option<Nid> {
         let live = |(nid, e): (Nid, &Entry)| {
             let missed = e.suspicion.as_ref().is_some_and(|s| s.verified);
@@ -362,7 +362,7 @@ impl Table {
     }
 }
 
-/// FNV-1a, for a guess that is checked. Chosen names cost what all names cost without it.
+/// FNV-1a. Hits are checked, so crafted collisions only fall back to [`Nid::of`].
 fn quick_hash(name: &str) -> u64 {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
@@ -419,7 +419,7 @@ mod tests {
             }
         }
 
-        /// Chosen ids as well as hashes: found, in order, and gone when removed.
+        /// Covers crafted ids as well as hashes.
         #[test]
         fn a_table_is_an_ordered_set(ids in proptest::collection::vec(prop_oneof![any::<u64>(), 0u64..40, u64::MAX - 40..u64::MAX], 1..200), gone in proptest::collection::vec(0usize..200, 0..50)) {
             let mut table = Table::new(member("me"));

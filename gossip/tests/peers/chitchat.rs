@@ -1,4 +1,5 @@
-//! A flock of chitchat 0.11.2 nodes on a paused tokio clock: its messages as bytes, on the network model of `world`.
+//! A flock of chitchat 0.11.2 nodes on a paused tokio clock: its messages as bytes, on the network
+//! model of `world`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
@@ -17,7 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::world::{addr, name};
 
-/// What our frames add to a payload, so that bytes compare.
+/// Our frame overhead, added so that byte counts are comparable.
 const SEAL_BYTES: usize = 30;
 
 struct Net {
@@ -77,7 +78,7 @@ impl Socket for Port {
             let from = self.addr;
             tokio::spawn(async move {
                 tokio::time::sleep(latency).await;
-                // Nobody listens any more: lost like any datagram.
+                // A closed receiver counts as packet loss.
                 let _ = inbox.send((from, bytes));
             });
         }
@@ -102,7 +103,7 @@ pub struct ChitchatWorld {
     nodes: Vec<ChitchatHandle>,
 }
 
-/// Runs on a clock that only moves when everybody waits.
+/// Runs on a clock that advances only when all tasks are idle.
 pub fn run<T>(what: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -133,7 +134,7 @@ impl ChitchatWorld {
             };
             let handle = spawn_chitchat(config, Vec::new(), &hub).await.expect("it starts");
             nodes.push(handle);
-            // Real processes do not start in the same microsecond, and all would tick together for ever.
+            // Stagger the starts, or all nodes would tick in lockstep forever.
             let phase = hub.net().rng.next_u64() % 1000;
             tokio::time::sleep(Duration::from_millis(phase / count as u64 + 1)).await;
         }
@@ -179,7 +180,7 @@ impl ChitchatWorld {
         self.nodes[node].with_chitchat(look).await
     }
 
-    /// Members a node has heard of, itself included.
+    /// The number of members that a node knows, itself included.
     pub async fn known(&self, node: usize) -> usize {
         self.nodes[node].with_chitchat(|c| c.node_states().len()).await
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::world::{MS, S};
 
-/// What our frames add to a payload, so that bytes compare: foca seals nothing.
+/// Our frame overhead, added so that byte counts are comparable: foca does not encrypt.
 const SEAL_BYTES: usize = 30;
 
 /// Address and boot, of the size of an IPv4 socket address and a counter.
@@ -59,7 +59,7 @@ enum Item {
 struct Node {
     core: Core,
     bump: u32,
-    /// Timers of an earlier life are dropped.
+    /// Counts restarts, so that timers of an earlier boot are dropped.
     life: u32,
     up: bool,
     left: bool,
@@ -74,7 +74,7 @@ pub struct FocaWorld {
     /// Lost datagrams in 1/1000.
     pub loss: u64,
     pub latency_us: (u64, u64),
-    /// Drops what goes from the first to the second.
+    /// Returns whether datagrams from the first node to the second are dropped.
     pub cut: Box<dyn Fn(usize, usize) -> bool>,
     nodes: Vec<Node>,
     queue: BTreeMap<(u64, u64), (usize, Item)>,
@@ -84,7 +84,7 @@ pub struct FocaWorld {
 }
 
 impl FocaWorld {
-    /// `size`: what foca is told to tune itself for.
+    /// `size` is the cluster size that foca tunes itself for.
     pub fn new(seed: u64, size: usize) -> FocaWorld {
         FocaWorld {
             now: 5 * S,
@@ -128,7 +128,7 @@ impl FocaWorld {
         }
     }
 
-    /// As a cluster that has been up for long: everybody is told of everybody.
+    /// Preloads every node's member list.
     pub fn introduce(&mut self) {
         for node in 0..self.nodes.len() {
             let all: Vec<foca::Member<Id>> = (0..self.nodes.len())
@@ -189,7 +189,7 @@ impl FocaWorld {
         what: impl FnOnce(&mut Core, &mut AccumulatingRuntime<Id>) -> Result<(), foca::Error>,
     ) {
         let mut runtime = AccumulatingRuntime::new();
-        // Errors of foca here are packets it does not like: silence, as on a network.
+        // foca's errors here are rejected packets, which count as lost.
         let _ = what(&mut self.nodes[node].core, &mut runtime);
         while let Some((to, data)) = runtime.to_send() {
             self.send(node, to.node(), data.to_vec());
@@ -266,7 +266,7 @@ impl FocaWorld {
         (0..self.nodes.len()).filter(|n| self.nodes[*n].up)
     }
 
-    /// Whom a node takes for active, itself included.
+    /// The members that a node considers active, itself included.
     pub fn live(&self, node: usize) -> BTreeSet<usize> {
         let members = self.nodes[node].core.iter_members().map(|m| m.id().node());
         members.chain([node]).collect()
@@ -285,7 +285,7 @@ impl FocaWorld {
         !self.nodes[at].core.iter_members().any(|m| m.id().node() == of)
     }
 
-    /// (when, who, whom) of every member declared down.
+    /// Every death notification as (time, observer, member).
     pub fn deaths(&self) -> Vec<(u64, usize, usize)> {
         let all = self.nodes.iter().enumerate();
         all.flat_map(|(who, n)| n.downs.iter().map(move |(at, whom)| (*at, who, *whom))).collect()

@@ -30,7 +30,7 @@ pub struct Node {
     cfg: Config,
 }
 
-/// Whom a node of that name believes.
+/// Creates the [`Trust`] for a node of that name.
 pub type TrustOf = Box<dyn Fn(&str) -> Arc<dyn Trust>>;
 
 pub struct World {
@@ -39,21 +39,21 @@ pub struct World {
     /// Lost datagrams in 1/1000.
     pub loss: u64,
     pub latency_us: (u64, u64),
-    /// Measured latencies to draw from instead; empty: none.
+    /// If not empty, latencies are drawn from these instead.
     pub latencies_us: Vec<u64>,
-    /// Boot counter of who starts first.
+    /// The generation of a node's first boot.
     pub generation: u64,
-    /// Drops what goes from the first to the second.
+    /// Returns whether datagrams from the first node to the second are dropped.
     pub cut: Box<dyn Fn(usize, usize) -> bool>,
     pub recording: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
-    /// Longest datagram that gets from the first to the second; a longer one vanishes.
-    pub carries: Box<dyn Fn(usize, usize) -> usize>,
-    /// Longest datagram a node's own link takes; a longer one is refused.
+    /// The path MTU from the first node to the second. Longer datagrams are silently dropped.
+    pub path_mtu: Box<dyn Fn(usize, usize) -> usize>,
+    /// The local link's MTU. Longer datagrams cause [`Input::TooLong`].
     pub link_bytes: usize,
-    /// Longest datagram that arrived, and how many were too long to.
+    /// The longest delivered datagram. `oversized` counts those dropped by the path MTU.
     pub longest: usize,
-    pub vanished: usize,
-    /// Made anew at each boot; `None`: what its configuration says.
+    pub oversized: usize,
+    /// Called at each boot; `None` keeps the configured trust.
     pub trust: Option<TrustOf>,
     wire: BTreeMap<(u64, u64), (usize, SocketAddr, Vec<u8>)>,
     due: BTreeSet<(u64, usize)>,
@@ -87,10 +87,10 @@ impl World {
             generation: 1,
             cut: Box::new(|_, _| false),
             recording: None,
-            carries: Box::new(|_, _| usize::MAX),
+            path_mtu: Box::new(|_, _| usize::MAX),
             link_bytes: usize::MAX,
             longest: 0,
-            vanished: 0,
+            oversized: 0,
             trust: None,
             wire: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -100,7 +100,7 @@ impl World {
         if std::env::var_os("GOSSIP_KEYS").is_some() { world.with_keys() } else { world }
     }
 
-    /// Members have keys, which everybody knows from the start, and sign what they say of themselves.
+    /// Gives all members keys, known to every node from the start.
     pub fn with_keys(mut self) -> World {
         let first = gossip::rig::Signer::new("first", 1);
         self.trust = Some(Box::new(move |name| Arc::new(first.beside(name, 1))));
@@ -118,12 +118,12 @@ impl World {
         }
     }
 
-    /// One more node, of a name that may be taken.
+    /// Starts a node with a given name, which may already be in use.
     pub fn spawn_as(&mut self, name: String) {
         self.spawn_named(name, &|_| {});
     }
 
-    /// One more node, whose socket is open, and that starts when it is resumed.
+    /// Adds a paused node that starts when it is resumed.
     pub fn spawn_waiting(&mut self, name: String) {
         let index = self.add(name, &|_| {});
         self.nodes[index].paused = true;
@@ -166,7 +166,7 @@ impl World {
         self.arm(node);
     }
 
-    /// A new boot with an empty memory but for the boot counter.
+    /// Restarts a node with only its boot counter.
     pub fn restart(&mut self, node: usize) {
         self.renew_trust(node);
         let n = &mut self.nodes[node];
@@ -178,7 +178,7 @@ impl World {
         self.input(node, Input::Timer);
     }
 
-    /// A new boot that remembers.
+    /// Restarts a node with persisted state.
     pub fn restart_with(&mut self, node: usize, restored: gossip::PersistedState) {
         self.renew_trust(node);
         let (now, wall) = (self.now, self.wall_ms(node));
@@ -201,12 +201,12 @@ impl World {
         (WALL_MS + self.now / 1000).saturating_add_signed(self.nodes[node].wall_skew_ms)
     }
 
-    /// Its disk is gone.
+    /// Simulates a lost disk.
     pub fn forget_generation(&mut self, node: usize) {
         self.nodes[node].generation = 0;
     }
 
-    /// The process stands still; what arrives waits in the socket (4,096 datagrams).
+    /// Pauses a node. Up to 4,096 datagrams queue in its socket.
     pub fn pause(&mut self, node: usize) {
         self.nodes[node].paused = true;
         self.arm(node);
@@ -249,25 +249,26 @@ impl World {
         }
         let SocketAddr::V4(v4) = to else { return };
         if to.ip().is_multicast() {
-            let hearers = (0..self.nodes.len()).filter(|n| self.nodes[*n].cfg.discover == Some(to));
-            for target in hearers.collect::<Vec<_>>() {
-                self.carry(from, target, bytes.clone());
+            let listeners =
+                (0..self.nodes.len()).filter(|n| self.nodes[*n].cfg.discover == Some(to));
+            for target in listeners.collect::<Vec<_>>() {
+                self.deliver(from, target, bytes.clone());
             }
             return;
         }
         let [_, b, c, d] = v4.ip().octets();
         let target = u32::from_be_bytes([0, b, c, d]) as usize;
         if target < self.nodes.len() {
-            self.carry(from, target, bytes);
+            self.deliver(from, target, bytes);
         }
     }
 
-    fn carry(&mut self, from: usize, target: usize, bytes: Vec<u8>) {
+    fn deliver(&mut self, from: usize, target: usize, bytes: Vec<u8>) {
         if (self.cut)(from, target) {
             return;
         }
-        if bytes.len() > (self.carries)(from, target) {
-            self.vanished += 1;
+        if bytes.len() > (self.path_mtu)(from, target) {
+            self.oversized += 1;
             return;
         }
         self.longest = self.longest.max(bytes.len());
@@ -306,7 +307,7 @@ impl World {
         self.run_until(self.now + time, |_| false);
     }
 
-    /// Runs until a condition holds, looked at every 10 ms; `None` when it never did.
+    /// Runs until `done` holds, checked every 10 ms. Returns the time taken, or `None` on timeout.
     pub fn until(&mut self, limit: u64, done: impl Fn(&World) -> bool) -> Option<u64> {
         let start = self.now;
         let mut met = done(self);
@@ -356,7 +357,7 @@ impl World {
         (0..self.nodes.len()).filter(|n| self.nodes[*n].up)
     }
 
-    /// Everybody up sees exactly everybody up.
+    /// Whether every running node's live count equals the number of running nodes.
     pub fn agreed(&self) -> bool {
         let up = self.up().count();
         self.up().all(|n| self.live(n) == up)
@@ -372,7 +373,7 @@ impl World {
         self.nodes[at].gossip.member(&name(of)).map(|m| m.state)
     }
 
-    /// (when, who, whom) of every death noticed.
+    /// Every death notification as (time, observer, member).
     pub fn deaths(&self) -> Vec<(u64, usize, String)> {
         let mut deaths = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
@@ -401,14 +402,14 @@ fn boot(index: usize, name: &str, generation: u64, cfg: Config) -> Gossip {
     Gossip::new(cfg, me).expect("the name is valid")
 }
 
-/// Weather for a while (crashes, restarts, stalls, partitions, one-way cuts, loss, writes), then calm. Returns how long the
-/// flock took to agree on members and map.
-pub fn weather(seed: u64, count: usize, rounds: usize) -> (Option<u64>, Option<u64>) {
-    weather_in(World::new(seed), seed, count, rounds)
+/// Injects random faults (crashes, restarts, stalls, partitions, one-way cuts, loss) and writes,
+/// then heals. Returns the times to converge on members and on the map.
+pub fn chaos(seed: u64, count: usize, rounds: usize) -> (Option<u64>, Option<u64>) {
+    chaos_in(World::new(seed), seed, count, rounds)
 }
 
-/// The same in a given world.
-pub fn weather_in(
+/// As [`chaos`], in a given world.
+pub fn chaos_in(
     mut world: World,
     seed: u64,
     count: usize,

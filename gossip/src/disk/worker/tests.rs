@@ -1,44 +1,44 @@
-//! What is called durable, and when: after the disk has it, and not at all where something found no room.
+//! A write is acknowledged only after its fsync, and never after a job was dropped.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::disk::crash_tests::{DIR, cut_off, slow};
+use crate::disk::crash_tests::{DIR, after_each_power_cut, slow};
 
 fn record(key: &str) -> Record {
     Record::new(key, 1, 1, "me".into(), 0, Some(Arc::from(&b"x"[..])))
 }
 
-/// What found no room in the queue is not on the disk, and a later sync must not be taken for its own.
+/// A later sync must not acknowledge a job that was dropped from the full queue.
 #[test]
-fn nothing_is_durable_behind_what_found_no_room() {
+fn nothing_is_acknowledged_after_a_dropped_job() {
     let (files, gate) = slow();
     let (disk, ..) = Disk::open_on(Arc::new(files.clone()), Path::new(DIR), "me", 5).unwrap();
     let mut worker = Worker::spawn(disk).unwrap();
-    // The thread stands in its first write until the gate opens.
+    // The thread blocks in its first write until the gate opens.
     let held = gate.lock().unwrap();
     for _ in 0..=PENDING_MAX {
-        worker.remember(Persist::Dropped { key: "k".into() });
+        worker.append(Persist::Dropped { key: "k".into() });
     }
-    assert!(!worker.ails(), "there was room for these");
-    worker.remember(Persist::Record { record: record("lost"), local: true });
+    assert!(!worker.is_failing(), "there was room for these");
+    worker.append(Persist::Record { record: record("lost"), local: true });
     let lost = worker.sync();
-    assert!(worker.ails());
+    assert!(worker.is_failing());
     drop(held);
     let since = Instant::now();
-    while worker.shared.done_jobs.load(Ordering::Acquire) < PENDING_MAX {
+    while worker.progress.done_jobs.load(Ordering::Acquire) < PENDING_MAX {
         assert!(since.elapsed() < Duration::from_secs(60), "the thread goes on");
         std::thread::yield_now();
     }
     // There is room again.
-    worker.remember(Persist::Record { record: record("later"), local: true });
+    worker.append(Persist::Record { record: record("later"), local: true });
     assert!(worker.sync() > lost);
     assert!(!worker.wants_snapshot(0), "a minute is given");
     assert!(worker.wants_snapshot(RETRY_US) && worker.durable() < lost);
     let records = ["lost", "later"].map(record).to_vec();
     worker.snapshot(9, records, Vec::new());
-    assert!(!worker.ails());
+    assert!(!worker.is_failing());
     worker.finish().unwrap();
     assert!(worker.durable() > lost);
     let (_, restored, _) = Disk::open_on(Arc::new(files), Path::new(DIR), "me", 5).unwrap();
@@ -47,12 +47,12 @@ fn nothing_is_durable_behind_what_found_no_room() {
 }
 
 #[test]
-fn what_is_called_durable_outlives_a_power_cut() {
+fn acknowledged_record_survives_a_power_cut() {
     let (files, gate) = slow();
     let (disk, ..) = Disk::open_on(Arc::new(files.clone()), Path::new(DIR), "me", 5).unwrap();
     let mut worker = Worker::spawn(disk).unwrap();
     let held = gate.lock().unwrap();
-    worker.remember(Persist::Record { record: record("kept"), local: true });
+    worker.append(Persist::Record { record: record("kept"), local: true });
     let ticket = worker.sync();
     assert!(worker.durable() < ticket, "the disk has not had it yet");
     drop(held);
@@ -61,7 +61,7 @@ fn what_is_called_durable_outlives_a_power_cut() {
         assert!(since.elapsed() < Duration::from_secs(60), "the thread goes on");
         std::thread::yield_now();
     }
-    for files in cut_off(&files) {
+    for files in after_each_power_cut(&files) {
         let (_, restored, _) = Disk::open_on(Arc::new(files), Path::new(DIR), "me", 6).unwrap();
         assert_eq!(restored.records.len(), 1);
     }

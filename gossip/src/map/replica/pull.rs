@@ -1,4 +1,4 @@
-//! Getting what we lack, a bounded number at a time, and giving what others ask for.
+//! Pulling missing records with bounded concurrency, and serving peers' pulls.
 
 use crate::map::ENCODED_MAX_BYTES;
 use crate::map::store::key_hash;
@@ -8,21 +8,22 @@ use crate::wire::{Reader, put_varint};
 
 use super::{MapCtx, Replica, Source, Timer};
 
-/// Pulls in flight. A large record counts as one and asks for all its pieces at once: at most 17 KiB each.
+/// Pulls in flight. A large record counts as one and asks for all its pieces at once: at most 17
+/// KiB each.
 const PULLS_MAX: usize = 64;
-/// Records known to be lacking and waiting for a slot; the rest is found by the next comparison.
+/// Pulls waiting for a free slot. Anti-entropy recovers any excess.
 const WAITING_MAX: usize = 8192;
-/// Then another peer, or the next comparison, has to help.
+/// Attempts per pull. After that, another advert or anti-entropy restarts it.
 const TRIES_MAX: u32 = 4;
 /// Bytes of an encoded record in one message.
 const PIECE_BYTES: usize = 1024;
-/// Bytes given out per slot of time; what is asked beyond it is not answered and asked again.
+/// Bytes served per `SERVE_SLOT_US`. Further requests are ignored and will be retried.
 const SERVE_BYTES_MAX: usize = 1 << 20;
 const SERVE_SLOT_US: u64 = 100_000;
 
-/// Something to pull as soon as there is room.
+/// A record version to pull, and the peer that has it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wanted {
+pub(super) struct PullRequest {
     dest: Dest,
     hash: u64,
     source: Source,
@@ -31,7 +32,7 @@ pub(super) struct Wanted {
 /// A pull in flight.
 #[derive(Debug)]
 pub(super) struct Pull {
-    wanted: Wanted,
+    wanted: PullRequest,
     tries: u32,
     due_us: u64,
     pieces: Option<Pieces>,
@@ -42,20 +43,20 @@ pub(super) struct Pull {
 struct Pieces {
     hash: u64,
     bytes: Vec<u8>,
-    /// Bit per piece that is still missing.
+    /// One bit per missing piece.
     missing: u32,
 }
 
-// A piece per bit.
+// `Pieces::missing` needs a bit for each piece.
 const _: () = assert!(ENCODED_MAX_BYTES.div_ceil(PIECE_BYTES) <= 32);
 
 impl Replica {
-    /// A peer has a version; pull it if we lack it.
+    /// Pulls an advertised version if it is missing here.
     pub(crate) fn want(&mut self, dest: Dest, item: &Item, source: Source, ctx: &mut MapCtx<'_>) {
         if !self.store.lacks(item) {
             return;
         }
-        let wanted = Wanted { dest, hash: item.hash, source };
+        let wanted = PullRequest { dest, hash: item.hash, source };
         if self.pulls.contains_key(&item.key) {
             return;
         }
@@ -68,14 +69,14 @@ impl Replica {
         self.pull(item.key, wanted, ctx);
     }
 
-    fn pull(&mut self, key: u64, wanted: Wanted, ctx: &mut MapCtx<'_>) {
+    fn pull(&mut self, key: u64, wanted: PullRequest, ctx: &mut MapCtx<'_>) {
         let due_us = ctx.now_us + self.timing.pull_us;
         self.pulls.insert(key, Pull { wanted, tries: 1, due_us, pieces: None });
         self.timers.set(due_us, Timer::Pull(key));
         push_pull(wanted.dest, &[Item { key, number: 0, hash: wanted.hash }], ctx);
     }
 
-    /// A pull was not answered in time.
+    /// Retries or abandons a pull that timed out.
     pub(super) fn pull_due(&mut self, key: u64, at_us: u64, ctx: &mut MapCtx<'_>) {
         let Some(pull) = self.pulls.get_mut(&key).filter(|p| p.due_us == at_us) else { return };
         if pull.tries >= TRIES_MAX {
@@ -106,7 +107,7 @@ impl Replica {
         Some(pull.wanted.source)
     }
 
-    /// Somebody asks for records.
+    /// Serves a peer's pull.
     pub(crate) fn on_pull(&mut self, dest: Dest, items: &[Item], ctx: &mut MapCtx<'_>) {
         let slot = ctx.now_us / SERVE_SLOT_US;
         if slot != self.serve_slot {
@@ -154,7 +155,7 @@ impl Replica {
         }
         let current = |p: &Pieces| p.hash == hash && p.bytes.len() == total;
         if !pull.pieces.as_ref().is_some_and(current) {
-            // The first piece, or the record changed under our hands.
+            // This is the first piece, or the record changed during the pull.
             let count = total.div_ceil(PIECE_BYTES) as u32;
             let missing = u32::MAX >> (32 - count);
             pull.pieces = Some(Pieces { hash, bytes: vec![0; total], missing });
@@ -172,8 +173,8 @@ impl Replica {
             let record = read_record(&mut Reader::new(&pieces.bytes)).filter(|r| r.hash == hash);
             let source = self.finish(key, ctx);
             if let (Some(record), Some(source)) = (record, source) {
-                // The peer named the key; the record says which it is.
-                self.take(key_hash(&record.key), record, source, ctx);
+                // Use the record's own key, not the one that the peer claimed.
+                self.accept(key_hash(&record.key), record, source, ctx);
             }
             return;
         }

@@ -7,7 +7,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::*;
 use crate::message::Accusers;
 use crate::outbox::Outbox;
-use crate::swim::tests::{NAMES, News, addr, news, swim, tell};
+use crate::swim::tests::{NAMES, TestUpdate, addr, apply_all, swim, updates};
 
 const S: u64 = 1_000_000;
 
@@ -27,16 +27,16 @@ fn act<R>(
     (result, out.into_iter().filter_map(event).collect())
 }
 
-/// As they come: written by a peer and read back.
-fn hint(swim: &mut Swim, now_us: u64, hints: &[(&str, u64, u64, Standing)]) -> Vec<Event> {
+/// Encodes hints as a peer would, and delivers them.
+fn hint(swim: &mut Swim, now_us: u64, hints: &[(&str, u64, u64, Status)]) -> Vec<Event> {
     let mut bytes = Vec::new();
-    for (name, generation, incarnation, standing) in hints {
+    for (name, generation, incarnation, status) in hints {
         Update {
             nid: Nid::of(name),
             full: Some((name, addr(*generation as u16))),
             generation: *generation,
             incarnation: *incarnation,
-            standing: *standing,
+            status: *status,
             accusers: Accusers::default(),
             proof: None,
         }
@@ -45,29 +45,29 @@ fn hint(swim: &mut Swim, now_us: u64, hints: &[(&str, u64, u64, Standing)]) -> V
     act(swim, now_us, |swim, ctx| swim.on_hints(Reader::new(&bytes), ctx)).1
 }
 
-fn hints_of(news: &[News]) -> Vec<(&'static str, u64, u64, Standing)> {
-    let names = |who: usize| NAMES.get(who).copied().unwrap_or("me");
-    news.iter().map(|n| (names(n.0), n.1, n.2, n.3)).collect()
+fn hints_of(updates: &[TestUpdate]) -> Vec<(&'static str, u64, u64, Status)> {
+    let names = |member: usize| NAMES.get(member).copied().unwrap_or("me");
+    updates.iter().map(|n| (names(n.0), n.1, n.2, n.3)).collect()
 }
 
-/// All that is known of those whom somebody has confirmed.
+/// The state of all confirmed members.
 fn confirmed(swim: &Swim) -> BTreeMap<Nid, (Member, bool)> {
-    let known = swim.table.iter().filter(|(_, e)| !e.remembered);
+    let known = swim.table.iter().filter(|(_, e)| !e.unconfirmed);
     known.map(|(nid, e)| (nid, (e.member.clone(), e.suspicion.is_some()))).collect()
 }
 
 proptest! {
-    /// Whatever is hinted, of whatever standing: nobody who is known changes, nobody is accused, nothing is passed on as news.
+    /// No hint changes a confirmed member, starts a suspicion or is broadcast.
     #[test]
-    fn a_hint_changes_nobody_who_is_known(
-        known in proptest::collection::vec(news(4), 0..20),
-        hints in proptest::collection::vec((0..4usize, 1..5u64, 0..5u64, news(4)), 0..20),
+    fn hint_changes_no_confirmed_member(
+        known in proptest::collection::vec(updates(4), 0..20),
+        hints in proptest::collection::vec((0..4usize, 1..5u64, 0..5u64, updates(4)), 0..20),
     ) {
         let mut swim = swim();
-        tell(&mut swim, &known);
+        apply_all(&mut swim, &known);
         let (before, live) = (confirmed(&swim), swim.table.live().to_vec());
         let queued = swim.queue.is_empty();
-        let hints: Vec<News> = hints.into_iter().map(|(who, g, i, n)| (who, g, i, n.3, false)).collect();
+        let hints: Vec<TestUpdate> = hints.into_iter().map(|(member, g, i, n)| (member, g, i, n.3, false)).collect();
         let events = hint(&mut swim, 6, &hints_of(&hints));
         prop_assert_eq!(confirmed(&swim), before.clone());
         prop_assert_eq!(swim.table.live(), &live[..]);
@@ -79,9 +79,9 @@ proptest! {
         }
     }
 
-    /// In any order, however often, two nodes that were given the same hints have the same view.
+    /// The same hints in any order, with any duplicates, give the same view.
     #[test]
-    fn hints_merge(hints in proptest::collection::vec(news(4), 0..20), seed in any::<u64>()) {
+    fn hints_merge(hints in proptest::collection::vec(updates(4), 0..20), seed in any::<u64>()) {
         let mut shuffled = hints.clone();
         shuffled.extend_from_slice(&hints);
         shuffled.sort_by_key(|n| crate::wire::mix(n.1 << 20 | n.2 << 10 | n.0 as u64, seed));
@@ -91,63 +91,63 @@ proptest! {
         prop_assert_eq!(a.table.view(), b.table.view());
     }
 
-    /// News says the same to who was given a hint before as to who was not.
+    /// An update has the same result with and without an earlier hint.
     #[test]
-    fn news_overrules_a_hint(hints in proptest::collection::vec(news(4), 1..8), said in news(4)) {
+    fn update_overrides_a_hint(hints in proptest::collection::vec(updates(4), 1..8), said in updates(4)) {
         let (mut a, mut b) = (swim(), swim());
-        // Of the same incarnation or an earlier one: of a later one it says nothing.
-        let hints: Vec<News> = hints.into_iter().map(|n| (n.0, n.1.min(said.1), 0, n.3, false)).collect();
+        // This holds only for hints of the same or an earlier incarnation.
+        let hints: Vec<TestUpdate> = hints.into_iter().map(|n| (n.0, n.1.min(said.1), 0, n.3, false)).collect();
         hint(&mut a, 5, &hints_of(&hints));
-        tell(&mut a, &[said]);
-        tell(&mut b, &[said]);
+        apply_all(&mut a, &[said]);
+        apply_all(&mut b, &[said]);
         let nid = Nid::of(NAMES[said.0]);
-        let of = |swim: &Swim| swim.table.get(nid).map(|e| (e.member.clone(), e.remembered, e.suspicion.is_some()));
+        let of = |swim: &Swim| swim.table.get(nid).map(|e| (e.member.clone(), e.unconfirmed, e.suspicion.is_some()));
         prop_assert_eq!(of(&a), of(&b));
     }
 }
 
 #[test]
-fn whom_an_operator_dropped_no_disk_brings_back() {
+fn hint_does_not_restore_a_forgotten_member() {
     let mut swim = swim();
-    tell(&mut swim, &[(0, 1, 2, Standing::Left, false)]);
+    apply_all(&mut swim, &[(0, 1, 2, Status::Left, false)]);
     assert!(act(&mut swim, 6, |swim, ctx| swim.forget(Nid::of("a"), ctx)).0);
-    assert_eq!(hint(&mut swim, 7, &[("a", 1, 0, Standing::Dead), ("a", 1, 2, Standing::Dead)]), []);
+    assert_eq!(hint(&mut swim, 7, &[("a", 1, 0, Status::Dead), ("a", 1, 2, Status::Dead)]), []);
     assert!(swim.table.get(Nid::of("a")).is_none());
-    hint(&mut swim, 8, &[("a", 2, 0, Standing::Dead)]);
-    assert!(swim.table.get(Nid::of("a")).is_some_and(|e| e.remembered), "a later boot was seen");
+    hint(&mut swim, 8, &[("a", 2, 0, Status::Dead)]);
+    assert!(swim.table.get(Nid::of("a")).is_some_and(|e| e.unconfirmed), "a later boot was seen");
 }
 
-/// Those who forgot it may have known different incarnations of it; what is not in full introduces nobody.
+/// Nodes may have forgotten different incarnations of a member. A short update never adds one.
 #[test]
-fn who_is_forgotten_stays_so_when_more_is_said_of_it() {
+fn short_updates_do_not_restore_a_forgotten_member() {
     let mut swim = swim();
-    tell(&mut swim, &[(0, 1, 1, Standing::Left, false)]);
+    apply_all(&mut swim, &[(0, 1, 1, Status::Left, false)]);
     assert!(act(&mut swim, 6, |swim, ctx| swim.forget(Nid::of("a"), ctx)).0);
-    for standing in [Standing::Forgotten, Standing::Dead] {
+    for status in [Status::Forgotten, Status::Dead] {
         let (nid, full, accusers) = (Nid::of("a"), None, Accusers::default());
-        let incarnation = if standing == Standing::Dead { 3 } else { 2 };
+        let incarnation = if status == Status::Dead { 3 } else { 2 };
         let update =
-            Update { nid, full, generation: 1, incarnation, standing, accusers, proof: None };
+            Update { nid, full, generation: 1, incarnation, status, accusers, proof: None };
         act(&mut swim, 7, |swim, ctx| swim.apply(&update, ctx));
     }
     assert_eq!(swim.forgotten.get(&Nid::of("a")), Some(&(1, 2)));
-    assert_eq!(hint(&mut swim, 8, &[("a", 1, 2, Standing::Dead)]), []);
+    assert_eq!(hint(&mut swim, 8, &[("a", 1, 2, Status::Dead)]), []);
     assert!(swim.table.get(Nid::of("a")).is_none());
-    tell(&mut swim, &[(0, 1, 3, Standing::Alive, false)]);
+    apply_all(&mut swim, &[(0, 1, 3, Status::Alive, false)]);
     assert!(swim.table.get(Nid::of("a")).is_some(), "it stepped above that itself");
     assert!(swim.forgotten.is_empty());
 }
 
 #[test]
-fn a_flood_of_hints_fills_the_table_and_no_more_and_gives_way_in_silence() {
+fn hint_flood_is_bounded_and_evicted_without_broadcasts() {
     let mut swim = swim();
-    tell(&mut swim, &[(0, 1, 0, Standing::Dead, false)]);
+    apply_all(&mut swim, &[(0, 1, 0, Status::Dead, false)]);
     let names: Vec<String> = (0..MEMBERS_MAX + 100).map(|n| format!("forged-{n}")).collect();
-    let hints: Vec<_> = names.iter().map(|n| (n.as_str(), 1, 0, Standing::Dead)).collect();
+    let hints: Vec<_> = names.iter().map(|n| (n.as_str(), 1, 0, Status::Dead)).collect();
     let events = hint(&mut swim, 6, &hints);
     assert_eq!(swim.table.len(), MEMBERS_MAX);
     assert_eq!(events.len(), MEMBERS_MAX - 2);
-    let events = tell(&mut swim, &[(1, 1, 0, Standing::Alive, false)]);
+    let events = apply_all(&mut swim, &[(1, 1, 0, Status::Alive, false)]);
     assert!(matches!(&events[..], [Event::Member(m)] if *m.name == *"b"), "{events:?}");
     assert!(swim.table.get(Nid::of("a")).is_some(), "whose death is known is not the first to go");
     assert_eq!(swim.table.len(), MEMBERS_MAX);
@@ -155,30 +155,30 @@ fn a_flood_of_hints_fills_the_table_and_no_more_and_gives_way_in_silence() {
 }
 
 #[test]
-fn who_is_remembered_a_minute_is_dead() {
+fn unconfirmed_member_is_dead_after_a_minute() {
     let mut swim = swim();
-    hint(&mut swim, S, &[("a", 1, 0, Standing::Dead)]);
-    hint(&mut swim, 40 * S, &[("b", 1, 0, Standing::Left)]);
-    hint(&mut swim, 50 * S, &[("a", 1, 0, Standing::Dead)]);
-    let mut remembered = |now_us| {
+    hint(&mut swim, S, &[("a", 1, 0, Status::Dead)]);
+    hint(&mut swim, 40 * S, &[("b", 1, 0, Status::Left)]);
+    hint(&mut swim, 50 * S, &[("a", 1, 0, Status::Dead)]);
+    let mut unconfirmed = |now_us| {
         let due: Vec<Timer> =
             std::iter::from_fn(|| swim.timers.pop(now_us)).map(|(_, timer)| timer).collect();
         let events = match due[..] {
             [] => vec![],
-            [Timer::Remembered] => {
-                act(&mut swim, now_us, |swim, ctx| swim.confirm_remembered(ctx)).1
+            [Timer::Unconfirmed] => {
+                act(&mut swim, now_us, |swim, ctx| swim.expire_unconfirmed(ctx)).1
             }
             _ => panic!("{due:?}"),
         };
         let kept: Vec<bool> = ["a", "b"]
             .iter()
-            .map(|n| swim.table.get(Nid::of(n)).is_some_and(|e| e.remembered))
+            .map(|n| swim.table.get(Nid::of(n)).is_some_and(|e| e.unconfirmed))
             .collect();
         (events.len(), kept)
     };
-    assert_eq!(remembered(60 * S), (0, vec![true, true]));
-    assert_eq!(remembered(61 * S), (1, vec![false, true]));
-    assert_eq!(remembered(99 * S), (0, vec![false, true]));
-    assert_eq!(remembered(100 * S), (1, vec![false, false]));
-    assert_eq!(remembered(1000 * S), (0, vec![false, false]));
+    assert_eq!(unconfirmed(60 * S), (0, vec![true, true]));
+    assert_eq!(unconfirmed(61 * S), (1, vec![false, true]));
+    assert_eq!(unconfirmed(99 * S), (0, vec![false, true]));
+    assert_eq!(unconfirmed(100 * S), (1, vec![false, false]));
+    assert_eq!(unconfirmed(1000 * S), (0, vec![false, false]));
 }

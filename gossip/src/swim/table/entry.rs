@@ -1,16 +1,17 @@
-//! One member as a table holds it.
+//! An entry of the member table.
 
-use crate::frame::Window;
+use crate::frame::ReplayWindow;
 use crate::member::{Member, MemberInfo, MemberProof, Nid, State, split_proof};
 use crate::message::Accusers;
 use crate::outbox::Dest;
 use crate::wire::mix;
 
-/// Not among the live ones.
+/// The `live_at` of a member that is not in the live list.
 pub(super) const NOT_LIVE: u32 = u32::MAX;
-/// In place of incarnation and state in the summary of who is only remembered; no incarnation is that high.
-const REMEMBERED: u64 = u64::MAX;
-/// Names up to this long stand in the entry itself.
+/// Replaces incarnation and state in the hash of an unconfirmed member. No incarnation is this
+/// high.
+const UNCONFIRMED: u64 = u64::MAX;
+/// Names up to this length are stored inline.
 const INLINE_BYTES: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
@@ -20,55 +21,56 @@ pub(crate) struct Suspicion {
     pub(crate) min_us: u64,
     pub(crate) max_us: u64,
     pub(crate) accusers: Accusers,
-    /// Our own probe failed since it began.
+    /// This node's own probe failed during the suspicion.
     pub(crate) verified: bool,
-    /// It began with a rumour of death: only a failed probe of our own ends it so.
-    pub(crate) rumoured: bool,
-    /// Who has not failed to reach it waits for the word of those who have so long before asking as well.
+    /// It began with a death report, so only a failed local probe can confirm the death.
+    pub(crate) reported_dead: bool,
+    /// Extra wait for the accusers' verdict before an unverified suspicion triggers a local probe.
     pub(crate) grace_us: u64,
 }
 
 /// One member.
 ///
-/// A large flock's tables fit no cache, and most of what is heard is known: what tells that (whose name it is, and how new
-/// what we hold) is in the first line of 64 bytes, what it takes to pass it on in the second.
+/// Large tables exceed the CPU cache, and most updates are duplicates. The fields that detect a
+/// duplicate (name, version) are in the first cache line, and those needed to broadcast in the
+/// second.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Entry {
     pub(super) nid: Nid,
-    /// Its place in line to be passed on; 0 when it is in no line.
-    pub(crate) news: u64,
+    /// The stamp of its item in the broadcast queue; 0 if it is not queued.
+    pub(crate) queue_stamp: u64,
     pub(super) live_at: u32,
-    /// From a disk, ours or a peer's, and confirmed by nobody yet: passed on as a hint only.
-    pub(crate) remembered: bool,
-    /// How often others said what we hold since we began to pass it on.
-    pub(crate) heard: u8,
-    /// Of the name; the longer ones are not held inline.
+    /// Known only from a log, ours or a peer's. It is sent only as a hint.
+    pub(crate) unconfirmed: bool,
+    /// Duplicates received since it was queued for broadcast.
+    pub(crate) duplicates: u8,
+    /// The name's length. Longer names are not stored inline.
     name_bytes: u8,
     inline: [u8; INLINE_BYTES],
     pub(crate) member: Member,
     pub(crate) suspicion: Option<Box<Suspicion>>,
     pub(crate) rttvar_us: u32,
-    /// Boot id and counters of its frames.
+    /// The boot id of its frames, to which `window` belongs.
     pub(crate) boot: u64,
     pub(crate) changed_us: u64,
-    pub(crate) window: Window,
-    /// The member's signature over what only it can say; `None` where members have no keys.
+    pub(crate) window: ReplayWindow,
+    /// The member's signature over its self-reported fields; `None` if members have no keys.
     pub(crate) proof: Option<MemberProof>,
 }
 
 impl Entry {
-    pub(super) fn new(nid: Nid, member: Member, remembered: bool, now_us: u64) -> Entry {
+    pub(super) fn new(nid: Nid, member: Member, unconfirmed: bool, now_us: u64) -> Entry {
         let mut inline = [0; INLINE_BYTES];
         for (to, from) in inline.iter_mut().zip(member.name.bytes()) {
             *to = from;
         }
         Entry {
             nid,
-            news: 0,
+            queue_stamp: 0,
             live_at: NOT_LIVE,
-            remembered,
-            heard: 0,
+            unconfirmed,
+            duplicates: 0,
             // Names are bounded to 63 bytes.
             name_bytes: member.name.len() as u8,
             inline,
@@ -77,18 +79,17 @@ impl Entry {
             rttvar_us: 0,
             boot: 0,
             changed_us: now_us,
-            window: Window::default(),
+            window: ReplayWindow::default(),
             proof: None,
         }
     }
 
-    /// Whether this is its name.
     pub(super) fn is_named(&self, name: &str) -> bool {
         if name.len() != usize::from(self.name_bytes) {
             return false;
         }
         match self.inline.get(..name.len()) {
-            // Shorter than a call to compare them.
+            // Faster than calling memcmp.
             Some(inline) => inline.iter().zip(name.as_bytes()).all(|(a, b)| a == b),
             None => *self.member.name == *name,
         }
@@ -99,23 +100,23 @@ impl Entry {
         inline.and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or(&self.member.name)
     }
 
-    /// Takes over a proof that was checked: it says which boot id the frames of the member have.
+    /// Stores a verified signature and adopts the boot id in it.
     pub(crate) fn prove(&mut self, proof: Option<MemberProof>) {
         if let Some(proof) = &proof {
             let (boot, _) = split_proof(proof);
             if self.boot != boot {
-                (self.boot, self.window) = (boot, Window::default());
+                (self.boot, self.window) = (boot, ReplayWindow::default());
             }
         }
         self.proof = proof;
     }
 
-    /// As it travels and is remembered.
+    /// The form that is sent and logged.
     pub(crate) fn info(&self) -> MemberInfo {
         self.member.info(self.proof.clone())
     }
 
-    /// Where and for whom to seal.
+    /// The address and frame binding for this member.
     pub(crate) fn dest(&self, nid: Nid) -> Dest {
         let to = crate::frame::Binding::To { nid, generation: self.member.generation };
         Dest { addr: self.member.addr, to }
@@ -123,11 +124,11 @@ impl Entry {
 
     pub(super) fn contribution(&self, nid: Nid) -> u64 {
         let m = &self.member;
-        if self.remembered {
-            // Which incarnation a disk has seen last says nothing.
-            return mix(nid.0, mix(m.generation, REMEMBERED));
+        if self.unconfirmed {
+            // A logged incarnation may be stale, so it is left out.
+            return mix(nid.0, mix(m.generation, UNCONFIRMED));
         }
-        // A suspicion is passing weather and not worth a table comparison.
+        // A suspicion is transient and should not trigger a push/pull.
         let class = match m.state {
             State::Alive | State::Suspect => 0,
             State::Dead => 1,
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_most_is_in_the_first_line() {
+    fn hot_fields_are_in_the_first_cache_line() {
         let member = offset_of!(Entry, member);
         assert!(member + offset_of!(Member, state) < 64);
         assert!(member + offset_of!(Member, incarnation) < 64);

@@ -1,11 +1,11 @@
-//! Probes through a third member, where members have keys: it passes on an answer that it cannot make up.
+//! Signed acks for indirect probes, so that a helper cannot forge them. Used if members have keys.
 //!
 //! ```text
-//!   prober ──ping-req: number, whom──▶ helper ──ping-for: number, who asks──▶ member
-//!   prober ◀──ack-for: signature────── helper ◀──ack-for: signature────────── member
+//!   prober ──ping-req: seq, target──▶ helper ──ping-for: seq, prober──▶ target
+//!   prober ◀──ack-for: signature───── helper ◀──ack-for: signature───── target
 //! ```
 //!
-//! An answer on the direct way is not signed: it names a number drawn at random that only its addressee was told.
+//! A direct ack is not signed: it echoes a random sequence number that only the target received.
 
 use crate::frame::Binding;
 use crate::member::Nid;
@@ -15,36 +15,36 @@ use crate::swim::{Ctx, Swim, Timer};
 use crate::trust::{PROOF_BYTES, Proof};
 use crate::wire::{put_text, put_varint};
 
-/// Keeps the signature of an answer apart from all else that a member signs.
+/// Domain separator for ack signatures.
 const DOMAIN: &[u8] = b"quelea ack v1\0";
 
-/// Who asks, and by which number.
-pub(super) type Asker = (Nid, u32);
+/// The prober and its sequence number.
+pub(super) type Requester = (Nid, u32);
 
-/// What the member signs that is there.
-fn statement(name: &str, generation: u64, (asker, seq): Asker) -> Vec<u8> {
+/// The bytes that the target signs.
+fn statement(name: &str, generation: u64, (requester, seq): Requester) -> Vec<u8> {
     let mut out = DOMAIN.to_vec();
     put_text(&mut out, name);
     put_varint(&mut out, generation);
-    out.extend_from_slice(&asker.0.to_le_bytes());
+    out.extend_from_slice(&requester.0.to_le_bytes());
     out.extend_from_slice(&seq.to_le_bytes());
     out
 }
 
 impl Swim {
-    /// Who a helper asks for, if the answer has to be signed.
-    pub(super) fn asker(&self, origin: Dest, seq: u32) -> Option<Asker> {
+    /// The prober to name in a helper's ping, if the ack must be signed.
+    pub(super) fn requester(&self, origin: Dest, seq: u32) -> Option<Requester> {
         match origin.to {
             Binding::To { nid, .. } if self.keyed => Some((nid, seq)),
             _ => None,
         }
     }
 
-    /// The number of the next probe.
+    /// The sequence number of the next probe.
     pub(super) fn next_seq(&mut self, ctx: &mut Ctx<'_>) -> u32 {
         self.seq = self.seq.wrapping_add(1);
         while self.keyed {
-            // Nobody who has not been asked can answer.
+            // A random number keeps third parties from forging the ack.
             self.seq = ctx.rng.next_u32();
             if !self.probes.contains_key(&self.seq) && !self.relays.contains_key(&self.seq) {
                 break;
@@ -53,18 +53,24 @@ impl Swim {
         self.seq
     }
 
-    /// A helper asks for another member whether we are there.
-    pub(super) fn on_ping_for(&mut self, dest: Dest, seq: u32, asker: Asker, ctx: &mut Ctx<'_>) {
+    /// Replies to a helper's ping with a signed ack.
+    pub(super) fn on_ping_for(
+        &mut self,
+        dest: Dest,
+        seq: u32,
+        requester: Requester,
+        ctx: &mut Ctx<'_>,
+    ) {
         if !self.answers.take(ctx.now_us) {
             return;
         }
         let me = self.table.me();
-        if let Some(proof) = self.trust.sign(&statement(&me.name, me.generation, asker)) {
+        if let Some(proof) = self.trust.sign(&statement(&me.name, me.generation, requester)) {
             ack_for(dest, seq, &proof, ctx);
         }
     }
 
-    /// An answer that came through a helper, or that a helper has waited for.
+    /// Handles a signed ack: a helper forwards it, and the prober verifies it.
     pub(super) fn on_ack_for(
         &mut self,
         from: Nid,

@@ -1,31 +1,31 @@
-//! The same story on virtual time, with the starts and the latencies that were measured on the sockets.
+//! The scenario on virtual time, with the start times and latencies measured on real sockets.
 
 use std::collections::BTreeSet;
 
 use gossip::{Event, State};
 
-use crate::story::{self, BODY, PATIENCE_S, Samples};
+use crate::scenario::{self, BODY, Samples, TIMEOUT_S};
 use crate::world::{MS, S, World};
 
 /// A diskless node's boot counter is the wall clock in milliseconds; its length is in every frame.
 const GENERATION: u64 = 1_700_000_000_000;
 
-pub(crate) struct Twin {
+pub(crate) struct Simulation {
     world: World,
     nodes: usize,
 }
 
-impl Twin {
-    /// All sockets are open; nobody has started.
-    pub(crate) fn open(seed: u64, nodes: usize, latencies_us: &[u64]) -> Twin {
+impl Simulation {
+    /// Creates the nodes without starting them.
+    pub(crate) fn open(seed: u64, nodes: usize, latencies_us: &[u64]) -> Simulation {
         let mut world = World::new(seed);
         world.generation = GENERATION;
         world.latencies_us = latencies_us.to_vec();
-        (0..nodes).for_each(|node| world.spawn_waiting(story::name(node)));
-        Twin { world, nodes }
+        (0..nodes).for_each(|node| world.spawn_waiting(scenario::name(node)));
+        Simulation { world, nodes }
     }
 
-    /// Each node starts so long after the first. Seconds until the last node knew all.
+    /// Starts each node at its offset. Returns the seconds until all nodes knew all members.
     pub(crate) fn join(&mut self, starts_us: &[u64]) -> f64 {
         let from_us = self.world.now;
         let mut order: Vec<usize> = (0..self.nodes).collect();
@@ -34,8 +34,8 @@ impl Twin {
             self.world.run(starts_us[node].saturating_sub(self.world.now - from_us));
             self.world.resume(node);
         }
-        let agreed = self.world.until(PATIENCE_S * S, World::agreed);
-        assert!(agreed.is_some(), "not everybody knew all in {PATIENCE_S} s");
+        let agreed = self.world.until(TIMEOUT_S * S, World::agreed);
+        assert!(agreed.is_some(), "not everybody knew all in {TIMEOUT_S} s");
         let knew_us = |node: usize| {
             let mut live = BTreeSet::new();
             let events = self.world.nodes[node].events.iter();
@@ -53,47 +53,47 @@ impl Twin {
         seconds(last_us - from_us)
     }
 
-    /// What comes after the join.
-    pub(crate) fn live_on(&mut self, samples: &mut Samples) {
+    /// Runs the update, idle and crash phases.
+    pub(crate) fn run_scenario(&mut self, samples: &mut Samples) {
         let world = &mut self.world;
-        world.run(story::REST_S * S);
-        for round in 0..story::UPDATES {
+        world.run(scenario::REST_S * S);
+        for round in 0..scenario::UPDATES {
             world.clear_events();
-            let (key, put_us) = (story::key(round), world.now);
+            let (key, put_us) = (scenario::key(round), world.now);
             world.put(round % self.nodes, &key, &BODY);
             let has = |event: &Event| matches!(event, Event::Changed(r) if *r.key == *key);
-            samples.update_s.push(seconds(learnt(world, has) - put_us));
-            world.run(story::BETWEEN_UPDATES_S * S);
+            samples.update_s.push(seconds(run_until_seen(world, has) - put_us));
+            world.run(scenario::BETWEEN_UPDATES_S * S);
         }
-        world.run(story::SETTLE_S * S);
+        world.run(scenario::SETTLE_S * S);
         world.clear_events();
-        world.run(story::IDLE_S * S);
+        world.run(scenario::IDLE_S * S);
         let bytes: u64 = world.nodes.iter().map(|n| n.sent_bytes).sum();
-        samples.idle_rate.push(bytes as f64 / story::IDLE_S as f64 / self.nodes as f64);
-        for victim in 1..=story::CRASHES {
+        samples.idle_rate.push(bytes as f64 / scenario::IDLE_S as f64 / self.nodes as f64);
+        for victim in 1..=scenario::CRASHES {
             world.clear_events();
-            let (name, killed_us) = (story::name(victim), world.now);
+            let (name, killed_us) = (scenario::name(victim), world.now);
             world.kill(victim);
             let dead = |event: &Event| matches!(event, Event::Member(m) if m.state == State::Dead && *m.name == *name);
-            samples.crash_s.push(seconds(learnt(world, dead) - killed_us));
-            world.run(story::BETWEEN_CRASHES_S * S);
+            samples.crash_s.push(seconds(run_until_seen(world, dead) - killed_us));
+            world.run(scenario::BETWEEN_CRASHES_S * S);
         }
     }
 }
 
-/// Runs until all that are up have learnt it; when the last of them did.
-fn learnt(world: &mut World, what: impl Fn(&Event) -> bool) -> u64 {
-    let end_us = world.now + PATIENCE_S * S;
+/// Runs until all running nodes have seen the event, and returns the time of the last.
+fn run_until_seen(world: &mut World, what: impl Fn(&Event) -> bool) -> u64 {
+    let end_us = world.now + TIMEOUT_S * S;
     loop {
         if let Some(at_us) = last(world, &what) {
             return at_us;
         }
-        assert!(world.now < end_us, "not learnt by all in {PATIENCE_S} s");
+        assert!(world.now < end_us, "not learnt by all in {TIMEOUT_S} s");
         world.run(10 * MS);
     }
 }
 
-/// When the last of all that are up learnt it; `None` when somebody did not.
+/// When the last running node saw the event; `None` if one has not.
 fn last(world: &World, what: impl Fn(&Event) -> bool) -> Option<u64> {
     let when = |node: usize| {
         let mut events = world.nodes[node].events.iter();

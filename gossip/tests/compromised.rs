@@ -1,23 +1,24 @@
-//! A stolen machine has the flock's gossip key and its own signing key. It speaks for itself, and no longer than its key is valid.
+//! A compromised node has the gossip key and its own signing key. It can speak only for itself, and
+//! only until its key is revoked.
 
 mod world;
 
 use std::sync::Arc;
 
-use gossip::rig::{LAST, Lie, Signer, Thief};
+use gossip::rig::{CompromisedNode, Forgery, LAST_GENERATION, Signer};
 use gossip::{Event, Input, Member, PersistedState, Record, State};
 use world::{MS, S, World, addr, keys, name};
 
-/// The machine that was stolen; it is no node of the world but what the tests say in its name.
-const STOLEN: &str = "stolen";
+/// The compromised node's name. It is not a node of the world; the tests send its frames.
+const COMPROMISED: &str = "stolen";
 
-/// Nodes that know nobody's key but their own until the records come.
+/// A flock whose nodes learn each other's keys from records.
 fn flock(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);
     world.trust =
-        Some(Box::new(|name| Arc::new(Signer::new(name, if name == STOLEN { 2 } else { 1 }))));
+        Some(Box::new(|name| Arc::new(Signer::new(name, if name == COMPROMISED { 2 } else { 1 }))));
     world.spawn_with(count, |cfg| cfg.limits.lasting = &["k/"]);
-    for node in (0..count).map(name).chain([STOLEN.to_owned()]) {
+    for node in (0..count).map(name).chain([COMPROMISED.to_owned()]) {
         world.input(0, Input::HandIn(Signer::issue(&node, Some(1), 1)));
     }
     let took = world.until(20 * S, World::agreed).expect("they meet as soon as they have the keys");
@@ -31,70 +32,76 @@ fn flock(seed: u64, count: usize) -> World {
     world
 }
 
-fn thief() -> Thief<Signer> {
-    Thief::new(keys(), Signer::new(STOLEN, 1), STOLEN)
+fn compromised() -> CompromisedNode<Signer> {
+    CompromisedNode::new(keys(), Signer::new(COMPROMISED, 1), COMPROMISED)
 }
 
 fn me(world: &World, node: usize) -> Member {
     world.nodes[node].gossip.me().clone()
 }
 
-/// The datagram arrives from where the thief sits.
-fn hear(world: &mut World, node: usize, bytes: &[u8]) {
+/// Delivers a datagram from the compromised node's address.
+fn deliver(world: &mut World, node: usize, bytes: &[u8]) {
     world.input(node, Input::Datagram { from: addr(900), bytes });
 }
 
-fn tell(world: &mut World, thief: &mut Thief<Signer>, of: &str, lie: Lie) {
+fn forge_to_all(
+    world: &mut World,
+    compromised: &mut CompromisedNode<Signer>,
+    of: &str,
+    forgery: Forgery,
+) {
     for node in world.up().collect::<Vec<_>>() {
-        let bytes = thief.lie(&me(world, node), of, addr(900), lie);
-        hear(world, node, &bytes);
+        let bytes = compromised.forge(&me(world, node), of, addr(900), forgery);
+        deliver(world, node, &bytes);
     }
 }
 
-/// What a node has on its disk.
+/// A node's persisted state.
 fn disk(world: &World, node: usize) -> PersistedState {
     let gossip = &world.nodes[node].gossip;
     let records: Vec<Record> = gossip.records().cloned().collect();
     PersistedState { records, roster: gossip.roster().collect(), saved_ms: world.wall_ms(node) }
 }
 
-fn lies(generation: u64) -> [Lie; 9] {
+fn forgeries(generation: u64) -> [Forgery; 9] {
     [
-        Lie::Alive(generation, LAST),
-        Lie::Suspect(generation, LAST),
-        Lie::Dead(generation, LAST),
-        Lie::Left(generation, LAST),
-        Lie::Forgotten(generation, LAST),
-        Lie::Hint(generation, LAST),
-        Lie::Outdated(generation),
-        Lie::Left(1, 0),
-        Lie::Forgotten(1, 0),
+        Forgery::Alive(generation, LAST_GENERATION),
+        Forgery::Suspect(generation, LAST_GENERATION),
+        Forgery::Dead(generation, LAST_GENERATION),
+        Forgery::Left(generation, LAST_GENERATION),
+        Forgery::Forgotten(generation, LAST_GENERATION),
+        Forgery::Hint(generation, LAST_GENERATION),
+        Forgery::Outdated(generation),
+        Forgery::Left(1, 0),
+        Forgery::Forgotten(1, 0),
     ]
 }
 
 #[test]
-fn nobody_is_banished_said_farewell_for_or_forgotten_by_a_thief() {
+fn forged_updates_cannot_move_or_remove_a_member() {
     let mut world = flock(1, 5);
-    let mut thief = thief();
+    let mut compromised = compromised();
     let victim = name(1);
-    for lie in lies(LAST).into_iter().chain(lies(7)) {
-        tell(&mut world, &mut thief, &victim, lie);
+    for forgery in forgeries(LAST_GENERATION).into_iter().chain(forgeries(7)) {
+        forge_to_all(&mut world, &mut compromised, &victim, forgery);
         world.run(S);
         for node in [0, 2, 3, 4] {
             let seen = world.nodes[node].gossip.member(&victim).expect("listed");
             let place = (seen.generation, seen.addr, seen.state);
-            assert_eq!(place, (1, addr(1), State::Alive), "node {node} after {lie:?}");
+            assert_eq!(place, (1, addr(1), State::Alive), "node {node} after {forgery:?}");
         }
-        assert_eq!((me(&world, 1).generation, me(&world, 1).incarnation), (1, 0), "{lie:?}");
+        assert_eq!((me(&world, 1).generation, me(&world, 1).incarnation), (1, 0), "{forgery:?}");
     }
-    // Nor is anything of it left on a disk.
+    // No forged data was persisted either.
     for node in 0..5 {
         let kept = disk(&world, node);
         assert!(kept.roster.iter().all(|m| m.generation == 1 && m.addr != addr(900)));
         world.restart_with(node, kept);
     }
     assert!(world.until(10 * S, World::agreed).is_some());
-    // The machine's disk is replaced: it starts from one again, and steps above its past by its own old word.
+    // After a disk replacement, the node restarts from generation 1 and raises it on seeing its own
+    // old signature.
     world.forget_generation(1);
     world.restart(1);
     assert!(world.until(10 * S, World::agreed).is_some());
@@ -103,89 +110,112 @@ fn nobody_is_banished_said_farewell_for_or_forgotten_by_a_thief() {
 }
 
 #[test]
-fn a_newcomer_is_not_kept_out_by_lies_about_its_name() {
+fn forged_updates_cannot_block_a_join() {
     let mut world = flock(2, 4);
-    let mut thief = thief();
+    let mut compromised = compromised();
     let newcomer = name(4);
-    for lie in lies(LAST) {
-        tell(&mut world, &mut thief, &newcomer, lie);
+    for forgery in forgeries(LAST_GENERATION) {
+        forge_to_all(&mut world, &mut compromised, &newcomer, forgery);
     }
-    // It speaks in its name, too, as a much later boot.
-    let mut mask = Thief::new(keys(), Signer::new(STOLEN, 1), &newcomer);
-    mask.generation = LAST;
-    tell(&mut world, &mut mask, &newcomer, Lie::Alive(LAST, 0));
+    // The compromised node also sends frames in the new node's name, with a far later generation.
+    let mut impostor = CompromisedNode::new(keys(), Signer::new(COMPROMISED, 1), &newcomer);
+    impostor.generation = LAST_GENERATION;
+    forge_to_all(&mut world, &mut impostor, &newcomer, Forgery::Alive(LAST_GENERATION, 0));
     world.run(S);
     assert!((0..4).all(|n| world.nodes[n].gossip.member(&newcomer).is_none()));
     world.input(2, Input::HandIn(Signer::issue(&newcomer, Some(1), 1)));
     world.spawn_with(1, |cfg| cfg.limits.lasting = &["k/"]);
-    let told = thief.lie(&me(&world, 4), &newcomer, addr(900), Lie::Outdated(LAST));
-    hear(&mut world, 4, &told);
+    let told =
+        compromised.forge(&me(&world, 4), &newcomer, addr(900), Forgery::Outdated(LAST_GENERATION));
+    deliver(&mut world, 4, &told);
     let took = world.until(10 * S, World::agreed).expect("it is in");
     assert!(took <= 3 * S, "{} ms", took / MS);
     assert_eq!(me(&world, 4).generation, 1);
 }
 
-/// Its own generation it may choose: until its key is deleted. Then a new machine of its name begins at one.
+/// A compromised node may choose its own generation. Once its key is deleted, a new machine of that
+/// name starts at 1.
 #[test]
-fn nothing_of_a_thief_outlives_its_key() {
+fn revoking_a_key_voids_all_that_it_signed() {
     let mut world = flock(3, 4);
-    let mut thief = thief();
-    tell(&mut world, &mut thief, STOLEN, Lie::Alive(LAST, LAST));
+    let mut compromised = compromised();
+    forge_to_all(
+        &mut world,
+        &mut compromised,
+        COMPROMISED,
+        Forgery::Alive(LAST_GENERATION, LAST_GENERATION),
+    );
     world.run(S);
     for node in 0..4 {
-        let seen = world.nodes[node].gossip.member(STOLEN).expect("listed");
-        assert_eq!(seen.generation, LAST);
+        let seen = world.nodes[node].gossip.member(COMPROMISED).expect("listed");
+        assert_eq!(seen.generation, LAST_GENERATION);
     }
     for node in 0..4 {
         let kept = disk(&world, node);
         world.restart_with(node, kept);
     }
     assert!(world.until(10 * S, |w| (0..4).all(|n| w.live(n) >= 4)).is_some());
-    world.input(2, Input::HandIn(Signer::issue(STOLEN, None, 2)));
-    let gone = |w: &World| (0..4).all(|n| w.nodes[n].gossip.member(STOLEN).is_none());
+    world.input(2, Input::HandIn(Signer::issue(COMPROMISED, None, 2)));
+    let gone = |w: &World| (0..4).all(|n| w.nodes[n].gossip.member(COMPROMISED).is_none());
     assert!(world.until(3 * S, gone).is_some(), "each node drops it by itself");
-    let forgotten = |e: &&(u64, Event)| matches!(&e.1, Event::Forgotten { name } if name == STOLEN);
+    let forgotten =
+        |e: &&(u64, Event)| matches!(&e.1, Event::Forgotten { name } if name == COMPROMISED);
     assert!((0..4).all(|n| world.nodes[n].events.iter().filter(forgotten).count() == 1));
-    tell(&mut world, &mut thief, STOLEN, Lie::Alive(LAST, LAST));
+    forge_to_all(
+        &mut world,
+        &mut compromised,
+        COMPROMISED,
+        Forgery::Alive(LAST_GENERATION, LAST_GENERATION),
+    );
     world.run(5 * S);
     assert!(gone(&world), "its statements are void");
     // New credentials for a machine of that name.
-    world.input(1, Input::HandIn(Signer::issue(STOLEN, Some(2), 3)));
-    world.spawn_as(STOLEN.to_owned());
+    world.input(1, Input::HandIn(Signer::issue(COMPROMISED, Some(2), 3)));
+    world.spawn_as(COMPROMISED.to_owned());
     assert!(world.until(10 * S, World::agreed).is_some(), "it is in");
-    tell(&mut world, &mut thief, STOLEN, Lie::Alive(LAST, LAST));
+    forge_to_all(
+        &mut world,
+        &mut compromised,
+        COMPROMISED,
+        Forgery::Alive(LAST_GENERATION, LAST_GENERATION),
+    );
     world.run(5 * S);
     assert!(world.agreed());
     for node in 0..4 {
-        assert_eq!(world.nodes[node].gossip.member(STOLEN).map(|m| m.generation), Some(1));
+        assert_eq!(world.nodes[node].gossip.member(COMPROMISED).map(|m| m.generation), Some(1));
     }
 }
 
-fn letters(world: &World, node: usize) -> Vec<(String, Vec<u8>)> {
-    let letter = |e: &(u64, Event)| match &e.1 {
+fn unicasts(world: &World, node: usize) -> Vec<(String, Vec<u8>)> {
+    let unicast = |e: &(u64, Event)| match &e.1 {
         Event::Unicast { from, payload } => Some((from.clone(), payload.clone())),
         _ => None,
     };
-    world.nodes[node].events.iter().filter_map(letter).collect()
+    world.nodes[node].events.iter().filter_map(unicast).collect()
 }
 
 #[test]
-fn unicasts_are_of_who_they_say_and_arrive_once() {
+fn unicasts_are_authenticated_and_delivered_once() {
     let mut world = flock(4, 5);
-    let mut thief = thief();
-    tell(&mut world, &mut thief, STOLEN, Lie::Alive(1, 0));
+    let mut compromised = compromised();
+    forge_to_all(&mut world, &mut compromised, COMPROMISED, Forgery::Alive(1, 0));
     let to = me(&world, 2);
-    let own = thief.letter(&to, 1, b"mine");
-    hear(&mut world, 2, &own);
-    assert_eq!(letters(&world, 2), [(STOLEN.to_owned(), b"mine".to_vec())], "its own it may send");
-    tell(&mut world, &mut thief, STOLEN, Lie::Left(1, 0));
-    let mut mask = Thief::new(keys(), Signer::new(STOLEN, 1), &name(1));
+    let own = compromised.unicast(&to, 1, b"mine");
+    deliver(&mut world, 2, &own);
+    assert_eq!(
+        unicasts(&world, 2),
+        [(COMPROMISED.to_owned(), b"mine".to_vec())],
+        "its own it may send"
+    );
+    forge_to_all(&mut world, &mut compromised, COMPROMISED, Forgery::Left(1, 0));
+    let mut impostor = CompromisedNode::new(keys(), Signer::new(COMPROMISED, 1), &name(1));
     for counter in 1..5 {
-        let forged = mask.letter(&to, counter, b"stop all");
-        hear(&mut world, 2, &forged);
+        let forged = impostor.unicast(&to, counter, b"stop all");
+        deliver(&mut world, 2, &forged);
     }
-    assert_eq!(letters(&world, 2).len(), 1);
-    // What it has used up in another's name keeps out nothing that this one says; nor is it heard twice, also by another way.
+    assert_eq!(unicasts(&world, 2).len(), 1);
+    // Counters used in forged messages do not block the real sender, and its relayed duplicate is
+    // dropped.
     world.recording = Some(Vec::new());
     let payload = vec![7; gossip::UNICAST_MAX_BYTES];
     world.input(1, Input::Unicast { to: &name(2), payload: payload.clone(), relayed: true });
@@ -193,21 +223,21 @@ fn unicasts_are_of_who_they_say_and_arrive_once() {
     let sent = world.recording.take().expect("it was on");
     let long = sent.iter().filter(|(_, _, bytes)| bytes.len() > gossip::UNICAST_MAX_BYTES);
     assert_eq!(long.count(), 3, "directly, and through a third");
-    assert_eq!(letters(&world, 2)[1..], [(name(1), payload)]);
+    assert_eq!(unicasts(&world, 2)[1..], [(name(1), payload)]);
     for (to, from, bytes) in &sent {
         world.input(*to, Input::Datagram { from: *from, bytes });
     }
     world.run(10 * MS);
-    assert_eq!(letters(&world, 2).len(), 2);
-    // Where the direct way is cut, the other one works.
+    assert_eq!(unicasts(&world, 2).len(), 2);
+    // The relay works when the direct path is cut.
     world.cut = Box::new(|from, to| (from, to) == (1, 2));
     world.input(1, Input::Unicast { to: &name(2), payload: b"direct".to_vec(), relayed: false });
     world.input(1, Input::Unicast { to: &name(2), payload: b"round".to_vec(), relayed: true });
     world.run(10 * MS);
-    assert_eq!(letters(&world, 2)[2..], [(name(1), b"round".to_vec())]);
+    assert_eq!(unicasts(&world, 2)[2..], [(name(1), b"round".to_vec())]);
 }
 
-/// What was said of a node that was asked whether it is there.
+/// Probes a member by [`Input::Probe`] and returns whether it was reachable.
 fn probed(world: &mut World, from: usize, to: usize) -> Option<bool> {
     world.clear_events();
     world.input(from, Input::Probe { name: &name(to) });
@@ -223,46 +253,47 @@ fn probed(world: &mut World, from: usize, to: usize) -> Option<bool> {
 }
 
 #[test]
-fn who_is_called_dead_answers_for_itself_and_nobody_else_does() {
+fn signed_probe_reaches_a_member_reported_dead() {
     let mut world = flock(5, 6);
-    let mut thief = thief();
+    let mut compromised = compromised();
     assert_eq!(probed(&mut world, 0, 1), Some(true));
-    for lie in [Lie::Suspect(1, 0), Lie::Dead(1, 0)] {
-        let bytes = thief.lie(&me(&world, 0), &name(1), addr(1), lie);
-        hear(&mut world, 0, &bytes);
+    for forgery in [Forgery::Suspect(1, 0), Forgery::Dead(1, 0)] {
+        let bytes = compromised.forge(&me(&world, 0), &name(1), addr(1), forgery);
+        deliver(&mut world, 0, &bytes);
     }
     assert_eq!(world.state(0, 1), Some(State::Dead), "that is believed for a moment");
     assert_eq!(probed(&mut world, 0, 1), Some(true));
     assert_eq!(world.state(0, 1), Some(State::Alive), "it has refuted it");
-    // Only the way between the two is cut: others reach it, we do not.
+    // Only the path between the two is cut; others still reach it.
     world.cut = Box::new(|from, to| (from, to) == (0, 1));
     assert_eq!(probed(&mut world, 0, 1), Some(false));
     world.cut = Box::new(|_, _| false);
     world.kill(1);
     assert_eq!(probed(&mut world, 0, 1), Some(false));
     assert!(world.until(10 * S, |w| w.state(0, 1) == Some(State::Dead)).is_some());
-    // Back as another boot, before anybody was told: probing it finds that out.
+    // The probe also finds a member that has restarted.
     world.restart(1);
     assert!(world.until(5 * S, World::agreed).is_some());
     assert_eq!(probed(&mut world, 0, 1), Some(true));
 }
 
-/// Frames carry counters, and who has the gossip key can use up another's. That silences nobody for longer than a probe.
+/// A holder of the gossip key can use up another node's frame counters. One signed probe repairs
+/// that.
 #[test]
-fn who_is_spoken_for_is_heard_again() {
+fn impersonated_member_recovers_its_replay_window() {
     let mut world = flock(6, 5);
     world.recording = Some(Vec::new());
     world.run(5 * S);
     let sent = world.recording.take().expect("it was on");
     let its = sent.iter().rev().find(|(to, from, _)| (*to, *from) == (0, addr(1)));
-    let mut mask = Thief::new(keys(), Signer::new(STOLEN, 1), &name(1));
-    mask.imitate(&its.expect("they talk").2);
-    mask.counter += 1 << 38;
-    tell(&mut world, &mut mask, STOLEN, Lie::Suspect(1, 0));
+    let mut impostor = CompromisedNode::new(keys(), Signer::new(COMPROMISED, 1), &name(1));
+    impostor.imitate(&its.expect("they talk").2);
+    impostor.counter += 1 << 38;
+    forge_to_all(&mut world, &mut impostor, COMPROMISED, Forgery::Suspect(1, 0));
     assert_eq!(
         probed(&mut world, 0, 1),
         Some(true),
-        "a probe by letter needs no counter of frames"
+        "a signed probe does not depend on frame counters"
     );
     world.run(20 * S);
     world.clear_events();
@@ -272,46 +303,46 @@ fn who_is_spoken_for_is_heard_again() {
     assert_eq!(me(&world, 1).incarnation, 0, "and nobody doubts it any more");
 }
 
-/// In a small flock it is among the helpers of each probe.
+/// In a small flock, the compromised node is a helper in every probe.
 #[test]
-fn a_helper_that_lies_keeps_no_dead_member_alive() {
+fn forged_acks_keep_no_dead_member_alive() {
     let mut world = flock(7, 4);
-    world.input(0, Input::HandIn(Signer::issue(STOLEN, Some(2), 2)));
-    world.spawn_as(STOLEN.to_owned());
+    world.input(0, Input::HandIn(Signer::issue(COMPROMISED, Some(2), 2)));
+    world.spawn_as(COMPROMISED.to_owned());
     assert!(world.until(10 * S, World::agreed).is_some());
     world.recording = Some(Vec::new());
     world.run(2 * S);
     let sent = world.recording.replace(Vec::new()).expect("it was on");
     let own = sent.iter().rev().find(|(_, from, _)| *from == addr(4)).expect("it talks");
-    let mut thief = Thief::new(keys(), Signer::new(STOLEN, 2), STOLEN);
-    thief.imitate(&own.2);
+    let mut compromised = CompromisedNode::new(keys(), Signer::new(COMPROMISED, 2), COMPROMISED);
+    compromised.imitate(&own.2);
     world.pause(4);
     world.kill(1);
     let mut helped = 0;
     for _ in 0..600 {
         world.run(10 * MS);
         for (to, from, frame) in world.recording.replace(Vec::new()).expect("it is on") {
-            let asker = [0, 2, 3].into_iter().find(|node| (to, addr(*node)) == (4, from));
-            let Some(asker) = asker else { continue };
-            let answers = thief.help(&me(&world, asker), &frame);
+            let requester = [0, 2, 3].into_iter().find(|node| (to, addr(*node)) == (4, from));
+            let Some(requester) = requester else { continue };
+            let answers = compromised.forge_acks(&me(&world, requester), &frame);
             helped += answers.len() / 2;
             for answer in answers {
-                world.input(asker, Input::Datagram { from: addr(4), bytes: &answer });
+                world.input(requester, Input::Datagram { from: addr(4), bytes: &answer });
             }
         }
     }
     assert!(helped > 0, "it was asked for help");
     for node in [0, 2, 3] {
         assert_eq!(world.state(node, 1), Some(State::Dead), "node {node}");
-        let stolen = world.nodes[node].gossip.member(STOLEN).expect("listed");
+        let stolen = world.nodes[node].gossip.member(COMPROMISED).expect("listed");
         assert_eq!(stolen.state, State::Alive, "for itself it may answer");
     }
 }
 
 #[test]
-fn with_keys_the_flock_agrees_after_any_weather() {
+fn flock_with_keys_converges_after_random_faults() {
     for seed in 0..3 {
-        let (members, maps) = world::weather_in(World::new(seed).with_keys(), seed, 8, 30);
+        let (members, maps) = world::chaos_in(World::new(seed).with_keys(), seed, 8, 30);
         assert!(members.is_some_and(|us| us <= 15 * S), "seed {seed}: members took {members:?} us");
         assert!(maps.is_some_and(|us| us <= 15 * S), "seed {seed}: maps took {maps:?} us");
     }

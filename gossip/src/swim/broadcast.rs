@@ -1,30 +1,30 @@
-//! News about members on its way out: in rounds of its own, and on packets that leave anyway.
+//! Dissemination of membership updates, in gossip rounds and piggybacked on other packets.
 
 use std::collections::BTreeMap;
 
 use crate::member::{Nid, State};
-use crate::message::{Standing, Update, tag};
+use crate::message::{Status, Update, tag};
 use crate::outbox::Dest;
-use crate::swim::queue::Turn;
+use crate::swim::queue::Packing;
 use crate::swim::table::{Entry, Table};
 use crate::swim::{Ctx, Swim, Timer};
 
-/// Peers of one rumour round.
+/// Peers per gossip round.
 const FANOUT: usize = 3;
-/// Packets to one peer in one rumour round.
+/// Packets per peer and gossip round.
 const ROUND_PACKETS_MAX: usize = 4;
-/// Times that a proof goes with the news of it.
-const PROVEN_SENDS: usize = 3;
-/// Names in line beyond which proofs are left to be asked for.
-const CROWD: usize = 12;
+/// The first this many transmits of an update carry its signature.
+const SIGNED_TRANSMITS: usize = 3;
+/// Above this queue length, updates go without signatures; receivers request them.
+const PROOF_QUEUE_MAX: usize = 12;
 
 impl Swim {
-    /// Puts a member first in line of the rumours and sees to it that they leave soon.
-    pub(crate) fn news(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
-        const BREATH_US: u64 = 50_000;
+    /// Queues an update about a member and schedules an early gossip round.
+    pub(crate) fn broadcast(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
+        const ROUND_GAP_MIN_US: u64 = 50_000;
         self.queue.push(nid, &mut self.table);
         let spread = self.timing.eager_us / 2 + self.jitter(self.timing.eager_us, ctx);
-        let soon = (ctx.now_us + spread).max(self.flushed_us + BREATH_US);
+        let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
         if self.flush_at.is_none_or(|at| at > soon) {
             self.flush_at = Some(soon);
             self.timers.set(soon, Timer::Flush);
@@ -55,39 +55,42 @@ impl Swim {
         }
     }
 
-    /// Writes queued news behind what is in `out`, at most `room` bytes; returns how many.
+    /// Appends at most `room` bytes of queued updates to `out`. Returns the number of updates.
     fn pack(&mut self, out: &mut Vec<u8>, room: usize, to: Nid) -> usize {
-        // Lambda 4 of memberlist, per decade of members.
+        // Four transmits per power of ten of members, like memberlist's retransmit multiplier.
         let decades = (self.table.live().len() + 1).ilog10() + 1;
         let limit = 4 * decades as usize;
         let start = out.len();
         let forgotten = &self.forgotten;
-        let crowded = self.queue.len() > CROWD;
-        self.queue.send(&mut self.table, limit, |nid, sends, table| {
+        let queue_is_long = self.queue.len() > PROOF_QUEUE_MAX;
+        self.queue.send(&mut self.table, limit, |nid, transmits, table| {
             if nid == to && table.get(nid).is_some_and(|e| e.suspicion.is_none()) {
-                return Turn::Passed;
+                return Packing::Skipped;
             }
             let before = out.len();
-            let form =
-                if proves(sends, crowded, table.get(nid)) { Form::Proven } else { Form::Short };
+            let form = if carries_proof(transmits, queue_is_long, table.get(nid)) {
+                Form::Proven
+            } else {
+                Form::Short
+            };
             write_update(forgotten, table, nid, (form, nid == to), out);
             if out.len() - start > room {
                 out.truncate(before);
-                return Turn::Full;
+                return Packing::Full;
             }
-            Turn::Sent
+            Packing::Sent
         })
     }
 
-    /// Riders for a packet that leaves anyway. `packet` already has its head.
-    pub(crate) fn ride(&mut self, dest: Dest, packet: &mut Vec<u8>, room: usize) {
+    /// Piggybacks queued updates on an outgoing packet that already has its header.
+    pub(crate) fn piggyback(&mut self, dest: Dest, packet: &mut Vec<u8>, room: usize) {
         const MIN_BYTES: usize = 40;
         let crate::frame::Binding::To { nid, generation } = dest.to else { return };
-        if self.queue.is_empty() || self.stays_out() || room < MIN_BYTES {
+        if self.queue.is_empty() || self.is_join_blocked() || room < MIN_BYTES {
             return;
         }
-        // News rides to whom we know, where we know it to be. Who greets from elsewhere, or is outlived, may be a recording of
-        // anybody: the answer stays short.
+        // Piggyback only to a member's known address and generation. Any other sender may be a
+        // replay, and a long reply would amplify it.
         let known = |e: &Entry| e.member.generation <= generation && e.member.addr == dest.addr;
         if !self.table.get(nid).is_some_and(known) {
             return;
@@ -95,12 +98,13 @@ impl Swim {
         crate::outbox::message(packet, tag::UPDATES, |out| self.pack(out, room - 3, nid));
     }
 
-    /// For others than itself.
+    /// Encodes an update about a member, for any recipient but that member.
     pub(super) fn write_entry(&self, nid: Nid, form: Form, out: &mut Vec<u8>) {
         write_update(&self.forgotten, &self.table, nid, (form, false), out);
     }
 
-    /// About the addressee, or about nobody who is suspect; in full with its proof.
+    /// Sends an update about the recipient, or about a member that is not suspect. `full` adds
+    /// name, address and signature.
     pub(super) fn push_update(&self, dest: Dest, nid: Nid, full: bool, ctx: &mut Ctx<'_>) {
         let form = if full { Form::Proven } else { Form::Short };
         ctx.net.push(dest, tag::UPDATES, |out| {
@@ -109,44 +113,45 @@ impl Swim {
     }
 }
 
-/// How much is said of a member.
+/// The level of detail of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// In full only what is new to most: that it lives.
+    /// Name and address only in alive updates, which are new to most nodes.
     Short,
     /// With name and address.
     Full,
-    /// With its signature, too.
+    /// With name, address and signature.
     Proven,
 }
 
-/// Whether the proof goes with the news: the first times, when most lack it. Who lacks it later asks, and so does everybody
-/// where there is more to tell than fits into a packet.
-fn proves(sends: usize, crowded: bool, entry: Option<&Entry>) -> bool {
+/// Whether an update carries its signature: on its first transmits, when most nodes lack it, unless
+/// the queue is long. Other receivers request it.
+fn carries_proof(transmits: usize, queue_is_long: bool, entry: Option<&Entry>) -> bool {
     let own = |e: &Entry| matches!(e.member.state, State::Alive | State::Left);
-    sends < PROVEN_SENDS && !crowded && entry.is_some_and(own)
+    transmits < SIGNED_TRANSMITS && !queue_is_long && entry.is_some_and(own)
 }
 
-/// What we hold to be true of a member, for the wire, for itself or for others.
+/// Encodes our view of a member. `to_itself` is set if that member is the recipient.
 fn write_update(
     forgotten: &BTreeMap<Nid, (u64, u64)>,
     table: &Table,
     nid: Nid,
-    (form, itself): (Form, bool),
+    (form, to_itself): (Form, bool),
     out: &mut Vec<u8>,
 ) {
     if let Some((generation, incarnation)) = forgotten.get(&nid) {
         let (generation, incarnation) = (*generation, *incarnation);
         let (full, accusers, proof) = (None, Default::default(), None);
-        let standing = Standing::Forgotten;
-        return Update { nid, full, generation, incarnation, standing, accusers, proof }.write(out);
+        let status = Status::Forgotten;
+        return Update { nid, full, generation, incarnation, status, accusers, proof }.write(out);
     }
     let Some(entry) = table.get(nid) else { return };
     let m = &entry.member;
     let accusers = entry.suspicion.as_ref().map(|s| s.accusers).unwrap_or_default();
-    // What is only rumoured to be dead is asked, and nobody is told but itself: else a thousand would ask.
-    let rumour = m.state == State::Suspect && accusers.len() == 0 && !itself;
-    let state = if rumour { State::Alive } else { m.state };
+    // An unverified death report goes only to the member itself, or a thousand nodes would probe
+    // it.
+    let unverified = m.state == State::Suspect && accusers.len() == 0 && !to_itself;
+    let state = if unverified { State::Alive } else { m.state };
     let proof = entry.proof.as_deref().filter(|_| form == Form::Proven);
     let full = form != Form::Short || state == State::Alive;
     let full = full.then_some((entry.name(), m.addr));
@@ -155,7 +160,7 @@ fn write_update(
         full,
         generation: m.generation,
         incarnation: m.incarnation,
-        standing: state.into(),
+        status: state.into(),
         accusers,
         proof,
     }

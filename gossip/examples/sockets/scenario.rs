@@ -1,6 +1,6 @@
-//! What both sides do, and what is measured of it.
+//! The scenario that both sides run, and its samples.
 
-/// Nodes that start together, wait, write, wait and die one after the other; each pause and count in both worlds alike.
+/// Nodes start together, wait, write, idle, and then crash one by one.
 pub(crate) const REST_S: u64 = 5;
 pub(crate) const UPDATES: usize = 5;
 pub(crate) const BETWEEN_UPDATES_S: u64 = 1;
@@ -8,10 +8,9 @@ pub(crate) const SETTLE_S: u64 = 4;
 pub(crate) const IDLE_S: u64 = 15;
 pub(crate) const CRASHES: usize = 3;
 pub(crate) const BETWEEN_CRASHES_S: u64 = 3;
-/// What is written.
 pub(crate) const BODY: [u8; 700] = [1; 700];
-/// A node that did not learn in so long never will.
-pub(crate) const PATIENCE_S: u64 = 30;
+/// The timeout for any event to reach all nodes.
+pub(crate) const TIMEOUT_S: u64 = 30;
 
 pub(crate) fn name(node: usize) -> String {
     format!("n{node}")
@@ -30,7 +29,7 @@ pub(crate) struct Samples {
     pub(crate) crash_s: Vec<f64>,
 }
 
-/// The value below which this share of all lies.
+/// The `share` quantile of `values`.
 pub(crate) fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,0 +1,188 @@
+//! Broadcasting new records: one push, then a few rounds of adverts.
+
+use crate::map::store::key_hash;
+use crate::message::{ITEM_MAX_BYTES, Item, RecordView, put_record, tag};
+use crate::outbox::{Dest, ROOM_BYTES};
+use crate::swim::table::below;
+
+use super::{MapCtx, Replica, Source, Timer};
+
+/// Peers per gossip round.
+const FANOUT: usize = 3;
+/// Rounds in which the version is announced after the record was pushed.
+const ADVERT_ROUNDS: u8 = 4;
+/// Final advert rounds that may be skipped if enough duplicates were received.
+const SPARE_ROUNDS: u8 = 2;
+/// Size of the broadcast queue. Anti-entropy spreads any excess.
+const BROADCASTS_MAX: usize = 8192;
+/// Bytes of whole records pushed to one peer in one round.
+const ROUND_BYTES_MAX: usize = 8 * ROOM_BYTES;
+/// Versions announced to one peer in one round.
+pub(super) const ROUND_ITEMS_MAX: usize = 4 * (ROOM_BYTES / ITEM_MAX_BYTES);
+/// Shortest time between two rounds.
+const ROUND_GAP_MIN_US: u64 = 20_000;
+
+/// The remaining broadcast work for one record.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Broadcast {
+    push: bool,
+    adverts: u8,
+    /// Duplicates received from peers.
+    duplicates: u8,
+}
+
+impl Broadcast {
+    /// Whether the record has probably reached all nodes.
+    fn is_stale(&self) -> bool {
+        let told = FANOUT * usize::from(1 + ADVERT_ROUNDS - self.adverts);
+        let enough = FANOUT * usize::from(1 + ADVERT_ROUNDS);
+        self.adverts <= SPARE_ROUNDS && told + usize::from(self.duplicates) >= enough
+    }
+}
+
+impl Replica {
+    /// Queues a record for broadcast.
+    pub(super) fn broadcast(&mut self, key: u64, source: Source, ctx: &mut MapCtx<'_>) {
+        let repaired = source == Source::Repair;
+        // Records pulled while catching up are new only to this node.
+        let catching_up = repaired && !self.waiting.is_empty();
+        if catching_up || self.broadcasts.len() >= BROADCASTS_MAX {
+            return;
+        }
+        let push = !repaired && self.store.by_hash(key).is_some_and(|r| r.size_bytes() < 900);
+        self.broadcasts.insert(key, Broadcast { push, adverts: ADVERT_ROUNDS, duplicates: 0 });
+        if push {
+            self.fresh.push_back(key);
+        }
+        let eager_us = self.timing.eager_us;
+        let spread = eager_us / 2 + below(ctx.rng, eager_us.max(1) as usize) as u64;
+        let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
+        self.flush_by(soon);
+    }
+
+    fn flush_by(&mut self, at_us: u64) {
+        if self.flush_at.is_none_or(|at| at > at_us) {
+            self.flush_at = Some(at_us);
+            self.timers.set(at_us, Timer::Flush);
+        }
+    }
+
+    pub(super) fn flush(&mut self, ctx: &mut MapCtx<'_>) {
+        let pace = ctx.now_us.saturating_sub(self.flushed_us) >= self.timing.gossip_us;
+        self.flush_at = None;
+        let peers: Vec<Dest> = ctx
+            .table
+            .pick(FANOUT, &[], ctx.rng)
+            .into_iter()
+            .filter_map(|nid| ctx.table.get(nid).map(|e| e.dest(nid)))
+            .collect();
+        if peers.is_empty() {
+            // Peers that join later get the records by anti-entropy.
+            self.broadcasts.clear();
+            self.fresh.clear();
+            return;
+        }
+        // Adverts keep the gossip interval however often pushes happen. They go first, so that a
+        // record is not advertised in the round that pushes it.
+        if pace || self.fresh.is_empty() {
+            self.advertise(&peers, ctx);
+            self.flushed_us = ctx.now_us;
+        }
+        self.push_fresh(&peers, ctx);
+        if !self.fresh.is_empty() {
+            self.flush_by(ctx.now_us + ROUND_GAP_MIN_US);
+        } else if !self.broadcasts.is_empty() {
+            self.flush_by(ctx.now_us + self.timing.gossip_us);
+        }
+    }
+
+    fn push_fresh(&mut self, peers: &[Dest], ctx: &mut MapCtx<'_>) {
+        let mut budget = ROUND_BYTES_MAX;
+        let mut encoded = Vec::new();
+        while let Some(key) = self.fresh.front().copied() {
+            let wanted = self.broadcasts.get(&key).is_some_and(|r| r.push);
+            let Some(record) = self.store.by_hash(key).filter(|_| wanted) else {
+                self.fresh.pop_front();
+                continue;
+            };
+            encoded.clear();
+            put_record(&mut encoded, record);
+            if encoded.len() > budget {
+                break;
+            }
+            budget -= encoded.len();
+            for dest in peers {
+                ctx.net.push(*dest, tag::MAP_RECORD, |out| out.extend_from_slice(&encoded));
+            }
+            if let Some(broadcast) = self.broadcasts.get_mut(&key) {
+                broadcast.push = false;
+            }
+            self.fresh.pop_front();
+        }
+    }
+
+    fn advertise(&mut self, peers: &[Dest], ctx: &mut MapCtx<'_>) {
+        let mut items = Vec::new();
+        let mut done = Vec::new();
+        for (key, broadcast) in self.broadcasts.iter_mut().filter(|(_, r)| !r.push) {
+            if items.len() >= ROUND_ITEMS_MAX {
+                break;
+            }
+            if broadcast.is_stale() {
+                done.push(*key);
+                continue;
+            }
+            broadcast.adverts -= 1;
+            if broadcast.adverts == 0 {
+                done.push(*key);
+            }
+            if let Some(record) = self.store.by_hash(*key) {
+                items.push(Item { key: *key, number: record.rev, hash: record.hash });
+            }
+        }
+        for key in done {
+            self.broadcasts.remove(&key);
+        }
+        for dest in peers {
+            push_adverts(*dest, &items, ctx);
+        }
+    }
+
+    pub(crate) fn on_advert(&mut self, dest: Dest, items: &[Item], ctx: &mut MapCtx<'_>) {
+        for item in items {
+            if self.store.by_hash(item.key).is_some_and(|r| r.hash == item.hash) {
+                self.count_duplicate(item.key);
+            }
+            self.want(dest, item, Source::Broadcast, ctx);
+        }
+    }
+
+    /// Handles a complete record, pushed or pulled.
+    pub(crate) fn on_record(&mut self, record: &RecordView<'_>, ctx: &mut MapCtx<'_>) {
+        let key = key_hash(record.key);
+        let source = self.finish(key, ctx).unwrap_or(Source::Broadcast);
+        // Most broadcasts are duplicates, so avoid copying and hashing them.
+        if !self.store.holds(key, record) {
+            self.accept(key, record.to_record(), source, ctx);
+        } else if self.store.by_hash(key).is_some_and(|ours| ours.rev == record.rev) {
+            self.count_duplicate(key);
+        }
+    }
+
+    /// Counts a duplicate of a record that we are broadcasting.
+    fn count_duplicate(&mut self, key: u64) {
+        if let Some(broadcast) = self.broadcasts.get_mut(&key) {
+            broadcast.duplicates = broadcast.duplicates.saturating_add(1);
+        }
+    }
+}
+
+pub(super) fn push_adverts(dest: Dest, items: &[Item], ctx: &mut MapCtx<'_>) {
+    for chunk in items.chunks((ROOM_BYTES - 8) / ITEM_MAX_BYTES) {
+        ctx.net.push(dest, tag::MAP_ADVERT, |out| {
+            for item in chunk {
+                item.write(out);
+            }
+        });
+    }
+}
