@@ -1,4 +1,5 @@
-//! Bundles made from a flock's first one: an operator's own, and that of a flock restored from its backup.
+//! Bundles derived from the flock's original one: for another operator, for a backup, and for a
+//! restored flock.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,16 +14,18 @@ use records::{Key, KeyRecord};
 
 use super::{Bundle, key_record, new_key};
 
-/// What the authority has of its own, and the operator who keeps it.
-const KEPT: [(&str, bool); 4] =
+/// The files of the CA and of the first operator, each with whether it is secret.
+const AUTHORITY_FILES: [(&str, bool); 4] =
     [("ca.pem", false), ("ca.key", true), ("operator.pem", false), ("operator.key", true)];
 
 impl Bundle {
-    /// Makes a bundle for another operator in `dir`: neither `ca.key` nor the gossip keys are in it. The record is for the flock's
-    /// map; before the flock has it, the key opens nothing. What `granted` says of keys is passed over.
+    /// Creates a bundle for another operator in `dir`, without `ca.key` or the gossip keys. The new
+    /// key is valid once the returned record is in the flock's map. Only the rights in `granted`
+    /// are used, not its keys.
     ///
     /// # Errors
-    /// [`Error::FlockExists`], [`Error::Name`], [`Error::NoAuthority`]; or a file cannot be written.
+    /// [`Error::FlockExists`], [`Error::Name`], [`Error::NoAuthority`]; or a file cannot be
+    /// written.
     pub fn issue_operator(
         &self,
         name: &str,
@@ -34,7 +37,7 @@ impl Bundle {
                 return Err(Error::Name { name: name.into() });
             }
         }
-        refuse_taken(dir)?;
+        refuse_existing(dir)?;
         let key = new_key()?;
         let names = vec![format!("{name}{OPERATOR_SUFFIX}")];
         let cert = self.issue(names, &key, ExtendedKeyUsagePurpose::ClientAuth)?;
@@ -48,7 +51,8 @@ impl Bundle {
         Ok(record)
     }
 
-    /// Copies what a backup needs of this bundle. The gossip keys are not in it: who restores a flock makes new ones.
+    /// Copies the files that a backup needs. The gossip keys are left out, because a restore
+    /// generates new ones.
     ///
     /// # Errors
     /// [`Error::NoAuthority`]; or a file cannot be read or written.
@@ -60,13 +64,14 @@ impl Bundle {
         write_public(&dir.join("flock.json"), &info_json(&self.info))
     }
 
-    /// Makes the bundle of the flock that takes this one's place: the same authority and operators, another gossip key, so that
-    /// neither hears the other. The keys of all nodes are ended. `known` are key records that others have issued.
+    /// Creates the bundle of a restored flock: the same CA and operators, but a new gossip key, so
+    /// that the old and new flock cannot talk. All node keys are revoked. `known` holds key records
+    /// that other bundles issued.
     ///
     /// # Errors
     /// [`Error::FlockExists`], [`Error::NoAuthority`]; or a file cannot be read or written.
     pub fn succeed(&self, known: &[Record], dir: &Path) -> Result<Self, Error> {
-        refuse_taken(dir)?;
+        refuse_existing(dir)?;
         self.authority()?;
         make_private_dir(dir)?;
         self.copy(dir)?;
@@ -75,13 +80,14 @@ impl Bundle {
         write_secret(&dir.join("gossip.key"), hex::encode(&secret).as_bytes())?;
         let mut newest: BTreeMap<String, Record> = BTreeMap::new();
         for record in self.keyring()?.iter().chain(known) {
-            let held = newest.get(&*record.key);
-            if held.is_none_or(|held| held.rev < record.rev) {
+            let stored = newest.get(&*record.key);
+            if stored.is_none_or(|stored| stored.rev < record.rev) {
                 newest.insert(record.key.to_string(), record.clone());
             }
         }
         write_keyring(dir, &newest.values().cloned().collect::<Vec<_>>())?;
-        // Both may run on one machine: cgroups and pod addresses are named after the flock's identity.
+        // Cgroups and pod addresses derive from the flock id, and both flocks may run on one
+        // machine.
         let mut id = [0; 16];
         random(&mut id)?;
         let info = FlockInfo { id: hex::encode(&id), ..self.info.clone() };
@@ -96,7 +102,7 @@ impl Bundle {
     }
 
     fn copy(&self, dir: &Path) -> Result<(), Error> {
-        for (name, secret) in KEPT {
+        for (name, secret) in AUTHORITY_FILES {
             let bytes = read(&self.dir.join(name))?;
             let write = if secret { write_secret } else { write_public };
             write(&dir.join(name), &bytes)?;
@@ -105,7 +111,7 @@ impl Bundle {
     }
 }
 
-fn refuse_taken(dir: &Path) -> Result<(), Error> {
+fn refuse_existing(dir: &Path) -> Result<(), Error> {
     match dir.join("flock.json").exists() {
         true => Err(Error::FlockExists { path: dir.into() }),
         false => Ok(()),
@@ -121,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operators_bundle_signs_what_it_was_granted_and_issues_nothing() {
+    fn operator_bundle_signs_within_its_grants_and_cannot_issue() {
         let dir = scratch::temp_dir("operators");
         let bundle = Bundle::create(&dir.join("b"), "b", "alice").unwrap();
         let own = dir.join("ci");
@@ -154,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flock_that_takes_over_believes_the_operators_and_no_node_of_before() {
+    fn restored_flock_trusts_old_operators_but_no_old_node() {
         let dir = scratch::temp_dir("succeed");
         let old = Bundle::create(&dir.join("old"), "b", "alice").unwrap();
         old.issue_node("n1", &dir.join("n1")).unwrap();
@@ -177,15 +183,15 @@ mod tests {
         let spec =
             OperatorKey::open(old.dir()).unwrap().record("s/default/web", None, Some(vec![1]));
         assert!(trust.admits(&spec), "what was signed before the loss counts");
-        let said = |trust: &records::Keyring, name: &str| {
+        let node_record = |trust: &records::Keyring, name: &str| {
             let record =
                 Record::new(&format!("n/{name}"), 1, 1, name.into(), 0, Some([1][..].into()));
             let proof = trust.sign(&record.statement());
             record.signed(proof)
         };
-        assert!(trust.admits(&said(&trust, "n1")));
+        assert!(trust.admits(&node_record(&trust, "n1")));
         assert!(
-            !trust.admits(&said(&before.trust().unwrap(), "n1")),
+            !trust.admits(&node_record(&before.trust().unwrap(), "n1")),
             "the old machine of that name"
         );
         assert!(trust.node("n2").is_none());

@@ -1,9 +1,11 @@
-//! What an operator keeps of a flock, and what it issues: see the crate `identity` for the files.
+//! The operator's bundle: the flock's CA, and the issuing of certificates and key records. The
+//! crate `identity` lists its files.
 //!
-//! Who keeps the whole bundle gives other operators smaller ones: `flock.json`, `ca.pem` and a key of their own (`derived`).
+//! The holder of the full bundle gives other operators reduced ones, with `flock.json`, `ca.pem`
+//! and their own key (`derived`).
 
 mod derived;
-mod invited;
+mod invite;
 #[cfg(test)]
 mod trust_tests;
 
@@ -25,18 +27,17 @@ use rcgen::{
 use records::sealed::{SealingSecret, ed25519_seed};
 use records::{AUTHORITY, Key, KeyRecord};
 
-pub use invited::InviteBundle;
+pub use invite::InviteBundle;
 
-/// The bundle that an operator keeps: everything that a flock's trust rests on.
+/// The directory with a flock's root secrets.
 pub struct Bundle {
     dir: PathBuf,
-    /// What everybody may know.
     pub info: FlockInfo,
 }
 
 impl Bundle {
-    /// Makes a new flock in `dir`, which must not hold one yet. On an error nothing valid is left there: `flock.json` is
-    /// written last. Pods get addresses that no route of this machine uses.
+    /// Creates a new flock in `dir`, which must not hold one. `flock.json` is written last, so a
+    /// failure leaves no valid bundle. The pod range avoids this machine's routes.
     pub fn create(dir: &Path, name: &str, operator: &str) -> Result<Self, Error> {
         Self::create_with(dir, name, operator, range::choose()?)
     }
@@ -62,7 +63,7 @@ impl Bundle {
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         ca.distinguished_name = distinguished_name(&format!("quelea flock {name}"));
-        for_ever(&mut ca);
+        never_expire(&mut ca);
         let ca_cert = ca.self_signed(&ca_key).map_err(certificate)?;
         write_secret(&dir.join("ca.key"), ca_key.serialize_pem().as_bytes())?;
         write_public(&dir.join("ca.pem"), ca_cert.pem().as_bytes())?;
@@ -86,17 +87,18 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Signs whose key this is, or, by `None`, that it counts no more: for the flock's map. The bundle keeps it.
+    /// Signs a key record for the flock's map, or revokes the key if `record` is `None`. The record
+    /// is also saved in the bundle.
     ///
     /// # Errors
-    /// The bundle has no `ca.key`: it is an operator's, not the flock's.
+    /// [`Error::NoAuthority`] for an operator's reduced bundle, which has no `ca.key`.
     pub fn certify(&self, key: Key<'_>, record: Option<&KeyRecord>) -> Result<Record, Error> {
         let authority = signing_key(&self.authority()?)?;
         let mut known = read_keyring(&self.dir)?;
         let key = key.to_string();
         let last = known.iter().position(|r| *r.key == key).map(|at| known.remove(at));
         let now_ms = gossip::driver::wall_ms();
-        // By the clock, so that what is issued anew beats each copy of what it replaces, also after a loss of this file.
+        // Revisions follow the clock, so a reissued record wins even if the keyring file was lost.
         let rev = last.as_ref().map_or(0, |last| last.rev + 1).max(now_ms);
         let prev = last.map_or(0, |last| last.hash);
         let body = record.map(|record| record.encode().into());
@@ -108,16 +110,16 @@ impl Bundle {
         Ok(record)
     }
 
-    /// The key that issues all others.
+    /// The path of the CA's key.
     ///
     /// # Errors
-    /// The bundle is an operator's own, without it.
+    /// [`Error::NoAuthority`] for an operator's reduced bundle, which has no `ca.key`.
     pub fn authority(&self) -> Result<PathBuf, Error> {
         let path = self.dir.join("ca.key");
         if path.exists() { Ok(path) } else { Err(Error::NoAuthority { path: self.dir.clone() }) }
     }
 
-    /// Every key record that this bundle has issued, the newest of each name.
+    /// The latest key record that this bundle issued for each name.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -125,7 +127,7 @@ impl Bundle {
         read_keyring(&self.dir)
     }
 
-    /// The nodes that were given credentials which still count.
+    /// The nodes whose credentials have not been revoked.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -155,12 +157,13 @@ impl Bundle {
         &self.dir
     }
 
-    /// Writes the credentials of the node `name` into `dir` (made if absent). Its key is new each time.
+    /// Writes credentials with a new key for node `name` into `dir`, creating it if needed.
     pub fn issue_node(&self, name: &str, dir: &Path) -> Result<(), Error> {
         self.issue_node_with(name, BTreeMap::new(), dir)
     }
 
-    /// The same for a node of which the flock's authority vouches for these labels: secrets may be sealed for who has them.
+    /// As [`Bundle::issue_node`], with labels certified by the CA. Secrets can be sealed for such
+    /// labels.
     pub fn issue_node_with(
         &self,
         name: &str,
@@ -180,7 +183,8 @@ impl Bundle {
         let next = rotation::Ring::read(&self.dir.join(rotation::NEXT_FILE))?;
         let rotated = self.dir.join(rotation::FILE).exists() || next.is_some();
         if rotated {
-            // Without the next one it would not hear those who use it already.
+            // During a rotation, the node must also accept the next key, which some peers already
+            // use.
             let keys = self.keys()?;
             let keys = match &next {
                 Some(next) => keys.with_next(next).map_err(|reason| Error::Credential {
@@ -196,16 +200,16 @@ impl Bundle {
         let mut keyring = self.keyring()?;
         keyring.retain(|record| match Key::parse(&record.key) {
             Some(Key::NodeKey(node)) => node == name,
-            // Of the evicted it learns from the others.
+            // The node learns of revocations by gossip.
             _ => !record.is_tombstone(),
         });
         write_keyring(dir, &keyring)?;
         write_public(&dir.join("flock.json"), &info_json(&self.info))
     }
 
-    /// A node serves its API and asks its peers for blobs.
+    /// A node's certificate is for both server and client use: it serves the API and fetches blobs.
     fn issue_to_node(&self, name: &str, key: &KeyPair) -> Result<Certificate, Error> {
-        // The second is every node's: Prometheus verifies one server name for all targets of a job.
+        // All nodes share the second name, because Prometheus verifies one server name per job.
         let names = vec![format!("{name}{NODE_SUFFIX}"), NODE_SUFFIX[1..].to_owned()];
         self.issue_certificate(names, key, ExtendedKeyUsagePurpose::ServerAuth)
     }
@@ -238,19 +242,19 @@ impl Bundle {
             }
             other => vec![other],
         };
-        for_ever(&mut params);
+        never_expire(&mut params);
         params.signed_by(key, &issuer).map_err(certificate)
     }
 }
 
-/// The key record of a new key: what it signs with, what is sealed for its owner, and its key in the pods' network.
+/// The key record of a new key: its signing, sealing and overlay public keys.
 fn key_record(key: &KeyPair) -> KeyRecord {
     let der = key.serialize_der();
     let sealing = SealingSecret::from_pkcs8(&der);
     KeyRecord {
         overlay: overlay_key(&der).map(|key| key.public_key().0.to_vec()).unwrap_or_default(),
         public: key.public_key_raw().to_vec(),
-        // All keys made here are Ed25519 keys: there is always one.
+        // All keys made here are Ed25519, so the sealing key always exists.
         sealing: sealing.map(|secret| secret.public().to_vec()).unwrap_or_default(),
         ..KeyRecord::default()
     }
@@ -272,8 +276,8 @@ fn key_of(seed: &[u8; 32]) -> Result<KeyPair, Error> {
     KeyPair::try_from(pkcs8(seed)).map_err(certificate)
 }
 
-/// Nodes may boot without a clock, so trust ends by revocation and not by a date.
-fn for_ever(params: &mut CertificateParams) {
+/// Nodes may boot without a clock, so certificates are revoked rather than expired.
+fn never_expire(params: &mut CertificateParams) {
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(4096, 1, 1);
 }
@@ -314,7 +318,7 @@ mod tests {
         };
         assert_eq!((mode("node.key"), mode("gossip.key")), (0o600, 0o600));
         assert!(!dir.join("n1/operator.key").exists(), "a node never holds an operator key");
-        // A later build has said more of this flock.
+        // A later version added a field.
         let path = dir.join("bundle/flock.json");
         let text =
             fs::read_to_string(&path).unwrap().replacen('{', "{\"region\": {\"name\": \"x\"},", 1);
@@ -359,7 +363,8 @@ mod tests {
         bundle.issue_operator("ci", &KeyRecord::default(), &dir.join("ci")).unwrap();
         for key in ["bundle/ca.key", "bundle/operator.key", "n1/node.key", "ci/operator.key"] {
             let text = read_text(&dir.join(key)).unwrap();
-            // 48 bytes: SEQUENCE, version 0, algorithm, seed. With the public half, version 1 and more bytes, it fails.
+            // 48 bytes: SEQUENCE, version 0, algorithm, seed. OpenSSL rejects version 1, which adds
+            // the public key.
             let body: String = text.lines().filter(|line| !line.starts_with('-')).collect();
             assert!(body.len() == 64 && body.starts_with("MC4CAQAwBQYDK2VwBCIEI"), "{key}");
             assert!(signing_key(&dir.join(key)).is_ok());

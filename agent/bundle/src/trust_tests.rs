@@ -1,4 +1,4 @@
-//! What an operator signs, as a node judges it.
+//! Tests of how a node verifies records that an operator signed.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use identity::{Credentials, OperatorKey};
 
 use super::Bundle;
 
-/// A node's trust that knows what its credentials brought.
+/// A node's keyring, loaded with the key records in its credentials.
 fn trust(bundle: &Bundle, dir: &Path) -> records::Keyring {
     bundle.issue_node("n1", dir).unwrap();
     let credentials = Credentials::open(dir).unwrap();
@@ -51,7 +51,7 @@ fn every_flipped_byte_of_a_record_is_refused() {
 }
 
 #[test]
-fn what_replaces_a_record_beats_it_whatever_the_clock_says() {
+fn replacement_wins_even_over_a_revision_ahead_of_the_clock() {
     let dir = scratch::temp_dir("trust-rev");
     let bundle = Bundle::create(&dir.join("b"), "b", "alice").unwrap();
     let key = OperatorKey::open(bundle.dir()).unwrap();

@@ -1,4 +1,4 @@
-//! Bytes as base64 (RFC 4648): for PEM files and `curl` with the standard alphabet, for what travels in a URL with the other one.
+//! Base64 (RFC 4648): the standard alphabet for PEM and `curl`, and the URL-safe one for invites.
 
 const STANDARD: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 const URL: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -13,7 +13,7 @@ fn digits(bytes: &[u8], alphabet: &[u8; 64]) -> String {
     bytes.chunks(3).map(group).collect()
 }
 
-/// With `=` at the end where the length asks for it.
+/// Encodes with the standard alphabet and padding.
 #[must_use]
 pub fn encode(bytes: &[u8]) -> String {
     let mut text = digits(bytes, STANDARD);
@@ -23,13 +23,14 @@ pub fn encode(bytes: &[u8]) -> String {
     text
 }
 
-/// With `-` and `_`, and nothing at the end.
+/// Encodes with the URL-safe alphabet and no padding.
 #[must_use]
 pub fn encode_url(bytes: &[u8]) -> String {
     digits(bytes, URL)
 }
 
-/// What [`encode_url`] has written; `None` for anything else, a second spelling of the same bytes too.
+/// The inverse of [`encode_url`]. Returns `None` for any other text, including non-canonical
+/// encodings.
 #[must_use]
 pub fn decode_url(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len() * 3 / 4);
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_written_as_the_rfc_says() {
+    fn encoding_matches_the_rfc_vectors() {
         // RFC 4648, section 10.
         let cases =
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")];
@@ -61,7 +62,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn what_was_written_reads_back_and_has_one_spelling(bytes: Vec<u8>, text in "[A-Za-z0-9_=-]{0,9}") {
+        fn url_encoding_round_trips_and_is_canonical(bytes: Vec<u8>, text in "[A-Za-z0-9_=-]{0,9}") {
             proptest::prop_assert_eq!(decode_url(&encode_url(&bytes)), Some(bytes));
             if let Some(bytes) = decode_url(&text) {
                 proptest::prop_assert_eq!(encode_url(&bytes), text);

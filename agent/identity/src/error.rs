@@ -1,72 +1,50 @@
-//! What can go wrong with names, keys, files and calls. Errors of other crates are carried whole.
+//! Errors about names, keys, credential files and API calls.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// An error of a node or an operator. Each variant says what was attempted, on what, and why it failed.
+/// An error of a node or an operator. Each variant names the operation, its object and the cause.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// A file operation failed; nothing valid was left behind.
-    Io {
-        /// What was attempted: `read`, `write`, ...
-        operation: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Io { operation: &'static str, path: PathBuf, source: std::io::Error },
     /// A credential file has the wrong content.
-    Credential {
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Credential { path: PathBuf, reason: String },
     /// A certificate or key could not be made or read.
     Certificate { reason: String },
     /// The node's configuration has a wrong key or value.
     Config {
         path: PathBuf,
-        /// What is wrong, with line and column where known.
+        /// The problem, with line and column where known.
         reason: String,
     },
-    /// A name that may not name a node, an operator or a flock.
+    /// An invalid name for a node, an operator or a flock.
     Name { name: String },
-    /// No range for the pods' addresses.
-    Pods {
-        /// What was asked for.
-        range: String,
-        reason: String,
-    },
+    /// The pod address range is invalid, or none is free.
+    Pods { range: String, reason: String },
     /// A directory holds a flock already; it was left as it is.
     FlockExists { path: PathBuf },
-    /// A bundle is an operator's: it lacks what the flock's trust rests on.
+    /// The bundle is an operator's reduced one, without the CA's key.
     NoAuthority { path: PathBuf },
     /// The kernel gave no random bytes.
     Random,
     /// A signature does not verify, or its key belongs to no operator of this flock.
-    Untrusted {
-        /// What was refused and why.
-        reason: String,
-    },
-    /// A message has more bytes than allowed, or is not what its version says.
+    Untrusted { reason: String },
+    /// A message is too long or cannot be decoded.
     Malformed {
-        /// What it was meant to be.
+        /// The kind of message.
         what: &'static str,
-        /// Why it is not.
         reason: String,
     },
     /// A TLS configuration was refused.
     Tls(rustls::Error),
-    /// No connection to a node's API came up; nothing was asked.
-    Unreachable {
-        /// The endpoint, as given.
-        endpoint: String,
-        reason: String,
-    },
-    /// Talking to a node's API failed.
+    /// No connection to a node's API could be made, so no request was sent.
+    Unreachable { endpoint: String, reason: String },
+    /// A request to a node's API failed.
     Request {
-        /// The endpoint, as given.
         endpoint: String,
-        /// What was asked: method and path.
+        /// Method and path.
         what: String,
         reason: String,
     },
@@ -101,7 +79,7 @@ impl fmt::Display for Error {
             ),
             Self::NoAuthority { path } => write!(
                 f,
-                "{} has no ca.key, without which nobody issues, changes or ends a key of this flock: ask who keeps the flock's first bundle, or give that one by --flock",
+                "{} has no ca.key, which is needed to issue, change or revoke keys: ask the holder of the flock's original bundle, or pass that bundle with --flock",
                 path.display()
             ),
             Self::Random => write!(f, "the kernel gave no random bytes"),

@@ -1,4 +1,4 @@
-//! Files of keys and certificates: whole or not there, and readable by their owner alone where they are secret.
+//! Reading and writing key and certificate files. Secrets get mode 0600.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! A node's credentials as an operator hands them to a machine: the text of each file, by its name.
+//! A node's credentials in transit to its machine: a map from file name to text.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::{
 struct File {
     name: &'static str,
     secret: bool,
-    /// Not every flock has it.
+    /// The file does not exist in every flock.
     optional: bool,
 }
 
@@ -31,30 +31,30 @@ const FILES: [File; 7] = [
     public("node.pem"),
     secret("gossip.key"),
     secret("node.key"),
-    // Where the gossip key was rotated: without it the machine would speak with a key that nobody hears any more.
+    // Present once the gossip key has been rotated. Without it, the node would use a retired key.
     File { name: rotation::FILE, secret: true, optional: true },
 ];
-/// The largest of them, in bytes.
+/// The size limit of each file.
 const FILE_BYTES_MAX: usize = 16 * 1024;
-/// The files of credentials in a directory.
+/// Reads the credential files in a directory.
 ///
 /// # Errors
-/// One is missing or is no text.
+/// A file is missing or is not UTF-8.
 pub fn files_of(dir: &Path) -> Result<BTreeMap<String, String>, Error> {
     let wanted = FILES.into_iter().filter(|file| !file.optional || dir.join(file.name).exists());
     wanted.map(|file| Ok((file.name.to_owned(), read_text(&dir.join(file.name))?))).collect()
 }
 
-/// Writes them into a directory; what else a former node of this machine left of them there goes.
+/// Writes credential files into a directory, replacing those of any earlier node.
 ///
 /// # Errors
-/// One is missing or too large; or a file cannot be written.
+/// A file is missing, too large, or cannot be written.
 pub fn write(dir: &Path, files: &BTreeMap<String, String>) -> Result<(), Error> {
     make_private_dir(dir)?;
     for File { name, secret, optional } in FILES {
         let path = dir.join(name);
         if optional && !files.contains_key(name) {
-            // What a former name left there would count.
+            // A file left by an earlier node would otherwise be used.
             remove(&path)?;
             continue;
         }
@@ -72,10 +72,10 @@ pub fn write(dir: &Path, files: &BTreeMap<String, String>) -> Result<(), Error> 
     Ok(())
 }
 
-/// Removes a file or a directory, which need not be there.
+/// Removes a file or directory if it exists.
 ///
 /// # Errors
-/// It is there and stays.
+/// The removal failed.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let removed =
         if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };

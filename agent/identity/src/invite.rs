@@ -1,13 +1,15 @@
-//! Invites: one line makes a new machine a node, while the operator who made it is away.
+//! Invites: a one-line command joins a new machine without the operator being present.
 //!
 //! ```text
-//! operator, who has ca.key     ticket ───── in the line ─────▶ new machine ── shows it to ─▶ any node, which opens it: half of the key,
-//!                              half of the key ─ in the line ─▶ new machine                  certificate, key record
+//! operator ── join command: ticket, first key half ──▶ new machine ── ticket ──▶ any node
+//!                                                      new machine ◀──────────── opens it
+//!                                               second key half, certificate, key record
 //! ```
 //!
-//! The node's private key follows from both halves ([`node_key`]), so that neither the line alone nor the node that opens the ticket
-//! has it. Only members can open a ticket, and they do so once and until it expires: a line that was used or is too old opens nothing.
-//! What makes a newcomer believed is what the flock's authority has signed; the ticket hides it and adds nothing to it.
+//! The node's private key derives from both halves ([`node_key`]), so neither the command alone nor
+//! the node that opens the ticket reveals it. Only members can open a ticket, and only once before
+//! it expires. The new node is trusted because of the CA's signatures; the ticket only encrypts
+//! them.
 
 use gossip::Record;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -16,23 +18,23 @@ use serde::{Deserialize, Serialize};
 use crate::rotation::Ring;
 use crate::{Error, base64, random};
 
-/// The version byte that opens a ticket.
+/// The first byte of a ticket.
 const VERSION: u8 = 1;
-/// The longest ticket that is read, in bytes of its text.
-pub const TICKET_BYTES_MAX: usize = 8192;
-/// What keys of tickets are derived for.
+/// The length limit of a ticket's text.
+const TICKET_BYTES_MAX: usize = 8192;
+/// The HKDF label for ticket keys.
 const PURPOSE: &str = "invites";
 
-/// What a node learns of a ticket.
+/// The decrypted content of a ticket.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Invite {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// A half of the new node's key.
+    /// One half of the new node's key.
     pub half: [u8; 32],
     /// The new node's certificate, DER.
     pub certificate: Vec<u8>,
-    /// Its key record, encoded, as the authority has signed it.
+    /// Its key record, signed by the CA and encoded.
     record: Vec<u8>,
 }
 
@@ -41,7 +43,7 @@ fn malformed(reason: &str) -> Error {
 }
 
 fn key(secret: &[u8; 32]) -> Result<LessSafeKey, Error> {
-    // 32 bytes are what this cipher takes.
+    // AES-256 takes 32 bytes, so this cannot fail.
     UnboundKey::new(&AES_256_GCM, secret).map(LessSafeKey::new).map_err(|_| Error::Random)
 }
 
@@ -57,7 +59,7 @@ impl Invite {
         Record::decode(&self.record)
     }
 
-    /// A ticket that members of the flock can open.
+    /// Encrypts the invite as a ticket that members of the flock can open.
     ///
     /// # Errors
     /// The kernel gave no random bytes.
@@ -76,14 +78,14 @@ impl Invite {
     /// Opens a ticket that was sealed with one of a ring's keys.
     ///
     /// # Errors
-    /// It is none, or of another flock or key.
+    /// The ticket is malformed, or was sealed with an unknown key.
     pub fn open(ticket: &str, ring: &Ring) -> Result<Self, Error> {
         let bytes = Some(ticket).filter(|text| text.len() <= TICKET_BYTES_MAX);
         let bytes = bytes.and_then(base64::decode_url);
         let bytes = bytes.ok_or_else(|| malformed("the line was not copied whole"))?;
         let (version, rest) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
         if *version != VERSION {
-            return Err(malformed("it is of another build of quelea"));
+            return Err(malformed("it is from another version of quelea"));
         }
         let (nonce, sealed) = rest.split_first_chunk().ok_or_else(|| malformed("it is cut off"))?;
         let opened = ring.derive(PURPOSE).into_iter().find_map(|secret| {
@@ -93,12 +95,12 @@ impl Invite {
             postcard::from_bytes(text.ok()?).ok()
         });
         opened.ok_or_else(|| {
-            malformed("it was altered, or is of another flock, or the flock's gossip key was changed since")
+            malformed("it was altered, is for another flock, or the flock's gossip key has been rotated since")
         })
     }
 }
 
-/// The seed of a node's Ed25519 key, from its two halves: who has one knows nothing of it.
+/// Derives the seed of a node's Ed25519 key from its two halves. One half reveals nothing.
 #[must_use]
 pub fn node_key(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
     let mut both = *one;

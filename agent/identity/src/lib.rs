@@ -1,4 +1,4 @@
-//! Who is who in a flock: what a node is given, whose key counts, and how they prove it to each other.
+//! Identities in a flock: credentials, certificates, TLS, and gossip keys with their rotation.
 //!
 //! ```text
 //! bundle (operator, see the crate `bundle`)   credentials (one node)
@@ -7,18 +7,19 @@
 //!   gossip.key   32 bytes, hex                  gossip.key
 //!   operator.pem operator.key                   node.pem node.key
 //!   gossip.ring  once rotated                   gossip.ring
-//!   keyring      every key record issued        keyring     those of the node and of the operators
+//!   keyring      every key record issued        keyring     the node's and the operators'
 //! ```
 //!
-//! The certificate authority vouches for TLS peers: `NAME.node.quelea` or `NAME.operator.quelea`. Operator keys
-//! (Ed25519) also sign what runs; nodes never hold one. Whose key counts is said by key records, which `ca.key` signs and the
-//! flock's map holds: see the crate `records`.
+//! The certificate authority (CA) certifies TLS peers as `NAME.node.quelea` or
+//! `NAME.operator.quelea`. Operator keys (Ed25519) also sign specs; nodes never hold one. Key
+//! records, signed by `ca.key` and stored in the flock's map, say which keys are valid. See the
+//! crate `records`.
 
 pub mod base64;
 mod error;
 mod files;
 pub mod handed;
-pub mod hex;
+
 pub mod invite;
 mod operator;
 pub mod pinned;
@@ -40,9 +41,10 @@ use serde::{Deserialize, Serialize};
 pub use error::Error;
 pub use files::{make_private_dir, read, read_text, write_public, write_secret};
 
-/// The clock of all that is signed.
+/// The clock for signed records.
 pub use gossip::driver::wall_ms;
 pub use operator::{OperatorKey, SignedOrder};
+pub use records::hex;
 
 /// The DNS suffix of node certificates.
 pub const NODE_SUFFIX: &str = ".node.quelea";
@@ -50,26 +52,26 @@ pub const NODE_SUFFIX: &str = ".node.quelea";
 pub const OPERATOR_SUFFIX: &str = ".operator.quelea";
 /// The longest node, operator or flock name, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
-/// Key records, in a bundle or in a node's credentials: one a line, in hex.
+/// The file of key records in a bundle or a node's credentials: one per line, in hex.
 pub const KEYRING_FILE: &str = "keyring";
 
-/// What everybody may know of a flock.
+/// The public facts of a flock: the content of `flock.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlockInfo {
     /// 16 random bytes, hex; the overlay's address range is derived from it.
     pub id: String,
-    /// A name for people.
+    /// The display name.
     pub name: String,
     /// The IPv4 addresses of pods and services.
-    #[serde(default = "former_pods")]
+    #[serde(default = "default_pods")]
     pub pods: String,
-    /// What a later build says beside these: whoever writes the file again writes it, too.
+    /// Fields of later versions, preserved when the file is rewritten.
     #[serde(flatten)]
     pub unknown: serde_json::Map<String, serde_json::Value>,
 }
 
-/// What flocks have that were made before there was a choice.
-fn former_pods() -> String {
+/// The range of flocks that were created before it was configurable.
+fn default_pods() -> String {
     netshim::addr::OVERLAY4.to_string()
 }
 
@@ -77,12 +79,12 @@ impl FlockInfo {
     /// The IPv4 addresses of pods and services.
     ///
     /// # Errors
-    /// `flock.json` holds no range.
+    /// The range in `flock.json` is invalid.
     pub fn pods(&self) -> Result<Range4, Error> {
         range::parse(&self.pods)
     }
 
-    /// Of the text of `flock.json`; `None` for anything else.
+    /// Parses the text of `flock.json`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
@@ -97,18 +99,17 @@ impl FlockInfo {
     }
 }
 
-/// What one node holds.
+/// A node's credentials.
 pub struct Credentials {
-    /// What everybody may know.
     pub info: FlockInfo,
     /// The directory it was read from.
     pub dir: PathBuf,
-    /// Whom its certificate names.
+    /// The node name in its certificate.
     pub node: String,
     pub gossip_key: [u8; 32],
     /// The public key of the flock's authority.
     pub authority: [u8; 32],
-    /// Key records to begin with: this node's and the operators'. The map has the newest.
+    /// Bootstrap key records: this node's and the operators'. The map has the current ones.
     pub keyring: Vec<Record>,
 }
 
@@ -130,7 +131,7 @@ impl Credentials {
         Ok(Self { info, dir: dir.into(), node, gossip_key, authority, keyring })
     }
 
-    /// Whom this node believes, and what it signs with.
+    /// Creates the keyring with which this node signs and verifies. It knows only the CA at first.
     ///
     /// # Errors
     /// `node.key` cannot be read.
@@ -141,7 +142,7 @@ impl Credentials {
         Ok(ring)
     }
 
-    /// Opens the values that are sealed for this node.
+    /// The key that opens values sealed for this node.
     ///
     /// # Errors
     /// `node.key` cannot be read.
@@ -149,7 +150,7 @@ impl Credentials {
         sealing_secret(&self.dir.join("node.key"))
     }
 
-    /// This node's key in the pods' network. Its public half stands in the node's key record.
+    /// This node's key in the overlay. Its public half is in the node's key record.
     ///
     /// # Errors
     /// `node.key` cannot be read.
@@ -160,13 +161,13 @@ impl Credentials {
         overlay_key(key.secret_der()).ok_or_else(|| bad("is not an Ed25519 key".into()))
     }
 
-    /// A key for another purpose, derived from the gossip key; `purpose` keeps the two apart (RFC 5869).
+    /// Derives a key from the gossip key, with `purpose` as the HKDF label (RFC 5869).
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         derive(&self.gossip_key, purpose)
     }
 }
 
-/// Whom `node.pem` in a directory names.
+/// The node name in a directory's `node.pem`.
 fn certified_name(dir: &Path) -> Result<String, Error> {
     let path = dir.join("node.pem");
     let names = crate::tls::dns_names(&read_cert(&path)?)?;
@@ -175,12 +176,12 @@ fn certified_name(dir: &Path) -> Result<String, Error> {
     name.map(str::to_owned).ok_or_else(none)
 }
 
-pub fn read_cert(path: &Path) -> Result<CertificateDer<'static>, Error> {
+pub(crate) fn read_cert(path: &Path) -> Result<CertificateDer<'static>, Error> {
     CertificateDer::from_pem_slice(&read(path)?)
         .map_err(|e| Error::Credential { path: path.into(), reason: e.to_string() })
 }
 
-/// What opens the values that are sealed for the owner of a key, from its PEM file.
+/// Derives the sealing secret from an Ed25519 key in a PEM file.
 pub fn sealing_secret(path: &Path) -> Result<SealingSecret, Error> {
     let bad = |reason: String| Error::Credential { path: path.into(), reason };
     let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|e| bad(e.to_string()))?;
@@ -201,10 +202,11 @@ pub fn sign(key: &Ed25519KeyPair, statement: &[u8]) -> [u8; 64] {
     proof
 }
 
-/// What stands before the seed of an Ed25519 key in PKCS #8, version 1 (RFC 8410): 16 of 48 bytes. OpenSSL 3.0 reads no second version.
+/// The 16 bytes before an Ed25519 seed in PKCS #8 version 1 (RFC 8410). OpenSSL 3.0 cannot read
+/// version 2.
 const PKCS8_ED25519: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
-/// An Ed25519 key as PKCS #8 has it.
+/// Encodes an Ed25519 key as PKCS #8.
 #[must_use]
 pub fn pkcs8(seed: &[u8; 32]) -> Vec<u8> {
     [PKCS8_ED25519, seed].concat()
@@ -231,7 +233,7 @@ pub fn read_keyring(dir: &Path) -> Result<Vec<Record>, Error> {
         let record = hex::decode(line).and_then(|bytes| Record::decode(&bytes));
         record.ok_or_else(|| Error::Credential {
             path: path.clone(),
-            reason: format!("line {} is no key record", number + 1),
+            reason: format!("line {} is not a key record", number + 1),
         })
     };
     read_text(&path)?.lines().enumerate().map(line).collect()
@@ -252,7 +254,7 @@ pub fn derive(secret: &[u8; 32], purpose: &str) -> [u8; 32] {
     let mut key = [0; 32];
     let info = [purpose.as_bytes()];
     if let Ok(okm) = prk.expand(&info, ring::hkdf::HKDF_SHA256) {
-        // 32 bytes are what HKDF_SHA256 yields: `fill` refuses only another length.
+        // `fill` fails only for a length other than HKDF_SHA256's 32 bytes.
         let _ = okm.fill(&mut key);
     }
     assert_ne!(key, [0; 32], "HKDF of one block cannot fail");
@@ -270,7 +272,7 @@ pub fn random(bytes: &mut [u8]) -> Result<(), Error> {
 }
 
 pub fn info_json(info: &FlockInfo) -> Vec<u8> {
-    // Two strings: serialising them cannot fail.
+    // Strings and JSON values always serialize.
     serde_json::to_vec_pretty(info).unwrap_or_default()
 }
 

@@ -1,7 +1,7 @@
-//! What operators sign: records of the flock's map, and orders to one machine.
+//! Operators' signatures: on records of the map, and on orders to one machine.
 //!
-//! A node holds no operator key, so a stolen node can drop or delay a record but not invent one. Whose key counts is said by the map's
-//! key records (crate `records`).
+//! Nodes hold no operator key, so a compromised node can drop or delay a record but not forge one.
+//! The map's key records say which keys are valid (crate `records`).
 
 use std::path::Path;
 
@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::OPERATOR_SUFFIX;
 
-/// The version byte that opens signed bytes.
+/// The first byte of an encoded [`SignedOrder`].
 const VERSION: u8 = 1;
 
-/// Bytes signed by an operator for one purpose: an order to one machine.
+/// An order to one machine, signed by an operator for one purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedOrder {
     payload: Vec<u8>,
@@ -51,25 +51,26 @@ impl OperatorKey {
         &self.name
     }
 
-    /// The public half, as nodes list it.
+    /// The public key, as it appears in the key record.
     pub fn public_key(&self) -> [u8; 32] {
         let mut key = [0; 32];
         key.copy_from_slice(self.pair.public_key().as_ref());
         key
     }
 
-    /// Signs a record that replaces `last`, the newest one of its key that this operator's program has verified. `body: None`
-    /// deletes. It is ordered by the clock, so that it also beats versions that nobody remembers.
+    /// Signs a record that replaces `last`, the latest verified version of its key. `body: None`
+    /// deletes. The revision follows the clock, so it also beats versions that no node has any
+    /// more.
     pub fn record(&self, key: &str, last: Option<&Record>, body: Option<Vec<u8>>) -> Record {
         self.record_at(self.next_rev(last), key, last, body)
     }
 
-    /// The revision of a record that replaces `last`, for a body that has to say it.
+    /// The revision for a record that replaces `last`, for bodies that must contain it.
     pub fn next_rev(&self, last: Option<&Record>) -> u64 {
         last.map_or(0, |last| last.rev + 1).max(gossip::driver::wall_ms())
     }
 
-    /// Opens the values that are sealed for this operator.
+    /// The key that opens values sealed for this operator.
     ///
     /// # Errors
     /// `operator.key` cannot be read.
@@ -90,7 +91,7 @@ impl OperatorKey {
         self.sign(Record::new(key, rev, now_ms, "".into(), prev, body.map(Into::into)))
     }
 
-    /// The same version of a record, written and signed by this operator.
+    /// Signs the same version of a record, with this operator as its writer.
     pub fn sign(&self, record: Record) -> Record {
         let Record { key, rev, at_ms, prev, body, .. } = record;
         let record = Record::new(&key, rev, at_ms, self.name.as_str().into(), prev, body);
@@ -98,13 +99,14 @@ impl OperatorKey {
         record.signed(Some(Proof::new(proof)))
     }
 
-    /// A record as the map takes it, with its chunks before it where it has some; all signed by this operator.
+    /// Splits an oversized record into signed chunks followed by a signed index. A small record is
+    /// returned as it is.
     pub fn in_chunks(&self, record: Record) -> Vec<Record> {
         let long = record.body.as_deref().filter(|body| body.len() > gossip::BODY_MAX_BYTES);
         let Some((index, chunks)) = long.map(|body| chunks::split(&record.key, body)) else {
             return vec![record];
         };
-        // They have the revision of their record, and go with it.
+        // Chunks have their record's revision, so they become obsolete with it.
         let chunk = |(key, body): (String, Vec<u8>)| {
             let (key, body) = (key.into(), Some(body.into()));
             self.sign(Record { key, prev: 0, body, ..record.clone() })
@@ -114,7 +116,7 @@ impl OperatorKey {
         records
     }
 
-    /// Signs bytes for one purpose; `domain` keeps the purposes apart.
+    /// Signs a payload, with `domain` as the domain separator.
     pub fn sign_for(&self, domain: &[u8], payload: Vec<u8>) -> SignedOrder {
         let signature = self.pair.sign(&[domain, &payload].concat()).as_ref().to_vec();
         SignedOrder { payload, key: self.public_key(), signature }
@@ -122,7 +124,7 @@ impl OperatorKey {
 }
 
 impl SignedOrder {
-    /// The bytes that one of the flock's operators signed for this purpose, and that operator's name.
+    /// Verifies the order against `operators`. Returns the payload and the signer's name.
     pub fn open_for<'a>(
         &self,
         domain: &[u8],
@@ -140,7 +142,7 @@ impl SignedOrder {
         Ok((&self.payload, name))
     }
 
-    /// The bytes sent.
+    /// The wire encoding.
     pub fn to_bytes(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![VERSION];
         bytes.extend(
@@ -150,7 +152,7 @@ impl SignedOrder {
         Ok(bytes)
     }
 
-    /// Reads what [`SignedOrder::to_bytes`] wrote; nothing in it is verified yet.
+    /// Decodes the output of [`SignedOrder::to_bytes`], without verifying it.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
         let malformed = |reason: String| Error::Malformed { what: "order", reason };
         match bytes.split_first() {

@@ -1,26 +1,30 @@
-//! A connection to the machine that has a certain key, and to no other: a stranger by its key's fingerprint, a node by its key.
+//! TLS clients that pin the server's key: an unadopted machine by its fingerprint, a node by its
+//! public key.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::{Error, hex};
 
-/// The name that a client must give; a key has none.
+/// A placeholder server name, since a raw public key has none.
 pub const SERVER_NAME: &str = "stranger.quelea";
 
-/// Bytes of a fingerprint: of the SHA-256 of the machine's public key (its SubjectPublicKeyInfo, RFC 5280).
+/// A fingerprint is this many bytes of the SHA-256 of the machine's SubjectPublicKeyInfo (RFC
+/// 5280).
 pub const FINGERPRINT_BYTES: usize = 16;
 
-/// The beginning of a key's SHA-256, as people compare it: eight groups of four hex digits.
+/// A key's truncated SHA-256, shown as eight groups of four hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(pub [u8; FINGERPRINT_BYTES]);
 
 impl Fingerprint {
-    /// Of a public key.
+    /// The fingerprint of a SubjectPublicKeyInfo.
     #[must_use]
     pub fn of(spki: &[u8]) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, spki);
@@ -29,7 +33,7 @@ impl Fingerprint {
         Self(own)
     }
 
-    /// From what somebody typed; dashes, colons, blanks and case do not count.
+    /// Parses user input, ignoring dashes, colons, spaces and case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits: String =
@@ -47,13 +51,22 @@ impl std::fmt::Display for Fingerprint {
     }
 }
 
+/// The key that the server must have.
 #[derive(Debug)]
-struct Pinned {
-    fingerprint: Fingerprint,
+enum Pin {
+    /// An unadopted machine presents a raw public key (RFC 7250).
+    RawKey(Fingerprint),
+    /// A node's certificate is accepted by its key alone: a joining machine does not know the CA.
+    Certificate([u8; 32]),
+}
+
+#[derive(Debug)]
+struct PinVerifier {
+    pin: Pin,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -62,7 +75,13 @@ impl ServerCertVerifier for Pinned {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if Fingerprint::of(end_entity) == self.fingerprint {
+        let matches = match self.pin {
+            Pin::RawKey(fingerprint) => Fingerprint::of(end_entity) == fingerprint,
+            Pin::Certificate(public) => {
+                crate::tls::public_key(end_entity).is_ok_and(|key| key == public)
+            }
+        };
+        if matches {
             return Ok(ServerCertVerified::assertion());
         }
         Err(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
@@ -74,22 +93,24 @@ impl ServerCertVerifier for Pinned {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not spoken here".into()))
+        Err(rustls::Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        key: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let spki = SubjectPublicKeyInfoDer::from(key.as_ref());
-        rustls::crypto::verify_tls13_signature_with_raw_key(
-            message,
-            &spki,
-            signature,
-            &self.algorithms,
-        )
+        match self.pin {
+            Pin::RawKey(_) => {
+                let spki = SubjectPublicKeyInfoDer::from(end_entity.as_ref());
+                verify_tls13_signature_with_raw_key(message, &spki, signature, &self.algorithms)
+            }
+            Pin::Certificate(_) => {
+                verify_tls13_signature(message, end_entity, signature, &self.algorithms)
+            }
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -97,78 +118,32 @@ impl ServerCertVerifier for Pinned {
     }
 
     fn requires_raw_public_keys(&self) -> bool {
-        true
+        matches!(self.pin, Pin::RawKey(_))
     }
 }
 
-/// A node's certificate is taken for its key alone: a newcomer does not know the flock's authority yet.
-#[derive(Debug)]
-struct PinnedNode {
-    public: [u8; 32],
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for PinnedNode {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if crate::tls::public_key(end_entity).is_ok_and(|public| public == self.public) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        Err(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not spoken here".into()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-}
-
-/// What a newcomer calls a node with, whose Ed25519 key it was told.
+/// The TLS configuration with which a joining machine calls a node of a known Ed25519 key.
 ///
 /// # Errors
-/// The library's.
+/// [`Error::Tls`].
 pub fn node_tls(public: [u8; 32]) -> Result<Arc<ClientConfig>, Error> {
-    let algorithms = crate::tls::provider().signature_verification_algorithms;
-    client(Arc::new(PinnedNode { public, algorithms }))
+    client(Pin::Certificate(public))
 }
 
-/// What an operator calls a stranger with.
+/// The TLS configuration with which an operator calls an unadopted machine.
 ///
 /// # Errors
-/// The library's.
+/// [`Error::Tls`].
 pub fn tls(fingerprint: Fingerprint) -> Result<Arc<ClientConfig>, Error> {
-    let algorithms = crate::tls::provider().signature_verification_algorithms;
-    client(Arc::new(Pinned { fingerprint, algorithms }))
+    client(Pin::RawKey(fingerprint))
 }
 
-fn client(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, Error> {
+fn client(pin: Pin) -> Result<Arc<ClientConfig>, Error> {
+    let algorithms = crate::tls::provider().signature_verification_algorithms;
     let config = ClientConfig::builder_with_provider(crate::tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
+        .with_custom_certificate_verifier(Arc::new(PinVerifier { pin, algorithms }))
         .with_no_client_auth();
     Ok(Arc::new(config))
 }

@@ -1,4 +1,4 @@
-//! The IPv4 range of a flock's pods: chosen once, with the flock.
+//! The IPv4 range of a flock's pods, chosen when the flock is created.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -7,8 +7,8 @@ use netshim::addr::{Prefix4, Range4};
 
 use crate::Error;
 
-/// Ranges to choose from where nobody names one, the first that no route uses. Never 100.64.0.0/10: Tailscale has it, and drops what others send
-/// from there.
+/// Default ranges; the first that overlaps no route is used. 100.64.0.0/10 is left out, because
+/// Tailscale uses it and drops other traffic from it.
 const CANDIDATES: [&str; 10] = [
     "10.128.0.0/10",
     "10.192.0.0/10",
@@ -22,10 +22,10 @@ const CANDIDATES: [&str; 10] = [
     "198.18.0.0/16",
 ];
 
-/// A range as an operator names it.
+/// Parses a range in CIDR notation.
 ///
 /// # Errors
-/// It is none, or one that cannot be used.
+/// The text is not a prefix, or the range is unusable.
 pub fn parse(text: &str) -> Result<Range4, Error> {
     let bad = |reason: String| Error::Pods { range: text.to_owned(), reason };
     let prefix: Prefix4 = text.parse().map_err(|error| bad(format!("{error}")))?;
@@ -35,15 +35,16 @@ pub fn parse(text: &str) -> Result<Range4, Error> {
 /// The first candidate that no route of this machine uses.
 ///
 /// # Errors
-/// All are in use.
+/// All candidates are in use.
 pub fn choose() -> Result<Range4, Error> {
     choose_beside("")
 }
 
-/// The same for routes of other machines, too, as their /proc/net/route have them.
+/// As [`choose`], also avoiding the routes in `others`, the text of other machines'
+/// /proc/net/route.
 ///
 /// # Errors
-/// All are in use.
+/// All candidates are in use.
 pub fn choose_beside(others: &str) -> Result<Range4, Error> {
     // A machine without /proc/net/route has no IPv4 routes.
     let own = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
@@ -52,21 +53,21 @@ pub fn choose_beside(others: &str) -> Result<Range4, Error> {
     let mut candidates = CANDIDATES.iter().filter_map(|text| parse(text).ok());
     candidates.find(free).ok_or_else(|| Error::Pods {
         range: "any".into(),
-        reason: "routes of these machines use all private ranges: name one that the nodes can do without by --pods".into(),
+        reason: "routes of these machines overlap all private ranges: choose one that the nodes do not need with --pods".into(),
     })
 }
 
-/// The routes of a machine that overlap the range, but for the one through its own interface.
+/// This machine's routes that conflict with the range, except the overlay's own.
 #[must_use]
 pub fn in_the_way(range: Range4) -> Vec<String> {
     let text = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     let lines = text.lines().filter(|line| !line.starts_with(netshim::podnet::HOST_INTERFACE));
     let routes = lines.filter_map(route).filter(|route| route.overlaps(range.prefix()));
-    // A wider one gives way to the pods' own.
+    // A wider route loses to the overlay's longer prefix.
     routes.filter(|route| route.len() >= range.prefix().len()).map(|r| r.to_string()).collect()
 }
 
-/// An address for an app: what follows from its name, or the next that no other app has.
+/// An app's service address: derived from its name, or the next free one.
 #[must_use]
 pub fn service_address(
     range: Range4,
@@ -78,7 +79,7 @@ pub fn service_address(
     let first = digest.as_ref().first_chunk::<4>().map_or(0, |b| u32::from_be_bytes(*b));
     let addresses =
         (0..=u32::from(u16::MAX)).map(|n| range.services().address(first.wrapping_add(n)));
-    // The first and the last of 256 are misread by old software.
+    // Old software mishandles addresses that end in 0 or 255.
     let fine = |ip: &Ipv4Addr| !matches!(ip.octets()[3], 0 | 255);
     addresses.filter(fine).find(|ip| !taken.contains(ip))
 }
@@ -87,13 +88,13 @@ fn routes(text: &str) -> Vec<Prefix4> {
     text.lines().filter_map(route).collect()
 }
 
-/// A line of /proc/net/route; `None` for the default route and the heading.
+/// Parses a line of /proc/net/route; `None` for the default route and the header.
 fn route(line: &str) -> Option<Prefix4> {
     let fields: Vec<&str> = line.split_whitespace().collect();
-    // Words in network order, printed as the machine reads them.
+    // The kernel prints network-order words as native integers.
     let word = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok().map(u32::to_ne_bytes);
     let mask = u32::from_be_bytes(word(7)?);
-    // At most 32.
+    // The cast is safe: the count is at most 32.
     let route = Prefix4::new(Ipv4Addr::from(word(1)?), mask.leading_ones() as u8)?;
     (!route.is_empty()).then_some(route)
 }

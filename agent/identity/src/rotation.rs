@@ -1,19 +1,19 @@
-//! The gossip keys of a node or a bundle, and their rotation: a new key is accepted everywhere, then used, then the old one is
-//! dropped.
+//! Gossip keys and their rotation: all nodes accept the new key, then use it, then drop the old
+//! one.
 //!
 //! ```text
-//! epoch 2              grows by one with each rotation
+//! epoch 2              incremented by each rotation
 //! key 1 HEX            accepted
 //! key 2 HEX used       accepted and used
 //! evicted n3           was not given key 2; its certificate is refused
-//! needs 2              builds that know this version of the file at least; version 1 where there is none
+//! needs 2              the file version that a reader must support; 1 if absent
 //! ```
 //!
-//! A build passes over lines of later ones, which begin with another word, and writes them again.
+//! Lines that start with an unknown word are ignored and preserved.
 //!
-//! The new key travels from the operator to each node over TLS, where only that node's certificate can answer. It is not in the
-//! map, not even sealed: a stolen node reads the map and writes in it. Who is not given the key is out when the old
-//! one is dropped.
+//! The operator sends the new key to each node over TLS, verified against that node's certificate.
+//! It is never in the map, even sealed, because a compromised node can read and write the map. A
+//! node that does not get the key is evicted when the old one is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -26,17 +26,17 @@ use crate::Error;
 use crate::hex;
 use crate::{name_is_valid, write_secret};
 
-/// Its name in a node's state, its credentials and a bundle.
+/// The file name in a node's state, its credentials and a bundle.
 pub const FILE: &str = "gossip.ring";
-/// A rotation that has begun, in a bundle.
+/// The bundle's file for a rotation in progress.
 pub const NEXT_FILE: &str = "gossip.ring.next";
 /// The id of a flock's first key.
-pub const FIRST_ID: u8 = 1;
+const FIRST_ID: u8 = 1;
 /// Keys held at once: the old one and the new one.
 pub const KEYS_MAX: usize = 2;
-/// Names of evicted nodes that are kept; more are refused.
-pub const EVICTED_MAX: usize = 1024;
-/// The longest file that is read, in bytes.
+/// A rotation that would list more evicted nodes is refused.
+const EVICTED_MAX: usize = 1024;
+/// The size limit of the file.
 const FILE_BYTES_MAX: usize = 256 * 1024;
 /// The version of the file that this build knows.
 const VERSION: u32 = 1;
@@ -48,24 +48,24 @@ struct Key {
     secret: [u8; 32],
 }
 
-/// What a node or a bundle holds. Without `Debug` on purpose.
+/// The gossip keys of a node or bundle. Without `Debug` on purpose.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ring {
     epoch: u64,
     keys: Vec<Key>,
     used: u8,
     evicted: BTreeSet<String>,
-    /// Lines of a later build.
+    /// Unknown lines, from a later version.
     unknown: Vec<String>,
 }
 
-/// A step of a rotation, as sent to each node; doing it twice is as doing it once.
+/// A step of a rotation, as sent to each node. Steps are idempotent.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "lowercase")]
 pub enum Step {
     /// Accept a new key, too.
     Accept {
-        /// The rotation: one more than the node's epoch.
+        /// The new epoch: one more than the node's.
         epoch: u64,
         id: u8,
         /// The key, 64 hex digits.
@@ -75,16 +75,16 @@ pub enum Step {
         epoch: u64,
         id: u8,
     },
-    /// Accept no other, and refuse the certificates of these nodes.
+    /// Drop all other keys, and refuse the certificates of these nodes.
     Drop {
         epoch: u64,
         id: u8,
-        /// Nodes that were not given it.
+        /// Nodes that were not given the new key.
         evicted: BTreeSet<String>,
     },
 }
 
-/// `GET` and `POST /v1/keys`: where a node stands. No secrets.
+/// A node's rotation status, as returned by `GET` and `POST /v1/keys`. It has no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stand {
@@ -95,7 +95,7 @@ pub struct Stand {
     pub accepts: Vec<u8>,
     /// The id of the key it uses.
     pub uses: u8,
-    /// Authentic frames it was sent under each key since it started.
+    /// Authentic frames received under each key since the node started.
     pub frames: BTreeMap<u8, u64>,
     pub evicted: BTreeSet<String>,
 }
@@ -107,7 +107,7 @@ impl Ring {
         Self { epoch: 0, keys, used: FIRST_ID, evicted: BTreeSet::new(), unknown: Vec::new() }
     }
 
-    /// Reads a ring; `None` where there is none.
+    /// Reads a ring; `None` if the file does not exist.
     pub fn read(path: &Path) -> Result<Option<Self>, Error> {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -118,7 +118,7 @@ impl Ring {
         ring.map(Some).map_err(|reason| Error::Credential { path: path.into(), reason })
     }
 
-    /// Of several rings, the one of the latest rotation.
+    /// The ring that is furthest in its rotations.
     pub fn latest(rings: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
         rings.into_iter().flatten().max_by_key(|ring| (ring.epoch, ring.used, ring.keys.len()))
     }
@@ -130,34 +130,34 @@ impl Ring {
         let mut ring = Self::first([0; 32]);
         (ring.keys, ring.used) = (Vec::new(), 0);
         for (number, line) in text.lines().enumerate() {
-            // A line may hold a key, so it is not repeated.
-            let odd = || format!("line {} is not understood", number + 1);
+            // The line may contain a key, so the error does not quote it.
+            let malformed = || format!("line {} is not understood", number + 1);
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
-                ["epoch", epoch] => ring.epoch = epoch.parse().map_err(|_| odd())?,
+                ["epoch", epoch] => ring.epoch = epoch.parse().map_err(|_| malformed())?,
                 ["evicted", name] if name_is_valid(name) => {
                     ring.evicted.insert((*name).to_owned());
                 }
                 ["key", id, secret, rest @ ..] => {
-                    let id = id.parse().map_err(|_| odd())?;
-                    let secret = hex::decode_array(secret).ok_or_else(odd)?;
+                    let id = id.parse().map_err(|_| malformed())?;
+                    let secret = hex::decode_array(secret).ok_or_else(malformed)?;
                     ring.keys.push(Key { id, secret });
                     match rest {
                         [] => {}
                         ["used"] => ring.used = id,
-                        _ => return Err(odd()),
+                        _ => return Err(malformed()),
                     }
                 }
                 ["needs", version] => {
-                    let version: u32 = version.parse().map_err(|_| odd())?;
+                    let version: u32 = version.parse().map_err(|_| malformed())?;
                     if version > VERSION {
                         return Err(format!(
-                            "is of a later build, which says that version {version} of the file has to be known: this one knows {VERSION}"
+                            "needs file version {version}, but this build supports only version {VERSION}"
                         ));
                     }
                 }
-                ["epoch" | "evicted" | "key" | "needs", ..] => return Err(odd()),
+                ["epoch" | "evicted" | "key" | "needs", ..] => return Err(malformed()),
                 _ => ring.unknown.push(line.to_owned()),
             }
         }
@@ -168,7 +168,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Keys for another purpose, one of each that is accepted; the used one's first.
+    /// Derives a key for `purpose` from each accepted key, starting with the one in use.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Vec<[u8; 32]> {
         let (used, others): (Vec<&Key>, Vec<&Key>) =
@@ -194,7 +194,7 @@ impl Ring {
         text
     }
 
-    /// Writes it, readable by root alone, in place of what was there.
+    /// Replaces the file atomically, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
         let text = self.text();
         let fresh = path.with_extension("new");
@@ -206,7 +206,7 @@ impl Ring {
         replace().map_err(|error| Error::io("replace", path, error))
     }
 
-    /// As gossip wants it.
+    /// Converts to gossip's key ring.
     pub fn key_ring(&self) -> Result<gossip::KeyRing, gossip::Error> {
         let (used, others): (Vec<&Key>, Vec<&Key>) =
             self.keys.iter().partition(|key| key.id == self.used);
@@ -221,14 +221,14 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Whether its holder hears what the holder of another ring says.
+    /// Whether this ring accepts the key that `other` uses.
     #[must_use]
     pub fn accepts(&self, other: &Self) -> bool {
         let used = other.keys.iter().find(|key| key.id == other.used);
         used.is_some_and(|used| self.keys.contains(used))
     }
 
-    /// For who joins while a rotation to `next` is under way: it hears those who use the new key already.
+    /// This ring with `next`'s key accepted too, for a node that joins during the rotation.
     ///
     /// # Errors
     /// `next` does not follow this ring.
@@ -241,7 +241,7 @@ impl Ring {
         self.evicted.contains(node)
     }
 
-    /// Where its holder stands.
+    /// The rotation status of a node with this ring.
     pub fn stand(&self, node: &str) -> Stand {
         Stand {
             node: node.to_owned(),
@@ -253,14 +253,14 @@ impl Ring {
         }
     }
 
-    /// What the rotation after this one leads to: one new key, and these nodes out.
+    /// The ring that results from the next rotation: one new key, and these nodes evicted.
     pub fn next(&self, evicted: impl IntoIterator<Item = String>) -> Result<Self, Error> {
         let mut secret = [0; 32];
         ring::rand::SystemRandom::new().fill(&mut secret).map_err(|_| Error::Random)?;
         Ok(self.next_with(secret, evicted))
     }
 
-    /// The same with a key that somebody has drawn.
+    /// As [`Ring::next`], with a given key.
     #[must_use]
     pub fn next_with(&self, secret: [u8; 32], evicted: impl IntoIterator<Item = String>) -> Self {
         let id = self.used.checked_add(1).unwrap_or(FIRST_ID);
@@ -274,7 +274,7 @@ impl Ring {
         }
     }
 
-    /// The steps by which every node gets to this ring, which [`Ring::next`] has made.
+    /// The steps that lead to this ring, which must come from [`Ring::next`].
     pub fn steps(&self) -> Option<[Step; 3]> {
         let key = self.keys.iter().find(|key| key.id == self.used)?;
         let (epoch, id) = (self.epoch, key.id);
@@ -287,7 +287,7 @@ impl Ring {
         ])
     }
 
-    /// The ring after a step, or why it cannot be done. A step that was done already changes nothing.
+    /// Applies a step, or says why it cannot be applied. Repeating a step changes nothing.
     pub fn after(&self, step: &Step) -> Result<Self, String> {
         let (epoch, id) = match step {
             Step::Accept { epoch, id, .. }
@@ -309,7 +309,7 @@ impl Ring {
                 let new = Key { id, secret };
                 match ring.keys.iter().find(|key| key.id == id) {
                     Some(held) if *held == new => {}
-                    Some(_) => return Err(format!("another key {id} is held already")),
+                    Some(_) => return Err(format!("another key {id} is already installed")),
                     None if ring.keys.len() >= KEYS_MAX => {
                         return Err("another rotation is under way".into());
                     }
@@ -336,41 +336,42 @@ impl Ring {
     }
 }
 
-/// Who is told which step next, so that nobody is cut off: all accept the new key before anybody uses it, and all use it before anybody
-/// drops the old one.
+/// Sequences a rotation so that no node is cut off: all accept the new key before any uses it, and
+/// all use it before any drops the old one.
 pub struct Rotation {
     steps: [Step; 3],
     /// How many steps each node has done.
-    told: BTreeMap<String, usize>,
+    steps_done: BTreeMap<String, usize>,
 }
 
 impl Rotation {
-    /// The way to a ring that [`Ring::next`] has made; none to one without a key.
+    /// Starts a rotation to a ring from [`Ring::next`]; `None` if that has no key in use.
     #[must_use]
     pub fn new(next: &Ring) -> Option<Self> {
-        Some(Self { steps: next.steps()?, told: BTreeMap::new() })
+        Some(Self { steps: next.steps()?, steps_done: BTreeMap::new() })
     }
 
-    /// How many steps all of them have done.
+    /// The number of steps that all of `nodes` have done.
     #[must_use]
     pub fn done(&self, nodes: &BTreeSet<String>) -> usize {
-        let done = nodes.iter().map(|node| self.told.get(node).copied().unwrap_or_default());
+        let done = nodes.iter().map(|node| self.steps_done.get(node).copied().unwrap_or_default());
         done.min().unwrap_or(self.steps.len())
     }
 
-    /// What is to be told next, and to whom, where these nodes are to have the new key; nothing once they have it alone.
+    /// The next step and the nodes that still need it; empty once the rotation is complete.
     #[must_use]
     pub fn due(&self, nodes: &BTreeSet<String>) -> Vec<(String, Step)> {
         let done = self.done(nodes);
         let Some(step) = self.steps.get(done) else { return Vec::new() };
-        let behind = nodes.iter().filter(|node| self.told.get(*node).is_none_or(|n| *n == done));
-        // One that came later is brought to where the others are first.
+        let behind =
+            nodes.iter().filter(|node| self.steps_done.get(*node).is_none_or(|n| *n == done));
+        // A node that joined late catches up before the others continue.
         behind.map(|node| (node.clone(), step.clone())).collect()
     }
 
-    /// What a machine that is set up meanwhile is given, made from the ring of the bundle: it stands where the others will once they have done
-    /// the step that is due. To be on disk before any node is told that step: then whoever is set up anew hears all others and is heard, and
-    /// does not fall behind a step that it did before.
+    /// The bundle's ring advanced through the step that is due, for machines set up during the
+    /// rotation. It must be saved before that step is sent to any node. A reinstalled node can then
+    /// talk to all others, and never falls behind a step that it had done.
     ///
     /// # Errors
     /// The rotation does not follow this ring.
@@ -379,9 +380,9 @@ impl Rotation {
         steps.try_fold(bundle.clone(), |ring, step| ring.after(step))
     }
 
-    /// A node has done the step that was due.
+    /// Records that a node has done the due step.
     pub fn told(&mut self, node: &str) {
-        *self.told.entry(node.to_owned()).or_default() += 1;
+        *self.steps_done.entry(node.to_owned()).or_default() += 1;
     }
 }
 

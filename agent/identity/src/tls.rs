@@ -1,4 +1,4 @@
-//! TLS between operators and nodes and among nodes: 1.3 only, both sides with a certificate of the flock's authority.
+//! Mutual TLS 1.3 for operators and nodes, with certificates from the flock's CA.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,7 +16,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use crate::Error;
 use crate::{NODE_SUFFIX, OPERATOR_SUFFIX};
 
-/// Who is at the other end of a connection, by its certificate or by the socket it came through.
+/// The client of a connection, identified by its certificate or by the unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// Root on this machine, through the unix socket.
@@ -27,27 +27,27 @@ pub enum Caller {
     Node(Peer),
 }
 
-/// Whom a verified certificate names. Whether it counts still is said by the key records.
+/// The subject of a verified certificate. The key records decide whether it is still valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub name: String,
     /// Its Ed25519 public key.
     pub public: [u8; 32],
-    /// Where the connection comes from: the node that carries it, where one does.
+    /// The source address. For a relayed connection, it is the relaying node's.
     pub from: SocketAddr,
 }
 
 /// The DNS names in a certificate.
-pub fn dns_names(cert: &CertificateDer<'_>) -> Result<Vec<String>, Error> {
+pub(crate) fn dns_names(cert: &CertificateDer<'_>) -> Result<Vec<String>, Error> {
     let cert = webpki::EndEntityCert::try_from(cert)
         .map_err(|e| Error::Certificate { reason: e.to_string() })?;
     Ok(cert.valid_dns_names().map(str::to_owned).collect())
 }
 
-/// What stands before an Ed25519 key in a SubjectPublicKeyInfo (RFC 8410, section 4).
+/// The bytes before an Ed25519 key in a SubjectPublicKeyInfo (RFC 8410, section 4).
 const ED25519_KEY: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
 
-/// What `curl --pinnedpubkey` takes for a node with this Ed25519 key.
+/// The `curl --pinnedpubkey` argument for a node with this Ed25519 key.
 #[must_use]
 pub fn curl_pin(public: &[u8; 32]) -> String {
     let info = [&ED25519_KEY[..], public].concat();
@@ -70,7 +70,7 @@ pub fn authority(credentials: &Path) -> Result<[u8; 32], Error> {
     public_key(&crate::read_cert(&credentials.join("ca.pem"))?)
 }
 
-/// Who calls from there with a verified certificate; `None` if neither a node nor an operator.
+/// Identifies the holder of a verified certificate; `None` if it is neither a node nor an operator.
 pub fn caller(cert: &CertificateDer<'_>, from: SocketAddr) -> Option<Caller> {
     let public = public_key(cert).ok()?;
     let peer = |name: &str| Peer { name: name.to_owned(), public, from };
@@ -80,7 +80,8 @@ pub fn caller(cert: &CertificateDer<'_>, from: SocketAddr) -> Option<Caller> {
     })
 }
 
-/// What a node serves its API with. Who has no certificate comes through, too: that is for the server to deal with.
+/// The TLS configuration of a node's API. Clients without a certificate complete the handshake, so
+/// the server must authorize each request.
 pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, provider())
         .allow_unauthenticated()
@@ -94,7 +95,7 @@ pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
     Ok(Arc::new(config))
 }
 
-/// What a node (`who` = `node`) or an operator (`operator`) calls nodes with.
+/// The TLS configuration for calling nodes. `who` is `node` or `operator`.
 pub fn client(credentials: &Path, who: &str) -> Result<Arc<ClientConfig>, Error> {
     let (chain, key) = identity(credentials, who)?;
     let config = ClientConfig::builder_with_provider(provider())
@@ -104,8 +105,8 @@ pub fn client(credentials: &Path, who: &str) -> Result<Arc<ClientConfig>, Error>
     Ok(Arc::new(config))
 }
 
-/// What a flock speaks: Ed25519 certificates and X25519, which is all that its own authority issues. The library's whole list would
-/// be 190 kB larger, and would let others choose what nobody here uses.
+/// Only Ed25519 and X25519, which is all that a flock's CA issues. The default provider would add
+/// 190 kB and let peers negotiate algorithms that nothing here needs.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
@@ -115,8 +116,8 @@ pub fn provider() -> Arc<CryptoProvider> {
         ],
         kx_groups: vec![kx_group::X25519],
         signature_verification_algorithms: SIGNATURES,
-        secure_random: &Ring,
-        key_provider: &Ring,
+        secure_random: &RingProvider,
+        key_provider: &RingProvider,
     })
 }
 
@@ -126,9 +127,9 @@ static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
 };
 
 #[derive(Debug)]
-struct Ring;
+struct RingProvider;
 
-impl SecureRandom for Ring {
+impl SecureRandom for RingProvider {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
         use ring::rand::SecureRandom as _;
 
@@ -136,7 +137,7 @@ impl SecureRandom for Ring {
     }
 }
 
-impl KeyProvider for Ring {
+impl KeyProvider for RingProvider {
     fn load_private_key(
         &self,
         key: PrivateKeyDer<'static>,
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_of_a_flock_are_taken() {
+    fn only_ed25519_keys_are_accepted() {
         let keys = provider().key_provider;
         let ours = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let der = PrivateKeyDer::Pkcs8(ours.serialize_der().into());

@@ -1,4 +1,4 @@
-//! The body of `s/<namespace>/<app>`: what an operator submits.
+//! An operator's submission of an app: the body of `s/<namespace>/<app>`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,49 +9,57 @@ use sched::spec::Diagnostic;
 
 /// The largest spec text, in bytes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
-/// The largest submission, in bytes: its text, the records of its images, and both of the version before.
+/// The size limit of a submission: spec text and image records, including those of its fallback.
 pub const SUBMISSION_BYTES_MAX: usize = 1 << 20;
 /// Images that one spec may name.
 pub const IMAGES_MAX: usize = 32;
 
 sched::tagged! {
-    /// A spec text and the exact images that it means. The record around it says who signed it and when, and orders it.
+    /// A spec text and the exact images that it resolves to. The enclosing record has the signer,
+    /// time and revision.
     pub struct Submission("submission", max SUBMISSION_BYTES_MAX) {
         /// The namespace; `default` where none is given.
         1 => namespace: String,
         2 => app: String,
-        /// For people: one more than the submission that it replaced, 1 for the first after a deletion.
+        /// The displayed version number: one more than the replaced submission's, and 1 after a
+        /// deletion.
         3 => generation: u64,
         /// Whether the app is to be stopped; its spec is kept.
         4 => stopped: bool,
         5 => document: String,
         /// Each image reference of the spec with its image record, encoded.
         6 => images: BTreeMap<String, Vec<u8>>,
-        /// Conditions on nodes beside the spec's own, written as there: who may read the secrets that the spec names.
+        /// Extra node constraints, in the spec's syntax, that limit placement to nodes that may
+        /// read its secrets.
         7 => require: Vec<String>,
-        /// The last submission that served in all replicas, encoded: what may run instead until this one does. Empty for none.
+        /// The last submission that all replicas served, encoded. It may run until this one has
+        /// settled. Empty if there is none.
         8 => fallback: Vec<u8>,
-        /// The app's own address, the same until it is deleted; empty in submissions of before there were any.
+        /// The app's service address, stable until the app is deleted. Empty in older submissions.
         20 => address: String,
-        /// Since when the app has its address and may claim ports, milliseconds since 1970: of two that claim one, the older has it.
+        /// When the app got its address, in Unix milliseconds. The older app wins a conflict over
+        /// an address or port.
         21 => since_ms: u64,
-        /// What the clocks of the spec's time zone do, as `TZ` of POSIX says it; empty where the spec names none.
+        /// The rule of the spec's time zone as a POSIX `TZ` string; empty if the spec names none.
         22 => zone_rule: String,
-        /// Whether its update goes no further: what runs in an older version stays so.
+        /// Whether the rollout is paused, so that pods of older versions keep running.
         23 => paused: bool,
-        /// Of a cron app: a run that an operator wants beside its schedule, as the minute since 1970 when it was asked for.
+        /// A manual run of a cron app, as the Unix minute in which it was requested.
         24 => run: u32,
-        /// When an operator last had all pods replaced though the spec is the same, milliseconds since 1970; 0 for never.
+        /// When an operator last requested a restart of all pods, in Unix milliseconds; 0 for
+        /// never.
         25 => restarted_ms: u64,
-        /// Of a rollback: the generation whose version this is; 0 for a version of its own.
+        /// For a rollback, the generation that it restores; otherwise 0.
         26 => origin: u64,
-        /// By which defaults the spec is read: see [`sched::spec::defaults`]. 0, where a build before there were levels submitted it.
+        /// The level of defaults for parsing the spec ([`sched::spec::defaults`]); 0 if the
+        /// submission predates levels.
         27 => level: u32,
-        /// What had become of the submission that it replaced, in a word; empty where nobody said.
+        /// The outcome of the replaced submission, in one word; empty if unknown.
         28 => ended: String,
-        /// What of that one had failed.
+        /// The failure of the replaced submission.
         29 => fault: String,
-        /// Which files of a slot count, by an operator's word: their epoch, and the node that has them, empty for none. Older ones are given up.
+        /// An operator's choice of the valid copy of each slot's volumes: its epoch and node (empty
+        /// for none). Older copies are abandoned.
         30 => files: BTreeMap<u32, (u64, String)>,
         _ => unknown,
     }
@@ -61,7 +69,7 @@ sched::tagged! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SubmissionError {
-    /// Its bytes make no sense to this build.
+    /// This version cannot decode it.
     Malformed(String),
     /// It is longer than [`SUBMISSION_BYTES_MAX`], or its text than [`DOCUMENT_BYTES_MAX`].
     TooLarge {
@@ -91,7 +99,7 @@ impl fmt::Display for SubmissionError {
 impl std::error::Error for SubmissionError {}
 
 impl Submission {
-    /// The record's body, if it is within its bounds.
+    /// Encodes the record's body, checking its limits.
     ///
     /// # Errors
     /// [`SubmissionError::TooLarge`], [`SubmissionError::Images`].
@@ -106,7 +114,7 @@ impl Submission {
         Ok(body)
     }
 
-    /// What may run instead of it until it has settled.
+    /// The submission that may run until this one has settled.
     ///
     /// # Errors
     /// [`SubmissionError::Malformed`], [`SubmissionError::Images`].
@@ -115,8 +123,8 @@ impl Submission {
         some.map(|body| Self::from_body(body)).transpose()
     }
 
-    /// The same submission with this one as what may run instead. Where both are too long it has none: then an update that fails stays
-    /// where it is.
+    /// Attaches a fallback. It is left out if both together are too long, and a failed update is
+    /// then not rolled back.
     #[must_use]
     pub fn or_else(mut self, fallback: Option<Self>) -> Self {
         let alone = |old: Self| Self { fallback: Vec::new(), stopped: false, ..old };
@@ -127,7 +135,7 @@ impl Submission {
         self
     }
 
-    /// Reads what a record holds.
+    /// Decodes a record's body.
     ///
     /// # Errors
     /// [`SubmissionError::Malformed`], [`SubmissionError::Images`].
@@ -140,7 +148,7 @@ impl Submission {
         Ok(submission)
     }
 
-    /// The spec as it was meant when it was submitted.
+    /// Parses the spec with the defaults of its submission time.
     ///
     /// # Errors
     /// Every mistake found, in the order of the text.
@@ -148,10 +156,10 @@ impl Submission {
         Spec::read_by(&self.document, self.level)
     }
 
-    /// What each image reference of the spec means.
+    /// The image record for each image reference in the spec.
     ///
     /// # Errors
-    /// [`SubmissionError::Malformed`]: which one is not readable.
+    /// [`SubmissionError::Malformed`], naming the image.
     pub fn image_records(&self) -> Result<BTreeMap<String, ImageRecord>, SubmissionError> {
         let read = |(reference, bytes): (&String, &Vec<u8>)| {
             let record = ImageRecord::decode(bytes).map_err(|error| {
@@ -177,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_submission_beyond_its_bounds_is_refused_in_numbers() {
+    fn oversized_submission_is_refused_with_its_size() {
         let small = Submission {
             namespace: "default".into(),
             app: "web".into(),

@@ -1,16 +1,16 @@
 //! Bodies larger than a record: split into chunks, which are records of their own.
 //!
 //! ```text
-//!   c/<namespace>/<name>               the index: how many bytes there are, and their digest
-//!   c/<namespace>/<name>/<set>.<n>     the chunks; the set follows from the digest, so that versions share none
+//!   c/<namespace>/<name>             the index: the body's length and digest
+//!   c/<namespace>/<name>/<set>.<n>   the chunks; the set is a prefix of the digest
 //! ```
 //!
-//! Every node holds them, as it holds all records: they outlive whoever took them, newcomers get them, and nothing else has to find out who
-//! needs them. [`delivery`] keeps versions whole: a node takes an index once it holds all of its chunks, wherever a transfer breaks off, and
-//! chunks end with the version that they belong to.
+//! Chunks are replicated to every node like any record, so they need no separate transfer or
+//! tracking. Versions share no chunks. [`delivery`] keeps versions complete: a node merges an index
+//! only after all of its chunks, and drops the chunks with their version.
 //!
-//! Invariant: an index follows from the body alone, in this build and all later ones. That is how a signature of the index vouches for the
-//! joined record, too: see `signed_form`.
+//! Invariant: the index is a function of the body alone, in all versions of Quelea. The index's
+//! signature therefore also covers the reassembled record; see `signed_form`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,32 +23,34 @@ use crate::key::Key;
 pub const BODY_MAX_BYTES: usize = 2 << 20;
 /// Bytes of the body in one chunk.
 const CHUNK_BYTES: usize = 16_000;
-/// Bytes of the digest that name a set: enough for the versions of one record.
+/// Digest bytes in a set's name: enough to distinguish the versions of one record.
 const SET_BYTES: usize = 8;
-/// What an index begins with. Bodies of all other kinds begin otherwise.
+/// The prefix of an index. No other body starts with it.
 const MAGIC: &[u8] = b"\0quelea chunks\0";
 
 sched::tagged! {
-    /// What a record has in place of a body that does not fit. Later builds write the same: a field more would end its signature.
+    /// The stand-in for an oversized body. Its encoding is frozen, because a new field would
+    /// invalidate its signature.
     pub struct Index("index of chunks", max gossip::BODY_MAX_BYTES) {
         2 => bytes: u32,
-        /// SHA-256 of the whole.
+        /// SHA-256 of the whole body.
         3 => digest: Vec<u8>,
     }
 }
 
 sched::tagged! {
-    /// The body of a chunk. The tags 1 and 2 are those of wrapped keys, which are found below a secret as well.
+    /// The body of a chunk. Tags 1 and 2 are skipped because wrapped keys, also stored below a
+    /// secret, use them.
     pub struct Chunk("chunk of a record", max gossip::BODY_MAX_BYTES) {
         3 => bytes: Vec<u8>,
-        /// SHA-256 of the whole that it belongs to.
+        /// SHA-256 of the whole body.
         4 => digest: Vec<u8>,
     }
 }
 
 impl Index {
     fn new(body: &[u8]) -> Self {
-        // More than this build takes is refused before it gets here.
+        // Oversized bodies are refused earlier.
         let bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
         Self { bytes, digest: sha256(body) }
     }
@@ -57,16 +59,16 @@ impl Index {
         [MAGIC, &self.encode()].concat()
     }
 
-    /// Of a record's body; `None`: all of it is there.
+    /// Parses a record's body as an index; `None` for an ordinary body.
     #[must_use]
     pub fn of(body: &[u8]) -> Option<Self> {
-        // One that is damaged has no chunks, and is never whole.
+        // A corrupt index has no chunks, so it never completes.
         body.strip_prefix(MAGIC).map(|index| Self::decode(index).unwrap_or_default())
     }
 
-    /// What the keys of its chunks have in common.
+    /// The set name in its chunks' keys.
     fn set(&self) -> String {
-        self.digest.iter().take(SET_BYTES).map(|byte| format!("{byte:02x}")).collect()
+        crate::hex::encode(self.digest.get(..SET_BYTES).unwrap_or(&self.digest))
     }
 
     /// How many chunks there are.
@@ -75,13 +77,13 @@ impl Index {
         (self.bytes as usize).div_ceil(CHUNK_BYTES)
     }
 
-    /// The body of a record, if all its chunks are there.
+    /// Reassembles the body if all chunks are present.
     fn join<'a>(&self, of: &str, find: impl Fn(&str) -> Option<&'a Record>) -> Option<Vec<u8>> {
         let len = self.bytes as usize;
         if !(1..=BODY_MAX_BYTES).contains(&len) {
             return None;
         }
-        // Asked at each chunk that comes: nothing is read before the last one.
+        // This runs for every arriving chunk, so decode nothing until all are present.
         let set = self.set();
         let chunks = (1..=self.count()).map(|n| find(&key(of, &set, n))?.body.as_deref());
         let chunks: Vec<&[u8]> = chunks.collect::<Option<_>>()?;
@@ -114,7 +116,7 @@ fn key(of: &str, set: &str, number: usize) -> String {
     format!("{of}/{set}.{number}")
 }
 
-/// Reads the key of a chunk: of which record it is, of which set, and its number.
+/// Parses a chunk's key into its record's key, its set and its number.
 #[must_use]
 pub fn parse(key: &str) -> Option<(&str, &str, usize)> {
     let (of, chunk) = key.rsplit_once('/')?;
@@ -129,11 +131,11 @@ pub fn parse(key: &str) -> Option<(&str, &str, usize)> {
         Key::Sealed(_, name) => !name.contains('/'),
         _ => false,
     };
-    // "a.01" would be a second chunk 1.
+    // Reject non-canonical numbers such as "01".
     (has_chunks && self::key(of, set, number) == key).then_some((of, set, number))
 }
 
-/// When a node takes a record of the map; `held` looks up those that it has.
+/// Decides when a node merges a record; `held` looks up stored records.
 #[must_use]
 pub fn delivery<'a>(record: &Record, held: impl Fn(&str) -> Option<&'a Record>) -> Delivery {
     let Some((of, set, _)) = parse(&record.key) else {
@@ -141,7 +143,7 @@ pub fn delivery<'a>(record: &Record, held: impl Fn(&str) -> Option<&'a Record>) 
         let whole = index.is_none_or(|index| index.join(&record.key, held).is_some());
         return if whole { Delivery::Now } else { Delivery::Later };
     };
-    // A version has the revision of its chunks.
+    // Chunks have the revision of their index.
     let outdated = |present: &Record| {
         let index = present.body.as_deref().and_then(Index::of);
         record.rev < present.rev && index.is_none_or(|index| index.set() != set)
@@ -149,7 +151,8 @@ pub fn delivery<'a>(record: &Record, held: impl Fn(&str) -> Option<&'a Record>) 
     if held(of).is_some_and(outdated) { Delivery::Never } else { Delivery::Now }
 }
 
-/// The same record with all of its body; `None`: chunks are missing. `find` looks up records by key.
+/// Returns the record with its complete body; `None` if chunks are missing. `find` looks up records
+/// by key.
 #[must_use]
 pub fn whole<'a>(
     record: &'a Record,
@@ -159,11 +162,11 @@ pub fn whole<'a>(
         return Some(Cow::Borrowed(record));
     };
     let body = index.join(&record.key, find)?;
-    // Its hash stays that of the version in the map.
+    // The hash stays that of the index record.
     Some(Cow::Owned(Record { body: Some(body.into()), ..record.clone() }))
 }
 
-/// Whether two records say the same, whatever chunks they have.
+/// Whether two records have the same body, chunked or not.
 #[must_use]
 pub fn are_same(one: &Record, other: &Record) -> bool {
     let index = |record: &Record| record.body.as_deref().and_then(Index::of);
@@ -173,7 +176,7 @@ pub fn are_same(one: &Record, other: &Record) -> bool {
     }
 }
 
-/// Records without the chunks among them, with all of their bodies; `None`: one lacks a chunk.
+/// Reassembles all records and drops the chunks; `None` if a chunk is missing.
 #[must_use]
 pub fn join(records: Vec<Record>) -> Option<Vec<Record>> {
     let is_chunk = |record: &Record| parse(&record.key).is_some();
@@ -186,7 +189,8 @@ pub fn join(records: Vec<Record>) -> Option<Vec<Record>> {
     joined.collect()
 }
 
-/// What the writer of a record has signed: the record itself, or, where its body was joined from chunks, their index.
+/// The form that the writer signed: the index for a reassembled record, otherwise the record
+/// itself.
 pub(crate) fn signed_form(record: &Record) -> Cow<'_, Record> {
     match record.body.as_deref().filter(|body| body.len() > gossip::BODY_MAX_BYTES) {
         None => Cow::Borrowed(record),
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_known_by_its_key() {
+    fn chunk_keys_are_recognized() {
         let set = "0123456789abcdef";
         for of in ["s/shop/web", SITE, "x/shop/db"] {
             assert_eq!(parse(&key(of, set, 12)), Some((of, set, 12)), "{of}");
@@ -262,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_taken_whole_and_its_chunks_end_with_it() {
+    fn index_waits_for_its_chunks_and_obsoletes_older_ones() {
         let (old, new) = (stored(7, &body(40_000)), stored(9, &[7; 40_000]));
         let mut map = BTreeMap::new();
         let mut take = |record: &Record| {
@@ -272,7 +276,7 @@ mod tests {
             }
             due
         };
-        // In any order.
+        // Records may arrive in any order.
         assert_eq!(take(&old[3]), Delivery::Later, "no chunk is here");
         old.iter().for_each(|record| assert_eq!(take(record), Delivery::Now));
         new[1..3].iter().for_each(|record| assert_eq!(take(record), Delivery::Now));
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_written_as_it_was_signed_for_ever() {
+    fn index_encoding_is_frozen() {
         let (index, _) = split(SITE, &body(40_000));
         let digest = sha256(&body(40_000));
         let known = [b"\0quelea chunks\0\x02\x03\xc0\xb8\x02\x03\x21\x20", &digest[..]];
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_never_taken_for_a_body() {
+    fn corrupt_index_is_never_returned_as_a_body() {
         let (index, _) = split(SITE, &body(40_000));
         for cut in MAGIC.len()..index.len() {
             assert_eq!(join(vec![record(SITE, 7, Some(index[..cut].to_vec()))]), None, "{cut}");

@@ -1,29 +1,31 @@
-//! The body of `c/<namespace>/<name>`: what containers are given that is no secret.
+//! Config objects, the non-secret data for containers: the body of `c/<namespace>/<name>`.
 //!
-//! A plain one is its bytes alone, as it always was: also earlier builds read it. What has more to say is written in numbered fields.
+//! A plain object is stored as its raw bytes, which all versions can read. Others use tagged
+//! fields.
 
 /// The largest config object, in bytes.
 pub const CONFIG_BYTES_MAX: usize = 1 << 20;
-/// What a body of numbered fields begins with.
+/// The prefix of a body with tagged fields.
 const MAGIC: &[u8] = b"\0quelea config\0";
-/// What bodies begin with that say themselves what they are. Plain bytes that begin so would be taken for what they are not.
+/// The prefix of all self-describing bodies. Raw bytes that start with it must be wrapped.
 const RESERVED: &[u8] = b"\0quelea ";
 
-/// Whether builds before there were levels would take a body for something else: an index of chunks, a config object in numbered fields.
+/// Whether a body is a chunk index or a tagged config object, which versions without levels would
+/// misread.
 #[must_use]
 pub fn is_marked(body: &[u8]) -> bool {
     body.starts_with(RESERVED)
 }
 
 sched::tagged! {
-    /// A config object in numbered fields.
+    /// A config object with tagged fields.
     pub struct ConfigObject("config object", max crate::chunks::BODY_MAX_BYTES) {
         1 => bytes: Vec<u8>,
     }
 }
 
 impl ConfigObject {
-    /// The record's body, in the form that the earliest build reads.
+    /// Encodes the body, as raw bytes whenever possible.
     #[must_use]
     pub fn to_body(&self) -> Vec<u8> {
         if is_marked(&self.bytes) {
@@ -35,7 +37,7 @@ impl ConfigObject {
     /// Reads either form.
     ///
     /// # Errors
-    /// Its fields are damaged, or one of them must not be skipped.
+    /// The fields are corrupt, or include an unknown mandatory one.
     pub fn from_body(body: &[u8]) -> Result<Self, sched::Error> {
         match body.strip_prefix(MAGIC) {
             Some(fields) => Self::decode(fields),
@@ -61,7 +63,7 @@ mod tests {
             assert_eq!(object.to_body() != bytes, numbered, "earlier builds read what is plain");
             assert_eq!(ConfigObject::from_body(&object.to_body()), Ok(object));
         }
-        // A later build says more of it.
+        // A later version added a field.
         let later = [MAGIC, &ConfigObject { bytes: b"a = 1".into() }.encode(), &[9, 1, 5]].concat();
         assert_eq!(ConfigObject::from_body(&later).unwrap().bytes, b"a = 1");
         assert!(ConfigObject::from_body(&later[..later.len() - 1]).is_err());

@@ -11,7 +11,7 @@ sched::tagged! {
         /// The ACME directory's URL.
         1 => directory: String,
         2 => email: String,
-        /// Certificates in PEM that vouch for the directory's own TLS.
+        /// PEM certificates trusted for the directory's TLS.
         3 => roots: String,
         /// External account binding: the key id, and the secret with the HMAC key.
         4 => eab_kid: String,

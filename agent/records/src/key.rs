@@ -1,36 +1,43 @@
-//! The one table of all kinds of record: how their keys read, who may write them, and what that is called. A new kind is added here, where a
-//! node acts on it (`agent::node`), and as a command; all else goes by this table: the API, the audit log, backups, the simulator.
+//! The table of all record kinds: key syntax, authorized writer, and name in the audit log.
 //!
-//! | key | what | writer | ordered by | bound | life |
-//! |---|---|---|---|---|---|
-//! | `k/n/<node>` | the node's public key and certified labels | the authority | its clock | names ever used | for ever; deleted = evicted |
-//! | `k/o/<operator>` | the operator's public key and grants | the authority | its clock | names ever used | for ever; deleted = evicted |
-//! | `s/<ns>/<app>` | an app's spec and images | operators with `deploy` | their clocks | apps | until deleted; the deletion for ever |
-//! | `t/<reference>` | what an image's name means | operators with `image` | their clocks | names | until deleted; the deletion for ever |
-//! | `x/<ns>/<name>` | a sealed value | operators with `secret` | their clocks | names | until deleted; the deletion for ever |
-//! | `m/<prefix>` | how a registry is reached | operators with `image` | their clocks | prefixes | until deleted; the deletion for ever |
-//! | `c/<ns>/<name>` | a config object | operators with `deploy` | their clocks | names | until deleted; the deletion for ever |
-//! | one of `s/`, `x/`, `c/`, then `/a.<n>` or `/b.<n>` | a chunk of its body: [`crate::chunks`] | who may write that | their clocks | 2 MiB each | until the next version; the deletion for ever |
-//! | `l/<node>` | labels that operators gave the node | operators with `node` | their clocks | nodes | until deleted; the deletion for ever |
-//! | `q/<ns>` | the quota of a namespace | operators with `node` | their clocks | namespaces | until deleted; the deletion for ever |
-//! | `g/ingress` | settings of ingress and ACME | operators with `node` | their clocks | one | for ever |
-//! | `g/monitor` | where logs and alerts go | operators with `node` | their clocks | one | for ever |
-//! | `e/<node>/<slot>` | an ACME certificate with its sealed key, or an order | the node | its counter | 8 certificates a host | until it expires |
-//! | `n/<node>` | what the node is and has | the node | its counter | nodes | until its key goes |
-//! | `p/<node>` | its claim to pod addresses | the node | its counter | nodes | until its key goes |
-//! | `a/<node>/<seat>` | the pod on that seat | the node | its counter | [`SEATS_MAX`] a node | while the pod is there |
-//! | `r/<ns>/<app>/<node>` | what the node says of an app it coordinates | the node | its counter | apps, twice | while it coordinates |
+//! A new kind is added here, in `agent::node`, and as a command. The API, the audit log, backups
+//! and the simulator follow this table.
+//!
+//! | key | content | writer | count | lifetime |
+//! |---|---|---|---|---|
+//! | `k/n/<node>` | public key, certified labels | the CA | names ever used | until evicted |
+//! | `k/o/<operator>` | public key, grants | the CA | names ever used | until evicted |
+//! | `s/<ns>/<app>` | spec and images | `deploy` | apps | until deleted |
+//! | `t/<reference>` | an image name's target | `image` | names | until deleted |
+//! | `x/<ns>/<name>` | a sealed value | `secret` | names | until deleted |
+//! | `m/<prefix>` | a registry route | `image` | prefixes | until deleted |
+//! | `c/<ns>/<name>` | a config object | `deploy` | names | until deleted |
+//! | `<key>/<set>.<n>` | a chunk of `s/`, `x/`, `c/` | as `<key>` | 2 MiB a key | one version |
+//! | `l/<node>` | labels set by operators | `node` | nodes | until deleted |
+//! | `q/<ns>` | a namespace's quota | `node` | namespaces | until deleted |
+//! | `g/ingress` | ingress and ACME settings | `node` | one | forever |
+//! | `g/monitor` | log and alert destinations | `node` | one | forever |
+//! | `e/<node>/<slot>` | ACME certificate or order | the node | 8 a host | until it expires |
+//! | `n/<node>` | description and capacity | the node | nodes | as the node's key |
+//! | `p/<node>` | claim to pod addresses | the node | nodes | as the node's key |
+//! | `a/<node>/<seat>` | the pod on that seat | the node | [`SEATS_MAX`] a node | as the pod |
+//! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
+//!
+//! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
+//! are ordered by the writer's clock, and their tombstones never expire. A node's records are
+//! ordered by its counter.
 
 use std::collections::BTreeMap;
 
-use crate::identity::{KeyRecord, Verb};
+use crate::key_record::{KeyRecord, Verb};
 use crate::registry::RegistryRoute;
 
-/// The writer of key records: who holds `ca.key`.
+/// The writer name of key records, which `ca.key` signs.
 pub const AUTHORITY: &str = "ca";
-/// Seats of a node: more pods than these never run at once there.
+/// Seats per node, and so the most pods that can run on it at once.
 pub const SEATS_MAX: u32 = 1024;
-/// Keys whose deletions are kept for ever: what operators and the authority deleted must not come back from any disk.
+/// Key prefixes whose tombstones never expire, so that no old disk can resurrect a deletion by an
+/// operator or the CA.
 pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
 
 /// Labels that one node may have.
@@ -39,17 +46,17 @@ pub const LABELS_MAX: usize = 32;
 pub const LABEL_BYTES_MAX: usize = 63;
 
 sched::tagged! {
-    /// The body of `l/<node>`: these count before what the node was given at its start.
+    /// The body of `l/<node>`. These labels override those in the node's configuration.
     pub struct NodeLabels("labels of a node", max 8192) {
         1 => labels: BTreeMap<String, String>,
         _ => unknown,
     }
 }
 
-/// Whether a node may have these labels.
+/// Checks the number and lengths of a node's labels.
 ///
 /// # Errors
-/// What is wrong with them, for people.
+/// A message for the user.
 pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     if labels.len() > LABELS_MAX {
         return Err(format!("{} labels, {LABELS_MAX} are allowed", labels.len()));
@@ -72,11 +79,11 @@ pub enum Key<'a> {
     App(&'a str, &'a str),
     /// `t/<reference>`
     ImageName(&'a str),
-    /// `x/<namespace>/<name>`, with a page behind it where a value has many readers.
+    /// `x/<namespace>/<name>`, optionally followed by `/<page>` for a value with many readers.
     Sealed(&'a str, &'a str),
     /// `c/<namespace>/<name>`
     Config(&'a str, &'a str),
-    /// `m/<prefix>`: a registry's host, and perhaps a folder there.
+    /// `m/<prefix>`: a registry's host, optionally with a path.
     Registry(&'a str),
     /// `l/<node>`
     Labels(&'a str),
@@ -98,10 +105,10 @@ pub enum Key<'a> {
     Rollout(&'a str, &'a str, &'a str),
 }
 
-/// Who may write a key.
+/// The authorized writer of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer<'a> {
-    /// Who holds the flock's authority.
+    /// The flock's CA.
     Authority,
     /// An operator with this verb, in this namespace if one is named.
     Operator(Verb, Option<&'a str>),
@@ -109,7 +116,7 @@ pub enum Writer<'a> {
 }
 
 impl<'a> Key<'a> {
-    /// Reads a key; `None` for a kind that this build does not know, and for a second spelling of one that it does.
+    /// Parses a key; `None` for an unknown kind or a non-canonical spelling.
     #[must_use]
     pub fn parse(key: &'a str) -> Option<Self> {
         let (kind, rest) = key.split_once('/')?;
@@ -155,8 +162,8 @@ impl<'a> Key<'a> {
                 let (node, seat) = two(rest)?;
                 let number: u32 = seat.parse().ok()?;
                 // "07" would be a second record of seat 7.
-                let one_spelling = number < SEATS_MAX && number.to_string() == seat;
-                one_spelling.then_some(Key::Claim(node, number))?
+                let is_canonical = number < SEATS_MAX && number.to_string() == seat;
+                is_canonical.then_some(Key::Claim(node, number))?
             }
             "r" => {
                 let (namespace, rest) = two(rest)?;
@@ -167,7 +174,6 @@ impl<'a> Key<'a> {
         })
     }
 
-    /// Who may write it.
     #[must_use]
     pub fn writer(&self) -> Writer<'a> {
         match *self {
@@ -190,10 +196,10 @@ impl<'a> Key<'a> {
 }
 
 impl Key<'_> {
-    /// Whether this build understands what an operator or the authority says under it.
+    /// Checks that this version can decode a body from an operator or the CA.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    /// A message for the user.
     pub fn check(&self, body: &[u8]) -> Result<(), String> {
         let checked = match self {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
@@ -210,7 +216,7 @@ impl Key<'_> {
         checked.map_err(|error| error.to_string())
     }
 
-    /// What writing or deleting it is called in the audit log, and what it is there; nothing for what nodes write.
+    /// The audit log's verb and object for writing or deleting this key; `None` for nodes' records.
     #[must_use]
     pub fn deed(&self, deleted: bool) -> Option<(&'static str, String)> {
         let ((written, gone), what) = match self {
@@ -300,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_writes_only_what_is_its_own() {
+    fn node_writes_only_its_own_keys() {
         for key in ["n/n1", "p/n1", "a/n1/0", "r/default/web/n1"] {
             assert_eq!(Key::parse(key).unwrap().writer(), Writer::Node("n1"), "{key}");
         }
@@ -311,7 +317,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_key_panics_and_what_is_read_has_this_spelling(text in "[knsatpxrcm]/[a-z0-9/]{0,12}") {
+        fn any_parsed_key_is_canonical(text in "[knsatpxrcm]/[a-z0-9/]{0,12}") {
             if let Some(key) = Key::parse(&text) {
                 proptest::prop_assert_eq!(key.to_string(), text);
             }

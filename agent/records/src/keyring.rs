@@ -1,4 +1,5 @@
-//! The keys of nodes and operators as the map's key records tell them, and what follows from them: who is believed.
+//! The keys of nodes and operators, learned from key records, and the authorization of records by
+//! them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,12 +9,12 @@ use gossip::{Delivery, Proof, Record, Trust};
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 use crate::chunks;
-use crate::identity::{Grants, KeyRecord, Verb};
 use crate::key::{AUTHORITY, Key, Writer};
+use crate::key_record::{Grants, KeyRecord, Verb};
 
-/// How signatures are made and checked. Nodes use Ed25519; a simulator of years may take something cheaper.
+/// The signature scheme. Nodes use Ed25519; long simulations use something cheaper.
 pub struct Signatures {
-    /// This node's signature; `None` for who only reads.
+    /// Signs as this node; `None` for a keyring that only verifies.
     pub sign: Option<Sign>,
     /// Whether a public key signed a statement.
     pub verify: fn(&[u8; 32], &[u8], &[u8; 64]) -> bool,
@@ -40,7 +41,7 @@ struct Keys {
     operators: BTreeMap<Arc<str>, KeyRecord>,
 }
 
-/// Whom this node believes. Shared by all threads of an agent.
+/// The keys that this node trusts. All threads of an agent share it.
 pub struct Keyring {
     authority: [u8; 32],
     signatures: Signatures,
@@ -58,14 +59,14 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// A ring that knows the flock's authority and nobody else yet.
+    /// A keyring that knows only the CA.
     #[must_use]
     pub fn new(authority: [u8; 32], signatures: Signatures) -> Self {
         Self { authority, signatures, keys: RwLock::default() }
     }
 
     fn read(&self) -> std::sync::RwLockReadGuard<'_, Keys> {
-        // Who panicked while writing has changed one entry or none.
+        // A writer changes at most one entry, so a poisoned table is still consistent.
         self.keys.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -101,17 +102,8 @@ impl Keyring {
         record.is_some_and(|record| Grants::of(record).allow(verb, namespace))
     }
 
-    /// The operator who has this public key.
-    #[must_use]
-    pub fn operator_with(&self, public: &[u8; 32]) -> Option<Arc<str>> {
-        let keys = self.read();
-        let found = keys.operators.iter().find(|(_, record)| record.public == public);
-        found.map(|(name, _)| name.clone())
-    }
-
     /// Whether this public key signed a statement.
-    #[must_use]
-    pub fn verifies(&self, public: &[u8], statement: &[u8], proof: &[u8; 64]) -> bool {
+    fn verifies(&self, public: &[u8], statement: &[u8], proof: &[u8; 64]) -> bool {
         <&[u8; 32]>::try_from(public)
             .is_ok_and(|public| (self.signatures.verify)(public, statement, proof))
     }
@@ -122,13 +114,15 @@ impl Keyring {
         let keys = self.read();
         let public = |key: &KeyRecord| <[u8; 32]>::try_from(&*key.public).ok();
         let node = |name: &str| keys.nodes.get(name).and_then(public);
-        // Who may write a record may write its chunks.
+        // A chunk is authorized like its record.
         let key = chunks::parse(&record.key).map_or(&*record.key, |(of, ..)| of);
         let Some(key) = Key::parse(key) else {
-            // A kind of a later build, passed on for those who know it: what a node says has its name behind the kind. Which right an
-            // operator needs for it is not known here.
+            // Unknown kinds are replicated for later versions. A node may write them under its own
+            // name. The required verb is unknown, so only unrestricted operators may write the
+            // others.
             let of_node = record.key.split('/').nth(1) == Some(writer);
-            let operator = keys.operators.get(writer).filter(|key| Grants::of(key).are_all());
+            let operator =
+                keys.operators.get(writer).filter(|key| Grants::of(key).are_unrestricted());
             return if of_node { node(writer) } else { operator.and_then(public) };
         };
         match key.writer() {
@@ -189,8 +183,8 @@ impl Trust for Keyring {
 mod tests {
     use super::*;
 
-    /// A key pair whose private half is its public one: for tests of who may what, not of cryptography.
-    fn stand_in(public: &[u8; 32], statement: &[u8]) -> [u8; 64] {
+    /// A fake signature whose private key is the public one, for authorization tests.
+    fn fake_signature(public: &[u8; 32], statement: &[u8]) -> [u8; 64] {
         let digest = ring::digest::digest(&ring::digest::SHA256, &[public, statement].concat());
         let mut proof = [0; 64];
         proof[..32].copy_from_slice(digest.as_ref());
@@ -199,14 +193,14 @@ mod tests {
 
     fn ring() -> Keyring {
         let verify = |public: &[u8; 32], statement: &[u8], proof: &[u8; 64]| {
-            stand_in(public, statement) == *proof
+            fake_signature(public, statement) == *proof
         };
         Keyring::new([0; 32], Signatures { sign: None, verify })
     }
 
     fn record(key: &str, writer: &str, with: u8, body: Option<&[u8]>) -> Record {
         let record = Record::new(key, 1, 1, writer.into(), 0, body.map(Into::into));
-        let proof = stand_in(&[with; 32], &record.statement());
+        let proof = fake_signature(&[with; 32], &record.statement());
         record.signed(Some(Proof::new(proof)))
     }
 
@@ -216,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_is_taken_from_its_writer_alone() {
+    fn each_key_is_accepted_only_from_its_writer() {
         let ring = ring();
         let keys = [
             ("k/n/n1", 1, &[][..]),
@@ -261,7 +255,7 @@ mod tests {
         ] {
             assert!(!ring.admits(&record(key, writer, with, body)), "{key} by {writer}");
         }
-        // What was joined is known by the signature of its index.
+        // A reassembled record is verified by its index's signature.
         let long = vec![7; 40_000];
         let stored = record("s/ci/web", "ci", 4, Some(&chunks::split("s/ci/web", &long).0));
         let joined = Record { body: Some(long.into()), ..stored.clone() };
@@ -273,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_evicted_node_is_believed_nothing() {
+    fn signatures_of_an_evicted_node_are_refused() {
         let ring = ring();
         ring.learn(&record("k/n/n1", AUTHORITY, 0, Some(&key_record(1, &[]))));
         let claim = record("a/n1/0", "n1", 1, Some(b"x"));

@@ -1,4 +1,4 @@
-//! Labels of nodes, as people write them: what no expression can name would never match.
+//! Parsing and validation of node labels. A label that no expression can name would never match.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use sched::spec::Expr;
 /// Whether expressions such as `disk == ssd` can name a label.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// A message for the user.
 pub fn check_named(key: &str, value: &str) -> Result<(), String> {
     let labels = BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let named = Expr::parse(&format!("{key} == \"{value}\"")).is_ok_and(|expr| expr.holds(&labels));
@@ -22,11 +22,11 @@ pub fn check_named(key: &str, value: &str) -> Result<(), String> {
     ))
 }
 
-/// A line of a machine's settings that stands below the header of its labels, and so is one of them: what is said of it. Its value tells it
-/// from a label of that name.
+/// Detects a setting that was written below the labels' table header and so became a label. Its
+/// value distinguishes it from a real label of that name.
 ///
 /// # Errors
-/// It is one.
+/// The label looks like a misplaced setting.
 pub fn check_not_swallowed(key: &str, value: &str) -> Result<(), String> {
     let is_setting = match key {
         "state" if value.starts_with("format:") => true,
@@ -45,10 +45,10 @@ pub fn check_not_swallowed(key: &str, value: &str) -> Result<(), String> {
     }
 }
 
-/// Reads `KEY=VALUE`, without the blanks around either.
+/// Parses `KEY=VALUE`, trimming both parts.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// A message for the user.
 pub fn parse_label(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
     let (key, value) = pair
@@ -63,7 +63,7 @@ pub fn parse_label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// The same labels without the blanks around them.
+/// Trims all keys and values.
 #[must_use]
 pub fn trimmed(labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.iter().map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_among_labels_are_told_by_their_values() {
+    fn misplaced_settings_are_detected_by_their_values() {
         for (key, value) in [
             ("state", "/var/lib/x"),
             ("state", "format:auto"),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_taken_as_expressions_name_them() {
+    fn labels_are_accepted_only_if_expressions_can_name_them() {
         let pair = |key: &str, value: &str| Ok((key.to_owned(), value.to_owned()));
         for (text, want) in [
             ("disk=ssd", pair("disk", "ssd")),

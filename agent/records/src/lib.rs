@@ -1,27 +1,30 @@
-//! What stands in the flock's map, who may write it, and the keys that decide that.
+//! The schema of the flock's map: record kinds, their authorized writers, and key records.
 //!
 //! ```text
-//!   ca.key ── signs ──▶ k/n/<node>, k/o/<operator>      public keys and what they may do
+//!   ca.key ── signs ──▶ k/n/<node>, k/o/<operator>      public keys and grants
 //!                            │
 //!   operator's key ── signs ─┼▶ s/ apps   t/ image names   x/ sealed values
-//!   node's key ────── signs ─┴▶ n/ a/ p/ r/              what the node says of itself
+//!   node's key ────── signs ─┴▶ n/ a/ p/ r/              the node's own state
 //! ```
 //!
 //! Invariants:
-//! - whether a record is valid follows from its bytes and the key records alone, never from what else a node holds: nodes with
-//!   the same keys agree;
-//! - nobody can write a key of somebody else, and what a key signed is void as soon as its own record is deleted or names
-//!   another key;
-//! - every table is bounded by what exists now. Only deletions by operators and evicted names are kept for ever.
+//! - A record's validity depends only on its bytes and the key records, so nodes with the same key
+//!   records agree.
+//! - No writer can write another's keys. Deleting or replacing a key record voids everything that
+//!   the old key signed.
+//! - Every table is bounded by what exists now. Only operators' deletions and evicted names are
+//!   kept forever.
 //!
-//! [`Key`] is the one table of all kinds of record. There is no IO and no clock here; only [`sealed`] draws random keys.
+//! [`Key`] is the table of all record kinds. The crate has no IO and no clock; only [`sealed`]
+//! draws random keys.
 
 mod app;
 pub mod chunks;
 mod config;
-mod identity;
+pub mod hex;
 mod ingress;
 mod key;
+mod key_record;
 mod keyring;
 mod label;
 mod monitor;
@@ -30,9 +33,12 @@ pub mod sealed;
 
 pub use app::{DOCUMENT_BYTES_MAX, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError};
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_marked};
-pub use identity::{Grants, KeyRecord, Verb};
 pub use ingress::IngressSettings;
-pub use key::*;
+pub use key::{
+    AUTHORITY, Key, LABEL_BYTES_MAX, LABELS_MAX, LASTING, NodeLabels, SEATS_MAX, Writer,
+    check_labels,
+};
+pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{check_named, check_not_swallowed, parse_label, trimmed};
 pub use monitor::MonitorSettings;

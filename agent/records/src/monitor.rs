@@ -1,4 +1,4 @@
-//! Where the flock's logs and alerts go: the body of `g/monitor`.
+//! The destinations of the flock's logs and alerts: the body of `g/monitor`.
 
 sched::tagged! {
     /// An empty destination means off.

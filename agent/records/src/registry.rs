@@ -1,21 +1,22 @@
-//! How images of other places are reached: a route for a prefix of their names, and logins, which are sealed values.
+//! Registry settings: a route for each prefix of image names, and logins, which are sealed values.
 //!
-//! A login for `ghcr.io/acme` is the value `x/<namespace>/registry.ghcr.io+acme`, in the form `user:password`. The namespace `default`
-//! has those of the whole flock; any other has those of its own apps.
+//! The login for `ghcr.io/acme` is the value `x/<namespace>/registry.ghcr.io+acme`, in the form
+//! `user:password`. Logins in `default` apply to the whole flock, and others only to their
+//! namespace.
 
 use zeroize::Zeroizing;
 
-/// What names of sealed logins begin with. No other secret has a dot in its name.
+/// The name prefix of sealed logins.
 pub const LOGIN: &str = "registry.";
 
 sched::tagged! {
-    /// How images are reached whose names begin so: the body of `m/<prefix>`.
+    /// The route for images with a name prefix: the body of `m/<prefix>`.
     pub struct RegistryRoute("how a registry is reached", max gossip::BODY_MAX_BYTES) {
-        /// `https://HOST[:PORT][/FOLDER]`, asked in this order, before the registry itself.
+        /// `https://HOST[:PORT][/FOLDER]`, tried in order before the registry itself.
         1 => mirrors: Vec<String>,
-        /// The registry itself is never asked.
+        /// Use only the mirrors.
         2 => strict: bool,
-        /// Certificates in PEM that may vouch for it and its mirrors.
+        /// PEM certificates trusted for the registry and its mirrors.
         3 => authorities: String,
     }
 }
@@ -26,15 +27,15 @@ pub fn login_name(prefix: &str) -> String {
     format!("{LOGIN}{}", prefix.replace('/', "+"))
 }
 
-/// The prefix that a sealed value is a login for, if it is one.
+/// The image prefix of a login's name; `None` for other sealed values.
 #[must_use]
 pub fn login_prefix(name: &str) -> Option<String> {
     let prefix = name.strip_prefix(LOGIN)?;
-    // Behind a slash are further keys of it.
+    // A slash marks a page of wrapped keys, not the login itself.
     (!prefix.contains('/')).then(|| prefix.replace('+', "/"))
 }
 
-/// A name and a password, from an opened login.
+/// Splits a decrypted login into user and password.
 #[must_use]
 pub fn read_login(value: &[u8]) -> Option<(String, Zeroizing<String>)> {
     let (user, password) = std::str::from_utf8(value).ok()?.split_once(':')?;

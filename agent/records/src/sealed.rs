@@ -1,27 +1,36 @@
-//! Values that only some nodes can read: secrets, certificate keys, registry logins. The body of `x/<namespace>/<name>`.
+//! Sealed values, which only some nodes can read: secrets, certificate keys and registry logins.
+//! The body of `x/<namespace>/<name>`.
 //!
 //! ```text
-//!   value ──AES-256-GCM under a fresh data key──▶ ciphertext ┐
-//!   data key ──HPKE──▶ one wrapped key a reader (56 bytes)   ├─▶ x/<namespace>/<name>, signed by an operator
-//!   circle: which nodes may read it                          ┘
-//!                        wrapped keys that have no room there ─▶ x/<namespace>/<name>/<page>, signed as well
+//!   value ──AES-256-GCM, new data key──▶ ciphertext         ┐
+//!   data key ──HPKE──▶ a wrapped key per reader (56 bytes)  ├─▶ x/<namespace>/<name>
+//!   circle: the nodes that may read it                      ┘
+//!   wrapped keys that do not fit there ───────────────────────▶ x/<namespace>/<name>/<page>
 //! ```
 //!
-//! Readers are the nodes of the circle and the operators who may write secrets there; these are the last resort of a rack without disks. Each reader's X25519 key is derived
-//! from its Ed25519 key and stands in its key record, signed by the flock's authority: nobody can name itself a reader.
+//! An operator signs the record and its pages. The readers are the circle's nodes and the operators
+//! who may write secrets in the namespace; the latter can recover a value after a diskless rack
+//! loses power. Each reader's X25519 key is derived from its Ed25519 key and certified in its key
+//! record, so no node can make itself a reader.
 //!
 //! Invariants:
-//! - a value opens only as what it was sealed as: namespace, name, generation, circle and wrapped keys are authenticated with it, so that an old secret cannot be put in
-//!   the place of a new one, nor under another name;
-//! - a data key serves one value: a new generation is sealed anew, also for a smaller circle;
-//! - who wraps a key for a newcomer can do so only for a node that has a key record and that the signed circle admits.
+//! - Namespace, name, generation, circle and wrapped keys are authenticated with the value, so an
+//!   old secret cannot replace a new one or appear under another name.
+//! - A data key encrypts one value. Each generation gets a new one, even if only the circle shrank.
+//! - A reader rewraps the data key only for a node that has a key record and is in the signed
+//!   circle.
 //!
-//! There are two forms. A value of up to 12 KiB has the first one, which all builds read: circle and wrapped keys are authenticated in their plain form, so that neither can get a field more. A
-//! longer one has an [`Envelope`] of numbered fields, authenticated as it is encoded: a later build may say more in it, and this one still opens the value.
+//! There are two formats. Values of up to 12 KiB use the first, which all versions read. It
+//! authenticates circle and wrapped keys in a fixed encoding that cannot be extended. Longer values
+//! use an [`Envelope`] of tagged fields, authenticated as encoded, so later versions can add
+//! fields.
 //!
-//! **Limits.** Each node of the circle can read the value, also if no pod there needs it. An evicted node keeps what it has read: change the value itself. A record holds 16 KiB: 100 readers
-//! beside a value of 10 KiB, 68 beside one of 12 KiB; the others are on pages of 256. Longer values have all their keys with them, and chunks ([`crate::chunks`]). A circle of 1,000 nodes costs
-//! 56 kB a value in every node's memory. If many values go to one such circle, seal an X25519 secret for it once, and the values for its public half as their only [`Reader`].
+//! **Limits.** Every node in the circle can read the value, even if none of its pods needs it. An
+//! evicted node keeps what it has read, so the value itself must be changed. A record holds 16 KiB:
+//! 100 readers with a 10 KiB value, or 68 with a 12 KiB one; further readers go on pages of 256.
+//! Longer values keep all keys inline and are chunked ([`crate::chunks`]). A circle of 1,000 nodes
+//! costs every node 56 kB of memory per value. For many values with such a circle, seal one X25519
+//! secret for it, and seal the values with that public key as their only [`Reader`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +40,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::identity::{KeyRecord, Verb};
+use crate::key_record::{KeyRecord, Verb};
 use crate::keyring::Keyring;
 
 mod error;
@@ -41,20 +50,20 @@ pub use error::SealError;
 
 /// The largest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// The largest value of the first form, in bytes.
-const PLAIN_BYTES_MAX: usize = 12 * 1024;
+/// The largest value in the first format.
+const FIRST_FORMAT_BYTES_MAX: usize = 12 * 1024;
 /// Wrapped keys on one page.
-pub const PAGE_READERS_MAX: usize = 256;
-/// Bytes of a reader's public key that say which wrapped key is its own.
+const PAGE_READERS_MAX: usize = 256;
+/// Length of the public key prefix that identifies a reader's wrapped key.
 const ID_BYTES: usize = 8;
-/// One reader in a record: whose it is, and the data key with its tag.
+/// Bytes per reader: its id, and the wrapped data key with its tag.
 const WRAP_BYTES: usize = ID_BYTES + 32 + hpke::TAG_BYTES;
-/// What the record's other fields take beside value, circle and wrapped keys.
+/// Room for the record's other fields.
 const FRAME_BYTES: usize = 128;
-/// Keeps this use of keys apart from all others.
+/// Domain separator for sealed values.
 const DOMAIN: &str = "quelea sealed value v1";
 
-/// What a value is sealed as. It opens as nothing else.
+/// The identity to which a sealed value is bound. It opens under no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bind<'a> {
     pub namespace: &'a str,
@@ -64,7 +73,7 @@ pub struct Bind<'a> {
 }
 
 impl Bind<'_> {
-    /// Bytes that no other binding has: postcard writes the length before each text.
+    /// An unambiguous encoding: postcard prefixes each string with its length.
     fn bytes(&self) -> Vec<u8> {
         let fields = (DOMAIN, self.namespace, self.name, self.generation);
         postcard::to_stdvec(&fields).expect("plain data into a Vec cannot fail")
@@ -77,11 +86,11 @@ impl fmt::Display for Bind<'_> {
     }
 }
 
-/// The half of a key that opens. Wiped when dropped.
+/// The private key that opens sealed values. Wiped when dropped.
 pub struct SealingSecret(Zeroizing<hpke::Key>);
 
 impl SealingSecret {
-    /// Derived from the seed of an Ed25519 key, so that nobody has a second secret to keep.
+    /// Derives it from an Ed25519 seed, so that there is no second secret to store.
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         let salt = ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, DOMAIN.as_bytes());
@@ -92,20 +101,20 @@ impl SealingSecret {
         Self(secret)
     }
 
-    /// The same from an Ed25519 key as files hold it: PKCS #8, RFC 8410. `None`: it is no such key.
+    /// Derives it from an Ed25519 key in PKCS #8 (RFC 8410); `None` for any other input.
     #[must_use]
     pub fn from_pkcs8(der: &[u8]) -> Option<Self> {
         ed25519_seed(der).map(Self::from_seed)
     }
 
-    /// The other half, for the key record.
+    /// The public key, for the key record.
     #[must_use]
     pub fn public(&self) -> [u8; 32] {
         hpke::public(&self.0)
     }
 }
 
-/// The seed of an Ed25519 key as files hold it: PKCS #8, RFC 8410. `None`: it is no such key.
+/// Extracts the seed of an Ed25519 key in PKCS #8 (RFC 8410); `None` for any other input.
 #[must_use]
 pub fn ed25519_seed(der: &[u8]) -> Option<&[u8; 32]> {
     // SEQUENCE (of up to 127 bytes), INTEGER version; then the algorithm and the seed.
@@ -114,12 +123,12 @@ pub fn ed25519_seed(der: &[u8]) -> Option<&[u8; 32]> {
     key.first_chunk()
 }
 
-/// Whom a value is sealed for: an X25519 public key.
+/// The X25519 public key of a recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reader(pub [u8; 32]);
 
 impl Reader {
-    /// Of a key record; `who` is for the error.
+    /// The reader in a key record. `who` names it in the error.
     ///
     /// # Errors
     /// [`SealError::NoKey`].
@@ -133,11 +142,12 @@ impl Reader {
     }
 }
 
-/// Who belongs to a circle. A build that does not know a later kind of rule refuses the record: it must not wrap keys by half a rule.
+/// A membership rule of a circle. A version that meets an unknown kind of rule refuses the record
+/// rather than apply part of the circle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {
     Node(String),
-    /// Nodes whose key record has all these labels; none: every node.
+    /// Nodes whose key record has all these labels. An empty map matches every node.
     Labels(BTreeMap<String, String>),
 }
 
@@ -146,7 +156,7 @@ pub enum Rule {
 pub struct Circle(pub Vec<Rule>);
 
 impl Circle {
-    /// Whether a node belongs to it, by the labels that its key record has.
+    /// Whether a node is in the circle, by its certified labels.
     #[must_use]
     pub fn admits(&self, node: &str, certified: &BTreeMap<String, String>) -> bool {
         self.0.iter().any(|rule| match rule {
@@ -160,7 +170,8 @@ impl Circle {
     /// The keys of its nodes and of the operators who may write secrets in this namespace.
     ///
     /// # Errors
-    /// [`SealError::NoKey`]: a node that it names is unknown or evicted, or a key record is too old. [`SealError::Empty`]: it has no node now.
+    /// [`SealError::NoKey`] if a named node is unknown or evicted, or a key record has no sealing
+    /// key. [`SealError::Empty`] if no node matches.
     pub fn readers(&self, namespace: &str, ring: &Keyring) -> Result<Vec<Reader>, SealError> {
         for rule in &self.0 {
             if let Rule::Node(name) = rule
@@ -199,7 +210,8 @@ impl fmt::Display for Circle {
 }
 
 sched::tagged! {
-    /// A value's data key, wrapped for some of its readers: a part of [`SealedValue`], a page of its own, or what a holder sends to a newcomer.
+    /// A data key, wrapped for some readers. It is part of a [`SealedValue`], a page, or a reader's
+    /// reply to a new node.
     pub struct WrappedKeys("wrapped keys", max crate::chunks::BODY_MAX_BYTES) {
         /// X25519 public key, made for these readers.
         1 => ephemeral: Vec<u8>,
@@ -223,9 +235,8 @@ impl WrappedKeys {
         Ok(Self { ephemeral: hpke::public(&ephemeral).to_vec(), keys })
     }
 
-    /// The data key, if it is wrapped here for this secret and this binding.
-    #[must_use]
-    pub fn unwrap_for(&self, me: &SealingSecret, bind: &Bind<'_>) -> Option<DataKey> {
+    /// Unwraps the data key, if it was wrapped for this secret and binding.
+    fn unwrap_for(&self, me: &SealingSecret, bind: &Bind<'_>) -> Option<DataKey> {
         let ephemeral = self.ephemeral.as_slice().try_into().ok()?;
         let (reader, info) = (Reader(me.public()), bind.bytes());
         let (wraps, _) = self.keys.as_chunks::<WRAP_BYTES>();
@@ -237,22 +248,22 @@ impl WrappedKeys {
     }
 }
 
-/// [`WrappedKeys`] as the first form holds and authenticates them: this never changes.
+/// The frozen encoding of [`WrappedKeys`] in the first format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlainKeys {
+pub struct FirstFormatKeys {
     ephemeral: Vec<u8>,
     keys: Vec<u8>,
 }
 
 sched::tagged! {
-    /// Who may read a value of the second form, and how.
+    /// The circle and wrapped keys of a value in the second format.
     pub struct Envelope("envelope of a sealed value", max crate::chunks::BODY_MAX_BYTES) {
-        /// The nodes of the circle by name. A build that does not know a later kind of rule admits fewer; a rule that excludes nodes is for a
-        /// tag that no reader may skip.
+        /// The circle's nodes by name. A version that skips an unknown rule admits fewer nodes, so
+        /// a rule that excludes nodes must use a mandatory tag.
         1 => nodes: Vec<String>,
-        /// Those by certified labels: see [`Rule::Labels`].
+        /// The circle's label rules; see [`Rule::Labels`].
         2 => labels: Vec<BTreeMap<String, String>>,
-        /// [`WrappedKeys`], encoded: all of them.
+        /// The encoded [`WrappedKeys`] of all readers.
         3 => keys: Vec<u8>,
     }
 }
@@ -276,22 +287,22 @@ impl Envelope {
 }
 
 sched::tagged! {
-    /// A sealed value as the map holds it. Who signed the record stands beside it.
+    /// A sealed value as stored in the map. The enclosing record names its signer.
     pub struct SealedValue("sealed value", max crate::chunks::BODY_MAX_BYTES) {
-        /// Of the first form: which nodes may read it.
+        /// First format: the nodes that may read it.
         1 => circle: Circle,
-        /// Of the first form: the data key for the readers that have room here.
-        2 => keys: PlainKeys,
-        /// Of the first form: pages `x/<namespace>/<name>/<1…>` with the other readers' keys.
+        /// First format: the wrapped keys that fit in this record.
+        2 => keys: FirstFormatKeys,
+        /// First format: the number of pages `x/<namespace>/<name>/<1…>` with further wrapped keys.
         3 => pages: u16,
         /// The encrypted value and its tag.
         4 => ciphertext: Vec<u8>,
-        /// Of the second form, in place of all these: its [`Envelope`], encoded.
+        /// Second format: the encoded [`Envelope`], which replaces fields 1 to 3.
         5 => envelope: Vec<u8>,
     }
 }
 
-/// Encrypts one value. Wiped when dropped.
+/// The key that encrypts one value. Wiped when dropped.
 pub struct DataKey(Zeroizing<hpke::Key>);
 
 impl DataKey {
@@ -302,7 +313,7 @@ impl DataKey {
     }
 }
 
-/// An opened value. Wiped when dropped, and nothing prints it.
+/// A decrypted value. Wiped when dropped, and without `Debug`.
 pub struct Plaintext(Zeroizing<Vec<u8>>);
 
 impl Plaintext {
@@ -312,11 +323,12 @@ impl Plaintext {
     }
 }
 
-/// Seals a value for readers: see [`Circle::readers`]. Returns the record's body and the pages that go with it. A long value's body is for
-/// [`crate::chunks::split`], and has none.
+/// Seals a value for `readers` (see [`Circle::readers`]). Returns the record's body and its pages.
+/// A long value has no pages, and its body goes through [`crate::chunks::split`].
 ///
 /// # Errors
-/// [`SealError::TooLong`], [`SealError::TooWide`], [`SealError::BadKey`], [`SealError::Random`]. Nothing is left behind.
+/// [`SealError::TooLong`], [`SealError::TooWide`], [`SealError::BadKey`], [`SealError::Random`].
+/// Nothing is left behind.
 pub fn seal(
     value: &[u8],
     circle: Circle,
@@ -330,17 +342,17 @@ pub fn seal(
     readers.sort_unstable();
     readers.dedup();
     let key = DataKey(random()?);
-    let (mut sealed, pages) = if value.len() > PLAIN_BYTES_MAX {
+    let (mut sealed, pages) = if value.len() > FIRST_FORMAT_BYTES_MAX {
         let keys = WrappedKeys::new(&key, &readers, bind)?;
         let envelope = Envelope::new(&circle, &keys).encode();
         (SealedValue { envelope, ..SealedValue::default() }, vec![])
     } else {
-        plain(value, circle, &readers, &key, bind)?
+        first_format(value, circle, &readers, &key, bind)?
     };
     let (cipher, nonce) = key.cipher();
     let mut bytes = value.to_vec();
     cipher
-        .seal_in_place_append_tag(nonce, Aad::from(sealed.bound(bind)), &mut bytes)
+        .seal_in_place_append_tag(nonce, Aad::from(sealed.associated_data(bind)), &mut bytes)
         .map_err(|_| SealError::TooLong { bytes: value.len() })?;
     sealed.ciphertext = bytes;
     let (bytes, value_bytes) = (sealed.encode().len(), value.len());
@@ -350,8 +362,8 @@ pub fn seal(
     Ok((sealed, pages))
 }
 
-/// The first form of a value, but for its ciphertext, and its pages.
-fn plain(
+/// Builds a first-format value without its ciphertext, and its pages.
+fn first_format(
     value: &[u8],
     circle: Circle,
     readers: &[Reader],
@@ -367,24 +379,24 @@ fn plain(
     let pages = elsewhere.chunks(PAGE_READERS_MAX).map(|page| WrappedKeys::new(key, page, bind));
     let pages = pages.collect::<Result<Vec<_>, _>>()?;
     let WrappedKeys { ephemeral, keys } = WrappedKeys::new(key, here, bind)?;
-    sealed.keys = PlainKeys { ephemeral, keys };
+    sealed.keys = FirstFormatKeys { ephemeral, keys };
     sealed.pages = u16::try_from(pages.len())
         .map_err(|_| SealError::TooWide { bytes: readers.len() * WRAP_BYTES, value_bytes: 0 })?;
     Ok((sealed, pages))
 }
 
 impl SealedValue {
-    /// All that is authenticated with the value.
-    fn bound(&self, bind: &Bind<'_>) -> Vec<u8> {
-        let bound = if self.envelope.is_empty() {
+    /// The associated data of the ciphertext.
+    fn associated_data(&self, bind: &Bind<'_>) -> Vec<u8> {
+        let associated_data = if self.envelope.is_empty() {
             postcard::to_stdvec(&(bind.bytes(), &self.circle, &self.keys, self.pages))
         } else {
             postcard::to_stdvec(&(bind.bytes(), &self.envelope))
         };
-        bound.expect("plain data into a Vec cannot fail")
+        associated_data.expect("plain data into a Vec cannot fail")
     }
 
-    /// Which nodes may read it. One with a rule that this build does not understand is for nobody here.
+    /// The nodes that may read it; empty if this version cannot decode the envelope.
     #[must_use]
     pub fn circle(&self) -> Circle {
         if self.envelope.is_empty() {
@@ -396,14 +408,14 @@ impl SealedValue {
     /// The keys that the record itself holds.
     fn wrapped(&self) -> WrappedKeys {
         if self.envelope.is_empty() {
-            let PlainKeys { ephemeral, keys } = self.keys.clone();
+            let FirstFormatKeys { ephemeral, keys } = self.keys.clone();
             return WrappedKeys { ephemeral, keys };
         }
         let envelope = Envelope::decode(&self.envelope);
         envelope.and_then(|envelope| WrappedKeys::decode(&envelope.keys)).unwrap_or_default()
     }
 
-    /// Opens the value for who has this secret. `pages` are those that the map has; only readers beyond the record's room need them.
+    /// Decrypts the value. `pages` are needed only by readers whose key did not fit in the record.
     ///
     /// # Errors
     /// [`SealError::NotForMe`], [`SealError::Altered`].
@@ -416,7 +428,7 @@ impl SealedValue {
         self.open_with(&self.data_key(pages, me, bind)?, bind)
     }
 
-    /// The value's data key, to open it or to wrap it for a newcomer.
+    /// Unwraps the data key, for decrypting or for rewrapping for a new node.
     ///
     /// # Errors
     /// [`SealError::NotForMe`].
@@ -441,17 +453,19 @@ impl SealedValue {
     pub fn open_with(&self, key: &DataKey, bind: &Bind<'_>) -> Result<Plaintext, SealError> {
         let (cipher, nonce) = key.cipher();
         let mut bytes = Zeroizing::new(self.ciphertext.clone());
-        let opened = cipher.open_in_place(nonce, Aad::from(self.bound(bind)), &mut bytes);
+        let opened = cipher.open_in_place(nonce, Aad::from(self.associated_data(bind)), &mut bytes);
         let len = opened.map_err(|_| SealError::Altered { what: bind.to_string() })?.len();
         bytes.truncate(len);
         Ok(Plaintext(bytes))
     }
 
-    /// Wraps the data key for a node that joined after the value was sealed, if it has a key record and the signed circle admits it. What comes out may travel over any
-    /// channel; [`SealedValue::open`] takes it as a page.
+    /// Wraps the data key for a node that joined after sealing, if it has a key record and is in
+    /// the signed circle. The result may travel over any channel; [`SealedValue::open`] takes it as
+    /// a page.
     ///
     /// # Errors
-    /// [`SealError::NoKey`], [`SealError::NotAdmitted`], [`SealError::BadKey`], [`SealError::Random`].
+    /// [`SealError::NoKey`], [`SealError::NotAdmitted`], [`SealError::BadKey`],
+    /// [`SealError::Random`].
     pub fn wrap_for(
         &self,
         key: &DataKey,

@@ -7,7 +7,7 @@ fn steps(next: &Ring) -> [Step; 3] {
 }
 
 #[test]
-fn three_steps_lead_from_one_key_to_the_next_and_bear_repetition() {
+fn three_idempotent_steps_rotate_the_key() {
     let first = Ring::first([7; 32]);
     let next = first.next(["n3".to_owned()]).unwrap();
     let mut ring = first.clone();
@@ -25,13 +25,13 @@ fn three_steps_lead_from_one_key_to_the_next_and_bear_repetition() {
     }
     assert!(ring == next);
     assert!(ring.has_evicted("n3") && !ring.has_evicted("n1"));
-    // Who stayed behind is refused the next rotation until it has done this one.
+    // A node that missed this rotation must do it before the next.
     let third = ring.next([]).unwrap();
     assert!(first.after(&steps(&third)[0]).err().unwrap().contains("does not follow 0"));
 }
 
 #[test]
-fn lines_of_a_later_build_are_passed_over_and_written_again() {
+fn unknown_lines_are_ignored_and_preserved() {
     let dir = scratch::temp_dir("ring-later");
     let path = dir.join(FILE);
     let key = "07".repeat(32);
@@ -82,7 +82,7 @@ fn a_rekey_cuts_nobody_off_at_any_step() {
             }
         }
         if steps == 6 {
-            // All use the new key, and one joins with credentials of before.
+            // All nodes use the new key, and one joins with older credentials.
             nodes.insert("n4".into(), first.with_next(&next).unwrap());
         }
     }
@@ -91,9 +91,9 @@ fn a_rekey_cuts_nobody_off_at_any_step() {
     assert!(!next.accepts(&first));
 }
 
-/// At each step any machine may lose its disk, and the command may be given again from its beginning.
+/// At any step, any machine may lose its disk, and the command may be restarted.
 #[test]
-fn a_machine_set_up_anew_at_any_step_hears_all_and_ends_with_the_new_key() {
+fn node_reinstalled_at_any_step_stays_connected_and_gets_the_new_key() {
     let names = ["n1", "n2", "n3"].map(str::to_owned);
     for (at, lost, again) in (0..9)
         .flat_map(|at| (0..3).map(move |lost| (at, lost)))
@@ -140,13 +140,13 @@ fn steps_out_of_order_are_refused() {
     assert!(accepted.after(&other).err().unwrap().contains("another key 2"));
     let bad = Step::Accept { epoch: 1, id: 2, key: "ab".into() };
     assert!(first.after(&bad).err().unwrap().contains("64 hex digits"));
-    let odd = Step::Drop { epoch: 1, id: 2, evicted: ["../n3".to_owned()].into() };
+    let malformed = Step::Drop { epoch: 1, id: 2, evicted: ["../n3".to_owned()].into() };
     let used = accepted.after(&use_it).unwrap();
-    assert!(used.after(&odd).err().unwrap().contains("names"));
+    assert!(used.after(&malformed).err().unwrap().contains("names"));
 }
 
 #[test]
-fn the_id_of_a_key_comes_round_and_differs_from_the_one_before() {
+fn key_id_wraps_and_differs_from_its_predecessor() {
     let mut ring = Ring::first([0; 32]);
     for _ in 0..300 {
         let next = ring.next([]).unwrap();
@@ -185,7 +185,7 @@ fn the_latest_of_several_rings_counts() {
     assert!(Ring::latest([None, None]).is_none());
 }
 
-/// Lines as they are written, and nearly so.
+/// Valid and nearly valid lines.
 fn line() -> impl Strategy<Value = String> {
     let hex = prop_oneof![
         8 => proptest::collection::vec(any::<u8>(), 32).prop_map(|bytes| hex::encode(&bytes)),
@@ -201,15 +201,14 @@ fn line() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Any file is a ring or is refused without its secrets; a ring that was read is written as it was read, and gossip
-    /// takes it.
+    /// Any file is refused without leaking its keys, or round-trips and is accepted by gossip.
     #[test]
-    fn any_file_is_a_ring_or_none(lines in proptest::collection::vec(line(), 0..6)) {
+    fn any_file_round_trips_or_is_refused(lines in proptest::collection::vec(line(), 0..6)) {
         match Ring::parse(&lines.join("\n")) {
             Ok(ring) => {
                 let dir = scratch::temp_dir("any-ring");
                 ring.write(&dir.join(FILE)).expect("written");
-                // A ring is not for printing.
+                // `Ring` has no `Debug`, so `prop_assert_eq` cannot be used.
                 prop_assert!(Ring::read(&dir.join(FILE)).expect("read") == Some(ring.clone()));
                 std::fs::remove_dir_all(dir).expect("removed");
                 let held = ring.key_ring().expect("gossip holds as many");

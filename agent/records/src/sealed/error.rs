@@ -1,10 +1,10 @@
-//! Why a value is not sealed, or does not open.
+//! Errors of sealing and opening values.
 
 use std::fmt;
 
 use super::VALUE_BYTES_MAX;
 
-/// What went wrong with a sealed value. Nothing was written, and nothing of the value is in it.
+/// An error about a sealed value. Nothing was written, and the error contains no secret data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SealError {
@@ -12,14 +12,14 @@ pub enum SealError {
     TooLong { bytes: usize },
     /// The rules of the circle do not fit beside the value.
     TooWide {
-        /// What the record would have.
+        /// The size that the record would have.
         bytes: usize,
         /// The value's part of it.
         value_bytes: usize,
     },
-    /// The flock has no node or operator of this name, or no sealing key of it.
+    /// No node or operator of this name has a sealing key.
     NoKey { who: String },
-    /// A reader's key is one that nobody can have made.
+    /// A reader's public key is invalid.
     BadKey { key: [u8; 32] },
     /// No node belongs to the circle.
     Empty { circle: String },
@@ -27,7 +27,6 @@ pub enum SealError {
     NotForMe {
         /// Namespace, name and generation.
         what: String,
-        /// Whom it is for.
         circle: String,
     },
     /// The signed circle does not admit a node.
@@ -35,10 +34,9 @@ pub enum SealError {
         node: String,
         /// Namespace, name and generation.
         what: String,
-        /// Whom it is for.
         circle: String,
     },
-    /// Something in the record is not as it was sealed, or it was sealed as something else.
+    /// The record was altered, or sealed under another binding.
     Altered {
         /// Namespace, name and generation.
         what: String,
@@ -52,20 +50,22 @@ impl fmt::Display for SealError {
         match self {
             Self::TooLong { bytes } => write!(
                 f,
-                "the value has {bytes} bytes, {VALUE_BYTES_MAX} are allowed: split it, or put what is no secret into the image or a volume"
+                "the value has {bytes} bytes, {VALUE_BYTES_MAX} are allowed: split it, or put the non-secret parts into the image or a volume"
             ),
             Self::TooWide { bytes, value_bytes } => write!(
                 f,
-                "the value ({value_bytes} bytes) and the rules of who may read it need {bytes} bytes, more than the flock keeps of one: name the nodes by a label instead of one by one"
+                "the value ({value_bytes} bytes) and its list of readers need {bytes} bytes, more than the limit: name the nodes by a label instead of one by one"
             ),
             Self::NoKey { who } => write!(
                 f,
                 "nothing can be sealed for {who}: the flock has no sealing key of that name. Is it misspelt, or was it evicted?"
             ),
             Self::BadKey { key } => {
-                write!(f, "a key record holds the sealing key ")?;
-                key.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-                write!(f, ", which is none: issue that node's or operator's key anew")
+                let key = crate::hex::encode(key);
+                write!(
+                    f,
+                    "a key record has the invalid sealing key {key}: reissue that node's or operator's key"
+                )
             }
             Self::Empty { circle } => write!(
                 f,
@@ -76,10 +76,7 @@ impl fmt::Display for SealError {
                 "{what} is not sealed for this key: it is for {circle}. A node that joined later gets the key from another reader, or an operator seals the value again"
             ),
             Self::NotAdmitted { node, what, circle } => {
-                write!(
-                    f,
-                    "{node} gets no key to {what}: an operator signed that it is for {circle}"
-                )
+                write!(f, "{node} may not read {what}: it is sealed for {circle}")
             }
             Self::Altered { what } => write!(
                 f,

@@ -1,14 +1,16 @@
-//! HPKE (RFC 9180), base mode, one message a context: DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-GCM.
+//! HPKE (RFC 9180), base mode, one message a context: DHKEM(X25519, HKDF-SHA256), HKDF-SHA256,
+//! AES-GCM.
 //!
-//! Written here on `ring` and `curve25519-dalek`, which the agent holds anyway: the `hpke` crate makes a new ephemeral key for each receiver (32 bytes
-//! more in a record that many nodes keep) and brings second copies of AES, SHA-2 and the curve. The RFC's own vectors are the test.
+//! Implemented on `ring` and `curve25519-dalek`, which the agent links anyway. The `hpke` crate
+//! uses a new ephemeral key per receiver, adding 32 bytes each to a replicated record, and brings
+//! second copies of AES, SHA-2 and the curve. The tests use the RFC's vectors.
 
 use curve25519_dalek::MontgomeryPoint;
 use ring::aead::{Aad, Algorithm, LessSafeKey, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
 use zeroize::Zeroizing;
 
-/// An X25519 key or a value that was agreed on.
+/// An X25519 key or shared secret.
 pub(super) type Key = [u8; 32];
 /// Bytes that AES-GCM adds.
 pub(super) const TAG_BYTES: usize = 16;
@@ -23,8 +25,8 @@ pub(super) fn public(secret: &Key) -> Key {
     MontgomeryPoint::mul_base_clamped(*secret).to_bytes()
 }
 
-/// Seals a message for the owner of `receiver`. One `ephemeral` secret may serve many receivers: the key that comes out depends on both. `None`: `receiver`
-/// is no public key that anybody can have.
+/// Seals a message for `receiver`. One `ephemeral` secret may serve many receivers, since the
+/// derived key depends on both. Returns `None` if `receiver` is invalid.
 pub(super) fn seal(
     aead: &'static Algorithm,
     ephemeral: &Key,
@@ -40,7 +42,8 @@ pub(super) fn seal(
     Some(bytes)
 }
 
-/// Opens what [`seal`] made; `None` if it was made for another key, or anything about it was altered.
+/// Opens what [`seal`] made; `None` if it was made for another key, or anything about it was
+/// altered.
 pub(super) fn open(
     aead: &'static Algorithm,
     secret: &Key,
@@ -57,7 +60,8 @@ pub(super) fn open(
     Some(bytes)
 }
 
-/// X25519. A point of small order gives zero whatever the secret is, and is refused (RFC 9180, section 7.1.4).
+/// X25519. A point of small order gives zero whatever the secret is, and is refused (RFC 9180,
+/// section 7.1.4).
 fn agree(secret: &Key, public: &Key) -> Option<Zeroizing<Key>> {
     let agreed = Zeroizing::new(MontgomeryPoint(*public).mul_clamped(*secret).to_bytes());
     (*agreed != [0; 32]).then_some(agreed)
@@ -124,8 +128,7 @@ mod tests {
     use super::*;
 
     fn hex<const N: usize>(text: &str) -> [u8; N] {
-        assert_eq!(text.len(), 2 * N);
-        std::array::from_fn(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap())
+        crate::hex::decode_array(text).unwrap()
     }
 
     /// RFC 9180, appendix A.1.1.

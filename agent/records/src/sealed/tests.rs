@@ -25,12 +25,12 @@ fn row(row: &str) -> Circle {
     Circle(vec![Rule::Labels(labels(&[("row", row)]))])
 }
 
-/// Opens without an error that could be printed: what is opened has no `Debug`.
+/// Like `unwrap_err`, which needs a `Debug` that `Plaintext` lacks.
 fn refusal(result: Result<Plaintext, SealError>) -> SealError {
     result.err().expect("it opened")
 }
 
-/// A flock of nodes, each with its number as secret and a row, and of operators.
+/// A keyring of nodes (name, secret number, row) and operators.
 fn ring(nodes: &[(&str, usize, &str)], operators: &[(&str, usize, &[&str])]) -> Keyring {
     let ring = Keyring::new([0; 32], Signatures::ed25519(None));
     let learn = |key: String, record: KeyRecord| {
@@ -68,7 +68,7 @@ fn a_value_opens_for_its_readers_and_nobody_else() {
 }
 
 #[test]
-fn a_value_opens_only_as_what_it_was_sealed_as() {
+fn value_opens_only_with_its_own_binding() {
     let (sealed, _) = seal(b"hunter2", row("3"), &readers(0..1), &BIND).unwrap();
     let key = sealed.data_key(&[], &secret(0), &BIND).expect("a reader");
     for other in [
@@ -81,7 +81,7 @@ fn a_value_opens_only_as_what_it_was_sealed_as() {
             refusal(sealed.open(&[], &secret(0), &other)),
             SealError::NotForMe { .. }
         ));
-        // Also for who has the data key already.
+        // The binding is checked even with the data key at hand.
         assert!(matches!(refusal(sealed.open_with(&key, &other)), SealError::Altered { .. }));
     }
     let wider = SealedValue { circle: row("4"), ..sealed.clone() };
@@ -97,7 +97,7 @@ fn every_flipped_byte_is_refused() {
             let mut bad = bytes.clone();
             bad[at] ^= 1 << bit;
             let Ok(bad) = SealedValue::decode(&bad) else { continue };
-            // The second reader's part was altered as well as the first one's: both notice.
+            // Both readers must notice a change, even one in the other's wrapped key.
             for number in 0..2 {
                 let opened = bad.open(&[], &secret(number), &BIND);
                 assert!(opened.is_err(), "byte {at} bit {bit} flipped and still opened");
@@ -108,7 +108,7 @@ fn every_flipped_byte_is_refused() {
 
 #[test]
 fn readers_without_room_in_the_record_are_on_pages() {
-    let value = vec![7; PLAIN_BYTES_MAX];
+    let value = vec![7; FIRST_FORMAT_BYTES_MAX];
     let everybody = readers(0..600);
     let (sealed, pages) = seal(&value, row("3"), &everybody, &BIND).unwrap();
     let here = sealed.keys.keys.len() / WRAP_BYTES;
@@ -126,7 +126,7 @@ fn readers_without_room_in_the_record_are_on_pages() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_in_numbers() {
+fn oversized_value_and_circle_are_refused() {
     let error = seal(&vec![0; VALUE_BYTES_MAX + 1], row("3"), &[], &BIND).unwrap_err();
     assert!(error.to_string().contains("1048577 bytes, 1048576 are allowed"), "{error}");
     let names = (0..1000).map(|n| Rule::Node(format!("node-{n:020}"))).collect();
@@ -137,7 +137,7 @@ fn what_does_not_fit_is_refused_in_numbers() {
 }
 
 #[test]
-fn the_readers_are_the_circle_and_who_may_write_secrets() {
+fn readers_are_the_circle_and_operators_with_the_secret_verb() {
     let nodes = [("n1", 1, "3"), ("n2", 2, "3"), ("n3", 3, "4")];
     let ring = ring(&nodes, &[("alice", 4, &[]), ("ci", 5, &["deploy"])]);
     let sorted = |circle: &Circle| {
@@ -202,7 +202,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn what_is_sealed_opens(
+    fn sealing_round_trips(
         value in proptest::collection::vec(any::<u8>(), 0..2000),
         count in 1usize..5,
         name in "[a-z]{1,8}",
@@ -244,8 +244,7 @@ const RELEASED: &str = "010901010103726f770133029201207b70c2d87d80a4523a1ed24d83
 
 #[test]
 fn a_value_that_the_first_release_sealed_opens() {
-    let byte = |at: usize| u8::from_str_radix(&RELEASED[at..at + 2], 16).unwrap();
-    let body: Vec<u8> = (0..RELEASED.len()).step_by(2).map(byte).collect();
+    let body = crate::hex::decode(RELEASED).unwrap();
     let sealed = SealedValue::decode(&body).unwrap();
     assert_eq!(sealed.encode(), body);
     for number in 0..2 {
@@ -254,7 +253,7 @@ fn a_value_that_the_first_release_sealed_opens() {
 }
 
 #[test]
-fn a_long_value_opens_also_with_what_a_later_build_says_of_it() {
+fn long_value_opens_with_unknown_envelope_fields() {
     let value = vec![7; VALUE_BYTES_MAX];
     let everybody = readers(0..1000);
     let circle = Circle(vec![Rule::Node("n1".into()), row("3").0.remove(0)]);
@@ -277,8 +276,8 @@ fn a_long_value_opens_also_with_what_a_later_build_says_of_it() {
         let mut later = SealedValue { envelope, ..SealedValue::default() };
         let (cipher, nonce) = key.cipher();
         later.ciphertext = b"hunter2".to_vec();
-        let bound = Aad::from(later.bound(&BIND));
-        cipher.seal_in_place_append_tag(nonce, bound, &mut later.ciphertext).unwrap();
+        let associated_data = Aad::from(later.associated_data(&BIND));
+        cipher.seal_in_place_append_tag(nonce, associated_data, &mut later.ciphertext).unwrap();
         later
     };
     let later = seal_later(&[9, 1, 5]);

@@ -1,4 +1,4 @@
-//! Credentials for a machine that fetches them itself: see [`identity::invite`].
+//! Invites: credentials that a new machine fetches by itself. See [`identity::invite`].
 
 use std::collections::BTreeMap;
 
@@ -9,18 +9,19 @@ use records::{Key, KeyRecord};
 
 use super::{Bundle, key_of, key_record};
 
-/// What an invited machine is given.
+/// The secrets in an invite's join command.
 pub struct InviteBundle {
-    /// What nodes open.
+    /// The encrypted [`Invite`], which any node can open.
     pub ticket: String,
     /// The half of the node's key that no node sees.
     pub half: [u8; 32],
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
 }
 
 impl Bundle {
-    /// Invites a machine to be the node `name`, for `valid_ms`. What was issued for that name before counts no more once it has joined.
+    /// Invites a machine to join as node `name` within `valid_ms`. Its join invalidates any earlier
+    /// credentials for that name.
     ///
     /// # Errors
     /// [`Error::Name`], [`Error::NoAuthority`]; or a file cannot be read or written.

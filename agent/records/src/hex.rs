@@ -1,4 +1,4 @@
-//! Bytes as lower-case hex digits, for keys and digests in files and answers.
+//! Hex encoding for keys and digests.
 
 /// Lower-case hex digits of `bytes`.
 pub fn encode(bytes: &[u8]) -> String {
@@ -11,13 +11,13 @@ pub fn encode(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes that hex digits stand for; `None` for anything else.
+/// Decodes hex digits; `None` for any other text.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let pair = |pair: &[u8]| decode_array::<1>(std::str::from_utf8(pair).ok()?).map(|[byte]| byte);
     text.as_bytes().chunks(2).map(pair).collect()
 }
 
-/// The bytes that exactly `2 * N` hex digits stand for; `None` for anything else.
+/// Decodes exactly `2 * N` hex digits; `None` for any other text.
 pub fn decode_array<const N: usize>(text: &str) -> Option<[u8; N]> {
     let digits = text.as_bytes();
     if digits.len() != N * 2 {

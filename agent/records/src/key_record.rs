@@ -1,10 +1,10 @@
-//! Key records: whose public key is whose, and what it may do. Signed by the flock's authority alone.
+//! Key records: the public keys and grants of nodes and operators. Only the CA signs them.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// What an operator may be allowed.
+/// A permission that an operator can be granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
@@ -25,7 +25,7 @@ impl Verb {
     pub const ALL: [Verb; 6] =
         [Verb::Deploy, Verb::Image, Verb::Secret, Verb::Exec, Verb::Node, Verb::Metrics];
 
-    /// As it is typed and stored.
+    /// The name used on the command line and in records.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -48,33 +48,35 @@ impl Verb {
 sched::tagged! {
     /// The body of `k/n/<node>` and `k/o/<operator>`.
     pub struct KeyRecord("key record", max 4096) {
-        /// Ed25519 public key: what this node or operator signs with.
+        /// The Ed25519 public key for signatures.
         1 => public: Vec<u8>,
-        /// X25519 public key: what is sealed for it.
+        /// The X25519 public key for sealed values.
         2 => sealing: Vec<u8>,
-        /// Labels of a node that an operator vouches for; circles of sealed values go by these.
+        /// A node's certified labels. Only these count for the circles of sealed values.
         3 => labels: BTreeMap<String, String>,
-        /// An operator's verbs, by their words; empty: see `unbound`.
+        /// An operator's verbs by name. If empty, see `unbound`.
         4 => verbs: Vec<String>,
-        /// An operator's namespaces; empty: see `unbound`.
+        /// An operator's namespaces. If empty, see `unbound`.
         5 => namespaces: Vec<String>,
-        /// X25519 public key of a node in the pods' network.
+        /// A node's X25519 public key in the overlay.
         6 => overlay: Vec<u8>,
-        /// An operator who is bound to namespaces reads the others, too.
+        /// Lets a namespace-scoped operator read all namespaces.
         7 => reads_all: bool,
-        /// Which of the two lists above are empty because all is meant: `verbs`, `namespaces`. Any other empty list grants nothing. Records
-        /// without this field are of a build that had no such words: there both mean all.
+        /// Names the lists, `verbs` or `namespaces`, that are empty because they are unrestricted.
+        /// Any other empty list grants nothing. In older records, which lack this field, both empty
+        /// lists mean all.
         8 => unbound: Vec<String>,
         _ => unknown,
     }
 }
 
-/// Words of [`KeyRecord::unbound`].
+/// The values of [`KeyRecord::unbound`].
 const VERBS: &str = "verbs";
 const NAMESPACES: &str = "namespaces";
 
 impl KeyRecord {
-    /// The key record of an operator with the rights of another record, in words that a later build cannot take for more.
+    /// Copies the rights of `granted`, marking unrestricted lists explicitly so that no later
+    /// version reads them as wider.
     #[must_use]
     pub fn with_rights_of(self, granted: &Self) -> Self {
         let KeyRecord { verbs, namespaces, reads_all, .. } = granted.clone();
@@ -84,12 +86,12 @@ impl KeyRecord {
     }
 }
 
-/// What an operator may do.
+/// An operator's permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grants {
-    /// `None`: all. A word that this build does not know grants nothing here.
+    /// `None` means all. An unknown verb grants nothing.
     verbs: Option<Vec<String>>,
-    /// `None`: all.
+    /// `None` means all.
     namespaces: Option<Vec<String>>,
     reads_all: bool,
 }
@@ -99,7 +101,7 @@ fn holds(list: Option<&Vec<String>>, word: &str) -> bool {
 }
 
 impl Grants {
-    /// Of a key record.
+    /// The permissions in a key record.
     #[must_use]
     pub fn of(record: &KeyRecord) -> Self {
         let KeyRecord { verbs, namespaces, reads_all, unbound, .. } = record;
@@ -111,9 +113,8 @@ impl Grants {
         Self { verbs, namespaces, reads_all: *reads_all }
     }
 
-    /// Whether nothing is kept from them.
-    #[must_use]
-    pub fn are_all(&self) -> bool {
+    /// Whether neither verbs nor namespaces are restricted.
+    pub(crate) fn are_unrestricted(&self) -> bool {
         self.verbs.is_none() && self.namespaces.is_none()
     }
 
@@ -125,8 +126,8 @@ impl Grants {
         })
     }
 
-    /// Whether this verb is allowed, in this namespace if one is named. Who is bound to namespaces may do nothing that concerns
-    /// all of them, but for image names: an app of theirs needs images.
+    /// Whether a verb is allowed in a namespace, or flock-wide for `None`. A namespace-scoped
+    /// operator has no flock-wide rights except `image`, which its apps need.
     #[must_use]
     pub fn allow(&self, verb: Verb, namespace: Option<&str>) -> bool {
         let everywhere = self.namespaces.is_none() || verb == Verb::Image;
@@ -134,8 +135,8 @@ impl Grants {
         holds(self.verbs.as_ref(), verb.as_str()) && (everywhere || namespace.is_some_and(there))
     }
 
-    /// Whether what is in this namespace may be read; without one, what concerns the whole flock. Who is granted `node` by name reads
-    /// all, as machines show all that they run.
+    /// Whether a namespace may be read, or flock-wide data for `None`. An explicit `node` grant
+    /// reads everything, since a machine shows all that it runs.
     #[must_use]
     pub fn reads(&self, namespace: Option<&str>) -> bool {
         let node = || self.verbs.is_some() && holds(self.verbs.as_ref(), Verb::Node.as_str());
@@ -143,7 +144,7 @@ impl Grants {
         self.namespaces.is_none() || self.reads_all || node() || namespace.is_some_and(there)
     }
 
-    /// For people: `deploy, image in shop`.
+    /// A description such as `deploy, image in shop`.
     #[must_use]
     pub fn words(&self) -> String {
         let list = |list: &Vec<String>| match list.as_slice() {
@@ -185,10 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn a_right_that_a_later_build_narrows_opens_nothing_here() {
+    fn unknown_restrictions_grant_nothing() {
         let may = |record: &KeyRecord| {
             let grants = Grants::of(record);
-            [grants.allow(Verb::Deploy, Some("ci")), grants.reads(Some("ci")), grants.are_all()]
+            [
+                grants.allow(Verb::Deploy, Some("ci")),
+                grants.reads(Some("ci")),
+                grants.are_unrestricted(),
+            ]
         };
         let all = KeyRecord::default().with_rights_of(&KeyRecord::default());
         assert_eq!(may(&KeyRecord::decode(&all.encode()).unwrap()), [true; 3], "in words");
@@ -203,10 +208,10 @@ mod tests {
             Grants::of(&words(&["hours"])).words(),
             "nothing that this build knows in nothing that this build knows"
         );
-        // A bound in a field of its own: tag 96, one byte.
+        // A restriction in a new mandatory field: tag 96, one byte.
         let bound = [all.encode(), vec![96, 1, 1]].concat();
         assert!(KeyRecord::decode(&bound).unwrap_err().to_string().contains("upgrade"));
-        // Anything else is kept when the record is issued again.
+        // Other unknown fields survive a reissue.
         let later = [all.encode(), vec![60, 1, 1]].concat();
         let read = KeyRecord::decode(&later).unwrap();
         assert_eq!(read.with_rights_of(&KeyRecord::default()).encode(), later);
