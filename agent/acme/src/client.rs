@@ -22,11 +22,11 @@ use session::{Session, Signer, base64url, sha256};
 const HTTP: &str = "http-01";
 const ALPN: &str = "tls-alpn-01";
 const DNS: &str = "dns-01";
-/// Gossip brings a spec or a challenge to all ingress nodes within this time.
-const SPREAD: Duration = Duration::from_millis(1000);
-/// A record has room for this beside the sealed keys.
+/// Gossip delivers a spec or a challenge to all ingress nodes within this time.
+const GOSSIP_DELAY: Duration = Duration::from_millis(1000);
+/// The longest chain that fits in a record with the sealed keys.
 const CHAIN_BYTES_MAX: usize = 9 << 10;
-/// Errors are gossiped.
+/// Error messages are truncated, because they are gossiped.
 const MESSAGE_BYTES_MAX: usize = 400;
 /// `keyCompromise` (RFC 5280, section 5.3.1).
 const KEY_COMPROMISE: u8 = 1;
@@ -184,9 +184,9 @@ fn authorize(
         DNS => _record = Some(hook::present(job, base64url(&sha256(&answer)))?),
         ALPN => {
             (job.report)(Event::Challenge(answer));
-            std::thread::sleep(3 * SPREAD);
+            std::thread::sleep(3 * GOSSIP_DELAY);
         }
-        _ => std::thread::sleep(SPREAD),
+        _ => std::thread::sleep(GOSSIP_DELAY),
     }
     session.post(text(&challenge["url"]), Some(&json!({})))?;
     let authorization = session.wait(url)?;

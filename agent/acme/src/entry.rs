@@ -112,7 +112,7 @@ impl Entry {
     }
 }
 
-/// No namespace of secrets has a dot, so a certificate key never opens as one.
+/// Namespaces of secrets have no dot, so a certificate key never opens as a secret.
 fn bind<'a>(host: &'a str, certificate: &Certificate) -> Bind<'a> {
     Bind { namespace: ".acme", name: host, generation: certificate.id() }
 }

@@ -1,7 +1,7 @@
 //! Certificates by ACME (RFC 8555) for a flock without a master.
 //!
 //! ```text
-//!  map ── entries ──▶ renewal (core, one per host) ── tasks ──▶ client ──▶ certificate authority
+//!  map ── entries ──▶ renewal (core, one per host) ── tasks ──▶ client ──▶ CA
 //!   ▲                     │                  ▲                    │
 //!   └── entries, sealed ──┘                  └───── results ──────┘
 //! ```

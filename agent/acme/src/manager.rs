@@ -54,14 +54,15 @@ pub struct Status {
     pub error: Option<String>,
 }
 
-/// Keeps this node's ACME certificates. Readable as a descriptor when a task has made progress.
+/// Manages this node's ACME certificates. Its descriptor becomes readable when a task makes
+/// progress.
 pub struct Manager {
     node: String,
     secret: SealingSecret,
     proxy: Option<Proxy>,
     started_s: u64,
     renewals: BTreeMap<String, Renewal>,
-    /// Decoded records, with their hosts: opening a key takes a key agreement.
+    /// A cache of decoded records and their hosts, since opening a sealed key is expensive.
     entries: BTreeMap<String, (Record, String, Entry)>,
     task: Option<(String, Receiver<Event>)>,
     waker: (Arc<UnixStream>, UnixStream),
@@ -78,7 +79,7 @@ impl Manager {
     /// `started_s` is the start of the agent.
     ///
     /// # Errors
-    /// No socket.
+    /// The wakeup socket cannot be created.
     pub fn new(
         node: String,
         secret: SealingSecret,
@@ -98,7 +99,7 @@ impl Manager {
         self.deadline_s
     }
 
-    /// Does what is due. `eab_key` opens the secret of the external account.
+    /// Runs the work that is due. `eab_key` opens the secret of the external account.
     pub fn step(
         &mut self,
         now_s: u64,
@@ -155,7 +156,8 @@ impl Manager {
             self.renewals.insert(host.name.clone(), renewal);
         }
         self.renewals.retain(|host, _| statuses.contains_key(host));
-        // An app that is deleted and run again finds its certificate, and its rate limit.
+        // Keep entries of unpublished hosts, so that a redeployed app finds its certificate and
+        // rate limit.
         for (record, entry) in entries.into_values().flatten() {
             let until_s = match entry {
                 Entry::Certificate(certificate, _) => certificate.not_after_s,

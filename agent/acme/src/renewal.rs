@@ -1,7 +1,8 @@
 //! Decides, for one host name, which node orders, renews, replicates and revokes, and when. No IO.
 //!
 //! Ingress nodes are ranked per host by rendezvous hashing. The first live one acts; the others
-//! follow at intervals, in case it has a wrong clock or hangs. Each failure moves the turn on.
+//! follow at intervals, in case it hangs or has a wrong clock. Each failure passes the turn to the
+//! next node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +12,9 @@ use crate::entry::{Attempt, Certificate, Entry, hash};
 
 /// A node that has just started or rejoined receives the others' certificates within this time.
 const SETTLE_S: u64 = 10;
-/// The same without a majority, or while a certificate exists that is not sealed for this node.
-const DOUBT_S: u64 = 60;
-/// A change by an operator that is younger than this is acted on at once.
+/// The wait without a majority, or while a certificate exists that is not sealed for this node.
+const UNCERTAIN_S: u64 = 60;
+/// An operator's change younger than this is acted on at once.
 const FRESH_S: u64 = 30;
 /// Between one node's turn and the next node's; longer than any order takes.
 const TAKEOVER_S: u64 = 900;
@@ -26,7 +27,7 @@ const BACKOFF_MAX_S: u64 = 7 * 86_400;
 /// Between requests for renewal information (RFC 9773, section 4.3).
 const POLL_S: u64 = 6 * 3600;
 const REVOKE_RETRY_S: u64 = 600;
-/// Nodes that keep a certificate in the map: a node's records end with its key.
+/// Nodes that keep a certificate in the map, since a node's records are dropped when it is evicted.
 const REPLICAS: usize = 2;
 /// Readers per record, which holds 16 KiB. More take further records.
 const READERS_MAX: usize = 48;
@@ -88,7 +89,7 @@ impl Context<'_> {
     }
 }
 
-/// A conversation with the CA.
+/// One exchange with the CA.
 pub(crate) enum Task {
     Order { failures: u32, previous: Option<Certificate> },
     Poll(Certificate),
@@ -132,7 +133,7 @@ struct Replica {
 /// One node's state for one host.
 #[derive(Default)]
 pub(crate) struct Renewal {
-    /// The current one first. They outlive their records, which end with their writer's key.
+    /// Certificates, the current one first. They outlive their records, which an eviction can drop.
     replicas: Vec<Replica>,
     /// The latest attempt, its writer, and when it was first seen here.
     attempt: Option<(Attempt, String, u64)>,
@@ -148,7 +149,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// Merges a record. Only ingress nodes of the host are believed.
+    /// Merges a record, if its writer is an ingress node of the host.
     pub(crate) fn merge(&mut self, cx: &Context<'_>, writer: &str, slot: &str, entry: &Entry) {
         if writer == cx.me && !self.written.contains_key(slot) {
             self.written.insert(slot.to_owned(), without_key(entry));
@@ -255,7 +256,7 @@ impl Renewal {
         let delay_s = match (cx.is_fresh(), cx.has_majority()) {
             (true, _) => 0,
             (false, true) => SETTLE_S,
-            (false, false) => DOUBT_S,
+            (false, false) => UNCERTAIN_S,
         };
         let Some(Replica { certificate, key, .. }) = self.replicas.first() else {
             return Some(delay_s);
@@ -268,7 +269,7 @@ impl Renewal {
             return Some(delay_s);
         }
         if key.is_none() {
-            return Some(DOUBT_S);
+            return Some(UNCERTAIN_S);
         }
         let mut renew_s = renew_at_s(certificate);
         if !cx.has_majority() {

@@ -1,4 +1,4 @@
-//! Where each host's certificate comes from: ACME, the flock's own authority, or a secret.
+//! Certificate sources for each host: ACME, the flock's internal CA, or a secret.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use ingress::x509::KeyError;
 #[derive(Clone, PartialEq)]
 pub enum Issuer {
     Acme,
-    /// The flock's own authority.
+    /// The flock's internal CA.
     Internal,
     /// A secret with certificate and key, or why it is missing.
     Secret(Result<Secret, String>),
@@ -26,13 +26,13 @@ pub struct Secret {
     /// `NAMESPACE/NAME`.
     pub name: String,
     pub record: Record,
-    /// Keys that had no room beside it.
+    /// Pages of wrapped keys.
     pub pages: Vec<Record>,
-    /// Nodes that may hand on its key.
+    /// Nodes that can rewrap its key for this node.
     pub holders: Vec<(String, SocketAddr)>,
 }
 
-/// The nearest holders change all the time, and no certificate with them.
+/// Ignores `holders`, which changes often without affecting the certificate.
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
         self.record == other.record && self.pages == other.pages
@@ -47,7 +47,7 @@ pub(crate) struct Certificates {
     opener: Arc<Opener>,
     secret: [u8; 32],
     flock: String,
-    /// Made when it is first needed: it takes milliseconds.
+    /// Created on first use, because deriving its key takes milliseconds.
     authority: Option<Authority>,
     /// By host, the last usable certificate and its source.
     current: BTreeMap<String, (Issuer, Bundle)>,
@@ -62,8 +62,8 @@ impl Certificates {
         self.current.retain(|host, _| hosts.contains_key(host));
     }
 
-    /// The certificate to serve, and any error. The last usable one stays while its successor is
-    /// pending or broken; so does an expired one, which browsers at least explain.
+    /// The certificate to serve, and any error. The last usable one is kept while its successor is
+    /// pending or broken, even after expiry, since browsers then at least show a clear error.
     pub(crate) fn get(
         &mut self,
         host: &str,

@@ -1,7 +1,8 @@
-//! Keeps a machine's ingress process: starts it with few rights, gives it listening sockets, routes and certificates, and replaces it when it
-//! has ended or is of another build.
+//! The supervisor of a machine's ingress process. It starts the process sandboxed, gives it
+//! listening sockets, routes and certificates, and replaces it after an exit or an upgrade.
 //!
-//! The process outlives the agent as pods do: a later agent finds it by its socket. Without a route there is none.
+//! Like pods, the process outlives the agent, and the next agent reconnects to its socket. It runs
+//! only while there are routes.
 
 mod certificates;
 mod process;
@@ -33,27 +34,27 @@ use certificates::Certificates;
 use process::Process;
 use traffic::TrafficFile;
 
-/// From one look to the next, while all is well and while something is not.
-const LOOK: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_secs(3);
-/// A process that falls at once is started no more often.
+/// The reconcile interval while healthy. `RETRY_INTERVAL` applies after an error.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Limits the restart rate of a crashing process.
 const START_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a keeper needs of its node.
+/// Configuration of a [`Keeper`].
 pub struct Config {
     pub acme: acme::Manager,
-    /// The directory of the process's socket, for root alone.
+    /// The root-only directory for the control socket.
     pub run: PathBuf,
     /// The cgroup of the process.
     pub cgroup: Option<PathBuf>,
     pub opener: Arc<Opener>,
-    /// What the key of the flock's own authority follows from.
+    /// The seed of the internal CA's key.
     pub secret: [u8; 32],
     /// The flock's name.
     pub flock: String,
 }
 
-/// What the ingress is to answer.
+/// The desired state of the ingress.
 #[derive(Clone, Default, PartialEq)]
 pub struct Plan {
     pub routes: Vec<Route>,
@@ -64,7 +65,7 @@ pub struct Plan {
     pub eab: Option<Result<Secret, String>>,
 }
 
-/// How it is.
+/// The observed state of the ingress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     /// By host, when its certificate expires.
@@ -73,65 +74,65 @@ pub struct State {
     pub errors: BTreeMap<String, String>,
     /// By app, its slot in the counters.
     slots: BTreeMap<String, usize>,
-    /// Ports that it has not, and why.
+    /// Ports that could not be bound, with the reason.
     pub closed: BTreeMap<u16, String>,
-    /// Why nothing is answered.
+    /// Why the process is not running.
     pub failed: Option<String>,
 }
 
-struct Shared {
+struct Mailbox {
     plan: Plan,
-    /// Not yet taken by the node.
+    /// The latest state, until the node polls it.
     state: Option<State>,
     writes: Vec<acme::Write>,
 }
 
-/// The thread that keeps the process.
+/// The handle of the supervisor thread.
 pub struct Keeper {
     traffic: Option<Arc<TrafficFile>>,
-    shared: Arc<Mutex<Shared>>,
-    /// Wakes the thread; its end when this goes.
+    mailbox: Arc<Mutex<Mailbox>>,
+    /// Wakes the thread. Dropping it stops the thread.
     waker: UnixStream,
 }
 
 impl Keeper {
-    /// Starts the thread, which finds a process that an earlier agent has left. That ends where nothing is wanted, so the thread has to know
-    /// from its first look on what is.
+    /// Starts the thread, which adopts a process left by an earlier agent. It needs the real `plan`
+    /// from the start, because a plan without routes stops that process.
     ///
     /// # Errors
-    /// No thread or no socket.
+    /// The thread or its wakeup socket cannot be created.
     pub fn start(config: Config, plan: Plan) -> io::Result<Self> {
-        let (waker, woken) = UnixStream::pair()?;
+        let (waker, wakeup) = UnixStream::pair()?;
         waker.set_nonblocking(true)?;
-        woken.set_nonblocking(true)?;
-        let shared = Arc::new(Mutex::new(Shared { plan, state: None, writes: Vec::new() }));
-        // Without room for counters, requests are served all the same.
+        wakeup.set_nonblocking(true)?;
+        let mailbox = Arc::new(Mutex::new(Mailbox { plan, state: None, writes: Vec::new() }));
+        // Requests are served even if the counters file cannot be created.
         let traffic = TrafficFile::open(&config.run.join("ingress.counters")).ok().map(Arc::new);
         let supervisor = Supervisor {
             certificates: Certificates::new(config.opener, config.secret, config.flock),
             process: Process::new(config.run.join("ingress"), config.cgroup),
-            shared: shared.clone(),
+            mailbox: mailbox.clone(),
             acme: config.acme,
             thumbprint: None,
             traffic: traffic.clone(),
         };
         let thread = thread::Builder::new().name("ingress".into());
-        thread.spawn(move || supervisor.run(woken))?;
-        Ok(Self { traffic, shared, waker })
+        thread.spawn(move || supervisor.run(wakeup))?;
+        Ok(Self { traffic, mailbox, waker })
     }
 
-    /// Has the ingress answer this and nothing else. Does not wait for it.
+    /// Sets the desired state, without waiting for it to be applied.
     pub fn apply(&self, plan: Plan) {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).plan = plan;
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan = plan;
         // A full buffer wakes it as well.
         let _ = (&self.waker).write(&[1]);
     }
 
-    /// The state if it was looked at since the last call, and records to write.
+    /// Takes the state, if it was reconciled since the last call, and the records to write.
     #[must_use]
     pub fn poll(&self) -> (Option<State>, Vec<acme::Write>) {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        (shared.state.take(), std::mem::take(&mut shared.writes))
+        let mut mailbox = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner);
+        (mailbox.state.take(), std::mem::take(&mut mailbox.writes))
     }
 
     #[must_use]
@@ -144,7 +145,7 @@ fn now_s() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs())
 }
 
-/// The certificate of a flock's own authority in PEM, for those who are to trust it.
+/// The internal CA's certificate in PEM, for clients to trust.
 ///
 /// # Errors
 /// No random numbers.
@@ -154,39 +155,40 @@ pub fn authority(secret: &[u8; 32], flock: &str) -> Result<String, KeyError> {
 
 struct Supervisor {
     acme: acme::Manager,
-    /// With its account: deriving it takes milliseconds.
+    /// Cached with its account seed, because deriving it takes milliseconds.
     thumbprint: Option<([u8; 32], String)>,
     traffic: Option<Arc<TrafficFile>>,
     certificates: Certificates,
     process: Process,
-    shared: Arc<Mutex<Shared>>,
+    mailbox: Arc<Mutex<Mailbox>>,
 }
 
 impl Supervisor {
-    fn run(mut self, mut woken: UnixStream) {
+    fn run(mut self, mut wakeup: UnixStream) {
         loop {
-            let plan = self.shared.lock().unwrap_or_else(PoisonError::into_inner).plan.clone();
-            let state = self.turn(plan);
-            let well = state.failed.is_none() && state.closed.is_empty() && state.errors.is_empty();
-            self.shared.lock().unwrap_or_else(PoisonError::into_inner).state = Some(state);
+            let plan = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan.clone();
+            let state = self.reconcile(plan);
+            let healthy =
+                state.failed.is_none() && state.closed.is_empty() && state.errors.is_empty();
+            self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).state = Some(state);
             let socket = self.process.socket();
             let mut fds = vec![
-                PollFd::from_borrowed_fd(woken.as_fd(), PollFlags::IN),
+                PollFd::from_borrowed_fd(wakeup.as_fd(), PollFlags::IN),
                 PollFd::new(&self.acme, PollFlags::IN),
             ];
-            // Readable without a question: the process has gone.
+            // The control socket becomes readable by itself only when the process exits.
             fds.extend(socket.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
-            let pause = if well { LOOK } else { LOOK_AGAIN };
+            let pause = if healthy { RECONCILE_INTERVAL } else { RETRY_INTERVAL };
             let due_s = self.acme.next_deadline().unwrap_or(u64::MAX).saturating_sub(now_s());
             let pause = pause.min(Duration::from_secs(due_s));
             let pause = Timespec::try_from(pause).unwrap_or_default();
-            // A signal is as good a reason to look as any.
+            // EINTR merely causes an early reconcile.
             let _ = poll(&mut fds, Some(&pause));
             if fds.get(2).is_some_and(|fd| !fd.revents().is_empty()) {
                 thread::sleep(START_PAUSE);
             }
-            match woken.read(&mut [0; 64]) {
-                // The agent ends; the process goes on.
+            match wakeup.read(&mut [0; 64]) {
+                // The agent is exiting; the process keeps running.
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -195,7 +197,7 @@ impl Supervisor {
         }
     }
 
-    fn turn(&mut self, plan: Plan) -> State {
+    fn reconcile(&mut self, plan: Plan) -> State {
         let mut state = State::default();
         let mut setup = self.certify(&plan, &mut state);
         if plan.routes.is_empty() {
@@ -212,12 +214,14 @@ impl Supervisor {
         let counters = self.traffic.as_ref().map(|traffic| traffic.file.as_fd());
         match self.process.serve(setup, ports, counters) {
             Ok(closed) => state.closed = closed,
-            Err(error) => state.failed = Some(format!("the ingress process does not run: {error}")),
+            Err(error) => {
+                state.failed = Some(format!("the ingress process is not running: {error}"))
+            }
         }
         state
     }
 
-    /// A setup with certificates and challenges.
+    /// Builds the setup's certificates and challenges.
     fn certify(&mut self, plan: &Plan, state: &mut State) -> Setup {
         let (now_s, mut setup, mut writes) = (now_s(), Setup::default(), Vec::new());
         let eab_key = || match &plan.eab {
@@ -225,7 +229,7 @@ impl Supervisor {
             None => Ok(Vec::new()),
         };
         let mut statuses = self.acme.step(now_s, &plan.acme, &eab_key, &mut writes);
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).writes.extend(writes);
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).writes.extend(writes);
         if !statuses.is_empty() {
             let account = plan.acme.account;
             self.thumbprint.take_if(|(of, _)| *of != account);

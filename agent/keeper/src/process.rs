@@ -1,4 +1,4 @@
-//! The process as its agent sees it.
+//! Starting, adopting and stopping the ingress process.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -15,42 +15,43 @@ use ingress::wire::Setup;
 use netshim::listening::in_use;
 use netshim::nft::PortMapping;
 
-/// Its name in `ps`, and its role.
-const WORDS: [&str; 2] = ["quelea-ingress", "ingress"];
+/// The argv: its name in `ps`, and its role.
+const ARGV: [&str; 2] = ["quelea-ingress", "ingress"];
 
 pub(crate) struct Process {
-    /// Where it listens to agents.
+    /// The path of the control socket.
     path: PathBuf,
     cgroup: Option<PathBuf>,
     control: Option<Control>,
-    /// What it was given last.
-    given: Option<Setup>,
-    /// Those that were started here and not reaped yet; some finish what they have.
+    /// The setup that was last sent.
+    last_setup: Option<Setup>,
+    /// Pidfds of unreaped children, some of which may still be draining.
     children: Vec<OwnedFd>,
 }
 
 impl Process {
     pub(crate) fn new(path: PathBuf, cgroup: Option<PathBuf>) -> Self {
-        Self { path, cgroup, control: None, given: None, children: Vec::new() }
+        Self { path, cgroup, control: None, last_setup: None, children: Vec::new() }
     }
 
     pub(crate) fn socket(&self) -> Option<BorrowedFd<'_>> {
         self.control.as_ref().map(Control::socket)
     }
 
-    /// Ends the process once it has finished what it has, also one that an earlier agent has left.
+    /// Drains and stops the process, including one left by an earlier agent.
     pub(crate) fn end(&mut self) {
         let control = self.control.take().or_else(|| Control::connect(&self.path).ok());
         if let Some(control) = control {
-            // One that does not answer has gone.
+            // An error means that it has already exited.
             drop(control.retire());
             let _ = fs::remove_file(&self.path);
         }
-        self.given = None;
+        self.last_setup = None;
         self.reap();
     }
 
-    /// Has a process answer by this setup at these ports. Returns those that it cannot have, and why.
+    /// Ensures that a process serves this setup on these ports. Returns the ports that could not be
+    /// bound, with the reason.
     pub(crate) fn serve(
         &mut self,
         setup: Setup,
@@ -59,19 +60,19 @@ impl Process {
     ) -> io::Result<BTreeMap<u16, String>> {
         self.reap();
         let here =
-            self.control.take().and_then(|mut control| control.look().ok().map(|()| control));
+            self.control.take().and_then(|mut control| control.refresh().ok().map(|()| control));
         let mut control = match here {
             Some(control) => control,
             None => {
-                self.given = None;
+                self.last_setup = None;
                 let mut control = self.find(&setup)?;
                 counters.map_or(Ok(()), |file| control.count(file))?;
                 control
             }
         };
-        if self.given.as_ref() != Some(&setup) {
+        if self.last_setup.as_ref() != Some(&setup) {
             control.serve(setup.clone())?;
-            self.given = Some(setup);
+            self.last_setup = Some(setup);
         }
         let mut closed = BTreeMap::new();
         for port in ports {
@@ -80,14 +81,15 @@ impl Process {
             }
             match control::bind(*port) {
                 Ok(socket) => control.listen(&[((*port, *port == 443), socket)])?,
-                Err(error) => drop(closed.insert(*port, why_closed(*port, &error))),
+                Err(error) => drop(closed.insert(*port, bind_error(*port, &error))),
             }
         }
         self.control = Some(control);
         Ok(closed)
     }
 
-    /// The process that runs already, or a new one. One of another build hands over its sockets.
+    /// Adopts the running process, or starts a new one. A process of another build hands over its
+    /// sockets.
     fn find(&mut self, setup: &Setup) -> io::Result<Control> {
         let sockets = match Control::connect(&self.path) {
             Ok(control) if control.last.build == control::build() => return Ok(control),
@@ -111,13 +113,13 @@ impl Process {
         fs::set_permissions(&self.path, Permissions::from_mode(0o600))?;
         let null = File::options().read(true).write(true).open("/dev/null")?;
         let cgroup = self.cgroup.as_deref().map(open_cgroup).transpose()?;
-        // This program, also when its file was replaced.
+        // Runs this same binary, even if its file has been replaced.
         let program = CString::from(c"/proc/self/exe");
-        let (words, nothing) = (Strings::new(WORDS.map(str::to_owned)), Strings::new([]));
+        let (argv, env) = (Strings::new(ARGV.map(str::to_owned)), Strings::new([]));
         let cgroup = cgroup.as_ref().map(File::as_fd);
-        let child = sys::spawn(&program, &words, &nothing, listener.as_fd(), null.as_fd(), cgroup)?;
+        let child = sys::spawn(&program, &argv, &env, listener.as_fd(), null.as_fd(), cgroup)?;
         self.children.push(child);
-        // Where it falls, nobody has the listener any more, and this ends at once.
+        // Without our copy of the listener, connecting fails at once if the child has crashed.
         drop(listener);
         Control::connect(&self.path)
     }
@@ -134,15 +136,15 @@ fn open_cgroup(path: &Path) -> io::Result<File> {
     }
 }
 
-fn why_closed(port: u16, error: &io::Error) -> String {
-    let asked = PortMapping {
+fn bind_error(port: u16, error: &io::Error) -> String {
+    let mapping = PortMapping {
         tcp: true,
         port,
         end_port: port,
         address: None,
         to: ([0, 0, 0, 0].into(), 0),
     };
-    match in_use(&[asked]).first() {
+    match in_use(&[mapping]).first() {
         Some(one) if error.kind() == io::ErrorKind::AddrInUse => {
             format!("{port}/tcp is used by {} of this machine", one.by)
         }

@@ -1,4 +1,4 @@
-//! `quelead ingress`: what the process does first, and what it may do from then on.
+//! `quelead ingress`: the process's entry point and seccomp profile.
 
 use std::os::unix::net::UnixListener;
 
@@ -8,11 +8,12 @@ use containers::shim::raise_open_files;
 use containers::sys;
 use ingress::{control, server};
 
-/// One process for a machine whose CPUs are the apps'.
+/// Leaves most CPUs to the apps.
 const THREADS_MAX: usize = 4;
 
-/// Sockets that it has or makes, memory, threads, time. It opens no file and executes nothing.
-const CALLS: [&str; 56] = [
+/// Allowed syscalls: sockets, memory, threads and time. The process can open no file and execute
+/// nothing.
+const SYSCALLS: [&str; 56] = [
     "accept",
     "accept4",
     "brk",
@@ -71,7 +72,7 @@ const CALLS: [&str; 56] = [
     "writev",
 ];
 
-/// The role: serves until its agent has it end. Descriptor 0: where agents connect.
+/// Serves until an agent retires the process. Descriptor 0 is the listening control socket.
 #[must_use]
 pub fn main() -> i32 {
     let run = || {
@@ -92,13 +93,13 @@ pub fn main() -> i32 {
 }
 
 fn profile() -> Profile {
-    // `clone3`, whose flags no filter sees, is as good as missing: `clone` takes its place.
+    // seccomp cannot inspect `clone3`'s flags, so it gets ENOSYS and libc falls back to `clone`.
     let by_argument = [
         ("clone", Verdict::CloneWithoutNamespaces),
         ("socket", Verdict::SafeSocket),
         ("ioctl", Verdict::SafeIoctl),
     ];
-    sandbox::profile(CALLS.into_iter().map(|call| (call, Verdict::Allow)).chain(by_argument))
+    sandbox::profile(SYSCALLS.into_iter().map(|call| (call, Verdict::Allow)).chain(by_argument))
 }
 
 #[cfg(test)]
@@ -114,7 +115,7 @@ mod tests {
         for call in ["openat", "execve", "ptrace", "mount", "setns", "bind", "clone3", "kill"] {
             assert_eq!(verdict(call) as u8, Verdict::Enosys as u8, "{call}");
         }
-        for call in CALLS {
+        for call in SYSCALLS {
             assert!(names::number(call).is_some() || cfg!(not(target_arch = "x86_64")), "{call}");
         }
         seccomp::verify(seccomp::compile(&profile).unwrap().insns()).unwrap();

@@ -1,11 +1,11 @@
 //! When alerts fire and resolve. No IO.
 //!
-//! Every node tracks the flock's alerts and one sends them, so that the next one continues where it ended.
+//! Every node tracks the flock's alerts and one sends them, so that a successor can take over.
 
 use std::collections::{BTreeMap, VecDeque};
 
 const DAY_S: u64 = 86_400;
-/// The disk's trend is that of this many samples, one every ten minutes.
+/// Minimum and maximum number of samples for the disk trend, one every ten minutes.
 const TREND_SAMPLES: (usize, usize) = (7, 37);
 const TREND_STEP_S: u64 = 600;
 
@@ -13,7 +13,7 @@ const TREND_STEP_S: u64 = 600;
 pub struct Id {
     pub name: &'static str,
     pub subject: String,
-    /// No other node knows of it.
+    /// Only this node can observe it.
     pub is_local: bool,
 }
 
@@ -34,7 +34,7 @@ struct State {
 pub struct Alerts(BTreeMap<Id, State>);
 
 impl Alerts {
-    /// Notifications that are due. Each comes again until it is [`delivered`](Self::delivered).
+    /// Notifications that are due. Each is repeated until it is [`delivered`](Self::delivered).
     pub fn step(
         &mut self,
         now_s: u64,
@@ -84,7 +84,7 @@ impl DiskTrend {
         if free_bytes == 0 || self.0.len() < TREND_SAMPLES.0 {
             return (free_bytes == 0).then_some(0);
         }
-        // The slower half counts: one large image is no trend.
+        // Use the slower half, so that pulling one large image is no trend.
         let [first, middle, last] = [0, self.0.len() / 2, self.0.len() - 1].map(|n| self.0[n]);
         let rate = |from: (u64, u64), to: (u64, u64)| from.1.saturating_sub(to.1) / (to.0 - from.0);
         let left_s = free_bytes.checked_div(rate(first, middle).min(rate(middle, last)))?;

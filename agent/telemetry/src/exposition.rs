@@ -8,7 +8,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub struct Exposition {
     pub text: String,
     family: String,
-    /// Seconds are given as microseconds.
+    /// The family's values are passed in microseconds and printed as seconds.
     is_time: bool,
 }
 
@@ -29,7 +29,7 @@ impl Exposition {
         self.line("", labels, value, self.is_time);
     }
 
-    /// `counts` has one more than `bounds_ms`.
+    /// `counts` has one more element than `bounds_ms`.
     pub fn histogram(
         &mut self,
         labels: &[(&str, &str)],

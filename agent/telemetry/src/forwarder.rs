@@ -1,6 +1,7 @@
 //! Follows containers' log files and sends their lines, at least once.
 //!
-//! The files are the only queue: a slow sink holds up no app, and lines that rotate away are counted in a line of their own.
+//! The files are the only queue, so a slow sink blocks no app. Lines lost to rotation are counted
+//! in an extra line.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,13 +43,13 @@ type Cursor = (String, usize);
 struct Reader {
     dir: PathBuf,
     tail: Tail,
-    /// Up to here a newly opened log is skipped.
+    /// A newly opened log is skipped up to this cursor.
     skip: Option<Cursor>,
     unsent: Vec<u8>,
 }
 
 impl Reader {
-    /// Whether the log had more.
+    /// Reads the next batch. Returns whether there was more to read.
     fn fill(&mut self) -> bool {
         if !self.unsent.is_empty() {
             return true;
@@ -134,10 +135,11 @@ impl Forwarder {
         Ok(busy)
     }
 
-    /// Forgets logs that are gone, and saves the cursors. Losing them costs duplicates.
+    /// Forgets removed logs and saves the cursors. Losing the cursors only causes duplicates.
     pub fn checkpoint(&mut self, sources: &[Source]) -> io::Result<()> {
         let keys: Vec<String> = sources.iter().map(Source::key).collect();
-        // One call later than its reader: a pod that is just ending may be in no list.
+        // Drop a cursor one call after its reader, because a terminating pod may briefly be
+        // unlisted.
         self.cursors.retain(|key, _| self.readers.contains_key(key) || keys.contains(key));
         self.readers.retain(|key, _| keys.contains(key));
         if std::mem::take(&mut self.is_dirty) {

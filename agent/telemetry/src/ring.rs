@@ -1,7 +1,7 @@
 //! A day of samples in a file of fixed size: 10 s steps for an hour, then minutes.
 //!
-//! The file is a table of column names, then rows of one page: a time and a cell per column.
-//! Rows are written, not mapped: on a full or failing disk a mapping would kill the agent by SIGBUS.
+//! The file is a table of column names, then rows of one page: a time and a cell per column. Rows
+//! are written, not mapped: on a full or failing disk a mapping would kill the agent by SIGBUS.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,11 +11,11 @@ use std::path::Path;
 
 use client::history::{INGRESS, Point, Range, Series};
 
-/// Another layout gets another name.
+/// The name changes with the file's layout.
 pub const FILE: &str = "usage.v1";
 pub const STEP_S: u64 = 10;
 const COLUMNS: usize = 255;
-/// Since when the column has its owner, then the owner's name.
+/// A column header: the time of its assignment, then the series name.
 const NAME_BYTES: usize = 256;
 const ROW_BYTES: u64 = 4096;
 /// Points in one response.
@@ -75,7 +75,7 @@ impl Ring {
         Ok(Self { file, columns: columns.collect() })
     }
 
-    /// Empty if the place holds another time's row.
+    /// Reads a row; empty if its slot holds a row from another time.
     fn row(&self, tier: Tier, at_s: u64) -> io::Result<Row> {
         let (mut row, stamp) =
             ([Cell::default(); COLUMNS + 1], u128::from(at_s / tier.step_s).to_le_bytes());
@@ -93,7 +93,7 @@ impl Ring {
             samples.iter().map(|(name, point)| (name.as_str(), point)).collect();
         let mut points = Vec::new();
         for (n, column) in self.columns.iter_mut().enumerate() {
-            // After the clock was set back, a column of the future is given out anew.
+            // After the clock was set back, free the columns that were assigned in the future.
             if column.since_s > now_s {
                 *column = Column { name: String::new(), since_s: 0, used_s: 0 };
             } else if let Some(point) = new.remove(column.name.as_str()) {

@@ -48,7 +48,7 @@ impl FromStr for Sink {
     }
 }
 
-/// Posts JSON. A body that no retry would mend fails with [`io::ErrorKind::InvalidData`].
+/// Posts JSON. A permanent rejection of the body is [`io::ErrorKind::InvalidData`].
 pub async fn post(wire: &Wire, url: &Url, body: &Value) -> io::Result<()> {
     let (headers, body) =
         ([(header::CONTENT_TYPE, "application/json".to_owned())], body.to_string().into());
@@ -118,7 +118,7 @@ impl Sink {
     }
 }
 
-/// As Docker has them: info and err.
+/// Docker's mapping: stdout is info, stderr is err.
 fn priority(line: &Line<'_>) -> u8 {
     if line.stream == Stream::Stdout { 6 } else { 3 }
 }

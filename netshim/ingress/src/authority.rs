@@ -1,6 +1,7 @@
-//! Certificates of a flock's own authority, for names that no public one vouches for.
+//! The flock's internal CA, for host names that no public CA certifies.
 //!
-//! Its key follows from a secret that all nodes have: each signs for itself, and a browser that trusts the authority trusts them all.
+//! Its key is derived from a secret that all nodes share. Each node issues its own certificates,
+//! and a browser that trusts the CA trusts them all.
 
 use std::fmt;
 
@@ -11,13 +12,13 @@ use crate::x509::{
     self, AUTHORITY_KEY_ID, KeyError, KeyPair, TRUE, Template, extension, key_id, pem,
 };
 
-/// How long a certificate lasts, in seconds; browsers refuse more than 825 days.
+/// Certificate lifetime. Browsers refuse more than 825 days.
 pub const VALID_S: u64 = 90 * 86_400;
-/// A new certificate takes the place of one that ends within this time, in seconds.
+/// A certificate is renewed when it expires within this time.
 pub const RENEW_S: u64 = 30 * 86_400;
-/// Clocks of clients may be behind.
-const BEFORE_S: u64 = 86_400;
-/// The authority itself: 2026 to 2049.
+/// Certificates are backdated, because clients' clocks may be behind.
+const BACKDATE_S: u64 = 86_400;
+/// The CA certificate's validity: 2026 to 2049.
 const AUTHORITY_S: [u64; 2] = [1_767_225_600, 2_524_607_999];
 
 const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 14];
@@ -26,7 +27,7 @@ const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 
-/// The authority of a flock.
+/// A flock's internal CA.
 pub struct Authority {
     key: EcdsaKeyPair,
     name: String,
@@ -39,7 +40,7 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// The authority that follows from a secret of a flock with this name.
+    /// Derives the CA from a flock's secret and name.
     ///
     /// # Errors
     /// [`KeyError`].
@@ -48,13 +49,13 @@ impl Authority {
         Ok(Self { key, name: format!("Quelea flock {flock}") })
     }
 
-    /// Its certificate in PEM, for those who are to trust it. The signature differs each time, and the key never.
+    /// The CA certificate in PEM. Its signature differs on each call, but its key does not.
     ///
     /// # Errors
     /// [`KeyError`].
     pub fn certificate(&self) -> Result<String, KeyError> {
         let public = self.key.public_key().as_ref();
-        // Signs names (5) and lists of what is revoked (6), and no further authority.
+        // keyCertSign (5) and cRLSign (6), with a path length of 0.
         let extensions = [
             extension(BASIC_CONSTRAINTS, true, &value(SEQUENCE, &[TRUE, &[INTEGER, 1, 0]])),
             extension(KEY_USAGE, true, &[BIT_STRING, 2, 1, 0b0000_0110]),
@@ -70,7 +71,7 @@ impl Authority {
         Ok(pem("CERTIFICATE", &body))
     }
 
-    /// A certificate for these hosts with a new key, in PEM, from now on.
+    /// Issues a certificate and a new key for these hosts, in PEM.
     ///
     /// # Errors
     /// [`KeyError`].
@@ -83,7 +84,7 @@ impl Authority {
             x509::alt_names(hosts),
             extension(AUTHORITY_KEY_ID, false, &value(SEQUENCE, &[&authority])),
         ];
-        let validity_s = [now_s.saturating_sub(BEFORE_S), now_s + VALID_S];
+        let validity_s = [now_s.saturating_sub(BACKDATE_S), now_s + VALID_S];
         let template =
             Template { subject: "", validity_s, public: own.public(), extensions: &extensions };
         let body = template.sign(&self.name, &self.key)?;
@@ -99,7 +100,7 @@ mod tests {
     use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
     use super::*;
-    use crate::certificate::{Bad, check, read};
+    use crate::certificate::{CertificateError, check, read};
 
     const NOW_S: u64 = 1_798_000_000;
 
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_certificate_is_told() {
+    fn certificate_errors_name_their_cause() {
         let authority = Authority::new(&[7; 32], "test").unwrap();
         let hosts = ["a.com".to_owned()];
         let (one, other) =
@@ -145,10 +146,16 @@ mod tests {
         let key_of_other = other.split_at(other.find("-----BEGIN PRIVATE").unwrap()).1;
         let error = |pem: &str| read(pem.as_bytes()).err();
         assert_eq!(error(&one), None);
-        assert_eq!(error(&one[..cut]), Some(Bad::NoKey));
-        assert_eq!(error(&one[cut..]), Some(Bad::NoCertificate));
-        assert_eq!(error(&format!("{}{key_of_other}", &one[..cut])), Some(Bad::OtherKey));
+        assert_eq!(error(&one[..cut]), Some(CertificateError::NoKey));
+        assert_eq!(error(&one[cut..]), Some(CertificateError::NoCertificate));
+        assert_eq!(
+            error(&format!("{}{key_of_other}", &one[..cut])),
+            Some(CertificateError::KeyMismatch)
+        );
         let others = check(one.as_bytes(), &["b.com".to_owned()]);
-        assert_eq!(others, Err(Bad::OtherNames(vec!["a.com".into()], "b.com".into())));
+        assert_eq!(
+            others,
+            Err(CertificateError::NameMismatch(vec!["a.com".into()], "b.com".into()))
+        );
     }
 }

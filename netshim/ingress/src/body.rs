@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use tokio::time::Sleep;
 
-use crate::connection::{Busy, Client};
+use crate::connection::{BusyGuard, Client};
 use crate::counters::Meter;
 use crate::pages::Page;
 
@@ -16,13 +16,13 @@ fn data_bytes<E>(frame: Option<&Result<Frame<Bytes>, E>>) -> u64 {
     frame.and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, |data| data.len() as u64)
 }
 
-/// A request body; empty by default. Its error is the page for the client.
+/// A request body, empty by default. Its error is the page to send to the client.
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Incoming>,
     remaining_bytes: u64,
-    /// The longest pause.
-    patience: Option<Duration>,
+    /// The longest allowed pause in the body.
+    client_timeout: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     meter: Meter,
 }
@@ -31,10 +31,10 @@ impl Upload {
     pub(crate) fn new(
         body: Incoming,
         bytes_max: u64,
-        patience: Option<Duration>,
+        client_timeout: Option<Duration>,
         meter: Meter,
     ) -> Self {
-        Self { body: Some(body), remaining_bytes: bytes_max, patience, timer: None, meter }
+        Self { body: Some(body), remaining_bytes: bytes_max, client_timeout, timer: None, meter }
     }
 }
 
@@ -55,10 +55,10 @@ impl Body for Upload {
             this.timer = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(|_| Page::Malformed)));
         }
-        let Some(patience) = this.patience else { return Poll::Pending };
-        let timer = this.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
+        let Some(client_timeout) = this.client_timeout else { return Poll::Pending };
+        let timer = this.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(client_timeout)));
         ready!(timer.as_mut().poll(cx));
-        Poll::Ready(Some(Err(Page::Stalled)))
+        Poll::Ready(Some(Err(Page::UploadTimeout)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -70,12 +70,12 @@ impl Body for Upload {
     }
 }
 
-/// A response body. It is polled only while the client takes data, which tells a slow client
+/// A response body. It is polled only while the client reads, which distinguishes a slow client
 /// from a slow replica.
 pub(crate) struct Download {
     body: Incoming,
     client: Arc<Client>,
-    busy: Option<Busy>,
+    busy: Option<BusyGuard>,
     meter: Meter,
 }
 

@@ -1,4 +1,4 @@
-//! Certificate and key of host names, as people store them: PEM, one behind the other.
+//! Parsing and checking a host's certificate chain and key, concatenated in PEM.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,32 +12,30 @@ use serde::{Deserialize, Serialize};
 use crate::routes::covering;
 use crate::x509::Summary;
 
-/// What the ingress process is given. No `Debug`: it holds a key.
+/// A certificate as sent to the ingress process. No `Debug`: it holds a key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// The names that are asked for, maybe with a wildcard.
+    /// The SNI names that it serves, possibly wildcards.
     pub hosts: Vec<String>,
-    /// Certificates, the host's own first, and their key.
+    /// The chain, leaf first, and the private key.
     pub pem: String,
 }
 
 /// Why a certificate cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Bad {
-    /// No certificate in it.
+pub enum CertificateError {
     NoCertificate,
-    /// No key in it.
     NoKey,
-    /// What there is cannot be read, or is of a kind that nobody here signs with.
+    /// The PEM is malformed, or the key type is unsupported.
     Unreadable(String),
-    /// The key is another certificate's.
-    OtherKey,
-    /// The names that it is for, and one that it is not for.
-    OtherNames(Vec<String>, String),
+    /// The key does not match the leaf certificate.
+    KeyMismatch,
+    /// The names that it covers, and a required host that it does not.
+    NameMismatch(Vec<String>, String),
 }
 
-impl fmt::Display for Bad {
+impl fmt::Display for CertificateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoCertificate => {
@@ -45,58 +43,59 @@ impl fmt::Display for Bad {
             }
             Self::NoKey => write!(
                 f,
-                "holds no private key in PEM beside the certificate: `cat cert.pem key.pem` makes one of both"
+                "holds no private key in PEM beside the certificate: `cat cert.pem key.pem` combines the two"
             ),
             Self::Unreadable(why) => write!(f, "cannot be read: {why}"),
-            Self::OtherKey => write!(
+            Self::KeyMismatch => write!(
                 f,
-                "holds a key that does not fit its first certificate: the host's own comes before those of its authorities"
+                "holds a key that does not fit its first certificate: put the host's certificate before the CA certificates"
             ),
-            Self::OtherNames(names, host) => {
+            Self::NameMismatch(names, host) => {
                 write!(f, "is for {}, not for {host}", names.join(", "))
             }
         }
     }
 }
 
-impl std::error::Error for Bad {}
+impl std::error::Error for CertificateError {}
 
 /// Reads a certificate and its key.
 ///
 /// # Errors
-/// What is wrong with them.
-pub fn read(pem: &[u8]) -> Result<Arc<CertifiedKey>, Bad> {
-    let unreadable = |error: &dyn fmt::Display| Bad::Unreadable(error.to_string());
+/// [`CertificateError`].
+pub fn read(pem: &[u8]) -> Result<Arc<CertifiedKey>, CertificateError> {
+    let unreadable = |error: &dyn fmt::Display| CertificateError::Unreadable(error.to_string());
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let chain = chain.map_err(|error| unreadable(&error))?;
     if chain.is_empty() {
-        return Err(Bad::NoCertificate);
+        return Err(CertificateError::NoCertificate);
     }
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| Bad::NoKey)?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| CertificateError::NoKey)?;
     let key = any_supported_type(&key).map_err(|error| unreadable(&error))?;
     let whole = CertifiedKey::new(chain, key);
     match whole.keys_match() {
         Ok(()) => Ok(Arc::new(whole)),
-        Err(rustls::Error::InconsistentKeys(_)) => Err(Bad::OtherKey),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(CertificateError::KeyMismatch),
         Err(error) => Err(unreadable(&error)),
     }
 }
 
-/// Reads a certificate for these hosts, and says when it ends, in seconds since 1970.
+/// Checks that a certificate covers these hosts. Returns its expiry in Unix seconds.
 ///
 /// # Errors
-/// What is wrong with it.
-pub fn check(pem: &[u8], hosts: &[String]) -> Result<u64, Bad> {
+/// [`CertificateError`].
+pub fn check(pem: &[u8], hosts: &[String]) -> Result<u64, CertificateError> {
     let whole = read(pem)?;
-    let own = whole.end_entity_cert().map_err(|error| Bad::Unreadable(error.to_string()))?;
+    let own =
+        whole.end_entity_cert().map_err(|error| CertificateError::Unreadable(error.to_string()))?;
     let parsed = webpki::EndEntityCert::try_from(own);
-    let parsed = parsed.map_err(|error| Bad::Unreadable(error.to_string()))?;
+    let parsed = parsed.map_err(|error| CertificateError::Unreadable(error.to_string()))?;
     let names: Vec<String> = parsed.valid_dns_names().map(str::to_ascii_lowercase).collect();
     let covered = |host: &&String| covering(host).any(|name| names.iter().any(|n| *n == name));
     if let Some(host) = hosts.iter().find(|host| !covered(host)) {
-        return Err(Bad::OtherNames(names, host.clone()));
+        return Err(CertificateError::NameMismatch(names, host.clone()));
     }
     Summary::of_der(own)
         .map(|summary| summary.not_after_s)
-        .ok_or_else(|| Bad::Unreadable("it has no end".into()))
+        .ok_or_else(|| CertificateError::Unreadable("it has no expiry date".into()))
 }

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::server::{Permit, Shared};
+use crate::server::{Permit, ProcessState};
 use crate::tls::ACME_TLS;
 use crate::upstream::Pool;
 use crate::{proxy_protocol, request, routes};
@@ -43,7 +43,7 @@ type Io = TokioIo<Pin<Box<dyn Stream>>>;
 /// The context of one listener on one thread.
 #[derive(Clone)]
 pub(crate) struct Server {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProcessState>,
     pub(crate) pool: Pool,
     pub(crate) https: bool,
     /// Closed once another process has taken over.
@@ -56,18 +56,19 @@ pub(crate) struct Client {
     pub(crate) server: Server,
     /// The name in the TLS handshake.
     pub(crate) sni: Option<String>,
-    /// The CA that verified the client's certificate, and that as `Client-Cert` (RFC 9440).
+    /// The CA that verified the client's certificate, and the certificate as a `Client-Cert` value
+    /// (RFC 9440).
     pub(crate) identity: Option<(Arc<str>, HeaderValue)>,
-    /// Requests that wait for a replica, whose slowness is not the client's fault.
+    /// Requests waiting for a replica. That time does not count as client idleness.
     waiting: AtomicU32,
     progress: AtomicBool,
     _permit: Permit,
 }
 
-/// Keeps the idle timeout off a connection while a replica works.
-pub(crate) struct Busy(Arc<Client>);
+/// Suspends the connection's idle timeout while a replica is working.
+pub(crate) struct BusyGuard(Arc<Client>);
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Relaxed);
         self.0.mark_progress();
@@ -75,9 +76,9 @@ impl Drop for Busy {
 }
 
 impl Client {
-    pub(crate) fn busy(self: &Arc<Self>) -> Busy {
+    pub(crate) fn busy(self: &Arc<Self>) -> BusyGuard {
         self.waiting.fetch_add(1, Relaxed);
-        Busy(self.clone())
+        BusyGuard(self.clone())
     }
 
     pub(crate) fn mark_progress(&self) {
@@ -97,16 +98,16 @@ impl Client {
 
 /// Each phase is boxed: an idle connection pays only for the one that it is in.
 pub(crate) async fn serve(stream: TcpStream, peer: IpAddr, server: Server, permit: Permit) {
-    let patience = server.shared.snapshot().client_timeout;
+    let client_timeout = server.shared.snapshot().client_timeout;
     // These fail only on a closed connection. The user timeout ends a client that stops reading.
     let _ = stream.set_nodelay(true);
-    let _ = sockopt::set_tcp_user_timeout(&stream, patience.as_millis() as u32);
+    let _ = sockopt::set_tcp_user_timeout(&stream, client_timeout.as_millis() as u32);
     let _ = sockopt::set_tcp_keepidle(&stream, KEEPALIVE);
     let _ = sockopt::set_socket_keepalive(&stream, true);
     let handshake = Box::pin(handshake(stream, peer, server, permit));
-    match timeout(HANDSHAKE_TIMEOUT.min(patience), handshake).await {
-        Ok(Some((io, client, true))) => Box::pin(serve_http2(io, client, patience)).await,
-        Ok(Some((io, client, false))) => Box::pin(serve_http1(io, client, patience)).await,
+    match timeout(HANDSHAKE_TIMEOUT.min(client_timeout), handshake).await {
+        Ok(Some((io, client, true))) => Box::pin(serve_http2(io, client, client_timeout)).await,
+        Ok(Some((io, client, false))) => Box::pin(serve_http1(io, client, client_timeout)).await,
         Ok(None) | Err(_) => {}
     }
 }
@@ -144,15 +145,15 @@ async fn handshake(
     Some((TokioIo::new(Box::pin(stream)), Arc::new(client), http2))
 }
 
-async fn serve_http1(io: Io, client: Arc<Client>, patience: Duration) {
+async fn serve_http1(io: Io, client: Arc<Client>, client_timeout: Duration) {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(patience).max_buf_size(HEAD_BYTES_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(client_timeout).max_buf_size(HEAD_BYTES_MAX);
     let service = service_fn(move |request| Box::pin(request::serve(client.clone(), request)));
-    // Clients break off all the time.
+    // Client disconnects are routine and not logged.
     let _ = http.serve_connection(io, service).with_upgrades().await;
 }
 
-async fn serve_http2(io: Io, client: Arc<Client>, patience: Duration) {
+async fn serve_http2(io: Io, client: Arc<Client>, client_timeout: Duration) {
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.max_concurrent_streams(STREAMS_MAX)
         .max_send_buf_size(STREAM_BUFFER_BYTES)
@@ -163,11 +164,11 @@ async fn serve_http2(io: Io, client: Arc<Client>, patience: Duration) {
     tokio::select! {
         _ = connection.as_mut() => return,
         _ = retiring.changed() => {}
-        () = client.idle(patience) => {}
+        () = client.idle(client_timeout) => {}
     }
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         _ = connection => {}
-        () = client.idle(patience) => {}
+        () = client.idle(client_timeout) => {}
     }
 }

@@ -1,4 +1,4 @@
-//! The agent's end of an ingress process.
+//! The agent's client for the control socket of an ingress process.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -8,15 +8,15 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::wire::{self, Answer, Order, Setup};
+use crate::wire::{self, Command, Reply, Setup};
 
-/// A process that answers nothing for so long is given up.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// The timeout for each reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Names the program that this process runs: two builds differ, and the same file started twice does not.
+/// Identifies the running executable by its file. It differs between builds, but not between runs.
 #[must_use]
 pub fn build() -> String {
-    // Also of a file that was replaced meanwhile.
+    // This works even if the file has been replaced.
     let program = std::fs::metadata("/proc/self/exe");
     program.map_or_else(
         |_| String::new(),
@@ -28,89 +28,90 @@ pub fn build() -> String {
 #[derive(Debug)]
 pub struct Control {
     socket: UnixStream,
-    /// What it said last.
-    pub last: Answer,
+    /// The process's latest reply.
+    pub last: Reply,
 }
 
 impl Control {
-    /// Connects to a process that runs.
+    /// Connects to a running process.
     ///
     /// # Errors
-    /// There is none, or it does not answer.
+    /// No process is listening, or it does not reply.
     pub fn connect(path: &Path) -> io::Result<Self> {
         let socket = UnixStream::connect(path)?;
-        socket.set_read_timeout(Some(ANSWER_WAIT))?;
-        socket.set_write_timeout(Some(ANSWER_WAIT))?;
-        let mut control = Self { socket, last: Answer::default() };
-        control.ask(&Order::default(), &[])?;
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        let mut control = Self { socket, last: Reply::default() };
+        control.request(&Command::default(), &[])?;
         Ok(control)
     }
 
-    /// Readable without a question once the process has gone.
+    /// The socket becomes readable by itself only when the process exits.
     #[must_use]
     pub fn socket(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
 
-    fn ask(&mut self, order: &Order, fds: &[BorrowedFd<'_>]) -> io::Result<Vec<OwnedFd>> {
-        wire::send(&self.socket, order, fds)?;
-        let answer = wire::receive::<Answer>(&self.socket)?;
-        let (answer, fds) = answer.ok_or(io::ErrorKind::UnexpectedEof)?;
-        self.last = answer;
+    fn request(&mut self, command: &Command, fds: &[BorrowedFd<'_>]) -> io::Result<Vec<OwnedFd>> {
+        wire::send(&self.socket, command, fds)?;
+        let reply = wire::receive::<Reply>(&self.socket)?;
+        let (reply, fds) = reply.ok_or(io::ErrorKind::UnexpectedEof)?;
+        self.last = reply;
         Ok(fds)
     }
 
-    /// Asks how it is.
+    /// Updates [`Control::last`].
     ///
     /// # Errors
-    /// It has gone.
-    pub fn look(&mut self) -> io::Result<()> {
-        self.ask(&Order::default(), &[]).map(drop)
+    /// The process has exited.
+    pub fn refresh(&mut self) -> io::Result<()> {
+        self.request(&Command::default(), &[]).map(drop)
     }
 
-    /// Gives it all routes and certificates.
+    /// Replaces all routes and certificates.
     ///
     /// # Errors
-    /// It has gone.
+    /// The process has exited.
     pub fn serve(&mut self, setup: Setup) -> io::Result<()> {
-        self.ask(&Order { serve: Some(setup), ..Order::default() }, &[]).map(drop)
+        self.request(&Command { serve: Some(setup), ..Command::default() }, &[]).map(drop)
     }
 
-    /// Gives it the file of [`crate::counters`].
+    /// Passes the file of [`crate::counters`].
     ///
     /// # Errors
-    /// It has gone.
+    /// The process has exited.
     pub fn count(&mut self, file: BorrowedFd<'_>) -> io::Result<()> {
-        self.ask(&Order { counters: true, ..Order::default() }, &[file]).map(drop)
+        self.request(&Command { counters: true, ..Command::default() }, &[file]).map(drop)
     }
 
-    /// Gives it listening sockets, each with its port and whether it is for HTTPS.
+    /// Passes listening sockets, each with its port and whether it is for HTTPS.
     ///
     /// # Errors
-    /// It has gone.
+    /// The process has exited.
     pub fn listen(&mut self, sockets: &[((u16, bool), OwnedFd)]) -> io::Result<()> {
         let listen = sockets.iter().map(|(at, _)| *at).collect();
         let fds: Vec<BorrowedFd<'_>> = sockets.iter().map(|(_, fd)| fd.as_fd()).collect();
-        self.ask(&Order { listen, ..Order::default() }, &fds).map(drop)
+        self.request(&Command { listen, ..Command::default() }, &fds).map(drop)
     }
 
-    /// Has it finish and end; returns its listening sockets, in which new connections wait meanwhile.
+    /// Tells the process to drain and exit. Returns its listening sockets, on which new connections
+    /// queue meanwhile.
     ///
     /// # Errors
-    /// It has gone.
+    /// The process has exited.
     pub fn retire(mut self) -> io::Result<Vec<((u16, bool), OwnedFd)>> {
-        let fds = self.ask(&Order { retire: true, ..Order::default() }, &[])?;
+        let fds = self.request(&Command { retire: true, ..Command::default() }, &[])?;
         Ok(self.last.listening.iter().copied().zip(fds).collect())
     }
 }
 
-/// Listens at a port of all addresses that this machine has.
+/// Listens on a port on all local addresses.
 ///
 /// # Errors
-/// The port is another program's, for one.
+/// For example, the port is in use.
 pub fn bind(port: u16) -> io::Result<OwnedFd> {
     let of = |ip: SocketAddr| TcpListener::bind(ip);
-    // One socket for both where there is IPv6, unless somebody has changed that (`bindv6only`).
+    // One IPv6 socket serves both families, unless the `bindv6only` sysctl is set.
     let listener =
         of((Ipv6Addr::UNSPECIFIED, port).into()).or_else(|error| match error.kind() {
             io::ErrorKind::AddrInUse => Err(error),

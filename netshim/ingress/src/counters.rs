@@ -17,7 +17,7 @@ const SLOTS_MAX: usize = 4096;
 pub const LATENCY_BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000];
 pub const FILE_BYTES: usize = SLOTS_MAX * size_of::<Slot>();
 
-/// One app. Builds share this layout: new counters take spare words.
+/// One app's counters. Different builds share this layout, so new counters must use spare words.
 #[derive(Debug)]
 #[repr(C)]
 pub struct Slot {

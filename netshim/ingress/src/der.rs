@@ -1,4 +1,4 @@
-//! The little of DER that certificates need (X.690, section 10).
+//! The subset of DER that certificates need (X.690, section 10).
 
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const BIT_STRING: u8 = 0x03;
@@ -10,13 +10,13 @@ pub(crate) const GENERALIZED_TIME: u8 = 0x18;
 pub(crate) const SEQUENCE: u8 = 0x30;
 pub(crate) const SET: u8 = 0x31;
 
-/// A value with its tag and length.
+/// Encodes a value with its tag and length.
 pub(crate) fn value(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let mut out = vec![tag];
     let len = content.len().to_be_bytes();
     match content.len() {
-        // One byte, by the pattern.
+        // The pattern guarantees that it fits a byte.
         short @ ..=0x7f => out.push(short as u8),
         _ => {
             let len = len.iter().skip_while(|byte| **byte == 0).copied().collect::<Vec<u8>>();
@@ -28,7 +28,8 @@ pub(crate) fn value(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// The first value of some bytes, its tag, and what follows it. `None`: cut off, or longer than any certificate.
+/// Splits off the first value as (tag, content, rest); `None` if it is truncated or longer than any
+/// certificate.
 pub(crate) fn read(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&[tag, first], rest) = bytes.split_first_chunk::<2>()?;
     let (len, rest) = match first {
@@ -53,7 +54,7 @@ pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
-/// Seconds since 1970.
+/// Parses a time into Unix seconds.
 pub(crate) fn read_time(tag: u8, text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let (year, rest) = match tag {
@@ -80,10 +81,10 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
         - 719_468
 }
 
-/// A time as certificates have it (RFC 5280, section 4.1.2.5).
+/// Encodes a certificate time (RFC 5280, section 4.1.2.5).
 pub(crate) fn time(unix_s: u64) -> Vec<u8> {
     let (days_since, seconds) = ((unix_s / 86_400) as i64, unix_s % 86_400);
-    // The day of the calendar, by trying: at most a year's worth of steps.
+    // Find the date by searching upwards from a lower bound.
     let mut year = 1970 + days_since / 366;
     while days(year + 1, 1, 1) <= days_since {
         year += 1;

@@ -1,18 +1,19 @@
-//! HTTPS for apps: requests of the world, answered by replicas.
+//! The ingress: an HTTP and HTTPS reverse proxy for apps.
 //!
 //! ```text
-//!  agent ── unix socket: routes, certificates, listening sockets ──▶ ingress process ──▶ an app's own address
-//!                                                                     ▲
-//!                                                     browsers ───────┘ ports 443 and 80
+//!  agent ── control socket: routes, certificates, listeners ──▶ ingress ──▶ service address
+//!                                                                  ▲
+//!                                                  browsers ───────┘ ports 443 and 80
 //! ```
 //!
-//! - [`routes`]: which app a request is for; [`head`]: what of a request goes on. Both without IO.
-//! - [`certificate`]: certificate and key as people store them; [`authority`]: certificates of the flock's own.
-//! - [`wire`]: what agent and process say to each other; [`control`]: the agent's end.
-//! - [`counters`]: traffic per app, in memory that both share.
+//! - [`routes`]: routing by host and path; `headers`: header rewriting. Both are without IO.
+//! - [`certificate`]: PEM chains and keys; [`authority`]: the flock's internal CA.
+//! - [`wire`]: the control protocol; [`control`]: the agent's client for it.
+//! - [`counters`]: traffic per app, in shared memory.
 //! - [`server`]: the process. It outlives the agent, and hands its sockets to the next build.
 //!
-//! An app's own address leads to its ready replicas (`netshim::service`): which one a connection gets is decided there.
+//! An app's service address leads to its ready replicas. `netshim::service` picks one per
+//! connection.
 
 pub mod authority;
 mod body;
@@ -21,7 +22,7 @@ mod connection;
 pub mod control;
 pub mod counters;
 mod der;
-pub mod head;
+mod headers;
 mod p256;
 mod pages;
 mod proxy_protocol;

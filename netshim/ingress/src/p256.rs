@@ -1,5 +1,6 @@
-//! The public key of a P-256 private key. `ring` makes such keys at random only, and one that all nodes of a flock have follows from what they
-//! all know. Once at the start of an agent; not in constant time, and nobody but root could measure it.
+//! Computes a P-256 public key from a private key. `ring` only generates random keys, but a key
+//! that all nodes share must be derived from their common secret. This is not constant-time: it
+//! runs once when an agent starts, where only root could time it.
 
 /// Least significant word first.
 type Number = [u64; 4];
@@ -17,7 +18,7 @@ fn less(a: &Number, b: &Number) -> bool {
     a.iter().rev().lt(b.iter().rev())
 }
 
-/// `a - b`, without the borrow beyond the last word.
+/// Wrapping `a - b`.
 fn minus(a: &Number, b: &Number) -> Number {
     let mut borrow = false;
     std::array::from_fn(|i| {
@@ -44,7 +45,8 @@ fn sub(a: &Number, b: &Number) -> Number {
     add(a, &minus(&P, b))
 }
 
-/// `a × b / 2^256` modulo P (Montgomery): numbers are kept times 2^256, and a product is again. The last word of P is -1, which spares it a factor.
+/// Montgomery multiplication: `a × b / 2^256` modulo P. P's lowest word is -1, so the reduction
+/// factor is simply the sum's lowest word.
 fn mul(a: &Number, b: &Number) -> Number {
     let (low, high) = (|n: u128| n as u64, |n: u128| n >> 64);
     let mut sum = [0_u64; 5];
@@ -69,8 +71,8 @@ fn mul(a: &Number, b: &Number) -> Number {
     if carry != 0 || !less(&product, &P) { minus(&product, &P) } else { product }
 }
 
-/// Times 2^256.
-fn kept(a: &Number) -> Number {
+/// Converts to Montgomery form: times 2^256 modulo P.
+fn to_montgomery(a: &Number) -> Number {
     (0..256).fold(*a, |a, _| add(&a, &a))
 }
 
@@ -114,14 +116,14 @@ fn number(bytes: &[u8; 32]) -> Number {
     std::array::from_fn(|i| u64::from_be_bytes(words[3 - i]))
 }
 
-/// The public key of a private one, uncompressed. `None`: it is no private key, as one of 2^32 numbers.
+/// The uncompressed public key. `None` for an invalid scalar, which one in 2^32 is.
 pub(crate) fn public_key(private: &[u8; 32]) -> Option<[u8; 65]> {
     let scalar = number(private);
     if scalar == [0; 4] || !less(&scalar, &N) {
         return None;
     }
-    let one = kept(&ONE);
-    let base = [kept(&G.0), kept(&G.1), one];
+    let one = to_montgomery(&ONE);
+    let base = [to_montgomery(&G.0), to_montgomery(&G.1), one];
     let [x, y, z] = bits(&scalar).fold([one, one, [0; 4]], |point, bit| {
         let point = double(&point);
         if bit { add_base(&point, &base) } else { point }

@@ -1,52 +1,52 @@
-//! Answers of the ingress itself, in plain words.
+//! Responses that the ingress generates itself: error pages, redirects and ACME challenges.
 
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use hyper::{Response, StatusCode, Uri};
 
-/// Why no app answers.
+/// An error page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Page {
-    /// It is one that servers understand in different ways.
+    /// The request is invalid or ambiguous.
     Malformed,
-    /// No app has this name, or this path of it.
+    /// No route matches the host and path.
     NoApp,
-    /// The app does not admit this client.
-    Closed,
-    /// None of its replicas takes connections.
+    /// The client's address is not allowed.
+    Forbidden,
+    /// No replica accepts connections.
     NoReplica,
-    /// A replica broke off, or what it says is not HTTP.
-    Broken,
-    /// The client has sent nothing of its upload for long.
-    Stalled,
+    /// A replica closed the connection or sent invalid HTTP.
+    BadGateway,
+    /// The client paused its upload for too long.
+    UploadTimeout,
     /// The request body exceeds the route's limit.
     TooLarge,
     /// The route requires a client certificate.
     NoCertificate,
-    /// The same, but the handshake was for another name.
+    /// The route requires a client certificate, but the handshake was for another name.
     Misdirected,
 }
 
 impl std::fmt::Display for Page {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.words().1)
+        f.write_str(self.message().1)
     }
 }
 
 impl std::error::Error for Page {}
 
 impl Page {
-    fn words(self) -> (StatusCode, &'static str) {
+    fn message(self) -> (StatusCode, &'static str) {
         match self {
             Self::Malformed => (StatusCode::BAD_REQUEST, "This request is malformed."),
             Self::NoApp => (StatusCode::NOT_FOUND, "No app answers at this address."),
-            Self::Closed => (StatusCode::FORBIDDEN, "This app is not open to your address."),
+            Self::Forbidden => (StatusCode::FORBIDDEN, "This app is not open to your address."),
             Self::NoReplica => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "This app is not running at the moment. Try again soon.",
             ),
-            Self::Broken => {
+            Self::BadGateway => {
                 (StatusCode::BAD_GATEWAY, "The app ended the connection without an answer.")
             }
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "This request is too large."),
@@ -54,20 +54,20 @@ impl Page {
             Self::Misdirected => {
                 (StatusCode::MISDIRECTED_REQUEST, "This name needs a connection of its own.")
             }
-            Self::Stalled => (StatusCode::REQUEST_TIMEOUT, "Nothing more of this request came."),
+            Self::UploadTimeout => (StatusCode::REQUEST_TIMEOUT, "The request timed out."),
         }
     }
 
     pub(crate) fn response(self) -> Response<Full<Bytes>> {
-        let (status, words) = self.words();
-        let text = format!("{} {words}\n", status.as_u16());
+        let (status, message) = self.message();
+        let text = format!("{} {message}\n", status.as_u16());
         let mut response = Response::new(Full::new(Bytes::from(text)));
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers
             .insert(CONTENT_TYPE, const { HeaderValue::from_static("text/plain; charset=utf-8") });
         if self == Self::Malformed {
-            // What follows on this connection may be a part of it.
+            // The following bytes may be part of the malformed request.
             headers.insert(CONNECTION, const { HeaderValue::from_static("close") });
         }
         if self == Self::NoReplica {
@@ -77,7 +77,7 @@ impl Page {
     }
 }
 
-/// Sends a client from HTTP to HTTPS, with the same method.
+/// Redirects from HTTP to HTTPS, preserving the method.
 pub(crate) fn redirect(host: &str, uri: &Uri) -> Response<Full<Bytes>> {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let Ok(location) = format!("https://{host}{path}").try_into() else {

@@ -1,4 +1,5 @@
-//! HAProxy's PROXY protocol, versions 1 and 2: a load balancer names the client.
+//! HAProxy's PROXY protocol, versions 1 and 2, by which a load balancer passes on the client's
+//! address.
 
 use std::net::IpAddr;
 

@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use crate::body::{Download, Upload};
 use crate::connection::Client;
 use crate::counters::Meter;
-use crate::head;
+use crate::headers;
 use crate::pages::{self, Page};
 use crate::routes::Route;
 
@@ -29,23 +29,24 @@ pub(crate) async fn serve(
 ) -> Result<Reply, Infallible> {
     let (start, version, _busy) = (Instant::now(), request.version(), client.busy());
     let mut meter = Meter::default();
-    let reply = answer(&client, request, &mut meter).await;
+    let reply = proxy(&client, request, &mut meter).await;
     let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
     meter.response(reply.status().as_u16(), start.elapsed());
-    let goes_on = reply.status() == StatusCode::SWITCHING_PROTOCOLS || version > Version::HTTP_11;
-    if !goes_on && client.server.retiring.has_changed().is_err() {
+    let stays_open =
+        reply.status() == StatusCode::SWITCHING_PROTOCOLS || version > Version::HTTP_11;
+    if !stays_open && client.server.retiring.has_changed().is_err() {
         // Closing without notice could lose the next request.
         reply.headers_mut().insert(header::CONNECTION, const { HeaderValue::from_static("close") });
     }
     Ok(reply)
 }
 
-async fn answer(
+async fn proxy(
     client: &Arc<Client>,
     mut request: Request<Incoming>,
     meter: &mut Meter,
 ) -> Result<Reply, Page> {
-    let host = head::host(&request).ok_or(Page::Malformed)?;
+    let host = headers::host(&request).ok_or(Page::Malformed)?;
     if request.method() == Method::CONNECT {
         return Err(Page::Malformed);
     }
@@ -65,30 +66,30 @@ async fn answer(
     if request.body().size_hint().lower() > limit {
         return Err(Page::TooLarge);
     }
-    let upgrade = head::upgrade(request.version(), request.headers());
+    let upgrade = headers::upgrade(request.version(), request.headers());
     let upgraded = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-    let grpc = head::is_grpc(request.headers());
+    let grpc = headers::is_grpc(request.headers());
     rewrite(&mut request, client, grpc)?;
     let headers = request.headers_mut();
     if let Some(certificate) = certificate {
-        headers.insert(head::CLIENT_CERT, certificate);
+        headers.insert(headers::CLIENT_CERT, certificate);
     }
     if let Some(upgrade) = upgrade {
         headers.insert(header::CONNECTION, const { HeaderValue::from_static("upgrade") });
         headers.insert(header::UPGRADE, upgrade);
     }
-    // A gRPC stream may be silent for as long as both ends like.
-    let patience = (!grpc).then_some(snapshot.client_timeout);
-    let request = request.map(|body| Upload::new(body, limit, patience, meter.clone()));
+    // A gRPC stream may be idle indefinitely.
+    let client_timeout = (!grpc).then_some(snapshot.client_timeout);
+    let request = request.map(|body| Upload::new(body, limit, client_timeout, meter.clone()));
     let mut response = match grpc {
-        true => Box::pin(client.server.pool.ask_http2(route.to, request)).await?,
-        false => client.server.pool.ask(route.to, request).await?,
+        true => Box::pin(client.server.pool.send_http2(route.to, request)).await?,
+        false => client.server.pool.send_http1(route.to, request).await?,
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let ends = [upgraded.ok_or(Page::Broken)?, hyper::upgrade::on(&mut response)];
+        let ends = [upgraded.ok_or(Page::BadGateway)?, hyper::upgrade::on(&mut response)];
         tokio::spawn(tunnel(ends, client.clone(), meter.clone()));
     } else {
-        head::end_connection(response.headers_mut());
+        headers::strip_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::default();
     }
     Ok(response.map(|body| Either::Right(Download::new(body, client.clone(), meter.clone()))))
@@ -97,7 +98,7 @@ async fn answer(
 /// Returns the client's certificate if the route requires one.
 fn admit(client: &Client, route: &Route, host: &str) -> Result<Option<HeaderValue>, Page> {
     if !route.admits(client.ip) {
-        return Err(Page::Closed);
+        return Err(Page::Forbidden);
     }
     match (&route.client_ca, &client.identity) {
         (None, _) => Ok(None),
@@ -119,9 +120,9 @@ fn rewrite(request: &mut Request<Incoming>, client: &Client, grpc: bool) -> Resu
     *request.uri_mut() = target(request.uri(), &authority, grpc)?;
     *request.version_mut() = if grpc { Version::HTTP_2 } else { Version::HTTP_11 };
     let headers = request.headers_mut();
-    head::end_connection(headers);
-    head::forward(headers, client.ip, &authority, client.server.https);
-    head::join_cookies(headers);
+    headers::strip_hop_by_hop(headers);
+    headers::set_forwarded(headers, client.ip, &authority, client.server.https);
+    headers::join_cookies(headers);
     if grpc {
         headers.remove(header::HOST);
         headers.insert(header::TE, const { HeaderValue::from_static("trailers") });
@@ -141,7 +142,7 @@ async fn tunnel([client, replica]: [OnUpgrade; 2], _client: Arc<Client>, meter: 
     }
 }
 
-/// What a replica is asked for: by HTTP/1.1 a path, by HTTP/2 a whole address.
+/// The upstream request target: a path for HTTP/1.1, an absolute URI for HTTP/2.
 fn target(uri: &Uri, authority: &HeaderValue, http2: bool) -> Result<Uri, Page> {
     let mut parts = hyper::http::uri::Parts::default();
     parts.path_and_query = uri.path_and_query().cloned();

@@ -1,4 +1,4 @@
-//! Which app a request is for: by its host name, then by the longest path that fits.
+//! Routing: by host name, then by the longest matching path prefix.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Requests for some names that one app answers.
+/// A route from host names and a path prefix to one app.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
-    /// In lower case; `*.example.com` is each name with one label more.
+    /// In lower case. `*.example.com` matches exactly one more label.
     pub hosts: Vec<String>,
-    /// `/`, or `/api` for itself and all below.
+    /// A path prefix: `/api` matches itself and everything below.
     pub path: String,
-    /// `NAMESPACE/APP`, for people.
+    /// `NAMESPACE/APP`.
     pub app: String,
-    /// The app's own address.
+    /// The app's service address.
     pub to: SocketAddrV4,
-    /// HTTP answers with the address of HTTPS.
+    /// Redirect HTTP to HTTPS.
     #[serde(default)]
     pub redirect: bool,
-    /// Clients that may ask: addresses and how many of their bits are fixed. `None`: everybody.
+    /// Allowed client ranges, as address and prefix length. `None` allows all.
     #[serde(default)]
     pub from: Option<Vec<(Ipv4Addr, u8)>>,
     /// The ingress answers HTTP-01 challenges for these hosts itself.
@@ -45,7 +45,7 @@ impl Route {
         Self { hosts, path, app, to, redirect, from, acme, client_ca, body_bytes_max, slot }
     }
 
-    /// Whether a client may ask.
+    /// Whether a client's address is allowed.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
         self.from.as_ref().is_none_or(|ranges| contains(ranges, client))
@@ -59,14 +59,14 @@ pub(crate) fn contains(ranges: &[(Ipv4Addr, u8)], ip: IpAddr) -> bool {
         .any(|(base, len)| (ip.to_bits() ^ base.to_bits()).leading_zeros() >= (*len).into())
 }
 
-/// All routes, by host name; those of one name with the longest path first.
+/// Routes by host name, each list with the longest path first.
 #[derive(Debug, Default)]
 pub struct Table {
     hosts: HashMap<String, Vec<Arc<Route>>>,
 }
 
 impl Table {
-    /// Of two that are the same the first one counts.
+    /// Among identical routes, the first wins.
     #[must_use]
     pub fn new(routes: impl IntoIterator<Item = Route>) -> Self {
         let mut hosts = HashMap::<String, Vec<Arc<Route>>>::new();
@@ -75,7 +75,6 @@ impl Table {
                 hosts.entry(host.clone()).or_default().push(route.clone());
             }
         }
-        // A stable sort.
         hosts.values_mut().for_each(|all| all.sort_by_key(|r| std::cmp::Reverse(r.path.len())));
         Self { hosts }
     }
@@ -84,7 +83,8 @@ impl Table {
         self.hosts.get(host).is_some_and(|routes| routes.iter().any(|route| route.acme))
     }
 
-    /// The route of a request. A name of its own comes before a wildcard, also where only the latter has the path.
+    /// Finds a request's route. An exact host hides a wildcard, even if only the wildcard has a
+    /// matching path.
     #[must_use]
     pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
         let path = normalised(path);
@@ -105,7 +105,8 @@ pub(crate) fn covering(host: &str) -> impl Iterator<Item = Cow<'_, str>> {
     [Cow::Borrowed(host)].into_iter().chain(wildcard)
 }
 
-/// A path as servers understand it (RFC 3986, section 6.2.2): else `/x/../api` and `/%61pi` would go round the route of `/api`.
+/// Normalizes a path (RFC 3986, section 6.2.2). Otherwise `/x/../api` and `/%61pi` would bypass the
+/// route for `/api`.
 fn normalised(path: &str) -> Cow<'_, str> {
     let plain = |part: &str| !matches!(part, "" | "." | "..");
     let inner = path.strip_prefix('/').unwrap_or(path);
@@ -124,7 +125,7 @@ fn normalised(path: &str) -> Cow<'_, str> {
     Cow::Owned(format!("/{}", parts.join("/")))
 }
 
-/// With `%XX` as the bytes that they stand for.
+/// Percent-decodes a path.
 fn decoded(path: &str) -> String {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();

@@ -1,4 +1,5 @@
-//! The ingress process: some threads that serve, and one that listens to the agent.
+//! The ingress process: worker threads that serve requests, and a main thread on the control
+//! socket.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,20 +19,20 @@ use crate::counters::Counters;
 use crate::routes::Table;
 use crate::tls::Configs;
 use crate::upstream::Pool;
-use crate::wire::{self, Answer, Order, Setup};
+use crate::wire::{self, Command, Reply, Setup};
 
-/// Connections of all clients, and of one address; one more is closed.
+/// Connection limits, in total and per client address. Further connections are closed.
 const CONNECTIONS_MAX: u64 = 16_384;
 const CLIENT_CONNECTIONS_MAX: u32 = 1_024;
 /// The default of [`Setup::client_timeout_ms`].
 const CLIENT_TIMEOUT_MS: u64 = 60_000;
-/// Pause after a connection could not be accepted: out of descriptors, for example.
+/// The pause after a failed accept, for example when out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// From one look for connections that nobody uses to the next.
+/// The interval for closing idle upstream connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// What is open that long after the next build has taken over is cut off.
+/// The drain timeout after a new process has taken over.
 const RETIRE_MAX: Duration = Duration::from_secs(3600);
-/// The stack of a thread; the kernel gives memory only for what is touched.
+/// Stack size per thread. Only touched pages use memory.
 const STACK_BYTES: usize = 1 << 20;
 
 /// The current [`Setup`], ready for lookups.
@@ -58,9 +59,9 @@ impl Snapshot {
     }
 }
 
-/// What all threads share.
+/// State shared by all worker threads.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct ProcessState {
     snapshot: RwLock<Arc<Snapshot>>,
     pub(crate) counters: OnceLock<Arc<Counters>>,
     connections: AtomicU64,
@@ -68,7 +69,7 @@ pub(crate) struct Shared {
     clients: Mutex<HashMap<IpAddr, u32>>,
 }
 
-impl Shared {
+impl ProcessState {
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -82,7 +83,7 @@ impl Shared {
 
 /// Counts a connection against the limits until it is dropped.
 pub(crate) struct Permit {
-    shared: Arc<Shared>,
+    shared: Arc<ProcessState>,
     client: Option<IpAddr>,
 }
 
@@ -118,12 +119,13 @@ impl Drop for Permit {
 /// A listening socket, its port, and whether it is for HTTPS.
 type Listener = ((u16, bool), OwnedFd);
 
-/// Serves until the agent has it retire. `agent`: where agents connect; `build`: see [`crate::control::build`].
+/// Serves until an agent retires the process. `agent` is the control socket; for `build`, see
+/// [`crate::control::build`].
 ///
 /// # Errors
-/// It cannot start.
+/// A worker thread or its runtime cannot be created.
 pub fn run(agent: &UnixListener, build: &str, threads: usize) -> io::Result<()> {
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(ProcessState::default());
     let (sender, receiver) = watch::channel(Arc::new(Vec::<Listener>::new()));
     let mut workers = Vec::new();
     for _ in 0..threads.max(1) {
@@ -133,33 +135,33 @@ pub fn run(agent: &UnixListener, build: &str, threads: usize) -> io::Result<()> 
         workers.push(thread.spawn(move || runtime.block_on(worker))?);
     }
     drop(receiver);
-    // A later agent connects anew.
+    // A restarted agent reconnects.
     while let Ok((socket, _)) = agent.accept() {
-        if obey(&socket, &shared, &sender, build) {
+        if handle_commands(&socket, &shared, &sender, build) {
             break;
         }
     }
     drop(sender);
     for worker in workers {
-        // One that has panicked has nothing more to finish.
+        // A worker that panicked has nothing left to drain.
         drop(worker.join());
     }
     Ok(())
 }
 
-/// Does what an agent says until that has gone; `true`: it is to end.
-fn obey(
+/// Handles an agent's commands until it disconnects. Returns `true` if the process is to retire.
+fn handle_commands(
     socket: &UnixStream,
-    shared: &Shared,
+    shared: &ProcessState,
     listeners: &watch::Sender<Arc<Vec<Listener>>>,
     build: &str,
 ) -> bool {
-    while let Ok(Some((order, mut fds))) = wire::receive::<Order>(socket) {
-        if let Some(setup) = order.serve {
+    while let Ok(Some((command, mut fds))) = wire::receive::<Command>(socket) {
+        if let Some(setup) = command.serve {
             let snapshot = Arc::new(Snapshot::new(setup, &shared.snapshot()));
             *shared.snapshot.write().unwrap_or_else(PoisonError::into_inner) = snapshot;
         }
-        if order.counters
+        if command.counters
             && let Some(Ok(counters)) = fds.pop().map(|fd| Counters::map(&fd.into()))
         {
             // Each agent sends the same file.
@@ -168,19 +170,20 @@ fn obey(
         let all = listeners.borrow().clone();
         if !fds.is_empty() {
             let known = all.iter().filter_map(|(at, fd)| Some((*at, fd.try_clone().ok()?)));
-            let all = known.chain(order.listen.into_iter().zip(fds)).collect();
+            let all = known.chain(command.listen.into_iter().zip(fds)).collect();
             listeners.send_replace(Arc::new(all));
         }
         let all = listeners.borrow().clone();
-        let answer = Answer {
+        let reply = Reply {
             build: build.to_owned(),
             listening: all.iter().map(|(at, _)| *at).collect(),
             connections: shared.connections.load(Ordering::Relaxed),
         };
-        let given: Vec<_> = all.iter().filter(|_| order.retire).map(|(_, fd)| fd.as_fd()).collect();
-        // Who does not read the answer has gone.
-        let sent = wire::send(socket, &answer, &given);
-        if order.retire {
+        let given: Vec<_> =
+            all.iter().filter(|_| command.retire).map(|(_, fd)| fd.as_fd()).collect();
+        // A send error means that the agent has gone.
+        let sent = wire::send(socket, &reply, &given);
+        if command.retire {
             return true;
         }
         if sent.is_err() {
@@ -190,9 +193,9 @@ fn obey(
     false
 }
 
-/// One thread: accepts, serves, and finishes what it has once there are no listeners any more.
-async fn work(shared: Arc<Shared>, mut listeners: watch::Receiver<Arc<Vec<Listener>>>) {
-    // Connections see it go.
+/// A worker thread: accepts and serves connections, and drains them once the process retires.
+async fn work(shared: Arc<ProcessState>, mut listeners: watch::Receiver<Arc<Vec<Listener>>>) {
+    // Dropping `serving` tells connections to drain.
     let (serving, retiring) = watch::channel(());
     let pool = Pool::default();
     let mut accepting = Vec::new();

@@ -1,7 +1,7 @@
-//! The way to an app's replicas: connections to its own address, used for more than one request.
+//! Pooled upstream connections to apps' service addresses.
 //!
-//! Which replica a connection leads to is the node's choice, and one that leaves gets no new ones. A connection is used again for
-//! [`REUSE`] at most: before a leaving replica is told to stop, no request goes there any more.
+//! The node picks the replica for each connection, and a terminating replica gets no new ones. A
+//! connection is reused for at most [`REUSE`], so requests stop before that replica is stopped.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -19,15 +19,15 @@ use tokio::net::TcpStream;
 use crate::body::Upload;
 use crate::pages::Page;
 
-/// Less than `drain` of a spec, which is 5 s unless it says otherwise.
+/// Shorter than a spec's `drain`, which defaults to 5 s.
 const REUSE: Duration = Duration::from_secs(2);
-/// Unused connections to one app; one more is closed.
+/// Idle connections per app; further ones are closed.
 const IDLE_MAX: usize = 256;
-/// Replicas that are tried where one refuses the connection; each gets another one's turn.
+/// Attempts when a connection is refused. Each goes to the next replica.
 const TRIES: u32 = 4;
-/// Before the last try: an app may just have lost its only replica's program.
+/// The pause before the last attempt, in case the app's only replica is restarting.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Within it, TCP has asked four replicas.
+/// Long enough for SYN retransmissions to reach four replicas.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retries of a safe request whose connection broke before a response.
 const RETRIES_MAX: u32 = 2;
@@ -35,7 +35,7 @@ const RETRIES_MAX: u32 = 2;
 type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
 
-/// Unused ones by app, each with its beginning.
+/// Idle connections by app, each with its creation time.
 type Idle = HashMap<SocketAddrV4, Vec<(Instant, Http1)>>;
 
 /// Connections of one thread.
@@ -53,7 +53,7 @@ impl Pool {
             .find(|(since, sender)| since.elapsed() < REUSE && sender.is_ready())
     }
 
-    /// Keeps a connection as soon as its answer has been read.
+    /// Returns a connection to the pool once its response has been read.
     fn keep(&self, to: SocketAddrV4, since: Instant, mut sender: Http1) {
         if sender.is_ready() {
             return self.put(to, since, sender);
@@ -74,7 +74,7 @@ impl Pool {
         }
     }
 
-    /// Closes what nobody uses.
+    /// Closes idle connections that are too old to reuse.
     pub(crate) fn sweep(&self) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|_, of_app| {
@@ -85,8 +85,8 @@ impl Pool {
         shared.retain(|_, (since, _)| since.elapsed() < REUSE);
     }
 
-    /// Asks an app, by HTTP/1.1.
-    pub(crate) async fn ask(
+    /// Sends a request over HTTP/1.1, retrying if that is safe.
+    pub(crate) async fn send_http1(
         &self,
         to: SocketAddrV4,
         mut request: Request<Upload>,
@@ -109,14 +109,14 @@ impl Pool {
             };
             match error.take_message().or(again) {
                 Some(unsent) if retries < RETRIES_MAX => request = unsent,
-                _ => return Err(page_of(error.error())),
+                _ => return Err(error_page(error.error())),
             }
             retries += 1;
         }
     }
 
-    /// Asks an app by HTTP/2, whose connections carry many requests at once.
-    pub(crate) async fn ask_http2(
+    /// Sends a request over a shared HTTP/2 connection.
+    pub(crate) async fn send_http2(
         &self,
         to: SocketAddrV4,
         request: Request<Upload>,
@@ -131,18 +131,18 @@ impl Pool {
             None => {
                 let io = TokioIo::new(connect(to).await?);
                 let made = http2::handshake(TokioExecutor::new(), io).await;
-                let (sender, connection) = made.map_err(|_| Page::Broken)?;
+                let (sender, connection) = made.map_err(|_| Page::BadGateway)?;
                 tokio::spawn(connection);
                 let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
                 shared.insert(to, (Instant::now(), sender.clone()));
                 sender
             }
         };
-        sender.send_request(request).await.map_err(|error| page_of(&error))
+        sender.send_request(request).await.map_err(|error| error_page(&error))
     }
 }
 
-/// The same request for another connection, if asking twice does no harm.
+/// Copies a request for a retry, if it is safe and has no body.
 fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
     let safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !safe || !request.body().is_end_stream() {
@@ -155,8 +155,8 @@ fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
     Some(copy)
 }
 
-/// Whose fault it is.
-fn page_of(error: &hyper::Error) -> Page {
+/// The error page: that of a failed upload, otherwise 502.
+fn error_page(error: &hyper::Error) -> Page {
     let mut cause = error.source();
     while let Some(error) = cause {
         if let Some(page) = error.downcast_ref() {
@@ -164,12 +164,12 @@ fn page_of(error: &hyper::Error) -> Page {
         }
         cause = error.source();
     }
-    Page::Broken
+    Page::BadGateway
 }
 
 async fn connect_http1(to: SocketAddrV4) -> Result<(Instant, Http1), Page> {
     let io = TokioIo::new(connect(to).await?);
-    let (sender, connection) = http1::handshake(io).await.map_err(|_| Page::Broken)?;
+    let (sender, connection) = http1::handshake(io).await.map_err(|_| Page::BadGateway)?;
     tokio::spawn(connection.with_upgrades());
     Ok((Instant::now(), sender))
 }
@@ -187,7 +187,7 @@ async fn connect(to: SocketAddrV4) -> Result<TcpStream, Page> {
                 Err(_) if tries + 1 == TRIES => tokio::time::sleep(PAUSE).await,
                 Err(_) => {}
                 Ok(stream) => {
-                    // It only saves time.
+                    // Only an optimization, so errors are ignored.
                     let _ = stream.set_nodelay(true);
                     return Ok(stream);
                 }

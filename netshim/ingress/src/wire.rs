@@ -1,7 +1,8 @@
-//! What agent and ingress process say to each other: each message a length of four bytes, then JSON; descriptors come beside the length.
+//! The control protocol between agent and ingress process. A message is a four-byte length followed
+//! by JSON. Descriptors are attached to the length.
 //!
-//! The process outlives the agent: either may be of a later build. Unknown keys are passed over, an unknown kind of message is answered
-//! as any other.
+//! The process outlives the agent, so either may be the later version. Unknown fields are ignored,
+//! and every message gets a reply.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -19,25 +20,25 @@ use crate::certificate::Certificate;
 use crate::routes::Route;
 
 /// Listening sockets in one message.
-pub const SOCKETS_MAX: usize = 8;
-/// Longest message: some thousand certificates.
+const SOCKETS_MAX: usize = 8;
+/// Enough for several thousand certificates.
 const MESSAGE_BYTES_MAX: u32 = 64 << 20;
 
-/// What the agent says.
+/// A message from the agent.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Order {
-    /// All routes and certificates from now on.
+pub struct Command {
+    /// Replaces all routes and certificates.
     pub serve: Option<Setup>,
-    /// Listen there, too: the port of each socket beside this message, and whether it is for HTTPS.
+    /// Adds listeners: the port of each attached socket, and whether it is for HTTPS.
     pub listen: Vec<(u16, bool)>,
-    /// Give back the listening sockets, finish the connections that there are, and end.
+    /// Return the listening sockets, drain the connections, and exit.
     pub retire: bool,
-    /// The descriptor beside this message is the file of [`crate::counters`].
+    /// The attached descriptor is the file of [`crate::counters`].
     pub counters: bool,
 }
 
-/// What requests are answered by.
+/// The process's complete configuration.
 #[derive(Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Setup {
@@ -53,13 +54,13 @@ pub struct Setup {
     pub client_timeout_ms: Option<u64>,
 }
 
-/// What the process answers to each message.
+/// The process's reply to every message.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Answer {
-    /// The program that it runs: see [`crate::control::build`].
+pub struct Reply {
+    /// Its executable; see [`crate::control::build`].
     pub build: String,
-    /// Where it listens; after `retire` the sockets beside this message.
+    /// Its listeners. After `retire`, their sockets are attached in this order.
     pub listening: Vec<(u16, bool)>,
     /// Open connections of clients.
     pub connections: u64,
@@ -68,7 +69,7 @@ pub struct Answer {
 /// Sends one message.
 ///
 /// # Errors
-/// The other end has gone, or does not read.
+/// The peer has closed the socket or is not reading.
 pub fn send<T: Serialize>(
     socket: &UnixStream,
     message: &T,
@@ -82,7 +83,7 @@ pub fn send<T: Serialize>(
     if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::other("too many sockets in one message"));
     }
-    // Four bytes go whole into an empty buffer, and the buffer is empty: messages are answered in turn.
+    // Requests and replies alternate, so the buffer is empty and the four bytes are sent at once.
     sendmsg(socket.as_fd(), &[IoSlice::new(&len)], &mut ancillary, SendFlags::NOSIGNAL)?;
     let mut socket = socket;
     socket.write_all(&bytes)
@@ -91,7 +92,7 @@ pub fn send<T: Serialize>(
 /// Receives one message. `None`: the other end has closed.
 ///
 /// # Errors
-/// The connection broke, or what came is no message.
+/// The connection broke, or the message is malformed.
 pub fn receive<T: DeserializeOwned>(socket: &UnixStream) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut len = [0; 4];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];

@@ -1,11 +1,12 @@
-//! DNS-01 by the operator's program: `PROGRAM present|cleanup FQDN VALUE`, as lego's `exec` calls it.
+//! DNS-01 by the operator's program: `PROGRAM present|cleanup FQDN VALUE`, as lego's `exec` calls
+//! it.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::Job;
 
-/// The program also waits for the record to propagate.
+/// Long, because the program also waits for DNS propagation.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(50);
 

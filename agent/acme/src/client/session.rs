@@ -25,9 +25,9 @@ const NONCE_RETRIES_MAX: u32 = 10;
 const POLL_FIRST: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(10);
 const PENDING_MAX: Duration = Duration::from_secs(90);
-/// A node whose clock is further off would renew at the wrong time, again and again.
+/// With a larger clock skew, a node would keep renewing at the wrong time.
 const SKEW_MAX: Duration = Duration::from_secs(2 * 3600);
-/// For a rate limit that names no time.
+/// Used for a rate limit without `Retry-After`.
 const RETRY_AFTER_DEFAULT_S: u64 = 3600;
 
 pub(super) fn base64url(bytes: &[u8]) -> String {
@@ -131,7 +131,7 @@ impl<'a> Session<'a> {
     pub(super) fn endpoint(&self, name: &str) -> Result<String, Failure> {
         self.directory[name].as_str().map(str::to_owned).ok_or_else(|| {
             let url = self.job.settings.directory();
-            format!("{url} is no ACME directory (no {name}): see `quelea ingress set --help`")
+            format!("{url} is not an ACME directory (no {name}): see `quelea ingress set --help`")
                 .into()
         })
     }
@@ -147,7 +147,7 @@ impl<'a> Session<'a> {
             let key = String::from_utf8_lossy(&self.job.eab_key.clone()?).into_owned();
             let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
             let key = URL_SAFE_NO_PAD.decode(key).map_err(|_| {
-                format!("the secret {} is no HMAC key in base64", settings.eab_secret)
+                format!("the secret {} is not an HMAC key in base64", settings.eab_secret)
             })?;
             let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
             let protected = json!({ "alg": "HS256", "kid": settings.eab_kid, "url": url });

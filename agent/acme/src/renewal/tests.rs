@@ -99,7 +99,7 @@ impl World {
         let side = self.nodes[index].side;
         let peer =
             |n: &Node| Peer { name: n.name.clone(), key: n.key, live: !n.down && n.side == side };
-        // A node outside the signed spec takes itself for the only ingress.
+        // A node outside the signed spec considers itself the only ingress.
         let alike = self.nodes.iter().filter(|n| n.ingress == self.nodes[index].ingress);
         let host =
             Host { name: "a.test".into(), peers: alike.map(peer).collect(), submitted_ms: 0 };
@@ -138,7 +138,7 @@ impl World {
 
     /// Returns whether any node has learnt something.
     fn gossip(&mut self) -> bool {
-        let mut news = false;
+        let mut changed = false;
         for side in [false, true] {
             let connected = |node: &&mut Node| !node.down && node.side == side;
             let mut merged = Map::new();
@@ -148,10 +148,10 @@ impl World {
                 }
             }
             for node in self.nodes.iter_mut().filter(connected).filter(|n| n.map != merged) {
-                (node.map, news) = (merged.clone(), true);
+                (node.map, changed) = (merged.clone(), true);
             }
         }
-        news
+        changed
     }
 
     fn run(&mut self, duration_s: u64) {

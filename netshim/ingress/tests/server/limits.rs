@@ -14,12 +14,12 @@ pub(super) fn impatient(to: SocketAddrV4) -> Setup {
     }
 }
 
-/// Waits until the ingress has closed all connections; `meanwhile` is the client's part.
+/// Waits until the ingress has closed all connections, running `meanwhile` between checks.
 pub(super) fn until_closed(ingress: &mut Ingress, mut meanwhile: impl FnMut()) {
     let start = Instant::now();
     loop {
         thread::sleep(Duration::from_millis(200));
-        ingress.control.look().unwrap();
+        ingress.control.refresh().unwrap();
         if ingress.control.last.connections == 0 {
             return;
         }
@@ -63,7 +63,7 @@ fn bodies_over_the_limit_get_413() {
         ["Content-Length: 5\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n"]
     {
         let answer =
-            say(ingress.http, format!("PUT / HTTP/1.1\r\nHost: a.test\r\n{body}").as_bytes());
+            exchange(ingress.http, format!("PUT / HTTP/1.1\r\nHost: a.test\r\n{body}").as_bytes());
         assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
     }
     ingress.end();
@@ -74,7 +74,7 @@ fn only_listed_load_balancers_name_the_client() {
     let (to, _seen) = replica("X-App: web\r\n");
     let mut ingress = ingress("proxy", impatient(to));
     let http = ingress.http;
-    let get = |header: &[u8]| say(http, &[header, GET.as_bytes()].concat());
+    let get = |header: &[u8]| exchange(http, &[header, GET.as_bytes()].concat());
     let v1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 5000 80\r\n";
     let v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x08\xc0\0\x02\x01\x13\x88\0\x50";
     assert!(get(v1).starts_with("HTTP/1.1 400"));
@@ -102,7 +102,7 @@ fn challenges_are_answered_before_redirect_and_rules_but_only_for_acme_hosts() {
             &format!("/.well-known/acme-challenge/{token}"),
             1,
         );
-        say(ingress.http, request.as_bytes())
+        exchange(ingress.http, request.as_bytes())
     };
     assert!(get("a.test", "To-k_1").ends_with("\r\n\r\nTo-k_1.print"));
     assert!(get("a.test", "%3Cscript%3E").starts_with("HTTP/1.1 404"));

@@ -85,7 +85,8 @@ fn with_tls(mut setup: Setup) -> (Setup, rustls::ClientConfig) {
     (setup, config)
 }
 
-/// A replica that answers each request with `answer`, and what it was sent, by connection.
+/// A replica that echoes requests with `answer` as extra headers, or stays silent if that is empty.
+/// The receiver yields its connections.
 fn replica(answer: &'static str) -> (SocketAddrV4, Receiver<TcpStream>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let SocketAddr::V4(at) = listener.local_addr().unwrap() else { unreachable!() };
@@ -114,7 +115,7 @@ fn head(reader: &mut impl std::io::BufRead) -> Option<String> {
     Some(head)
 }
 
-/// Says back the head of each request.
+/// Echoes each request in the response body.
 fn answer_all(stream: TcpStream, more: &str) {
     let mut reader = BufReader::new(stream.try_clone().unwrap());
     let mut stream = stream;
@@ -126,15 +127,15 @@ fn answer_all(stream: TcpStream, more: &str) {
         let answer =
             format!("HTTP/1.1 200 OK\r\n{more}Content-Length: {}\r\n\r\n{said}", said.len());
         if stream.write_all(answer.as_bytes()).is_err() || more.contains("close") {
-            // Others have copies of it.
+            // The test holds clones of the stream, so dropping it would not close it.
             let _ = stream.shutdown(std::net::Shutdown::Both);
             return;
         }
     }
 }
 
-/// What comes back for some bytes, until the ingress closes or says nothing for a moment.
-fn say(to: SocketAddr, bytes: &[u8]) -> String {
+/// Sends bytes and returns the response, up to the close or a read timeout.
+fn exchange(to: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
     // The ingress may close before it has read all of it.
@@ -145,7 +146,7 @@ fn say(to: SocketAddr, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn requests_reach_their_app_and_say_who_asks() {
+fn requests_are_routed_with_forwarded_headers() {
     let (to, _seen) = replica("Connection: keep-alive\r\nX-App: web\r\n");
     let mut closed = route("closed.test", to, false);
     closed.from = Some(vec![("192.0.2.0".parse().unwrap(), 24)]);
@@ -156,7 +157,7 @@ fn requests_reach_their_app_and_say_who_asks() {
     let routes = vec![route("a.test", to, false), closed, gone, moved];
     let ingress = ingress("reach", Setup { routes, ..Setup::default() });
     let get = |host: &str| {
-        say(ingress.http, format!("GET /x?y=1 HTTP/1.1\r\nHost: {host}\r\nX-Forwarded-For: 1.2.3.4\r\nConnection: close\r\n\r\n").as_bytes())
+        exchange(ingress.http, format!("GET /x?y=1 HTTP/1.1\r\nHost: {host}\r\nX-Forwarded-For: 1.2.3.4\r\nConnection: close\r\n\r\n").as_bytes())
     };
     let answer = get("a.test:8080").to_lowercase();
     assert!(answer.starts_with("http/1.1 200 ok"), "{answer}");
@@ -181,7 +182,7 @@ fn requests_reach_their_app_and_say_who_asks() {
     ingress.end();
 }
 
-/// What servers understand in different ways is refused, or goes on in a form that is understood in one.
+/// An ambiguous request is refused, or forwarded in an unambiguous form.
 #[test]
 fn no_request_is_smuggled() {
     let (to, seen) = replica("X-Replica: 1\r\n");
@@ -208,30 +209,32 @@ fn no_request_is_smuggled() {
         ),
     ] {
         let request = format!("POST / HTTP/1.1\r\nHost: a.test\r\n{head}\r\n{body}");
-        let answer = say(ingress.http, request.as_bytes());
+        let answer = exchange(ingress.http, request.as_bytes());
         assert!(!answer.contains("200 OK"), "{name}: {answer}");
         assert!(!answer.to_lowercase().contains("get /hidden"), "{name}: {answer}");
     }
-    // Taken as chunks: the length does not go on, and nothing that follows is read.
+    // With both headers, chunked wins: the length is dropped, and nothing after the request is
+    // read.
     let (length, chunks) = ("Content-Length: 4\r\n", "Transfer-Encoding: chunked\r\n");
     for both in [format!("{length}{chunks}"), format!("{chunks}{length}")] {
         let request = format!("POST / HTTP/1.1\r\nHost: a.test\r\n{both}\r\n0\r\n\r\n{hidden}");
-        let answer = say(ingress.http, request.as_bytes()).to_lowercase();
+        let answer = exchange(ingress.http, request.as_bytes()).to_lowercase();
         assert!(!answer.contains("content-length: 4\r\n"), "{answer}");
         assert!(!answer.contains("get /hidden"), "{answer}");
     }
-    // A bare line feed ends a line here, and goes on as a whole one.
-    let answer = say(ingress.http, b"GET / HTTP/1.1\nHost: a.test\nX-B: 2\nConnection: close\n\n");
+    // A bare line feed is refused, or forwarded as CRLF.
+    let answer =
+        exchange(ingress.http, b"GET / HTTP/1.1\nHost: a.test\nX-B: 2\nConnection: close\n\n");
     assert!(answer.contains("x-b: 2\r\n") || answer.contains(" 400 "), "{answer}");
     let long = format!("GET / HTTP/1.1\r\nHost: a.test\r\nX-Long: {}\r\n\r\n", "a".repeat(300_000));
-    let answer = say(ingress.http, long.as_bytes());
+    let answer = exchange(ingress.http, long.as_bytes());
     assert!(!answer.contains("200 OK"), "a head of 300 kB is taken");
     drop(seen);
     ingress.end();
 }
 
 #[test]
-fn a_web_socket_is_carried_both_ways() {
+fn websocket_is_tunnelled_both_ways() {
     let (to, seen) = replica("");
     let routes = vec![route("a.test", to, false)];
     let ingress = ingress("socket", Setup { routes, ..Setup::default() });
@@ -260,21 +263,21 @@ fn a_web_socket_is_carried_both_ways() {
     ingress.end();
 }
 
-/// Programs close idle connections when they like, and nobody who asks notices.
+/// A replica may close idle connections at any time without clients noticing.
 #[test]
 fn a_replica_that_closes_its_connections_loses_no_request() {
     let (to, seen) = replica("X-Then: close\r\n");
     let routes = vec![route("a.test", to, false)];
     let ingress = ingress("closing", Setup { routes, ..Setup::default() });
     for _ in 0..50 {
-        let answer = say_once(ingress.http);
+        let answer = get_once(ingress.http);
         assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
     }
     assert!(seen.try_iter().count() > 1);
     ingress.end();
 }
 
-fn say_once(to: SocketAddr) -> String {
+fn get_once(to: SocketAddr) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n").unwrap();
@@ -309,7 +312,7 @@ fn https_is_answered_with_the_certificate_of_its_name() {
     ingress.end();
 }
 
-/// An update of the agent: the next process has the same sockets, and the old one finishes.
+/// During an upgrade, the new process inherits the sockets while the old one drains.
 #[test]
 fn the_next_process_takes_over_without_a_refused_connection() {
     let (to, _seen) = replica("X-App: web\r\n");
@@ -322,7 +325,7 @@ fn the_next_process_takes_over_without_a_refused_connection() {
         thread::spawn(move || {
             let mut asked = 0;
             while !stop.load(atomic::Ordering::Relaxed) {
-                assert!(say_once(http).starts_with("HTTP/1.1 200 OK"));
+                assert!(get_once(http).starts_with("HTTP/1.1 200 OK"));
                 asked += 1;
             }
             asked

@@ -1,7 +1,9 @@
-//! The head of a request on its way from a client to a replica, and of an answer on its way back.
+//! Header rewriting for proxied requests and responses.
 //!
-//! The parser of hyper refuses folded lines, a `Content-Length` that is no number and a `Transfer-Encoding` that does not end with `chunked`; beside
-//! chunks it drops a length, and closes the connection behind such a request. What goes on is written anew, with a length or with chunks, never both: no replica sees two requests where this process saw one.
+//! hyper's parser refuses folded lines, a non-numeric `Content-Length`, and a `Transfer-Encoding`
+//! that does not end in `chunked`. If a request has both headers, it drops the length and closes
+//! the connection afterwards. Forwarded requests are serialized anew with exactly one framing,
+//! which prevents request smuggling.
 
 use std::net::IpAddr;
 
@@ -9,10 +11,10 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Request, Version};
 
-/// Headers of one connection (RFC 9110, section 7.6.1).
+/// Hop-by-hop headers (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
-    // This process has said to go on as soon as it read the body.
+    // The ingress sends `100 Continue` itself when it reads the body.
     header::EXPECT,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -21,7 +23,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::UPGRADE,
     header::PROXY_AUTHENTICATE,
 ];
-/// What a proxy says of a client. From a client itself it would be a lie.
+/// Headers that describe the client. A client's own values are untrusted.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -36,15 +38,15 @@ fn is_reserved(name: &str) -> bool {
         || matches!(name, "forwarded" | "x-real-ip" | "client-cert" | "client-cert-chain")
 }
 
-/// The host name that a request is for, in lower case and without its port. `None`: it has none, or several, and servers disagree on which one counts.
-#[must_use]
-pub fn host<B>(request: &Request<B>) -> Option<String> {
+/// A request's host name, in lower case and without the port. `None` if it has none, or several,
+/// since servers disagree on which one counts.
+pub(crate) fn host<B>(request: &Request<B>) -> Option<String> {
     let mut named = request.headers().get_all(header::HOST).iter();
     let (first, second) = (named.next(), named.next());
     let of_header = |value: &HeaderValue| Authority::try_from(value.as_bytes()).ok();
     let authority = match (request.uri().authority(), first, second) {
         (_, _, Some(_)) | (None, None, None) => return None,
-        // HTTP/2 has it there, and the header only if somebody has translated the request.
+        // HTTP/2 uses `:authority`. A `Host` header, as in a translated request, must agree.
         (Some(authority), Some(value), None) if !same(authority, &of_header(value)?) => {
             return None;
         }
@@ -59,13 +61,12 @@ fn same(one: &Authority, other: &Authority) -> bool {
     one.as_str().eq_ignore_ascii_case(other.as_str())
 }
 
-/// The protocol that a client of HTTP/1.1 would go on with, as a WebSocket does.
-#[must_use]
-pub fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
+/// The protocol that an HTTP/1.1 client wants to upgrade to, such as WebSocket.
+pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
     let asked =
         tokens(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
     let to = headers.get(header::UPGRADE).filter(|_| asked && version == Version::HTTP_11)?;
-    // `h2c` is between two neighbours: the replica's HTTP/2 is asked for by `grpc`.
+    // `h2c` is hop-by-hop. Replicas get HTTP/2 only for gRPC.
     (!to.as_bytes().eq_ignore_ascii_case(b"h2c")).then(|| to.clone())
 }
 
@@ -74,31 +75,36 @@ fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item =
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-/// Takes away what was meant for this connection alone.
-pub fn end_connection(headers: &mut HeaderMap) {
+/// Removes the hop-by-hop headers, including those named in `Connection`.
+pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> =
         tokens(headers, &header::CONNECTION).filter_map(|token| token.parse().ok()).collect();
-    // With these a client could have a replica see a request without what it is known by.
+    // A client must not be able to strip headers that identify or frame the request.
     let kept = [header::HOST, header::CONTENT_LENGTH, header::AUTHORIZATION, header::COOKIE];
     for name in named.iter().filter(|name| !kept.contains(name)).chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }
 
-/// HTTP/2 may send cookies one by one, HTTP/1.1 has one line of them (RFC 9113, section 8.2.3).
-pub fn join_cookies(headers: &mut HeaderMap) {
+/// HTTP/2 may split cookies over several headers, but HTTP/1.1 needs one (RFC 9113, section 8.2.3).
+pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let mut all = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes);
     if let (Some(first), Some(second)) = (all.next(), all.next()) {
         let rest: Vec<&[u8]> = [first, second].into_iter().chain(all).collect();
-        // Of parts that are headers the whole is one.
+        // Joining valid header values cannot fail.
         if let Ok(joined) = HeaderValue::from_bytes(&rest.join(&b"; "[..])) {
             headers.insert(header::COOKIE, joined);
         }
     }
 }
 
-/// Says who asks, instead of what the client says of that.
-pub fn forward(headers: &mut HeaderMap, client: IpAddr, host: &HeaderValue, https: bool) {
+/// Sets the `X-Forwarded-*` headers, removing any that the client sent.
+pub(crate) fn set_forwarded(
+    headers: &mut HeaderMap,
+    client: IpAddr,
+    host: &HeaderValue,
+    https: bool,
+) {
     let forged: Vec<_> =
         headers.keys().filter(|name| is_reserved(name.as_str())).cloned().collect();
     for name in forged {
@@ -113,9 +119,8 @@ pub fn forward(headers: &mut HeaderMap, client: IpAddr, host: &HeaderValue, http
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(proto));
 }
 
-/// Whether a replica is asked by HTTP/2, as gRPC needs it.
-#[must_use]
-pub fn is_grpc(headers: &HeaderMap) -> bool {
+/// Whether the request is gRPC, and so must reach the replica over HTTP/2.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     kind.is_some_and(|kind| {
         kind.strip_prefix(b"application/grpc")
@@ -155,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_does_not_say_who_it_is() {
+    fn client_cannot_forge_forwarded_headers() {
         let mut headers = request(
             "/",
             &[
@@ -182,9 +187,9 @@ mod tests {
         .headers;
         assert_eq!(upgrade(Version::HTTP_11, &headers).unwrap(), "websocket");
         assert_eq!(upgrade(Version::HTTP_2, &headers), None);
-        end_connection(&mut headers);
+        strip_hop_by_hop(&mut headers);
         let host = HeaderValue::from_static("a.com");
-        forward(&mut headers, "::ffff:192.0.2.1".parse().unwrap(), &host, false);
+        set_forwarded(&mut headers, "::ffff:192.0.2.1".parse().unwrap(), &host, false);
         let mut left: Vec<String> = headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_told_by_its_type() {
+    fn grpc_is_detected_by_content_type() {
         for (kind, grpc) in [
             ("application/grpc", true),
             ("application/grpc+proto", true),
