@@ -61,7 +61,10 @@ impl Health {
         if std::mem::replace(&mut self.is_failing, error.is_some()) != error.is_some() {
             let state =
                 error.map_or_else(|| "works again".into(), |error| format!("fails: {error}"));
-            let _ = shared.core.command(Report { text: format!("{} {state}", self.task) }).await;
+            let _ = shared
+                .core
+                .command(Report { about: "monitor", message: format!("{} {state}", self.task) })
+                .await;
         }
     }
 }

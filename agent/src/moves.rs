@@ -28,9 +28,10 @@ use tokio::sync::mpsc;
 
 use crate::api::core::Core;
 use crate::node::command::{
-    BeginMove, EndCopy, EndForMove, EndMove, FoundOld, HandOver, NotTaken, RunBeforeCopy, TellMove,
+    BeginMove, EndCopy, EndMove, HandOver, MoveProgress, MoveRejected, OldCopiesFound,
+    RunBeforeCopy, StopForMove,
 };
-use crate::node::{Begun, Copying, ExecNews, ExecSession};
+use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTarget, Volumes};
 
 pub use storage::volumes::slots::{Copy, MOVES_MAX, Order, What};
 
@@ -81,7 +82,7 @@ impl Mover {
             What::Tell { to, epoch } => match runtime.block_on(self.tell(&owner, &to, epoch)) {
                 Ok(true) => {}
                 Ok(false) => {
-                    let _ = runtime.block_on(self.core.command(NotTaken { owner, to }));
+                    let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));
                 }
                 Err(reason) => {
                     tracing::warn!(%owner, to, reason, "files were moved and are not taken yet");
@@ -116,7 +117,7 @@ impl Mover {
                 kept.retain(|data| matches!(data.mark.state, State::MovedOn { .. }));
                 if !kept.is_empty() {
                     let owners = kept.into_iter().map(|data| data.owner).collect();
-                    let _ = runtime.block_on(self.core.command(FoundOld { owners }));
+                    let _ = runtime.block_on(self.core.command(OldCopiesFound { owners }));
                 }
             }
             What::Discard => {
@@ -131,7 +132,7 @@ impl Mover {
     /// Moves the files of a slot; what to say of it.
     async fn carry(&self, owner: &Owner, to: String) -> Result<String, String> {
         let begun = self.core.command(BeginMove { owner: owner.clone(), to }).await;
-        let Begun { to, api, epoch, places } = begun.map_err(stopping)??;
+        let MoveTarget { to, api, epoch, places } = begun.map_err(stopping)??;
         let there = self.endpoint(&to, api);
         let home = places.home();
         let dir = home.clone();
@@ -158,7 +159,7 @@ impl Mover {
             }
         }
         self.say(owner, format!("its pod ends here, to go on on {to}")).await;
-        let ended = self.core.command(EndForMove { owner: owner.clone() }).await;
+        let ended = self.core.command(StopForMove { owner: owner.clone() }).await;
         ended.map_err(stopping)?.await.map_err(|_| "its pod's end was not seen".to_owned())?;
         let still = Instant::now();
         failpoint::hit("files-still");
@@ -194,8 +195,13 @@ impl Mover {
             self.run_before(owner, volume, &copy.run).await?;
         }
         let (who, whom) = (owner.clone(), to.to_owned());
-        let begun = self.core.read(move |node| node.begin_copy(&who, &whom)).await;
-        let Copying { api, epoch, runs, cgroup } = begun.map_err(stopping)??;
+        let begun = self
+            .core
+            .read(move |volumes: &Volumes, cluster: &Cluster, pods: &LocalPods| {
+                volumes.begin_copy(&who, &whom, cluster, pods)
+            })
+            .await;
+        let CopyTarget { api, epoch, runs, cgroup } = begun.map_err(stopping)??;
         let home = owner.places(&self.state).home();
         let history = known(&home)?.history;
         let volume = Some(copy.volume.clone().unwrap_or_default());
@@ -208,7 +214,7 @@ impl Mover {
         let dir = snapshot.as_ref().map_or(home, |snapshot| snapshot.dir().to_owned());
         let bytes = match api {
             None => {
-                let features = self.core.read(|node| node.features().clone()).await;
+                let features = self.core.read(|pods: &LocalPods| pods.features().clone()).await;
                 let granted = grants::directories(&features.map_err(stopping)?);
                 let (root, who, keep) = (to.to_owned(), owner.clone(), copy.keep);
                 let copied = tokio::task::spawn_blocking(move || {
@@ -278,20 +284,20 @@ impl Mover {
         let stdio = stdio().map_err(|error| failed(&error.to_string()))?;
         let (owner, volume, argv) = (owner.clone(), volume.to_owned(), run.to_vec());
         let started = self.core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
-        let ExecSession { mut news, .. } = started.map_err(stopping)?.map_err(|e| failed(&e))?;
-        match news.recv().await {
-            Some(ExecNews::Exited(exit)) if exit.success() => Ok(()),
-            Some(ExecNews::Exited(_)) => {
+        let ExecSession { mut events, .. } = started.map_err(stopping)?.map_err(|e| failed(&e))?;
+        match events.recv().await {
+            Some(ExecEvent::Exited(exit)) if exit.success() => Ok(()),
+            Some(ExecEvent::Exited(_)) => {
                 let said = last_line(&output).unwrap_or_default();
                 Err(failed(if said.is_empty() { "it said nothing" } else { &said }))
             }
-            Some(ExecNews::Failed { reason, .. }) => Err(failed(&reason)),
-            Some(ExecNews::Terminal(_)) | None => Err(failed("its pod ended")),
+            Some(ExecEvent::Failed { reason, .. }) => Err(failed(&reason)),
+            Some(ExecEvent::Terminal(_)) | None => Err(failed("its pod ended")),
         }
     }
 
     async fn say(&self, owner: &Owner, said: String) {
-        let _ = self.core.command(TellMove { owner: owner.clone(), said }).await;
+        let _ = self.core.command(MoveProgress { owner: owner.clone(), progress: said }).await;
     }
 
     fn endpoint(&self, node: &str, addr: SocketAddr) -> Endpoint {
@@ -339,7 +345,10 @@ impl Mover {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let name = node.to_owned();
-            if !matches!(self.core.read(move |node| node.is_live(&name)).await, Ok(true)) {
+            if !matches!(
+                self.core.read(move |cluster: &Cluster| cluster.is_live(&name)).await,
+                Ok(true)
+            ) {
                 return;
             }
         }
@@ -350,7 +359,7 @@ impl Mover {
         let began = Instant::now();
         loop {
             let name = to.to_owned();
-            let api = self.core.read(move |node| node.api_of(&name)).await;
+            let api = self.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await;
             let told = match api {
                 Ok(Ok(api)) => {
                     let take = path(owner, "take", epoch);

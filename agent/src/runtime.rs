@@ -32,13 +32,13 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::api::core::{CALLS_MAX, Core};
 use crate::api::server::{self, ServerState};
+use crate::event_loop::{self, Handler as _, INIT, Inbox, SIGNALS, WAKER, signalled};
 use crate::heaps;
 use crate::moves::{self, MOVERS, MOVES_MAX, Mover};
 use crate::node::{
-    Channels, Exit, Machine, Node, Parts, SurvivingPod, cgroup_conditions, find_pods,
+    Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_conditions, find_pods,
 };
 use crate::stranger;
-use crate::turns::{self, GOSSIP, INIT, Inbox, SIGNALS, WAKER, signalled};
 
 /// Pause between two looks for what an agent has to wait for.
 const WAIT_LOOK: Duration = Duration::from_millis(100);
@@ -98,12 +98,9 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
             credentials.node
         );
     }
-    let mut machine = Machine::new(file, config_path.into(), link);
+    let machine = Machine::new(file, config_path.into(), link, maintenance);
     match maintenance {
-        Some(reason) => {
-            machine.maintain(reason);
-            tracing::warn!(reason, "maintenance: no pods are served here");
-        }
+        Some(reason) => tracing::warn!(reason, "maintenance: no pods are served here"),
         None => check_tun()?,
     }
     for dir in [&config.state, &config.run, &config.run.join("pods")] {
@@ -254,10 +251,9 @@ fn start(
             Some(fetcher.run(&order))
         })?;
     }
-    for (fd, token) in [
-        (Some(signals.as_raw_fd()), SIGNALS),
-        (machine.link.as_ref().map(AsRawFd::as_raw_fd), INIT),
-    ] {
+    for (fd, token) in
+        [(Some(signals.as_raw_fd()), SIGNALS), (machine.link().map(AsRawFd::as_raw_fd), INIT)]
+    {
         let Some(fd) = fd else { continue };
         poll.registry()
             .register(&mut SourceFd(&fd), token, Interest::READABLE)
@@ -271,9 +267,9 @@ fn start(
         moves: move_sender,
         journal: journal.clone(),
     };
-    let parts = Parts {
+    let resources = Resources {
         credentials,
-        trust,
+        trust: trust.clone(),
         store: store.clone(),
         cgroup,
         channels,
@@ -285,7 +281,7 @@ fn start(
         granted: config.grants.open(cgroups.as_ref()),
         layering,
     };
-    let mut node = Node::open(config.clone(), parts, GOSSIP)?;
+    let mut node = Node::open(config.clone(), resources)?;
     let shared = ServerState {
         core,
         store,
@@ -296,7 +292,7 @@ fn start(
         relays: crate::api::relay::slots(),
         netboot: Arc::default(),
         strangers: Arc::default(),
-        trust: node.trust.clone(),
+        trust,
         opener,
         name: config.name.as_str().into(),
         journal,
@@ -312,13 +308,13 @@ fn start(
         api = %config.api_addr(),
         "the agent runs"
     );
-    node.is_up();
+    node.notify_ready();
     // What came before it was watched raises no further edge.
-    node.link_readable();
+    node.urgent_readable(INIT);
     if signalled(signals) {
         node.quit();
     }
-    turns::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals })
+    event_loop::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals })
 }
 
 /// How a node says that its kernel mounts no layers.

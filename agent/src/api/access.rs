@@ -16,7 +16,7 @@ use super::server::{Refused, ServerState};
 
 /// What a call did, for the audit log; the extension of an answer whose call is not told by its path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Deed {
+pub(crate) struct AuditAction {
     /// Who signed it, if anybody.
     pub(crate) signer: Option<String>,
     pub(crate) verb: String,
@@ -26,7 +26,7 @@ pub(crate) struct Deed {
     pub(crate) after: u64,
 }
 
-impl Deed {
+impl AuditAction {
     /// Something done to the machine of a node.
     pub(crate) fn on(node: &str, verb: &str) -> Self {
         Self { verb: verb.to_owned(), what: format!("node/{node}"), ..Self::default() }
@@ -67,7 +67,7 @@ pub(super) async fn operators(
     let response = next.run(request).await;
     let done =
         response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    let told = response.extensions().get::<Deed>().cloned();
+    let told = response.extensions().get::<AuditAction>().cloned();
     if done && let Some(deed) = told.or_else(|| deed(&method, &path, &shared.name)) {
         shared.journal.change(change(deed, &caller, &shared.name));
     }
@@ -214,7 +214,7 @@ fn needed(path: &str) -> Option<(Verb, Option<&str>)> {
 }
 
 /// What a call does that says it by its path.
-fn deed(method: &Method, path: &str, node: &str) -> Option<Deed> {
+fn deed(method: &Method, path: &str, node: &str) -> Option<AuditAction> {
     if matches!(*method, Method::GET | Method::HEAD) {
         return None;
     }
@@ -233,10 +233,10 @@ fn deed(method: &Method, path: &str, node: &str) -> Option<Deed> {
         ["node", verb, ..] => (*verb, format!("node/{node}")),
         _ => (path, format!("node/{node}")),
     };
-    Some(Deed { verb: verb.to_owned(), what, ..Deed::default() })
+    Some(AuditAction { verb: verb.to_owned(), what, ..AuditAction::default() })
 }
 
-fn change(deed: Deed, caller: &Caller, node: &str) -> Change {
+fn change(deed: AuditAction, caller: &Caller, node: &str) -> Change {
     let (name, from) = match caller {
         Caller::Root => ("root", "unix socket".to_owned()),
         Caller::Operator(peer) | Caller::Node(peer) => (peer.name.as_str(), peer.from.to_string()),
@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(by_path("/v1/images"), told("import", "node/n1"));
         assert_eq!(by_path("/v1/relay/n2"), None);
         assert_eq!(deed(&Method::GET, "/v1/nodes", "n1"), None);
-        let signed = Deed { signer: Some("alice".into()), ..Deed::default() };
+        let signed = AuditAction { signer: Some("alice".into()), ..AuditAction::default() };
         let by_root = change(signed.clone(), &Caller::Root, "n1");
         assert_eq!((by_root.who.as_str(), by_root.from.as_str()), ("alice", "unix socket (root)"));
         let by_herself = change(signed, &Caller::Operator(peer("alice", 1)), "n1");

@@ -7,9 +7,9 @@ use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::server::Refused;
+use crate::event_loop::thread_cpu;
 use crate::node::command::Command;
-use crate::node::{Node, Page};
-use crate::turns::thread_cpu;
+use crate::node::{Cluster, Node, Page, Part, Query};
 
 /// Calls that may wait for the core thread. One more is refused with 503; what follows from a call that was taken waits for room.
 pub const CALLS_MAX: usize = 256;
@@ -43,12 +43,12 @@ impl Core {
         Self { patient: true, ..self.clone() }
     }
 
-    /// Asks a question: what is run can change nothing of the node.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// Runs a read-only query on the parts of the node that its parameters name.
+    pub(crate) async fn read<Parts, T: Send + 'static>(
         &self,
-        run: impl FnOnce(&Node) -> T + Send + 'static,
+        query: impl Query<Parts, T> + Send + 'static,
     ) -> Result<T, Refused> {
-        self.call(|node| run(node)).await
+        self.call(|node| query.run(node)).await
     }
 
     /// Has the node do something, and returns its answer.
@@ -62,20 +62,32 @@ impl Core {
         .await
     }
 
-    /// Makes a long list in pieces; other calls are served between them.
+    /// Builds a long list page by page; other calls are served in between.
     pub(crate) async fn list<T: Send + 'static>(
         &self,
-        page: impl Fn(&Node, Option<&str>) -> Page<T> + Clone + Send + 'static,
+        page: impl Fn(&Cluster, Option<&str>) -> Page<T> + Clone + Send + 'static,
     ) -> Result<Vec<T>, Refused> {
-        let (first, rest) = (page.clone(), self.patient());
-        let mut piece = self.read(move |node| first(node, None)).await?;
-        let mut items = piece.items;
-        while let Some(after) = piece.next {
+        self.list_from(move |cluster: &Cluster, _, after| page(cluster, after)).await
+    }
+
+    /// Like [`Self::list`], for a list that needs another part besides the cluster.
+    pub(crate) async fn list_from<P: Part, T: Send + 'static>(
+        &self,
+        page: impl Fn(&P, &Cluster, Option<&str>) -> Page<T> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, Refused> {
+        let (mut core, mut items, mut after) = (self.clone(), Vec::new(), None::<String>);
+        loop {
             let page = page.clone();
-            piece = rest.read(move |node| page(node, Some(&after))).await?;
-            items.extend(piece.items);
+            let next = move |part: &P, cluster: &Cluster| page(part, cluster, after.as_deref());
+            let page = core.read(next).await?;
+            items.extend(page.items);
+            after = page.next;
+            if after.is_none() {
+                return Ok(items);
+            }
+            // Only the first page may be refused.
+            core.patient = true;
         }
-        Ok(items)
     }
 
     async fn call<T: Send + 'static>(
@@ -132,17 +144,19 @@ mod tests {
         let mut asked = tokio::task::JoinSet::new();
         for _ in 0..CALLS_MAX {
             let core = core.clone();
-            asked.spawn(async move { core.read(|_| ()).await.is_ok() });
+            asked.spawn(async move { core.read(|_: &Cluster| ()).await.is_ok() });
         }
         while calls.len() < CALLS_MAX {
             tokio::task::yield_now().await;
         }
-        let Err(Refused(status, reason)) = core.read(|_| ()).await else { panic!("taken") };
+        let Err(Refused(status, reason)) = core.read(|_: &Cluster| ()).await else {
+            panic!("taken")
+        };
         assert_eq!(status, 503);
         assert!(reason.contains("256 calls wait"), "{reason}");
         let insisting = tokio::spawn({
             let core = core.clone();
-            async move { core.patient().read(|_| ()).await.is_ok() }
+            async move { core.patient().read(|_: &Cluster| ()).await.is_ok() }
         });
         tokio::task::yield_now().await;
         assert_eq!(calls.len(), CALLS_MAX);

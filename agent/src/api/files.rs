@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 
 use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::{ExpectFiles, TakeFiles};
+use crate::node::{Cluster, Volumes};
 
 /// Pieces on their way between the network and the thread that writes.
 const PIECES_MAX: usize = 8;
@@ -134,7 +135,12 @@ async fn take_in(
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
     let (who, whom) = (owner.clone(), from.clone());
-    let places = shared.core.read(move |node| node.arriving_from(&who, &whom)).await?;
+    let places = shared
+        .core
+        .read(move |volumes: &Volumes, cluster: &Cluster| {
+            volumes.arriving_from(&who, &whom, cluster)
+        })
+        .await?;
     let places = places.filter(|(_, epoch)| *epoch == sent.epoch).map(|(places, _)| places);
     let places = places.ok_or_else(|| {
         Refused(409, format!("{} expects no files of {owner} from {from}", shared.name))

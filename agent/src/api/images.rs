@@ -20,8 +20,8 @@ use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
 use super::server::{Answer, Refused, ServerState};
-use crate::node::Node;
-use crate::node::command::{Imported, MakeRoom};
+use crate::node::command::{AddImage, MakeRoom};
+use crate::node::{Cluster, Images};
 
 /// The largest image that is taken in, in bytes of its tar.
 const IMPORT_BYTES_MAX: u64 = 64 << 30;
@@ -42,8 +42,8 @@ pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<client::types::Image>> {
-    let mut images = shared.core.list(Node::named_images_page).await?;
-    let mut nameless = shared.core.list(Node::nameless_images_page).await?;
+    let mut images = shared.core.list_from(Images::named_page).await?;
+    let mut nameless = shared.core.list_from(Images::nameless_page).await?;
     images.iter_mut().chain(&mut nameless).for_each(|image| hide_users(image, &grants));
     // One without a name is theirs whose apps need it.
     nameless.retain(|image| grants.reads(None) || !image.used_by.is_empty());
@@ -68,10 +68,10 @@ pub(super) async fn resolve(
 ) -> Answer<client::types::Image> {
     let reference = query.reference.unwrap_or_default();
     let allowed = grants.clone();
-    let read = move |node: &Node| {
-        let image = node.resolve_image(&reference)?;
-        let shown = node.shows_image(&image.digest, &allowed);
-        shown.then_some(image).ok_or_else(|| (404, node.image_missing(&reference)))
+    let read = move |images: &Images, cluster: &Cluster| {
+        let image = images.resolve(&reference, cluster)?;
+        let shown = images.is_visible(&image.digest, &allowed, cluster);
+        shown.then_some(image).ok_or_else(|| (404, images.not_found(&reference, cluster)))
     };
     let found = shared.core.read(read).await?;
     let mut image = found.map_err(|(status, message)| Refused(status, message))?;
@@ -85,7 +85,10 @@ pub(super) async fn verify(
     Query(query): Query<Reference>,
 ) -> Answer<client::types::VerifyResponse> {
     let reference = query.reference.unwrap_or_default();
-    let found = shared.core.read(move |node| node.resolve_image(&reference)).await?;
+    let found = shared
+        .core
+        .read(move |images: &Images, cluster: &Cluster| images.resolve(&reference, cluster))
+        .await?;
     let image = found.map_err(|(status, message)| Refused(status, message))?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
     let record = imagefs::ImageRecord::decode(&bytes).map_err(|e| Refused(500, e.to_string()))?;
@@ -168,7 +171,7 @@ pub(super) async fn import(
         .await
         .map_err(|_| Refused(500, "the import was interrupted".into()))?
         .map_err(|error| Refused(422, format!("the image cannot be imported: {error}")))?;
-    let told = shared.core.command(Imported { image: record }).await?;
+    let told = shared.core.command(AddImage { image: record }).await?;
     told.map(Json).map_err(|(status, message)| Refused(status, message))
 }
 
@@ -235,8 +238,13 @@ pub(super) async fn check_blob(
     grants: Grants,
 ) -> Result<(), Refused> {
     let digest = blob.digest;
-    let shown =
-        grants.reads(None) || shared.core.read(move |n| n.shows_blob(&digest, &grants)).await?;
+    let shown = grants.reads(None)
+        || shared
+            .core
+            .read(move |images: &Images, cluster: &Cluster| {
+                images.is_blob_visible(&digest, &grants, cluster)
+            })
+            .await?;
     let hidden = || Refused(403, format!("{digest} is part of no image that you may read"));
     shown.then_some(()).ok_or_else(hidden)
 }

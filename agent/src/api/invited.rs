@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use super::images::streamed;
 use super::server::{Answer, Refused, ServerState};
+use crate::node::Cluster;
 use crate::node::command::Admit;
 
 /// What a new machine runs: it gets `quelead` where that is not installed, and joins.
@@ -35,7 +36,8 @@ pub(super) fn router(shared: ServerState) -> Router {
 }
 
 async fn check(shared: &ServerState, ticket: String) -> Result<(), Refused> {
-    let invited = shared.core.read(move |node| node.invited(&ticket).map(drop)).await?;
+    let invited =
+        shared.core.read(move |cluster: &Cluster| cluster.check_invite(&ticket).map(drop)).await?;
     invited.map_err(|(status, message)| Refused(status, message))
 }
 

@@ -7,7 +7,8 @@ use axum::{Json, body::Body};
 use identity::rotation::{Stand, Step};
 
 use super::server::{Answer, Refused, ServerState, small_body};
-use crate::node::command::TakeKeys;
+use crate::node::Cluster;
+use crate::node::command::InstallKeys;
 
 /// One step at a time: it is planned on the core thread, written by this one, and taken over on the core thread.
 static STEP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -18,7 +19,7 @@ pub(super) fn routes() -> Router<ServerState> {
 }
 
 async fn stand(State(shared): State<ServerState>) -> Answer<Stand> {
-    shared.core.read(|node| node.keys_view()).await.map(Json)
+    shared.core.read(|cluster: &Cluster| cluster.key_status()).await.map(Json)
 }
 
 async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
@@ -27,13 +28,13 @@ async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
     let step: Step = serde_json::from_slice(&bytes)
         .map_err(|_| Refused(400, "the request is not a step of a key rotation".into()))?;
     let _one = STEP.lock().await;
-    let planned = shared.core.read(move |node| node.keys_plan(&step)).await?;
+    let planned = shared.core.read(move |cluster: &Cluster| cluster.plan_key_step(&step)).await?;
     let (ring, path) = planned.map_err(|(status, message)| Refused(status, message))?;
     let written = ring.clone();
     tokio::task::spawn_blocking(move || written.write(&path))
         .await
         .map_err(|error| Refused(500, format!("the keys were not written: {error}")))?
         .map_err(|error| Refused(500, format!("the keys stay as they were: {error}")))?;
-    let applied = shared.core.command(TakeKeys { ring }).await?;
+    let applied = shared.core.command(InstallKeys { ring }).await?;
     applied.map(Json).map_err(|(status, message)| Refused(status, message))
 }

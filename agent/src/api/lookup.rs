@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::pods::PodPath;
 use super::server::{Answer, Refused, ServerState};
-use crate::node::Node;
+use crate::node::{Cluster, LocalPods, Services};
 
 #[derive(Deserialize)]
 pub(super) struct Name {
@@ -26,14 +26,14 @@ pub(super) async fn lookup(
 ) -> Answer<Lookup> {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let not_running = format!("{pod} has no running container on {}", shared.name);
-    let find = move |node: &Node| {
-        let record = node.sched.claim(&node.find_local(&namespace, &pod).ok()?)?;
-        let hosts = node.sched.spec_of(&namespace, &record.app)?.hosts.clone();
+    let find = move |cluster: &Cluster, pods: &LocalPods, services: &Services| {
+        let record = cluster.sched.claim(&pods.find(&namespace, &pod).ok()?)?;
+        let hosts = cluster.sched.spec_of(&namespace, &record.app)?.hosts.clone();
         Some((
-            node.cgroup.as_ref()?.pod(&record.id),
+            pods.pod_cgroup(&record.id)?,
             record.ip.parse::<Ipv4Addr>().ok()?,
             hosts,
-            node.directory_now(),
+            services.directory(),
         ))
     };
     let (cgroup, ip, hosts, directory) =

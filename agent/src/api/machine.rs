@@ -18,10 +18,12 @@ use serde::de::DeserializeOwned;
 use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
-use super::access::Deed;
+use super::access::AuditAction;
 use super::server::{Answer, Refused, ServerState, small_body};
-use crate::node::Node;
-use crate::node::command::{AdoptMachine, EndMachine, Retry, SetAvailability, StartUpgrade};
+use crate::node::command::{
+    AdoptMachine, EndMaintenance, RequestPower, SetAvailability, StartUpgrade,
+};
+use crate::node::{Cluster, Machine, views};
 
 /// Bytes of the console that are told.
 const CONSOLE_BYTES_MAX: usize = 64 * 1024;
@@ -58,7 +60,8 @@ async fn node(
     Path(name): Path<String>,
 ) -> Answer<types::Node> {
     let asked = name.clone();
-    let found = shared.core.read(move |node| node.node_for(&asked, &grants)).await?;
+    let found =
+        shared.core.read(move |cluster: &Cluster| views::node(cluster, &asked, &grants)).await?;
     found.map(Json).ok_or_else(|| no_such_node(&name))
 }
 
@@ -69,21 +72,21 @@ fn no_such_node(name: &str) -> Refused {
 async fn wish(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<(Extension<Deed>, Json<types::Wish>), Refused> {
+) -> Result<(Extension<AuditAction>, Json<types::Wish>), Refused> {
     let wanted: types::Wish = read(body).await?;
     shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await?.map_err(refused)?;
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
-    Ok((Extension(Deed::on(&shared.name, verb)), Json(wanted)))
+    Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
 }
 
 async fn power(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<(Extension<Deed>, Json<types::PowerOrder>), Refused> {
+) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), Refused> {
     let order: types::PowerOrder = read(body).await?;
-    let told = shared.core.command(EndMachine { power: order.power.clone() }).await?;
+    let told = shared.core.command(RequestPower { power: order.power.clone() }).await?;
     unrefused(told.map_err(refused)?).await?;
-    Ok((Extension(Deed::on(&shared.name, &order.power)), Json(order)))
+    Ok((Extension(AuditAction::on(&shared.name, &order.power)), Json(order)))
 }
 
 /// Whether PID 1 does as it was told.
@@ -96,7 +99,7 @@ async fn unrefused(refusal: oneshot::Receiver<String>) -> Result<(), Refused> {
 }
 
 async fn retry(State(shared): State<ServerState>) -> Answer<types::Wish> {
-    shared.core.command(Retry {}).await?.map_err(refused)?;
+    shared.core.command(EndMaintenance {}).await?.map_err(refused)?;
     Ok(Json(types::Wish { wish: String::new() }))
 }
 
@@ -174,7 +177,8 @@ async fn upgrade(
         identity::Error::Io { .. } => Refused(507, error.to_string()),
         _ => Refused(400, error.to_string()),
     };
-    let mut staging: UpgradeReceiver = shared.core.read(Node::staging).await?.map_err(refused)?;
+    let mut staging: UpgradeReceiver =
+        shared.core.read(Machine::upgrade_receiver).await?.map_err(refused)?;
     loop {
         let frame = tokio::time::timeout(SILENCE, body.frame())
             .await

@@ -15,8 +15,8 @@ use telemetry::ring::Ring;
 
 use super::server::{self, Answer, Refused, ServerState};
 use crate::monitor;
-use crate::node::Node;
 use crate::node::metrics::{self, PodState};
+use crate::node::{Cluster, LocalPods, Outbox, Services};
 
 pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
@@ -34,12 +34,13 @@ async fn scrape(
         server::apps(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
             .await?;
     coordinated.retain(|app| *app.coordinator == *shared.name);
-    let read = move |node: &Node| {
-        let mut pods = metrics::pods(node);
+    let read = move |cluster: &Cluster, pods: &LocalPods, services: &Services| {
+        let mut pods = metrics::pods(cluster, pods);
         pods.retain(|pod| grants.reads(Some(&pod.namespace)));
-        (metrics::counters(node), pods, node.web_routes(&grants))
+        (pods, services.ingress_routes(&grants, cluster))
     };
-    let (mut out, local, routes) = shared.core.read(read).await?;
+    let (local, routes) = shared.core.read(read).await?;
+    let mut out = shared.core.read(metrics::counters).await?;
     machine(&mut out, &shared);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
@@ -178,5 +179,5 @@ async fn events(
     Extension(grants): Extension<Grants>,
     Path(namespace): Path<String>,
 ) -> Answer<Vec<Event>> {
-    shared.core.read(move |node| node.events.within(&namespace, &grants)).await.map(Json)
+    shared.core.read(move |out: &Outbox| out.events().within(&namespace, &grants)).await.map(Json)
 }

@@ -14,7 +14,7 @@ use records::Grants;
 use serde::Deserialize;
 
 use super::server::{Answer, Refused, ServerState};
-use crate::node::Node;
+use crate::node::{Cluster, Network, Services, ingress_authority};
 
 pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
@@ -26,7 +26,7 @@ pub(super) fn routes() -> axum::Router<ServerState> {
 }
 
 async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
-    let read = |node: &Node| (node.overlay_peers(), node.narrow_paths());
+    let read = |network: &Network| (network.overlay().peers(), network.overlay().narrow_paths());
     let (peers, narrow) = shared.core.read(read).await?;
     let narrow: BTreeMap<String, Option<u16>> = narrow.into_iter().collect();
     let view = |(peer, session): (netshim::overlay::Peer, bool)| NetPeer {
@@ -44,12 +44,19 @@ async fn ingress(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<IngressRoute>> {
-    Ok(Json(shared.core.read(move |node| node.web_routes(&grants)).await?))
+    Ok(Json(
+        shared
+            .core
+            .read(move |services: &Services, cluster: &Cluster| {
+                services.ingress_routes(&grants, cluster)
+            })
+            .await?,
+    ))
 }
 
 /// Whom browsers have to trust for names with `tls = "internal"`.
 async fn authority(State(shared): State<ServerState>) -> Answer<String> {
-    let certificate = shared.core.read(Node::web_authority).await?;
+    let certificate = shared.core.read(ingress_authority).await?;
     Ok(Json(certificate.map_err(|reason| Refused(500, reason))?))
 }
 
@@ -57,7 +64,9 @@ async fn flows(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Flow>> {
-    let asked = |node: &Node| (node.config.run.join("flows"), node.directory_now());
+    let asked = |cluster: &Cluster, services: &Services| {
+        (cluster.config.run.join("flows"), services.directory())
+    };
     let (path, directory) = shared.core.read(asked).await?;
     let named = |place| named(&directory, &grants, place);
     // Some MiB at most, in memory.
@@ -108,6 +117,11 @@ async fn trace(
     Extension(grants): Extension<Grants>,
     Query(Between { from, to }): Query<Between>,
 ) -> Answer<Trace> {
-    let traced = shared.core.read(move |node| node.trace_view(&from, &to, &grants)).await?;
+    let traced = shared
+        .core
+        .read(move |services: &Services, cluster: &Cluster, network: &Network| {
+            services.trace(&from, &to, &grants, cluster, network)
+        })
+        .await?;
     Ok(Json(traced.map_err(|reason| Refused(404, reason))?))
 }

@@ -28,7 +28,8 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::relay::upgraded;
 use super::server::{Refused, ServerState};
-use crate::node::command::NoteMachine;
+use crate::node::Cluster;
+use crate::node::command::Report;
 
 /// An operator who is silent for so long is gone.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -82,7 +83,7 @@ async fn open(
         shared.netboot.turn.clone().try_acquire_owned().map_err(|_| {
             Refused(409, "an operator boots machines through this node already".into())
         })?;
-    let own = shared.core.read(|node| node.config.address).await?;
+    let own = shared.core.read(|cluster: &Cluster| cluster.config.address).await?;
     let place = place(wanted.interface.as_deref(), own).map_err(|why| Refused(409, why))?;
     let sockets = bind(&place, wanted.http).await.map_err(|why| Refused(409, why))?;
     let answer = upgraded(&request, PROTOCOL);
@@ -92,7 +93,7 @@ async fn open(
         Caller::Operator(peer) | Caller::Node(peer) => peer.name,
     };
     let message = format!("{who} boots machines through {} of this node", place.interface);
-    shared.core.command(NoteMachine { message }).await?;
+    shared.core.command(Report { about: "machine", message }).await?;
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let desk = shared.netboot.clone();
@@ -101,7 +102,7 @@ async fn open(
             desk.pending().clear();
         }
         let message = format!("{who} boots no more machines through this node");
-        let _ = shared.core.patient().command(NoteMachine { message }).await;
+        let _ = shared.core.patient().command(Report { about: "machine", message }).await;
         drop(turn);
     });
     Ok(answer)

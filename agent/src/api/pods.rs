@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 
 use super::images::streamed;
 use super::server::{Answer, Refused, ServerState};
-use crate::node::command::LookAt;
+use crate::node::command::RefreshPod;
+use crate::node::{Cluster, LocalPods};
 
 /// Pause between two looks at a followed log.
 const FOLLOW_EVERY: Duration = Duration::from_millis(100);
@@ -29,13 +30,13 @@ pub(super) async fn detail(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
 ) -> Answer<PodDetail> {
-    let look = LookAt { namespace: namespace.clone(), pod: pod.clone() };
+    let look = RefreshPod { namespace: namespace.clone(), pod: pod.clone() };
     let asked = shared.core.command(look).await?;
     if let Some(answer) = asked.map_err(|message| Refused(404, message))? {
         // One that ended meanwhile, or hangs, has been seen all the same.
         let _ = tokio::time::timeout(LOOK_TIMEOUT, answer).await;
     }
-    let found = shared.core.read(move |node| node.pod_detail(&namespace, &pod)).await?;
+    let found = shared.core.read(move |pods: &LocalPods| pods.detail(&namespace, &pod)).await?;
     found.map(Json).map_err(|message| Refused(404, message))
 }
 
@@ -67,7 +68,7 @@ pub(super) async fn ended(
 }
 
 async fn ended_here(shared: &ServerState) -> Result<Vec<ended::TerminatedPod>, Refused> {
-    let run = shared.core.read(|node| node.run_dir()).await?;
+    let run = shared.core.read(|cluster: &Cluster| cluster.config.run.clone()).await?;
     Ok(ended::list(&run, &pods::logs::dir(&shared.state)))
 }
 
@@ -89,8 +90,10 @@ pub(super) async fn logs(
 ) -> Result<Response, Refused> {
     let (asked, claim) = (pod.clone(), query.claim.clone());
     let name = format!("{namespace}/{pod}");
-    let found =
-        shared.core.read(move |node| node.logs_of(&namespace, &asked, claim.as_deref())).await?;
+    let found = shared
+        .core
+        .read(move |pods: &LocalPods| pods.logs_of(&namespace, &asked, claim.as_deref()))
+        .await?;
     let (dir, containers) = match found {
         Ok(found) => found,
         Err(message) => {

@@ -19,7 +19,7 @@ use super::pods::PodPath;
 use super::relay::upgraded;
 use super::server::{Refused, ServerState, small_body};
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
-use crate::node::{AttachSession, ExecNews, ExecRequest, ExecSession};
+use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 
 /// A caller who has read the last frame closes the connection; so long is it waited for. One that is closed here while something of the caller's
 /// is on its way breaks off for both, and the exit code may be lost with it.
@@ -76,10 +76,11 @@ pub(super) async fn exec_in(
         workdir: exec.workdir,
     };
     let started = shared.core.command(Exec { request }).await?;
-    let ExecSession { claim, exec: id, news } = started.map_err(|message| Refused(404, message))?;
+    let ExecSession { claim, exec: id, events } =
+        started.map_err(|message| Refused(404, message))?;
     tokio::spawn(async move {
         let carried = match upgrade.await {
-            Ok(upgraded) => carry_exec(TokioIo::new(upgraded), ours, news).await,
+            Ok(upgraded) => carry_exec(TokioIo::new(upgraded), ours, events).await,
             Err(error) => Err(std::io::Error::other(error)),
         };
         // Nobody is there to see what it does: it goes with who asked for it.
@@ -93,13 +94,13 @@ pub(super) async fn exec_in(
 async fn carry_exec(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     pipes: Option<Streams>,
-    mut news: mpsc::Receiver<ExecNews>,
+    mut events: mpsc::Receiver<ExecEvent>,
 ) -> std::io::Result<()> {
     let (mut from, mut to) = tokio::io::split(stream);
     let streams = match pipes {
         Some(streams) => streams,
-        None => match news.recv().await.unwrap_or_else(pod_gone) {
-            ExecNews::Terminal(fd) => Streams {
+        None => match events.recv().await.unwrap_or_else(pod_gone) {
+            ExecEvent::Terminal(fd) => Streams {
                 input: Some(fd.try_clone()?),
                 output: fd.try_clone()?,
                 errors: None,
@@ -114,7 +115,7 @@ async fn carry_exec(
             }
         },
     };
-    carry(from, to, streams, Some(news), None).await
+    carry(from, to, streams, Some(events), None).await
 }
 
 #[derive(Deserialize)]
@@ -188,21 +189,21 @@ pub(super) async fn forward(
 }
 
 /// The last frame, from what the shim told.
-async fn finish(to: &mut (impl AsyncWrite + Unpin), ended: ExecNews) -> std::io::Result<()> {
+async fn finish(to: &mut (impl AsyncWrite + Unpin), ended: ExecEvent) -> std::io::Result<()> {
     match ended {
-        ExecNews::Exited(exit) => {
+        ExecEvent::Exited(exit) => {
             exec::write(to, Kind::Exit, &exit.shell_code().to_be_bytes()).await?;
         }
-        ExecNews::Failed { reason, code } => {
+        ExecEvent::Failed { reason, code } => {
             exec::write(to, Kind::Failed, &exec::failure_bytes(code, &reason)).await?;
         }
-        ExecNews::Terminal(_) => {}
+        ExecEvent::Terminal(_) => {}
     }
     to.shutdown().await
 }
 
-fn pod_gone() -> ExecNews {
-    ExecNews::Failed { reason: "the pod is gone".into(), code: 125 }
+fn pod_gone() -> ExecEvent {
+    ExecEvent::Failed { reason: "the pod is gone".into(), code: 125 }
 }
 
 fn left() -> std::io::Error {
@@ -262,17 +263,17 @@ fn resize(terminal: &OwnedFd, columns: u16, rows: u16) {
     let _ = rustix::termios::tcsetwinsize(terminal, size);
 }
 
-/// Carries a program's streams until it has ended and they are empty; without news of it, until they end. An error: the
+/// Carries a program's streams until it has ended and they are empty; without events of it, until they end. An error: the
 /// caller went away before.
 async fn carry(
     from: impl AsyncRead + Unpin + Send + 'static,
     mut to: impl AsyncWrite + Unpin,
     streams: Streams,
-    mut news: Option<mpsc::Receiver<ExecNews>>,
+    mut events: Option<mpsc::Receiver<ExecEvent>>,
     stdin_ended: Option<oneshot::Sender<()>>,
 ) -> std::io::Result<()> {
     let Streams { input, output, errors, terminal } = streams;
-    let own_terminal = terminal.is_some() && news.is_some();
+    let own_terminal = terminal.is_some() && events.is_some();
     let mut output = reader(output)?;
     let mut errors = errors.map(reader).transpose()?;
     // Input has a task of its own, as reading a frame must not be interrupted half-way.
@@ -280,7 +281,7 @@ async fn carry(
     let (mut out, mut err) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut open = true;
     let mut ended = None;
-    while open || errors.is_some() || news.is_some() {
+    while open || errors.is_some() || events.is_some() {
         tokio::select! {
             read = output.read(&mut out), if open => match read {
                 // EIO of a terminal: nobody has the other end open any more.
@@ -291,9 +292,9 @@ async fn carry(
                 Ok(0) | Err(_) => errors = None,
                 Ok(n) => exec::write(&mut to, Kind::Stderr, err.get(..n).unwrap_or_default()).await?,
             },
-            said = said_or_wait(&mut news), if news.is_some() => {
+            said = said_or_wait(&mut events), if events.is_some() => {
                 ended = Some(said.unwrap_or_else(pod_gone));
-                news = None;
+                events = None;
                 // What it left running may hold its terminal for ever: what is there now is all that is shown. The kernel is asked,
                 // not the runtime, which may not have heard yet that there is something.
                 while own_terminal && open && let Ok(n @ 1..) = nix::unistd::read(&output, &mut out) {
@@ -304,7 +305,8 @@ async fn carry(
             _ = &mut input => return Err(left()),
         }
     }
-    let over = ExecNews::Exited(containers::shim::Exit { code: Some(0), signal: None, oom: false });
+    let over =
+        ExecEvent::Exited(containers::shim::Exit { code: Some(0), signal: None, oom: false });
     finish(&mut to, ended.unwrap_or(over)).await?;
     if tokio::time::timeout(LINGER, &mut input).await.is_err() {
         input.abort();
@@ -322,9 +324,9 @@ async fn read_or_wait(
     }
 }
 
-async fn said_or_wait(news: &mut Option<mpsc::Receiver<ExecNews>>) -> Option<ExecNews> {
-    match news {
-        Some(news) => news.recv().await,
+async fn said_or_wait(events: &mut Option<mpsc::Receiver<ExecEvent>>) -> Option<ExecEvent> {
+    match events {
+        Some(events) => events.recv().await,
         None => std::future::pending().await,
     }
 }
@@ -337,13 +339,13 @@ mod tests {
     #[tokio::test]
     async fn a_caller_closes_the_connection_once_it_has_the_exit_code() {
         for ended in [
-            ExecNews::Failed { reason: "no such program".into(), code: 127 },
-            ExecNews::Exited(containers::shim::Exit { code: Some(3), signal: None, oom: false }),
+            ExecEvent::Failed { reason: "no such program".into(), code: 127 },
+            ExecEvent::Exited(containers::shim::Exit { code: Some(3), signal: None, oom: false }),
         ] {
             let (mut caller, ours) = tokio::io::duplex(1024);
-            let (sender, news) = mpsc::channel(1);
+            let (sender, events) = mpsc::channel(1);
             sender.send(ended).await.unwrap();
-            let node = tokio::spawn(carry_exec(ours, None, news));
+            let node = tokio::spawn(carry_exec(ours, None, events));
             let (_, code) = exec::read(&mut caller).await.unwrap().unwrap();
             assert!([3, 127].contains(&code[3]), "{code:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -13,7 +13,7 @@ use records::Grants;
 
 use super::images::{Next, blob_ref, check_blob, hand_on};
 use super::server::{Refused, ServerState};
-use crate::node::command::ImageForOthers;
+use crate::node::command::RelayImage;
 
 /// A caller hears after this long how far it is, and asks again.
 const TELL: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ pub(super) async fn pull(
 ) -> Result<Response, Refused> {
     let wanted = blob_ref(&kind, &digest, 0)?;
     check_blob(&shared, &wanted, grants).await?;
-    let record = shared.core.command(ImageForOthers { digest: manifest.clone() }).await?;
+    let record = shared.core.command(RelayImage { digest: manifest.clone() }).await?;
     let unknown =
         || Refused(404, format!("no signed spec names the image {manifest} with {digest}"));
     let (record, known) = record.ok_or_else(unknown)?;

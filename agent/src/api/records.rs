@@ -16,7 +16,7 @@ use storage::{audit, history};
 use super::access::check_grant;
 use super::server::{Answer, Refused, ServerState, small_body};
 use crate::events;
-use crate::node::Node;
+use crate::node::Cluster;
 use crate::node::command::{Plan, Submit};
 
 /// A record that is not on disk by then is not acknowledged.
@@ -91,9 +91,9 @@ pub(super) async fn list(
         let kinds = records::LASTING.join(", ");
         return Err(Refused(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
     }
-    let read = move |node: &Node| {
+    let read = move |cluster: &Cluster| {
         let shown = |record: &&gossip::Record| shows(&grants, &record.key);
-        let found = node.driver.gossip().versions(&prefix);
+        let found = cluster.gossip().versions(&prefix);
         let (mut found, hidden): (Vec<_>, Vec<_>) =
             found.filter(|record| *record.key > *after).partition(shown);
         let (all, mut bytes) = (found.len(), 0);
@@ -136,7 +136,8 @@ pub(super) async fn history(
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<Records> {
     let key = Key::App(&namespace, &app).to_string();
-    let newest = move |node: &Node| node.signed_record(&key).and_then(|r| node.whole(&r));
+    let newest =
+        move |cluster: &Cluster| cluster.signed_record(&key).and_then(|r| cluster.assemble(&r));
     let newest = shared.core.read(newest).await?;
     let dir = shared.journal.history();
     let read = from_disk(move || history::versions(&dir, &namespace, &app)).await?;

@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::server::{Answer, Refused, ServerState};
+use crate::node::Cluster;
 
 /// Relays at once through one node; more are refused.
 pub const RELAYS_MAX: usize = 64;
@@ -40,7 +41,7 @@ pub(super) async fn relay(
     mut request: Request,
 ) -> Result<Response, Refused> {
     let asked = node.clone();
-    let addr = shared.core.read(move |core| core.api_of(&asked)).await?;
+    let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&asked)).await?;
     let addr = addr.map_err(|message| Refused(404, message))?;
     carry(&shared, &node, addr, &mut request).await
 }

@@ -15,10 +15,10 @@ use imagefs::{BlobRef, ImageRecord};
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::access::Deed;
+use super::access::AuditAction;
 use super::images::{blob_ref, room};
 use super::server::{Answer, Refused, ServerState, small_body};
-use crate::node::command::Imported;
+use crate::node::command::AddImage;
 
 /// An upload that sends nothing for so long is given up.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -46,9 +46,13 @@ pub(super) async fn image(
     let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
     let linked = linked.map_err(|error| Refused(500, format!("the store's thread: {error}")))?;
     let image = linked.map_err(|error| Refused(422, format!("image {name}: {error}")))?;
-    let told = shared.core.command(Imported { image: image.record }).await?;
+    let told = shared.core.command(AddImage { image: image.record }).await?;
     told.map_err(|(status, message)| Refused(status, message))?;
-    let deed = Deed { verb: "restore".into(), what: format!("image/{name}"), ..Deed::default() };
+    let deed = AuditAction {
+        verb: "restore".into(),
+        what: format!("image/{name}"),
+        ..AuditAction::default()
+    };
     Ok((Extension(deed), Json(RestoreResponse::default())).into_response())
 }
 

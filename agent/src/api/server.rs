@@ -39,7 +39,7 @@ use tokio_rustls::server::TlsStream;
 use super::core::Core;
 use super::places::{Bounds, Busy, Place, Places};
 use super::{access, images, pods, programs, relay};
-use crate::node::Node;
+use crate::node::{Cluster, LocalPods, Network, Outbox, Services, views};
 
 /// Callers from the network whose connections are open; one that asks nothing goes when another comes.
 const CONNECTIONS: Bounds = Bounds { all: 512, each: 128 };
@@ -415,7 +415,18 @@ async fn status(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Status> {
-    let mut status = shared.core.read(move |node| node.status_for(&grants)).await?;
+    let mut status = shared
+        .core
+        .read(
+            move |cluster: &Cluster,
+                  network: &Network,
+                  pods: &LocalPods,
+                  services: &Services,
+                  out: &Outbox| {
+                views::status(cluster, network, pods, services, out, &grants)
+            },
+        )
+        .await?;
     (status.rss_bytes, status.own_bytes) = (host::rss_bytes(), host::own_bytes());
     Ok(Json(status))
 }
@@ -425,8 +436,10 @@ pub(super) async fn nodes(
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Nodes> {
     let answered_by = shared.name.to_string();
-    let names = Arc::new(shared.core.read(Node::member_names).await?);
-    let page = move |node: &Node, after: Option<&str>| node.nodes_page(&names, &grants, after);
+    let names = Arc::new(shared.core.read(views::member_names).await?);
+    let page = move |cluster: &Cluster, after: Option<&str>| {
+        views::nodes_page(cluster, &names, &grants, after)
+    };
     let nodes = shared.core.list(page).await?;
     Ok(Json(client::types::Nodes { answered_by, nodes }))
 }
@@ -436,7 +449,8 @@ async fn all_pods(
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
 ) -> Answer<Vec<client::types::Pod>> {
-    let mut pods = shared.core.list(move |node, after| node.pods_page(&only, after)).await?;
+    let mut pods =
+        shared.core.list(move |cluster, after| views::pods_page(cluster, &only, after)).await?;
     pods.retain(|pod| grants.reads(Some(&pod.namespace)));
     pods.sort_by(|a, b| {
         let by = |pod: &client::types::Pod| slot(&pod.name);
@@ -455,15 +469,16 @@ pub(super) async fn apps(
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
 ) -> Answer<Vec<client::types::App>> {
-    let mut apps = shared.core.list(move |node, after| node.apps_page(&only, after)).await?;
+    let mut apps =
+        shared.core.list(move |cluster, after| views::apps_page(cluster, &only, after)).await?;
     apps.retain(|app| grants.reads(Some(&app.namespace)));
     Ok(Json(apps))
 }
 
 /// The addresses of all services, so that a new app gets another one.
 async fn addresses(State(shared): State<ServerState>) -> Answer<Vec<String>> {
-    let taken = |node: &Node| {
-        let addresses = node.specs.values().map(|stored| &stored.submission.address);
+    let taken = |cluster: &Cluster| {
+        let addresses = cluster.apps.values().map(|stored| &stored.submission.address);
         addresses.filter(|address| !address.is_empty()).cloned().collect()
     };
     shared.core.read(taken).await.map(Json)
@@ -478,7 +493,8 @@ async fn app(
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<client::types::AppDetail> {
     let asked = (namespace.clone(), app.clone());
-    let view = shared.core.read(move |node| node.app_view(&asked.0, &asked.1)).await?;
+    let view =
+        shared.core.read(move |cluster: &Cluster| views::app(cluster, &asked.0, &asked.1)).await?;
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
 }
 
@@ -487,7 +503,12 @@ async fn why(
     Path((namespace, app)): Path<(String, String)>,
 ) -> Answer<client::types::Why> {
     let asked = (namespace.clone(), app.clone());
-    let view = shared.core.read(move |node| node.why_view(&asked.0, &asked.1)).await?;
+    let view = shared
+        .core
+        .read(move |cluster: &Cluster, services: &Services| {
+            views::why(cluster, services, &asked.0, &asked.1)
+        })
+        .await?;
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
 }
 
@@ -517,11 +538,11 @@ async fn events(
     let until = tokio::time::Instant::now() + EVENT_WAIT;
     loop {
         let grants = grants.clone();
-        let ask = move |node: &Node| {
-            let news = node.events.news();
+        let ask = move |out: &Outbox| {
+            let news = out.events().news();
             // What is there already is nothing for this caller.
             let seen = query.since.max(*news.borrow());
-            (node.events.since(query.since, &grants), seen, news)
+            (out.events().since(query.since, &grants), seen, news)
         };
         let (events, seen, mut news) = shared.core.read(ask).await?;
         if !events.is_empty() || !query.wait {

@@ -4,6 +4,7 @@ use axum::extract::{Extension, Path, State};
 use identity::tls::Caller;
 
 use super::server::{Refused, ServerState};
+use crate::node::Cluster;
 
 /// The key of a secret, wrapped for the node that asks.
 pub(super) async fn share(
@@ -17,9 +18,9 @@ pub(super) async fn share(
     let key = records::Key::Sealed(&namespace, &name).to_string();
     let found = shared
         .core
-        .read(move |node| {
-            let record = node.signed_record(&key).filter(|record| record.body.is_some());
-            record.and_then(|record| Some((node.whole(&record)?, node.pages(&key))))
+        .read(move |cluster: &Cluster| {
+            let record = cluster.signed_record(&key).filter(|record| record.body.is_some());
+            record.and_then(|record| Some((cluster.assemble(&record)?, cluster.key_pages(&key))))
         })
         .await?;
     let (record, pages) =

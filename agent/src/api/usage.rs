@@ -1,7 +1,7 @@
 //! What this node and its pods have used: counters, of which two readings make a rate. Read from the kernel's files when asked;
 //! nothing is read while nobody asks.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use axum::Extension;
@@ -14,6 +14,7 @@ use setup::host;
 use tokio::sync::oneshot;
 
 use super::server::{Answer, Refused, ServerState};
+use crate::node::{Cluster, LocalPods, views};
 
 /// Pids looked at below one pod's cgroup until one tells of the pod's network.
 const PIDS_MAX: usize = 64;
@@ -22,16 +23,19 @@ const CGROUPS_MAX: usize = 64;
 /// Interfaces that carry what other interfaces carry, too.
 const INNER: [&str; 2] = ["lo", netshim::podnet::HOST_INTERFACE];
 
-/// A pod that is to be read: what is known of it already, and its cgroup.
-pub(crate) type Asked = (PodUsage, Option<PathBuf>);
-
 pub(super) async fn usage(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Usage> {
     let (name, mut pods, at_us) = shared
         .core
-        .read(|node| (node.config.name.clone(), node.usage_asked(), node.clock.now_us()))
+        .read(|cluster: &Cluster, pods: &LocalPods| {
+            (
+                cluster.config.name.clone(),
+                views::usage_sources(cluster, pods),
+                cluster.clock.now_us(),
+            )
+        })
         .await?;
     pods.retain(|(pod, _)| grants.reads(Some(&pod.namespace)));
     let (sender, receiver) = oneshot::channel();

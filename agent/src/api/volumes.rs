@@ -20,8 +20,8 @@ use storage::volumes::{self, Data, mark, retention};
 use super::files::{Slot, owner};
 use super::machine::read;
 use super::server::{Answer, Refused, ServerState};
-use crate::node::Node;
-use crate::node::command::{CopyFiles, GiveUpFiles, MoveFiles, TakeFiles};
+use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, TakeFiles};
+use crate::node::{Cluster, LocalPods, Volumes, views};
 
 pub(super) fn routes() -> axum::Router<ServerState> {
     axum::Router::new()
@@ -74,7 +74,7 @@ async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Volume>> {
-    let (moving, failed) = shared.core.read(Node::move_words).await?;
+    let (moving, failed) = shared.core.read(Volumes::move_status).await?;
     let (node, state) = (shared.name.to_string(), shared.state.clone());
     let found = tokio::task::spawn_blocking(move || {
         let volume = |data: Data, kept: bool| {
@@ -129,7 +129,7 @@ async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answ
 
 async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
     let owner = owner(slot)?;
-    shared.core.read(move |node| node.files_of(&owner)).await.map(Json)
+    shared.core.read(move |cluster: &Cluster| views::files_of(cluster, &owner)).await.map(Json)
 }
 
 /// What would be lost with a node.
@@ -137,7 +137,7 @@ async fn only_on(
     State(shared): State<ServerState>,
     Path(name): Path<String>,
 ) -> Answer<Vec<FilesOf>> {
-    shared.core.read(move |node| node.files_only_on(&name)).await.map(Json)
+    shared.core.read(move |cluster: &Cluster| views::files_only_on(cluster, &name)).await.map(Json)
 }
 
 async fn restore(
@@ -148,11 +148,16 @@ async fn restore(
     let wanted: RestoreFiles = read(body).await?;
     let owner = owner(slot)?;
     let named = owner.clone();
-    let may = shared.core.read(move |node| node.restore_files(&named)).await?;
+    let may = shared
+        .core
+        .read(move |volumes: &Volumes, cluster: &Cluster, pods: &LocalPods| {
+            volumes.plan_restore(&named, cluster, pods)
+        })
+        .await?;
     let (places, epoch) = may.map_err(|reason| Refused(409, reason))?;
     let (kept, path) = (wanted.kept.clone(), wanted.path.clone());
     let granted = path.clone().map(Demand::HostPath);
-    let features = shared.core.read(|node| node.features().clone()).await?;
+    let features = shared.core.read(|pods: &LocalPods| pods.features().clone()).await?;
     if let Some(path) = granted.filter(|path| !path.met(&features)) {
         let (name, fix) = (&shared.name, path.fix());
         return Err(Refused(403, format!("{name} does not let pods have that directory: {fix}")));
@@ -196,7 +201,7 @@ async fn remove(
     Query(Removal { now }): Query<Removal>,
 ) -> Answer<()> {
     let owner = owner(slot)?;
-    let places = shared.core.command(GiveUpFiles { owner: owner.clone() }).await?;
+    let places = shared.core.command(ReleaseFiles { owner: owner.clone() }).await?;
     let (places, state) = (places.map_err(|reason| Refused(409, reason))?, shared.state.clone());
     let removed = tokio::task::spawn_blocking(move || {
         let disk = &mark::Real;

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::images::streamed;
 use super::server::{Refused, ServerState};
 use crate::node::command::Watch;
+use crate::node::{Cluster, views};
 
 /// Changes of one moment are told together.
 const TOGETHER: Duration = Duration::from_millis(20);
@@ -66,14 +67,16 @@ async fn tell(
     sender: &Sent,
 ) -> Result<u64, Refused> {
     let core = shared.core.patient();
-    let (now, changed) = core.read(move |node| node.changed(since)).await?;
+    let (now, changed) =
+        core.read(move |cluster: &Cluster| views::changed_apps(cluster, since)).await?;
     let apps = match changed {
         Some(apps) => apps,
         None => {
             send(sender, &News::Resync).await?;
             let only = only.clone();
-            let all = core.list(move |node, after| node.apps_page(&only, after)).await?;
-            let left = core.list(|node, after| node.leftovers_page(after)).await?;
+            let all =
+                core.list(move |cluster, after| views::apps_page(cluster, &only, after)).await?;
+            let left = core.list(views::leftovers_page).await?;
             all.into_iter().map(|app| (app.namespace, app.app)).chain(left).collect()
         }
     };
@@ -83,9 +86,11 @@ async fn tell(
     for (namespace, app) in apps.into_iter().filter(meant) {
         let one = Only { namespace: Some(namespace.clone()), app: Some(app.clone()) };
         let (of_app, of_pods) = (one.clone(), one);
-        let summary = core.read(move |node| node.apps_page(&of_app, None).items.pop());
+        let summary = core
+            .read(move |cluster: &Cluster| views::apps_page(cluster, &of_app, None).items.pop());
         let summary = summary.await?.map(Box::new);
-        let pods = core.list(move |node, after| node.pods_page(&of_pods, after)).await?;
+        let pods =
+            core.list(move |cluster, after| views::pods_page(cluster, &of_pods, after)).await?;
         send(sender, &News::App { namespace, app, summary, pods }).await?;
     }
     Ok(now)

@@ -13,7 +13,7 @@ use telemetry::alerts::{Alerts, DiskTrend, Id, Notification};
 
 use super::{Health, TICK};
 use crate::api::server::{Refused, ServerState};
-use crate::node::{Node, metrics};
+use crate::node::{Cluster, Services, metrics, views};
 
 const APP: &str = "AppDegraded";
 const CERTIFICATE_DAYS: u64 = 7;
@@ -30,7 +30,10 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused
         };
         let now_s = start.elapsed().as_secs();
         let (is_sender, mut problems) = shared.core.read(nodes_and_certificates).await?;
-        let apps = shared.core.list(|node, after| node.apps_page(&Only::default(), after)).await?;
+        let apps = shared
+            .core
+            .list(|cluster, after| views::apps_page(cluster, &Only::default(), after))
+            .await?;
         for app in apps.iter().filter(|app| super::is_degraded(app)) {
             let subject = format!("{}/{}", app.namespace, app.app);
             let summary = format!(
@@ -61,24 +64,24 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused
 }
 
 /// Also whether this node sends the flock's alerts: the first live one by name does.
-fn nodes_and_certificates(node: &Node) -> (bool, BTreeMap<Id, String>) {
+fn nodes_and_certificates(cluster: &Cluster, services: &Services) -> (bool, BTreeMap<Id, String>) {
     let mut problems = BTreeMap::new();
-    for (name, state) in metrics::members(node).filter(|(_, state)| !state.is_live()) {
+    for (name, state) in metrics::members(cluster).filter(|(_, state)| !state.is_live()) {
         let summary =
             format!("{name} {}", if state == State::Dead { "is dead" } else { "has left" });
         problems.insert(Id { name: "NodeDown", subject: name.into(), is_local: false }, summary);
     }
-    for route in node
-        .web_routes(&Grants::default())
+    for route in services
+        .ingress_routes(&Grants::default(), cluster)
         .iter()
-        .filter(|route| route.nodes.first() == Some(&node.config.name))
+        .filter(|route| route.nodes.first() == Some(&cluster.config.name))
     {
         let id = Id { name: "CertificateExpiring", subject: route.host.clone(), is_local: true };
         problems.extend(certificate(route).map(|summary| (id, summary)));
     }
     let first =
-        metrics::members(node).filter(|(_, state)| state.is_live()).map(|(name, _)| name).min();
-    (first == Some(&node.config.name), problems)
+        metrics::members(cluster).filter(|(_, state)| state.is_live()).map(|(name, _)| name).min();
+    (first == Some(&cluster.config.name), problems)
 }
 
 fn certificate(route: &IngressRoute) -> Option<String> {
@@ -96,11 +99,12 @@ fn certificate(route: &IngressRoute) -> Option<String> {
 
 async fn body(shared: &ServerState, due: &Notification) -> Result<Value, Refused> {
     let app = Some(due.id.subject.clone()).filter(|_| due.id.name == APP && due.is_firing);
-    let read = move |node: &Node| {
+    let read = move |cluster: &Cluster, services: &Services| {
         let why = app.and_then(|app| {
-            app.split_once('/').and_then(|(namespace, app)| node.why_view(namespace, app))
+            app.split_once('/')
+                .and_then(|(namespace, app)| views::why(cluster, services, namespace, app))
         });
-        (node.credentials.info.name.clone(), why.unwrap_or_default().text)
+        (cluster.credentials.info.name.clone(), why.unwrap_or_default().text)
     };
     let (flock, why) = shared.core.read(read).await?;
     let status = if due.is_firing { "firing" } else { "resolved" };

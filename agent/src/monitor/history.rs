@@ -10,7 +10,7 @@ use telemetry::ring::{Ring, STEP_S};
 
 use super::Health;
 use crate::api::server::{Refused, ServerState};
-use crate::node::metrics;
+use crate::node::{Cluster, LocalPods, Services, metrics};
 
 pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
     let (mut ring, mut health) = (None, Health::of("recording the history"));
@@ -37,8 +37,12 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
 type Totals = BTreeMap<String, (String, Point)>;
 
 async fn totals(shared: &ServerState) -> Result<Totals, Refused> {
-    let (pods, routes) =
-        shared.core.read(|node| (metrics::pods(node), node.web_routes(&Grants::default()))).await?;
+    let (pods, routes) = shared
+        .core
+        .read(|cluster: &Cluster, pods: &LocalPods, services: &Services| {
+            (metrics::pods(cluster, pods), services.ingress_routes(&Grants::default(), cluster))
+        })
+        .await?;
     let (machine, mut totals) = (crate::api::usage::machine(), Totals::new());
     let point = Point {
         cpu_ms: machine.cpu_us / 1000,

@@ -8,7 +8,7 @@ use telemetry::forwarder::{Forwarder, Source};
 
 use super::{Health, TICK};
 use crate::api::server::{Refused, ServerState};
-use crate::node::metrics;
+use crate::node::{Cluster, LocalPods, metrics};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -44,8 +44,12 @@ async fn forward(
 
 /// Of running pods, and of ended ones whose logs are kept.
 async fn sources(shared: &ServerState) -> Result<Vec<Source>, Refused> {
-    let (mut sources, run) =
-        shared.core.read(|node| (metrics::log_sources(node), node.run_dir())).await?;
+    let (mut sources, run) = shared
+        .core
+        .read(|cluster: &Cluster, pods: &LocalPods| {
+            (metrics::log_sources(cluster, pods), cluster.config.run.clone())
+        })
+        .await?;
     for ended in pods::ended::list(&run, &pods::logs::dir(&shared.state)) {
         let Some((namespace, pod)) = ended.name.split_once('/') else { continue };
         if sources.iter().all(|source| source.claim != ended.claim) {

@@ -4,6 +4,7 @@ use containers::shim::Exit;
 use containers::shim::fake::{Reply, Request};
 
 use super::*;
+use crate::node::command::{CopyFiles, MoveFiles};
 use crate::rig::{Options, Rig, kv};
 
 fn owner() -> Owner {
@@ -24,7 +25,7 @@ fn with_files(options: &Options<'_>) -> Rig {
 
 /// The threads take what the node has ordered, until they have done all of it.
 fn run_orders(rig: &mut Rig) {
-    let config = &rig.node.config;
+    let config = &rig.cluster().config;
     let tls = identity::tls::client(&config.credentials, "node").unwrap();
     let mover = Mover { core: rig.shared.core.patient(), tls, state: config.state.clone() };
     while let Ok(order) = rig.moves.try_recv() {
@@ -40,7 +41,7 @@ fn run_orders(rig: &mut Rig) {
 fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
     let mut rig = with_files(&Options::default());
     rig.peer("n2", &[]);
-    rig.node.order_move(&owner(), Some("n2")).unwrap();
+    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
     run_orders(&mut rig);
     let events = rig.events();
     assert!(events.contains("volume/kv.0: its files stay here: "), "{events}");
@@ -68,9 +69,9 @@ fn a_running_pod_is_copied_after_the_program_that_makes_its_files_whole() {
     for (code, words) in
         [(3, "`dump` failed in kv.0: it said nothing"), (0, "has a copy of its files")]
     {
-        rig.node.order_copy(&owner(), copy()).unwrap();
-        let state = rig.node.config.state.clone();
-        let tls = identity::tls::client(&rig.node.config.credentials, "node").unwrap();
+        rig.command(CopyFiles { owner: owner(), copy: copy() }).unwrap();
+        let state = rig.cluster().config.state.clone();
+        let tls = identity::tls::client(&rig.cluster().config.credentials, "node").unwrap();
         let mover = Mover { core: rig.shared.core.patient(), tls, state };
         let order = rig.moves.try_iter().find(|order| matches!(order.what, What::Copy(_))).unwrap();
         let working = std::thread::spawn(move || mover.run(order));
@@ -85,7 +86,7 @@ fn a_running_pod_is_copied_after_the_program_that_makes_its_files_whole() {
         assert_eq!(rig.pods()[0].reason.is_empty(), code == 0, "{}", rig.pods()[0].reason);
     }
     // Without cgroups nothing can stand still: a copy of files that change is none.
-    rig.node.order_copy(&owner(), Copy { run: Vec::new(), ..copy() }).unwrap();
+    rig.command(CopyFiles { owner: owner(), copy: Copy { run: Vec::new(), ..copy() } }).unwrap();
     run_orders(&mut rig);
     assert!(rig.events().contains("files that are written meanwhile make no copy"));
     let mut copies = Vec::new();
@@ -109,7 +110,7 @@ fn files_of_a_double_are_kept_beside_and_old_copies_go() {
     let mut rig = with_files(&Options::default());
     let state = rig.dir.join("state");
     let send = |rig: &Rig, what| {
-        let tls = identity::tls::client(&rig.node.config.credentials, "node").unwrap();
+        let tls = identity::tls::client(&rig.cluster().config.credentials, "node").unwrap();
         let mover = Mover { core: rig.shared.core.patient(), tls, state: state.clone() };
         mover.run(Order { owner: owner(), what });
     };

@@ -1,8 +1,9 @@
-//! Everything that others may have a node do: the API for operators and nodes, and the threads that move files. The list is closed: who
-//! has a [`Core`](crate::api::core::Core) asks questions that can change nothing of a node, or gives it one of these.
+//! The closed list of changes that other threads can ask of the node, through
+//! [`Core::command`](crate::api::core::Core::command).
 //!
-//! Each runs on the core thread between two turns of gossip, blocks on nothing, and answers at once; what takes longer is a job whose end
-//! comes through a channel in the answer. What follows from one is carried on before the next is begun.
+//! A command runs on the core thread, does not block, and answers at once. If the work takes
+//! longer, the answer holds a channel for its result. The effects of one command are dispatched
+//! before the next begins.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -20,13 +21,11 @@ use storage::volumes::mark::{Mark, Places};
 use storage::volumes::retention::LastCopy;
 use tokio::sync::{oneshot, watch};
 
-use super::sessions::Answer;
-use super::submit::Refusal;
-use super::{AttachSession, Begun, ExecRequest, ExecSession, Node};
-use crate::api::access::Deed;
+use super::pods::sessions::Answer;
+use super::{AttachSession, ExecRequest, ExecSession, MoveTarget, Node, Refusal, admission};
+use crate::api::access::AuditAction;
 use crate::moves::Copy;
 
-/// One thing that a node is to do.
 pub(crate) trait Command: Send + 'static {
     const NAME: &'static str;
     type Answer: Send + 'static;
@@ -48,7 +47,9 @@ macro_rules! commands {
 
                 fn run(self, $node: &mut Node) -> $answer {
                     let Self { $($field),* } = self;
-                    $run
+                    let answer = $run;
+                    $node.apply_effects();
+                    answer
                 }
             }
         )*
@@ -59,85 +60,110 @@ macro_rules! commands {
     };
 }
 
-type Taken = Result<(SubmitResponse, oneshot::Receiver<()>), Refusal>;
+/// The channel fires when the record is on disk.
+type SubmitResult = Result<(SubmitResponse, oneshot::Receiver<()>), Refusal>;
+/// The channel carries PID 1's refusal, if there is one.
+type InitRefusal = oneshot::Receiver<String>;
 
-commands! { node:
-    /// Takes what an operator has signed into the map; with what that changes, for the audit log.
-    Submit { record: gossip::Record } -> (Option<Deed>, Taken) = (node.deed(&record), node.submit(record));
-    /// Says what a submission would change.
-    Plan { body: Vec<u8> } -> Result<sched::Plan, String> = node.plan(&body);
+commands! { n:
+    /// Stores a record that an operator has signed, and describes the change for the audit log.
+    Submit { record: gossip::Record } -> (Option<AuditAction>, SubmitResult) = (
+        admission::audit_action(&record, &n.cluster),
+        admission::submit(record, &mut n.cluster, &n.images, &n.network, &mut n.out),
+    );
+    /// Admits a machine that presents an invite.
+    Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Refusal>
+        = admission::admit(&ticket, &mut n.cluster, &n.images, &n.network, &mut n.out);
+    /// Reports what a submission would change.
+    Plan { body: Vec<u8> } -> Result<sched::Plan, String> = n.cluster.plan(&body);
+    /// Starts using gossip keys that are already on disk.
+    InstallKeys { ring: Ring } -> Result<Stand, Refusal>
+        = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());
+    /// Starts tracking changes of apps for a watch request.
+    Watch {} -> (String, watch::Receiver<u64>) = n.cluster.watch();
+    /// Adds an event.
+    Report { about: &'static str, message: String } -> () = n.out.event(about, message);
 
-    /// Takes a machine in that shows a ticket.
-    Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Refusal> = node.admit(&ticket);
+    /// Registers an image that was imported into the store.
+    AddImage { image: ImageRecord } -> Result<Image, Refusal> = {
+        let (reference, digest) = (image.reference.clone(), image.manifest_digest.to_string());
+        n.images.imported(image, &mut n.out)?;
+        n.pump();
+        Ok(n.images.view_with_record(&reference, &digest, &n.cluster))
+    };
+    /// Frees disk space for a request that was refused.
+    MakeRoom { bytes: u64 } -> () = n.images.make_room(bytes, &n.cluster, &mut n.out);
+    /// Looks up an image that another node pulls through this one.
+    RelayImage { digest: String } -> Option<(ImageRecord, RegistryAccess)>
+        = n.images.relay(&digest, &n.cluster);
 
-    /// An image was imported into the store.
-    Imported { image: ImageRecord } -> Result<Image, Refusal> = node.imported(image);
-    /// The disk lacks so much for something that was refused.
-    MakeRoom { bytes: u64 } -> () = node.make_room(bytes);
-    /// Another node wants an image through this one.
-    ImageForOthers { digest: String } -> Option<(ImageRecord, RegistryAccess)> = node.image_for_others(&digest);
-
-    /// Takes over gossip keys that are on the disk.
-    TakeKeys { ring: Ring } -> Result<Stand, Refusal> = node.keys_apply(ring);
-    /// Cordons or drains the node, or ends that.
-    SetAvailability { wish: String } -> Result<(), Refusal> = node.wish(&wish);
-    /// Ends the machine; what comes through the channel is PID 1's refusal.
-    EndMachine { power: String } -> Result<oneshot::Receiver<String>, Refusal> = node.power(&power);
-    /// Ends maintenance.
-    Retry {} -> Result<(), Refusal> = node.retry();
-    /// Gives a machine in maintenance a name and credentials of its own.
-    AdoptMachine { given: Adopt } -> Result<String, Refusal> = node.become_node(&given);
-    /// Starts a boot image that is staged and verified.
-    StartUpgrade { dir: PathBuf, order: Order, by: String } -> Result<(u64, oneshot::Receiver<String>), Refusal>
-        = node.start_upgrade(dir, &order, &by);
-    /// Writes down what somebody does with the machine.
-    NoteMachine { message: String } -> () = node.event("machine", message);
-    /// Remembers changes from now on, for who watches.
-    Watch {} -> (String, watch::Receiver<u64>) = node.watch();
+    /// Cordons, drains or uncordons the node.
+    SetAvailability { wish: String } -> Result<(), Refusal>
+        = n.machine.set_availability(&wish, &mut n.out).map(|()| n.pump());
+    /// Powers off, reboots or halts the machine.
+    RequestPower { power: String } -> Result<InitRefusal, Refusal>
+        = n.machine.power(&power, &n.cluster, &mut n.out);
+    EndMaintenance {} -> Result<(), Refusal> = n.machine.end_maintenance(&n.cluster, &mut n.out);
+    /// Gives a machine in maintenance its own name and credentials.
+    AdoptMachine { given: Adopt } -> Result<String, Refusal>
+        = n.machine.adopt(&given, &n.cluster, &mut n.out);
+    /// Boots an image that is staged and verified.
+    StartUpgrade { dir: PathBuf, order: Order, by: String } -> Result<(u64, InitRefusal), Refusal>
+        = n.machine.start_upgrade(dir, &order, &by, &n.cluster, &mut n.out);
 
     /// Runs a program in a container.
-    Exec { request: ExecRequest } -> Result<ExecSession, String> = node.exec(request);
-    ExecKill { claim: String, exec: ExecId } -> () = node.exec_kill(&claim, exec);
-    /// Asks for the streams of a container.
-    Attach { namespace: String, pod: String, container: Option<String> } -> Result<(String, String, Answer<AttachSession>), String>
-        = node.attach(&namespace, &pod, container.as_deref());
-    CloseStdin { claim: String, container: String } -> () = node.close_stdin(&claim, &container);
-    /// Asks for a connection to a port of a pod.
+    Exec { request: ExecRequest } -> Result<ExecSession, String> = n.pods.exec(request);
+    ExecKill { claim: String, exec: ExecId } -> () = n.pods.exec_kill(&claim, exec);
+    /// Requests the streams of a container.
+    Attach { namespace: String, pod: String, container: Option<String> }
+        -> Result<(String, String, Answer<AttachSession>), String>
+        = n.pods.attach(&namespace, &pod, container.as_deref());
+    CloseStdin { claim: String, container: String } -> () = n.pods.close_stdin(&claim, &container);
+    /// Requests a connection to a port of a pod.
     Connect { namespace: String, pod: String, port: u16 } -> Result<Answer<OwnedFd>, String>
-        = node.connect_to(&namespace, &pod, port);
-    /// Asks a pod's shim how it is.
-    LookAt { namespace: String, pod: String } -> Result<Option<Answer<()>>, String> = node.look_at(&namespace, &pod);
+        = n.pods.connect(&namespace, &pod, port);
+    /// Requests a fresh status from a pod's shim.
+    RefreshPod { namespace: String, pod: String } -> Result<Option<Answer<()>>, String>
+        = n.pods.refresh(&namespace, &pod);
 
-    /// Another node wants to hand over files, or a copy of them.
-    ExpectFiles { owner: Owner, from: String, epoch: u64, copy: bool } -> Result<(Places, Arc<sched::Spec>), String>
-        = node.expect_files(&owner, &from, epoch, copy);
-    /// Files that came from elsewhere are the node's own.
-    TakeFiles { owner: Owner, mark: Mark } -> () = node.files_taken(&owner, mark);
-    /// Files are to go to another node.
-    MoveFiles { owner: Owner, to: Option<String> } -> Result<String, String> = node.order_move(&owner, to.as_deref());
-    CopyFiles { owner: Owner, copy: Copy } -> Result<(), String> = node.order_copy(&owner, copy);
-    /// Files are to be deleted.
-    GiveUpFiles { owner: Owner } -> Result<Places, String> = node.give_up_data(&owner);
+    /// Prepares to receive a slot's volumes, or a copy of them, from another node.
+    ExpectFiles { owner: Owner, from: String, epoch: u64, copy: bool }
+        -> Result<(Places, Arc<sched::Spec>), String>
+        = n.volumes.expect(&owner, (&from, epoch), copy, &n.cluster, &n.pods, &mut n.out);
+    /// Takes ownership of volumes that have arrived.
+    TakeFiles { owner: Owner, mark: Mark } -> () = if n.volumes.take(&owner, mark, &mut n.out) {
+        n.pump();
+    };
+    MoveFiles { owner: Owner, to: Option<String> } -> Result<String, String>
+        = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods);
+    CopyFiles { owner: Owner, copy: Copy } -> Result<(), String>
+        = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
+    /// Releases a slot's volumes for deletion.
+    ReleaseFiles { owner: Owner } -> Result<Places, String>
+        = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);
 
-    BeginMove { owner: Owner, to: String } -> Result<Begun, String> = node.begin_move(&owner, &to);
-    /// How far a move is, for people.
-    TellMove { owner: Owner, said: String } -> () = node.move_said(&owner, said);
-    /// Ends a pod so that its files stand still.
-    EndForMove { owner: Owner } -> oneshot::Receiver<()> = node.end_for_move(&owner);
-    /// The mark on the disk says that another node has the files.
-    HandOver { owner: Owner, to: String, epoch: u64 } -> () = node.handed_over(&owner, &to, epoch);
-    EndMove { owner: Owner, result: Result<String, String> } -> () = node.end_move(&owner, result);
-    /// The other node says that it has no such files.
-    NotTaken { owner: Owner, to: String } -> () = node.not_taken(&owner, &to);
-    /// An event of the monitor thread.
-    Report { text: String } -> () = node.event("monitor", text);
-    /// Old copies of these slots' files are kept here.
-    FoundOld { owners: Vec<Owner> } -> () = node.found_old(owners);
-    /// Runs the program that makes a volume ready to be copied.
-    RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] } -> Result<ExecSession, String>
-        = node.run_before_copy(&owner, &volume, argv, stdio);
+    BeginMove { owner: Owner, to: String } -> Result<MoveTarget, String>
+        = n.volumes.begin_move(&owner, &to, &n.cluster, &n.pods, &mut n.out);
+    MoveProgress { owner: Owner, progress: String } -> () = n.volumes.set_progress(&owner, progress);
+    /// Stops a pod so that its volumes no longer change.
+    StopForMove { owner: Owner } -> oneshot::Receiver<()>
+        = n.volumes.stop_for_move(&owner, &n.pods, &mut n.out);
+    /// The mark on disk now names another node as the owner.
+    HandOver { owner: Owner, to: String, epoch: u64 } -> ()
+        = n.volumes.handed_over(&owner, &to, epoch, &mut n.out);
+    EndMove { owner: Owner, result: Result<String, String> } -> ()
+        = n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
+    /// The target of a move reports that it does not have the volumes.
+    MoveRejected { owner: Owner, to: String } -> ()
+        = n.volumes.move_rejected(&owner, &to, &n.cluster, &n.pods, &mut n.out);
+    /// Reports the slots of which this node keeps old copies.
+    OldCopiesFound { owners: Vec<Owner> } -> () = n.volumes.old_copies_found(owners);
+    /// Runs the hook that prepares a volume for a copy.
+    RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] }
+        -> Result<ExecSession, String>
+        = n.pods.exec(super::volumes::hook_request(&owner, &volume, argv, stdio, &n.cluster)?);
     EndCopy { owner: Owner, volume: String, copied: Result<LastCopy, String>, result: Result<String, String> } -> () = {
-        node.copied(&owner, &volume, copied);
-        node.end_move(&owner, result);
+        n.volumes.copied(&owner, &volume, copied, &n.cluster, &n.pods, &mut n.out);
+        n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
     };
 }

@@ -1,298 +1,260 @@
-//! Images of this node that nobody needs: looked through now and then, and let go of.
-//!
-//! ```text
-//!  now and then ─▶ Survey ─▶ what is here, how long unused ─▶ `wiring::images` ─▶ Collect ─▶ given back
-//! ```
-//!
-//! The choice is made on the core thread, where it is known who needs what; from then until it is done, what was chosen counts as
-//! gone, and who asks for it waits.
+//! Images: their records and names, and fetching them to this node.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod gc;
+pub(super) mod registries;
+mod views;
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crossbeam_channel::{Sender, TrySendError};
 use fetch::registry::known::RegistryAccess;
-use imagefs::ImageRecord;
-use pods::worker::{Job, Survey};
-use records::{Grants, Key};
-use storage::reserve;
-use wiring::images::{Bounds, Cause, Flock, Found, Hold, superseded};
+use fetch::{FetchResult, ORDERS_MAX, Order};
+use imagefs::oci::Platform;
+use imagefs::{ImageRecord, Store};
+use pods::Input;
+use pods::plan::Plan;
+use sched::NodeRecord;
+use wiring::images::Flock;
 
-use super::Node;
-use super::submit::Refusal;
+use super::cluster::{AppChange, AppRecord};
+use super::outbox::Effect;
+use super::{Cluster, Outbox, Refusal};
 
-/// The first look after the agent's start, in microseconds: by then it has heard the flock.
-const FIRST_US: u64 = 60_000_000;
-/// Between two looks, in microseconds.
-const EVERY_US: u64 = 600_000_000;
-/// From an image's removal to a look, in microseconds: a spec that needs it may be under way.
-const REMOVED_US: u64 = 5_000_000;
-
-/// What is known of this node's images.
-#[derive(Debug, Default)]
-pub(super) struct Collector {
-    due_us: Option<u64>,
-    /// A survey or a collection is under way.
-    busy: bool,
-    leaving: BTreeMap<String, Cause>,
-    /// Asked for while it is being removed.
-    waiting: BTreeSet<String>,
-    /// Bytes that the disk lacks for what was refused.
-    lacks_bytes: u64,
-    /// Refused for want of room, once: what nobody needs is given up before it is said.
-    refused: BTreeSet<String>,
-    /// Blobs were brought here for other nodes: what nothing here names goes at the next look.
-    relayed: bool,
+pub(crate) struct Images {
+    store: Arc<Store>,
+    orders: Sender<Order>,
+    /// By manifest digest: the images that have a name, that an app needs, or that are stored here.
+    records: BTreeMap<String, ImageRecord>,
+    /// Decides which images this node keeps.
+    index: wiring::images::Images,
+    collector: gc::Collector,
 }
 
-impl Node {
-    /// Starts the periodic look when its interval has passed.
-    pub(super) fn images_tick(&mut self, now_us: u64) {
-        let due_us = *self.collector.due_us.get_or_insert(now_us + FIRST_US);
-        if now_us < due_us || self.collector.busy || self.machine.in_maintenance() || !self.joined {
-            return;
+impl Images {
+    pub(super) fn new(store: Arc<Store>, orders: Sender<Order>) -> Self {
+        Self {
+            store,
+            orders,
+            records: BTreeMap::new(),
+            index: Default::default(),
+            collector: gc::Collector::default(),
         }
-        self.collector.busy = self.give(Job::Survey).is_ok();
-        let next_us = if self.collector.busy { EVERY_US } else { REMOVED_US };
-        self.collector.due_us = Some(now_us + next_us);
     }
 
-    /// The record of an image that operators signed, and what is known of its registry, for a node that is to get it through this one.
-    pub(crate) fn image_for_others(
+    /// Loads the images that are in the store.
+    pub(super) fn load(&mut self, out: &mut Outbox) -> anyhow::Result<()> {
+        for record in self.store.list()? {
+            self.add(record, out);
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, record: ImageRecord, out: &mut Outbox) {
+        let digest = record.manifest_digest.to_string();
+        self.mark_present(&digest, out);
+        self.records.insert(digest, record);
+    }
+
+    fn mark_present(&mut self, digest: &str, out: &mut Outbox) {
+        self.index.insert(digest);
+        out.push(Effect::ImageAdded(digest.to_owned()));
+        out.republish();
+    }
+
+    pub(super) fn is_present(&self, digest: &str) -> bool {
+        self.index.contains(digest)
+    }
+
+    pub(crate) fn count_present(&self) -> usize {
+        self.index.here().count()
+    }
+
+    pub(super) fn describe(&self, record: &mut NodeRecord) {
+        record.images = self.index.hashes();
+        record.more_images = self.index.more();
+    }
+
+    /// Starts garbage collection when due, and fetches images of which this node keeps the second
+    /// copy.
+    pub(super) fn tick(&mut self, now_us: u64, cluster: &Cluster, out: &mut Outbox) {
+        self.survey_if_due(now_us, out);
+        if !cluster.config.images.second_copies {
+            return;
+        }
+        let is_live = |name: &str| cluster.is_live(name);
+        let flock = Flock { me: cluster.name(), nodes: &cluster.nodes, is_live: &is_live };
+        let has_registry =
+            |digest: &str| self.records.get(digest).is_some_and(|image| !image.origin.is_empty());
+        for digest in self.index.seconds(now_us, &flock, has_registry) {
+            self.fetch(digest, cluster, out);
+        }
+    }
+
+    pub(super) fn app_changed(&mut self, change: AppChange, cluster: &Cluster, out: &mut Outbox) {
+        for image in change.images {
+            // Nodes of other platforms may pull their variants through this one.
+            let others = image.says.others.clone();
+            for image in others.into_iter().chain([image]) {
+                self.records.insert(image.manifest_digest.to_string(), image);
+            }
+        }
+        if self.index.need(&change.old_needs, &change.needs) {
+            out.republish();
+        }
+        change.old_needs.iter().for_each(|digest| self.forget_if_unused(digest, cluster));
+    }
+
+    /// An image name was set, moved or deleted.
+    pub(super) fn name_changed(
+        &mut self,
+        reference: &str,
+        body: Option<&[u8]>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let record = match body.map(ImageRecord::decode).transpose() {
+            Ok(record) => record,
+            Err(error) => {
+                let about = format!("image/{reference}");
+                return out.event(about, format!("its record is not readable: {error}"));
+            }
+        };
+        let digest = record.as_ref().map(|record| record.manifest_digest.to_string());
+        let others = record.iter().flat_map(|record| record.says.others.clone());
+        let others: BTreeMap<String, ImageRecord> =
+            others.map(|other| (other.manifest_digest.to_string(), other)).collect();
+        let first = self.index.name(reference, digest.as_deref());
+        let mut old = self.index.name_others(reference, others.keys().cloned().collect());
+        self.records.extend(others);
+        self.records.extend(digest.zip(record));
+        old.extend(first);
+        if old.iter().any(|old| self.index.is_disowned(old)) {
+            self.survey_soon(cluster);
+        }
+        old.iter().for_each(|digest| self.forget_if_unused(digest, cluster));
+        out.republish();
+    }
+
+    /// Drops an image's record unless a name, an app or the local store refers to it.
+    fn forget_if_unused(&mut self, digest: &str, cluster: &Cluster) {
+        let named = self.index.is_named(digest);
+        let used = || cluster.apps.values().any(|s| s.needs.contains(digest));
+        if !self.index.contains(digest) && !named && !used() {
+            self.records.remove(digest);
+        }
+    }
+
+    /// Registers an imported image. It has no name in the flock until an operator signs one.
+    pub(super) fn imported(
+        &mut self,
+        record: ImageRecord,
+        out: &mut Outbox,
+    ) -> Result<(), Refusal> {
+        let digest = record.manifest_digest.to_string();
+        if self.collector.defer_if_removing(&digest) || !self.store.missing(&record).is_empty() {
+            // Garbage collection removed it during the import.
+            return Err((
+                503,
+                format!("image {} was just being removed here: import it again", record.reference),
+            ));
+        }
+        out.event(format!("image/{}", record.reference), format!("imported as {digest}"));
+        self.add(record, out);
+        Ok(())
+    }
+
+    /// Replaces the images of a claim by their variants for this machine's platform.
+    pub(super) fn for_this_platform(&self, mut claim: sched::Claim) -> sched::Claim {
+        let machine = Platform::here();
+        let own = |image: &str| {
+            let named = self.records.get(Plan::digest_of(image))?;
+            let own = named.for_machine(&machine)?.manifest_digest;
+            (own != named.manifest_digest).then(|| wiring::pinned(image, &own.to_string()))
+        };
+        let containers = claim.spec.containers.iter();
+        let others: Vec<Option<String>> = containers.map(|c| own(&c.image)).collect();
+        if others.iter().any(Option::is_some) {
+            let containers = &mut Arc::make_mut(&mut claim.spec).containers;
+            for (container, other) in containers.iter_mut().zip(others) {
+                container.image = other.unwrap_or_else(|| std::mem::take(&mut container.image));
+            }
+        }
+        claim
+    }
+
+    pub(super) fn fetch(&mut self, digest: String, cluster: &Cluster, out: &mut Outbox) {
+        if self.collector.defer_if_removing(&digest) {
+            return;
+        }
+        let Some(record) = self.records.get(&digest).cloned() else {
+            let reason = format!(
+                "image {digest}: no record of it in the flock; import it with `quelea image import`"
+            );
+            out.push(Effect::Pod(Input::Fetched { digest, result: Err(reason) }));
+            return;
+        };
+        let holders = holders(&digest, cluster);
+        let known = registries::access(&record, cluster);
+        let pullers = pullers(&record, &known, cluster);
+        let order = Order { record, holders, pullers, known };
+        let reason = match self.orders.try_send(order) {
+            Ok(()) => return,
+            Err(TrySendError::Full(_)) => {
+                format!("image {digest}: {ORDERS_MAX} others wait to be fetched, no more")
+            }
+            Err(TrySendError::Disconnected(_)) => {
+                let reason = "the fetch thread is gone: restart the agent";
+                out.condition(reason.into());
+                reason.into()
+            }
+        };
+        out.push(Effect::Pod(Input::Fetched { digest, result: Err(reason) }));
+    }
+
+    pub(super) fn fetched(&mut self, fetched: FetchResult, cluster: &Cluster, out: &mut Outbox) {
+        let FetchResult { digest, received_bytes, lacks_bytes, .. } = fetched;
+        let about = format!("image/{digest}");
+        let result = match fetched.result {
+            Ok(source) => {
+                out.event(about, format!("{received_bytes} bytes fetched from {source}"));
+                self.mark_present(&digest, out);
+                self.retry_with_room(&digest, 0, cluster, out);
+                failpoint::hit("fetched");
+                Ok(())
+            }
+            Err(_) if self.retry_with_room(&digest, lacks_bytes, cluster, out) => return,
+            Err(reason) => {
+                out.event(about, reason.clone());
+                Err(reason)
+            }
+        };
+        out.push(Effect::Pod(Input::Fetched { digest, result }));
+    }
+
+    /// The signed record and registry access for an image that another node pulls through this one.
+    pub(super) fn relay(
         &mut self,
         digest: &str,
+        cluster: &Cluster,
     ) -> Option<(ImageRecord, RegistryAccess)> {
-        let record = self.images.get(digest).cloned()?;
-        self.collector.relayed |= !self.copies.contains(digest);
-        let known = self.known_of(&record);
+        let record = self.records.get(digest).cloned()?;
+        self.collector.relayed |= !self.index.contains(digest);
+        let known = registries::access(&record, cluster);
         Some((record, known))
     }
 
-    /// The disk has no room for something: what nobody needs goes.
-    pub(crate) fn make_room(&mut self, lacks_bytes: u64) {
-        self.collector.lacks_bytes = self.collector.lacks_bytes.max(lacks_bytes);
-        if !self.collector.busy {
-            self.collector.busy = self.give(Job::Survey).is_ok();
-        }
-        if !self.collector.busy {
-            self.image_removed();
-        }
-    }
-
-    /// A pod was not prepared: if that was for want of room, what nobody needs goes before it is tried again.
-    pub(super) fn room_for_layers(&mut self) {
-        if let Err(lacks) = reserve::check(&self.config.state, 0) {
-            self.make_room(lacks.bytes());
-        }
-    }
-
-    /// An image did not fit. True: it is tried again once there is room, and fails then if there is none.
-    pub(super) fn fetch_again(&mut self, digest: &str, lacks_bytes: u64) -> bool {
-        let again = self.collector.refused.remove(digest);
-        if lacks_bytes == 0 || again {
-            return false;
-        }
-        self.collector.refused.insert(digest.to_owned());
-        self.collector.waiting.insert(digest.to_owned());
-        self.make_room(lacks_bytes);
-        true
-    }
-
-    fn fetch_waiting(&mut self) {
-        for digest in std::mem::take(&mut self.collector.waiting) {
-            self.fetch(digest);
-        }
-    }
-
-    /// Tells, or takes back, that the reserve is touched.
-    fn watch_reserve(&mut self) {
-        match reserve::check(&self.config.state, 0) {
-            Ok(()) => self.machine.unalert("reserve"),
-            Err(lacks) => self.machine.alert("reserve", lacks.to_string()),
-        }
-    }
-
-    /// There may be something to give back: an image's record is gone from the map, or room is wanted.
-    pub(super) fn image_removed(&mut self) {
-        let soon = self.clock.now_us() + REMOVED_US;
-        self.collector.due_us = Some(self.collector.due_us.map_or(soon, |at| at.min(soon)));
-    }
-
-    /// Apps that are wanted and whose spec names this image.
-    pub(super) fn users_of(&self, digest: &str) -> Vec<String> {
-        let uses = |s: &super::Stored| !s.submission.stopped && s.needs.contains(digest);
-        let apps = self.specs.iter().filter(|(_, stored)| uses(stored));
-        apps.map(|((namespace, app), _)| format!("{namespace}/{app}")).collect()
-    }
-
-    /// Whether these grants show an image: one with a name is the flock's, another one theirs whose apps need it.
-    pub(crate) fn shows_image(&self, digest: &str, grants: &Grants) -> bool {
-        let needed = |((namespace, _), stored): (&(String, String), &super::Stored)| {
-            grants.reads(Some(namespace)) && stored.needs.contains(digest)
-        };
-        grants.reads(None) || self.copies.is_named(digest) || self.specs.iter().any(needed)
-    }
-
-    /// Whether a blob is part of an image that these grants show.
-    pub(crate) fn shows_blob(&self, blob: &imagefs::Digest, grants: &Grants) -> bool {
-        let part = |image: &ImageRecord| image.blobs().iter().any(|part| part.digest == *blob);
-        let mut images = self.images.iter().filter(|(_, image)| part(image));
-        grants.reads(None) || images.any(|(digest, _)| self.shows_image(digest, grants))
-    }
-
-    /// Whether a pod here or a spec of the flock names an image.
-    fn is_used(&self, digest: &str) -> bool {
-        self.local.values().any(|l| l.checkpoint.images.iter().any(|i| i == digest))
-            || !self.users_of(digest).is_empty()
-    }
-
-    /// Gets the images of which this node is to have the second copy.
-    pub(super) fn copies_tick(&mut self, now_us: u64) {
-        if !self.config.images.second_copies || self.machine.in_maintenance() || !self.joined {
-            return;
-        }
-        let mut copies = std::mem::take(&mut self.copies);
-        let is_live = |name: &str| self.is_live(name);
-        let flock = Flock { me: &self.config.name, nodes: &self.nodes, is_live: &is_live };
-        let registry = |digest: &str| self.images.get(digest).is_some_and(|i| !i.origin.is_empty());
-        let wanted = copies.seconds(now_us, &flock, registry);
-        self.copies = copies;
-        for digest in wanted {
-            self.fetch(digest);
-        }
-    }
-
-    /// What is here is known: what goes?
-    pub(super) fn surveyed(&mut self, survey: Result<Survey, String>) {
-        self.collector.busy = false;
-        let survey = match survey {
-            Ok(survey) => survey,
-            Err(reason) => {
-                self.condition(format!("images cannot be looked through: {reason}"));
-                return self.fetch_waiting();
-            }
-        };
-        let lacks =
-            reserve::check(&self.config.state, 0).map_or_else(|lacks| lacks.bytes(), |()| 0);
-        let now_ms = self.clock.wall_ms();
-        let file = &self.config.images;
-        let bounds = Bounds {
-            unused_ms: file.unused_hours.saturating_mul(3_600_000),
-            bytes_max: file
-                .max_mib
-                .map_or(survey.disk_bytes / 2, |mib| mib.saturating_mul(1 << 20)),
-            lacks_bytes: std::mem::take(&mut self.collector.lacks_bytes).max(lacks),
-        };
-        self.watch_reserve();
-        self.supersede(now_ms);
-        let gone = self.let_go(now_ms, &survey, bounds);
-        if gone.is_empty() && !std::mem::take(&mut self.collector.relayed) {
-            return self.fetch_waiting();
-        }
-        for digest in gone.keys() {
-            self.pods.image_is_gone(digest);
-        }
-        self.publish();
-        let mut keep: Vec<ImageRecord> =
-            self.copies.here().filter_map(|digest| self.images.get(digest).cloned()).collect();
-        // Needed, but its record is gone from the map.
-        let named = survey.images.into_iter().map(|(record, _)| record);
-        keep.extend(named.filter(|r| !gone.contains_key(&r.manifest_digest.to_string())));
-        let digests = gone.keys().cloned().collect();
-        self.collector.leaving = gone;
-        self.collector.busy = true;
-        if let Err(reason) = self.give(Job::Collect { digests, keep }) {
-            self.collected(Err(reason));
-        }
-    }
-
-    /// Finds the named images that builds have left behind: room is made of their last copies, too.
-    fn supersede(&mut self, now_ms: u64) {
-        let signed = self.signed_records("i/", "", usize::MAX);
-        let names = signed.iter().filter_map(|record| {
-            let Some(Key::ImageName(name)) = Key::parse(&record.key) else { return None };
-            Some((name, self.copies.names().get(name)?.as_str(), record.at_ms))
-        });
-        let old = superseded(now_ms, names);
-        self.copies.supersede(old);
-    }
-
-    /// Chooses what goes.
-    fn let_go(&mut self, now_ms: u64, survey: &Survey, bounds: Bounds) -> BTreeMap<String, Cause> {
-        let layers = |record: &ImageRecord| {
-            let layers = record.layers.iter();
-            layers.map(|l| (l.diff_id.to_string(), self.store.stored_bytes(l.size_bytes))).collect()
-        };
-        let mut found: BTreeMap<String, Found> = BTreeMap::new();
-        for (record, used_ms) in &survey.images {
-            let digest = record.manifest_digest.to_string();
-            let (layers, hold) = (layers(record), Hold::Unneeded);
-            let image = Found { digest: digest.clone(), used_ms: *used_ms, layers, hold };
-            // Of two names the one used last counts.
-            let known = found.entry(digest).or_insert(image);
-            known.used_ms = known.used_ms.max(*used_ms);
-        }
-        let mut copies = std::mem::take(&mut self.copies);
-        let is_live = |name: &str| self.is_live(name);
-        let flock = Flock { me: &self.config.name, nodes: &self.nodes, is_live: &is_live };
-        let found = found.into_values().collect();
-        let is_used = |digest: &str| self.is_used(digest);
-        let lost = |digest: &str| self.images.get(digest).map(layers).unwrap_or_default();
-        let gone = copies.let_go(now_ms, found, bounds, &flock, is_used, lost);
-        self.copies = copies;
-        gone
-    }
-
-    /// What was chosen is gone.
-    pub(super) fn collected(&mut self, result: Result<u64, String>) {
-        self.collector.busy = false;
-        let gone = std::mem::take(&mut self.collector.leaving);
-        match result {
-            Ok(freed_bytes) if gone.is_empty() => {
-                if freed_bytes > 0 {
-                    let text =
-                        format!("{freed_bytes} bytes given back that were fetched for others");
-                    self.event("images", text);
-                }
-            }
-            Ok(freed_bytes) => {
-                for (digest, cause) in &gone {
-                    let text = format!("no longer kept here: {}", cause.words());
-                    self.event(format!("image/{digest}"), text);
-                }
-                let text = format!("{} images removed, {freed_bytes} bytes given back", gone.len());
-                self.event("images", text);
-            }
-            Err(reason) => self.event("images", format!("cannot be removed: {reason}")),
-        }
-        for digest in gone.keys() {
-            self.copies.forget(digest);
-            self.forget_image(digest);
-        }
-        self.watch_reserve();
-        self.fetch_waiting();
-    }
-
-    /// Whether an image is just being removed here; who asked for it is served afterwards.
-    pub(super) fn is_leaving(&mut self, digest: &str) -> bool {
-        let leaving = self.collector.leaving.contains_key(digest);
-        if leaving {
-            self.collector.waiting.insert(digest.to_owned());
-        }
-        leaving
-    }
-
-    /// Whether a name may be taken away: not the last one of an image that an app needs.
-    ///
-    /// # Errors
-    /// It is not there, or an app needs it: which, and what to do.
-    pub(super) fn check_removal(&self, reference: &str) -> Result<(), Refusal> {
-        let Some(digest) = self.copies.names().get(reference) else {
+    /// Refuses to delete a name that does not exist, or the last name of an image in use.
+    pub(super) fn check_removal(&self, reference: &str, cluster: &Cluster) -> Result<(), Refusal> {
+        let Some(digest) = self.index.names().get(reference) else {
             return Err((
                 404,
                 format!("no image {reference} in this flock; see `quelea image ls`"),
             ));
         };
-        let others = self.copies.names().iter().any(|(name, d)| d == digest && name != reference);
-        let users = self.users_of(digest);
+        let others = self.index.names().iter().any(|(name, d)| d == digest && name != reference);
+        let users = users_of(digest, cluster);
         match users.first().filter(|_| !others) {
             Some(first) => Err((
                 409,
@@ -304,4 +266,49 @@ impl Node {
             None => Ok(()),
         }
     }
+}
+
+/// The apps that need an image and are not stopped.
+fn users_of(digest: &str, cluster: &Cluster) -> Vec<String> {
+    let uses = |s: &AppRecord| !s.submission.stopped && s.needs.contains(digest);
+    let apps = cluster.apps.iter().filter(|(_, stored)| uses(stored));
+    apps.map(|((namespace, app), _)| format!("{namespace}/{app}")).collect()
+}
+
+/// Live nodes that may pull an image from its registry, and can read its login if it has one. This
+/// node is listed without an address.
+fn pullers(
+    image: &ImageRecord,
+    known: &RegistryAccess,
+    cluster: &Cluster,
+) -> Vec<(String, Option<SocketAddr>)> {
+    if image.origin.is_empty() {
+        return vec![];
+    }
+    let members = cluster.gossip().members().filter(|member| member.state.is_live());
+    let others = members.filter(|member| *member.name != *cluster.config.name);
+    let others = others.filter_map(|member| {
+        let api = cluster.nodes.get(&*member.name)?.api.parse().ok()?;
+        Some((member.name.to_string(), Some(api)))
+    });
+    let all = others.chain([(cluster.config.name.clone(), None)]).collect();
+    registries::login_readers(all, image, known, cluster)
+}
+
+/// Live nodes that list an image, nearest first, followed by those whose list is incomplete.
+fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
+    let mut holders: Vec<(bool, u32, String, SocketAddr)> = cluster
+        .gossip()
+        .members()
+        .filter(|member| member.state.is_live() && *member.name != *cluster.config.name)
+        .filter_map(|member| {
+            let record = cluster.nodes.get(&*member.name)?;
+            let unsure = !record.has_image(digest);
+            let may = !unsure || record.may_have_more_images();
+            let api = record.api.parse().ok().filter(|_| may)?;
+            Some((unsure, member.rtt_us, member.name.to_string(), api))
+        })
+        .collect();
+    holders.sort();
+    holders.into_iter().map(|(_, _, name, addr)| (name, addr)).collect()
 }

@@ -1,8 +1,7 @@
-//! The machine around the node: PID 1's link, what an operator wants of it, how it ends, and what it says of itself.
+//! The machine under the node: its supervisor (PID 1 or systemd), cordon and drain, shutdown.
 
-mod orders;
+mod operations;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,144 +12,57 @@ use mio::Interest;
 use mio::unix::SourceFd;
 use sched::NodeRecord;
 use setup::boot_facts::{self, Boot, Net};
-use setup::config::NodeFile;
+use setup::config::{NodeConfig, NodeFile};
 use setup::host;
 use tokio::sync::oneshot;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
-use super::Node;
-use crate::turns::INIT;
+use super::outbox::{Alert, Effect};
+use super::{Cluster, LocalPods, Outbox};
+use crate::event_loop::INIT;
 
-/// How often the machine is looked at, and PID 1 is told that the core thread's loop turns, in microseconds.
-const SECOND_US: u64 = 1_000_000;
-/// How long a new kernel has to be healthy to be kept, in microseconds.
-const STEADY_US: u64 = 10_000_000;
-/// How long an alert about another machine stands after it was last seen, in microseconds.
-const SIGHTING_US: u64 = 60_000_000;
-/// What the agent needs after a drain, at most: the flock is told, then it says goodbye.
-const GOODBYE: Duration = Duration::from_secs(5);
-/// Requests that wait for PID 1's refusal; further ones are not told of it.
-const WAITERS_MAX: usize = 8;
+/// The interval of the heartbeat to PID 1 and of the periodic checks.
+const HEARTBEAT_US: u64 = 1_000_000;
+/// How long a new kernel has to be healthy to be confirmed.
+const KERNEL_TRIAL_US: u64 = 10_000_000;
+/// How long a name conflict is reported after it was last seen.
+const NAME_CONFLICT_US: u64 = 60_000_000;
+/// The most that the agent needs after a drain to publish its last records and leave.
+const LEAVE_TIME: Duration = Duration::from_secs(5);
 
 /// How the agent ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// It ends; whoever keeps it running may start another.
+    /// The process exits; its supervisor may start another.
     Quit,
-    /// It goes on as a full agent: maintenance is over.
+    /// Maintenance is over: the process continues as a full agent.
     Serve,
 }
 
-/// What the machine is, and what PID 1 says.
-pub struct Machine {
-    /// The way to PID 1, where it is ours.
-    pub link: Option<AgentEnd>,
-    /// systemd, where this is its service.
-    service: Option<Service>,
-    /// What PID 1 found.
-    pub boot: Boot,
-    /// The configuration as written, and where.
-    pub file: NodeFile,
-    /// Where that was read.
-    pub file_path: PathBuf,
-    /// Why the node serves no pods and waits for an operator.
-    pub maintenance: Option<String>,
-    pub(crate) kernel: String,
-    pub(crate) booted_ms: u64,
-    /// What pods may have, measured once: nothing of a machine grows while it runs.
-    pub(super) cpu_milli: u64,
-    pub(super) memory_bytes: u64,
-    pub(crate) image: String,
-    pub(crate) phase: String,
-    pub(crate) availability: String,
-    pub(crate) shutdown: Shutdown,
-    pub(crate) kernel_confirmed: bool,
-    /// The saved cordon or drain was restored or replaced; until then it is not published.
-    availability_known: bool,
-    /// The next agent is to be a full one.
-    ends_maintenance: bool,
-    exit: Option<Exit>,
-    drained: bool,
-    steady_us: Option<u64>,
-    second_us: u64,
-    /// By what they are about; some pass.
-    alerts: BTreeMap<String, (String, Option<u64>)>,
-    waiters: Vec<oneshot::Sender<String>>,
+/// Measured once: none of this changes while the machine runs.
+struct Facts {
+    kernel: String,
+    /// The boot image.
+    image: String,
+    booted_ms: u64,
+    cpu_milli: u64,
+    memory_bytes: u64,
 }
 
-impl Machine {
-    /// This machine, as `file` at `file_path` has it.
-    pub fn new(file: NodeFile, file_path: PathBuf, link: Option<AgentEnd>) -> Self {
-        let boot = Boot::read(&file.run);
-        let cmdline = boot_facts::read("/proc/cmdline".as_ref());
-        let image = cmdline
-            .split_ascii_whitespace()
-            .find_map(|w| w.strip_prefix(setup::upgrade::IMAGE_WORD));
-        let mut alerts = BTreeMap::new();
-        for (at, fault) in boot.faults.iter().enumerate() {
-            alerts.insert(format!("boot {at}"), (format!("boot: {fault}"), None));
-        }
-        let service = if link.is_none() { Service::from_env() } else { None };
-        Self {
-            link,
-            service,
-            boot,
-            file,
-            file_path,
-            maintenance: None,
-            kernel: host::kernel(),
-            booted_ms: host::booted_ms(),
-            cpu_milli: host::cpu_milli(),
-            memory_bytes: host::memory_bytes(),
-            image: image.unwrap_or_default().to_owned(),
-            phase: String::new(),
-            availability: String::new(),
-            shutdown: Shutdown::default(),
-            kernel_confirmed: false,
-            availability_known: false,
-            ends_maintenance: false,
-            exit: None,
-            drained: false,
-            steady_us: None,
-            second_us: 0,
-            alerts,
-            waiters: Vec::new(),
-        }
-    }
+/// The process that keeps the agent running.
+struct Supervisor {
+    /// Set if PID 1 is Quelea's.
+    link: Option<AgentEnd>,
+    /// Set if the agent is a systemd service.
+    service: Option<Service>,
+    /// Requests that wait for a refusal from PID 1.
+    waiters: Vec<oneshot::Sender<String>>,
+    /// The boot phase that PID 1 reported last.
+    phase: String,
+}
 
-    /// The node is to serve no pods and to wait for an operator.
-    pub fn maintain(&mut self, reason: &str) {
-        self.maintenance = Some(reason.to_owned());
-        self.alert("maintenance", format!("maintenance: {reason}"));
-    }
-
-    /// Whether it serves no pods and waits for an operator.
-    pub fn in_maintenance(&self) -> bool {
-        self.maintenance.is_some()
-    }
-
-    /// Something that people should know of this machine, until it is said again.
-    pub(super) fn alert(&mut self, about: &str, text: String) {
-        self.alerts.insert(about.to_owned(), (text, None));
-    }
-
-    pub(super) fn unalert(&mut self, about: &str) {
-        self.alerts.remove(about);
-    }
-
-    pub(super) fn is_alerted(&self, about: &str) -> bool {
-        self.alerts.contains_key(about)
-    }
-
-    pub(super) fn alerts(&self) -> impl Iterator<Item = String> + '_ {
-        self.alerts.values().map(|(text, _)| text.clone())
-    }
-
-    pub(super) fn next_deadline(&self) -> u64 {
-        self.shutdown.next_deadline().map_or(self.second_us, |at| at.min(self.second_us))
-    }
-
-    fn say(&mut self, message: &ToInit) {
+impl Supervisor {
+    fn send(&mut self, message: &ToInit) {
         let Some(link) = &self.link else { return };
         match link.send(message) {
             Ok(true) => {}
@@ -163,291 +75,365 @@ impl Machine {
     }
 }
 
-impl Node {
-    /// What pods may have here besides what is theirs.
-    pub(crate) fn features(&self) -> &sched::spec::Features {
-        &self.features
+#[derive(Default)]
+struct Ending {
+    /// The next agent is to be a full one.
+    ends_maintenance: bool,
+    drained: bool,
+    exit: Option<Exit>,
+}
+
+pub struct Machine {
+    pub(super) shutdown: Shutdown,
+    supervisor: Supervisor,
+    facts: Facts,
+    /// The findings of PID 1.
+    boot: Boot,
+    /// `node.toml` as written, and its path.
+    file: NodeFile,
+    file_path: PathBuf,
+    /// Why the node runs no pods and waits for an operator.
+    maintenance: Option<String>,
+    /// Cordon, drain, or empty for neither; `None` until restored from the map or set.
+    availability: Option<String>,
+    kernel_confirmed: bool,
+    healthy_since_us: Option<u64>,
+    name_conflict_until_us: u64,
+    heartbeat_us: u64,
+    ending: Ending,
+}
+
+impl Machine {
+    /// With `maintenance`, the node runs no pods for that reason and waits for an operator.
+    pub fn new(
+        file: NodeFile,
+        file_path: PathBuf,
+        link: Option<AgentEnd>,
+        maintenance: Option<&str>,
+    ) -> Self {
+        let cmdline = boot_facts::read("/proc/cmdline".as_ref());
+        let mut words = cmdline.split_ascii_whitespace();
+        let image = words.find_map(|word| word.strip_prefix(setup::upgrade::IMAGE_WORD));
+        let service = if link.is_none() { Service::from_env() } else { None };
+        Self {
+            shutdown: Shutdown::default(),
+            supervisor: Supervisor { link, service, waiters: Vec::new(), phase: String::new() },
+            facts: Facts {
+                kernel: host::kernel(),
+                image: image.unwrap_or_default().to_owned(),
+                booted_ms: host::booted_ms(),
+                cpu_milli: host::cpu_milli(),
+                memory_bytes: host::memory_bytes(),
+            },
+            boot: Boot::read(&file.run),
+            file,
+            file_path,
+            maintenance: maintenance.map(str::to_owned),
+            availability: None,
+            kernel_confirmed: false,
+            healthy_since_us: None,
+            name_conflict_until_us: 0,
+            heartbeat_us: 0,
+            ending: Ending::default(),
+        }
     }
 
-    /// The loop has to end, and how.
+    pub fn in_maintenance(&self) -> bool {
+        self.maintenance.is_some()
+    }
+
+    /// The link to PID 1, if that is Quelea's.
+    pub fn link(&self) -> Option<&AgentEnd> {
+        self.supervisor.link.as_ref()
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.availability.as_deref() == Some(sched::record::DRAIN)
+    }
+
+    /// Set when the event loop has to end.
     pub(super) fn exit(&self) -> Option<Exit> {
-        self.machine.exit
+        self.ending.exit
     }
 
-    /// Everything runs: gossip, and the API listens.
-    pub fn is_up(&mut self) {
-        self.machine.say(&ToInit::Ready);
-        self.tell_service();
+    pub(super) fn raise_boot_alerts(&self, out: &mut Outbox) {
+        for (index, fault) in self.boot.faults.iter().enumerate() {
+            out.alert(Alert::BootFault(index), format!("boot: {fault}"));
+        }
+        if let Some(reason) = &self.maintenance {
+            out.alert(Alert::Maintenance, format!("maintenance: {reason}"));
+        }
     }
 
-    /// How the node is, for systemd. It is ready once it has met the flock, or has given that up for now.
-    pub(super) fn tell_service(&mut self) {
-        let ready = self.alone_us.is_none() || self.machine.in_maintenance();
-        let status = match &self.machine.maintenance {
+    pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
+        let (facts, capacity) = (&self.facts, &config.capacity);
+        if !self.in_maintenance() {
+            record.cpu_milli = capacity.cpu.map_or(facts.cpu_milli, |cpu| (cpu * 1000.0) as u64);
+            record.memory_bytes = capacity.memory_mib.map_or(facts.memory_bytes, |mib| mib << 20);
+            record.overlay = config.overlay_addr().to_string();
+        }
+        record.uuid = self.boot.uuid.clone();
+        record.state = self.boot.state.clone();
+        record.kernel = facts.kernel.clone();
+        record.image = facts.image.clone();
+        record.booted_ms = facts.booted_ms;
+        record.availability = self.availability.clone().unwrap_or_default();
+        record.stays = self.shutdown.stays();
+        record.phase = self.supervisor.phase.clone();
+        record.kernel_confirmed = self.kernel_confirmed;
+    }
+
+    pub(super) fn next_deadline(&self) -> u64 {
+        self.shutdown.next_deadline().map_or(self.heartbeat_us, |at| at.min(self.heartbeat_us))
+    }
+
+    pub(super) fn is_heartbeat_due(&self, now_us: u64) -> bool {
+        now_us >= self.heartbeat_us
+    }
+
+    /// Shows the supervisor that the event loop runs, and checks the machine.
+    pub(super) fn heartbeat(
+        &mut self,
+        now_us: u64,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        self.heartbeat_us = now_us + HEARTBEAT_US;
+        self.supervisor.send(&ToInit::Alive);
+        self.notify_status(cluster, pods);
+        self.read_systemd(cluster, pods, out);
+        if now_us >= self.name_conflict_until_us {
+            out.clear_alert(Alert::NameConflict);
+        }
+        self.check_address(cluster, out);
+        self.check_uuid(cluster, out);
+        self.check_kernel_trial(now_us, cluster);
+    }
+
+    pub(super) fn notify_ready(&mut self, cluster: &Cluster, pods: &LocalPods) {
+        self.supervisor.send(&ToInit::Ready);
+        self.notify_status(cluster, pods);
+    }
+
+    /// Reports to systemd. The node is ready once it has joined or has stopped waiting for seeds.
+    pub(super) fn notify_status(&mut self, cluster: &Cluster, pods: &LocalPods) {
+        let ready = !cluster.is_waiting_for_seeds() || self.in_maintenance();
+        let status = match &self.maintenance {
             Some(reason) => format!("maintenance: {reason}"),
             None if !ready => "waiting for other nodes".into(),
-            None if self.joined => format!("{} pods", self.local.len()),
-            None => format!("{} pods; no other node answers", self.local.len()),
+            None if cluster.has_joined() => format!("{} pods", pods.count()),
+            None => format!("{} pods; no other node answers", pods.count()),
         };
-        let serves = self.machine.shutdown.serves();
-        if let Some(service) = &mut self.machine.service {
+        let serves = self.shutdown.serves();
+        if let Some(service) = &mut self.supervisor.service {
             service.tell(ready, serves.then_some(&status));
         }
     }
 
-    /// What is remembered is on disk when this returns.
-    pub fn flush(&mut self) {
-        if let Err(error) = self.driver.flush() {
-            tracing::warn!(%error, "gossip log");
-        }
-    }
-
-    /// PID 1 may have said something.
-    pub fn link_readable(&mut self) {
-        self.service_ends();
+    /// Handles pending messages of PID 1 or systemd.
+    pub(super) fn read_supervisor(
+        &mut self,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        self.read_systemd(cluster, pods, out);
         loop {
-            let Some(link) = &self.machine.link else { return };
+            let Some(link) = &self.supervisor.link else { return };
             match link.receive() {
-                Ok(Some(message)) => self.init_said(message),
+                Ok(Some(message)) => self.handle_init(message, cluster, pods, out),
                 Ok(None) => return,
                 Err(containers::Error::Format { .. }) => {}
                 Err(error) => {
                     tracing::warn!(%error, "PID 1 is not reached any more");
-                    self.machine.link = None;
+                    self.supervisor.link = None;
                 }
             }
         }
     }
 
-    fn init_said(&mut self, message: ToAgent) {
+    fn handle_init(
+        &mut self,
+        message: ToAgent,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
         match message {
             ToAgent::Phase { phase, reason } => {
-                self.machine.phase = match reason.as_str() {
+                self.supervisor.phase = match reason.as_str() {
                     "" => phase.name().to_owned(),
                     reason => format!("{}: {reason}", phase.name()),
                 };
-                self.publish();
+                out.republish();
             }
             ToAgent::Drain { within_ms, power } => {
-                self.event("machine", format!("{} in at most {within_ms} ms", power.name()));
-                // PID 1 does as it was told. Who told it hears so now: an idle machine is off before a refusal would be given up.
-                self.machine.waiters.clear();
-                let grace_ms = self.longest_grace_ms();
+                out.event("machine", format!("{} in at most {within_ms} ms", power.name()));
+                // PID 1 has accepted the request. Its callers are answered now, because an
+                // idle machine is off before their wait for a refusal would time out.
+                self.supervisor.waiters.clear();
+                let grace_ms = pods.longest_grace_ms(cluster);
                 let within_ms = u64::from(within_ms);
-                wiring::shutdown_step(self, shutdown::Input::Drain { within_ms, grace_ms });
+                out.push(Effect::Shutdown(shutdown::Input::Drain { within_ms, grace_ms }));
             }
             ToAgent::Refused { reason } => {
-                self.event("machine", format!("PID 1 refused: {reason}"));
-                for waiting in std::mem::take(&mut self.machine.waiters) {
+                out.event("machine", format!("PID 1 refused: {reason}"));
+                for waiting in std::mem::take(&mut self.supervisor.waiters) {
                     super::reply(waiting, reason.clone());
                 }
             }
         }
     }
 
-    /// SIGTERM: the agent ends and its pods run on, unless systemd says that they end, too.
-    pub fn quit(&mut self) {
-        if self.machine.drained {
-            self.machine.exit = Some(Exit::Quit);
-        } else if self.machine.shutdown.serves() && !self.ask_service() {
-            self.leave_pods();
+    /// Handles SIGTERM: the agent exits and its pods keep running, unless systemd stops them too.
+    pub(super) fn quit(&mut self, registry: &mio::Registry, out: &mut Outbox) {
+        if self.ending.drained {
+            self.ending.exit = Some(Exit::Quit);
+        } else if self.shutdown.serves() && !self.query_systemd(registry) {
+            quit_leaving_pods(out);
         }
     }
 
-    fn leave_pods(&mut self) {
-        self.event("agent", "it ends; its pods run on");
-        wiring::shutdown_step(self, shutdown::Input::Quit);
-    }
-
-    /// systemd ends the agent by the same signal for a restart and for a shutdown. True: it is asked which this is.
-    fn ask_service(&mut self) -> bool {
-        let Some(service) = &mut self.machine.service else { return false };
+    /// systemd sends the same signal for a restart and for a shutdown. Returns true if a query
+    /// about which it is is under way.
+    fn query_systemd(&mut self, registry: &mio::Registry) -> bool {
+        let Some(service) = &mut self.supervisor.service else { return false };
         if service.is_asked() {
             return true;
         }
-        let asked = service.ask().and_then(|answer| {
-            self.registry.register(&mut SourceFd(&answer), INIT, Interest::READABLE)
-        });
+        let asked = service
+            .ask()
+            .and_then(|answer| registry.register(&mut SourceFd(&answer), INIT, Interest::READABLE));
         if let Err(error) = &asked {
             tracing::warn!(%error, "cannot ask systemd whether the machine goes down");
         }
         asked.is_ok()
     }
 
-    fn service_ends(&mut self) {
-        let Some(service) = &mut self.machine.service else { return };
+    /// Acts on the answer to [`Self::query_systemd`], if it has arrived.
+    fn read_systemd(&mut self, cluster: &Cluster, pods: &LocalPods, out: &mut Outbox) {
+        let Some(service) = &mut self.supervisor.service else { return };
         match service.answer() {
             None => {}
-            Some(false) => self.leave_pods(),
+            Some(false) => quit_leaving_pods(out),
             Some(true) => {
-                let grace_ms = self.longest_grace_ms();
+                let grace_ms = pods.longest_grace_ms(cluster);
                 let within_ms = shutdown::drain_ms(grace_ms);
-                self.event("machine", format!("systemd ends its pods in at most {within_ms} ms"));
-                if let Some(service) = &self.machine.service {
-                    let within = Duration::from_millis(within_ms) + GOODBYE;
+                out.event("machine", format!("systemd ends its pods in at most {within_ms} ms"));
+                if let Some(service) = &self.supervisor.service {
+                    let within = Duration::from_millis(within_ms) + LEAVE_TIME;
                     service.stopping(within, "its pods are moved to other nodes");
                 }
-                wiring::shutdown_step(self, shutdown::Input::Drain { within_ms, grace_ms });
+                out.push(Effect::Shutdown(shutdown::Input::Drain { within_ms, grace_ms }));
             }
         }
     }
 
-    /// What is due around the machine.
-    pub(super) fn machine_tick(&mut self, now_us: u64) {
-        wiring::watch_shutdown(self);
-        if now_us < self.machine.second_us {
-            return;
-        }
-        self.machine.second_us = now_us + SECOND_US;
-        self.machine.say(&ToInit::Alive);
-        self.tell_service();
-        self.service_ends();
-        self.machine.alerts.retain(|_, (_, until)| until.is_none_or(|at| at > now_us));
-        self.watch_address();
-        self.watch_uuids();
-        self.watch_health(now_us);
-        self.watch_paths();
-        self.images_tick(now_us);
-        self.copies_tick(now_us);
-        self.layers_tick(now_us);
-        self.memory_tick(now_us);
-        self.moves_tick(now_us);
-        self.publish();
-    }
-
-    pub(super) fn stop_pods(&mut self, grace_ms_max: u64) {
-        let claims: Vec<String> = self.local.keys().cloned().collect();
-        self.event("machine", format!("{} pods are stopped here", claims.len()));
-        for claim in claims {
-            let grace_ms = self.grace_ms(&claim).min(grace_ms_max);
-            self.pods_step(pods::Input::Stop { claim, grace_ms, drain_ms: 0 });
-        }
-    }
-
-    fn grace_ms(&self, claim: &str) -> u64 {
-        const UNKNOWN_MS: u64 = 10_000;
-        let Some(local) = self.local.get(claim) else { return 0 };
-        let record = local.record();
-        let spec = self.sched.spec_of(&record.namespace, &record.app);
-        spec.map_or(UNKNOWN_MS, |spec| spec.grace_ms())
-    }
-
-    fn longest_grace_ms(&self) -> u64 {
-        self.local.keys().map(|claim| self.grace_ms(claim)).max().unwrap_or(0)
-    }
-
-    pub(super) fn end(&mut self, purpose: Purpose) {
-        self.flush();
+    pub(super) fn shutdown_done(&mut self, purpose: Purpose) {
         match purpose {
             Purpose::Power => {
-                self.machine.drained = true;
-                self.machine.say(&ToInit::Drained);
-                if self.machine.link.is_none() {
-                    self.machine.exit = Some(Exit::Quit);
+                self.ending.drained = true;
+                self.supervisor.send(&ToInit::Drained);
+                if self.supervisor.link.is_none() {
+                    self.ending.exit = Some(Exit::Quit);
                 }
             }
             Purpose::Quit => {
-                let serve = self.machine.ends_maintenance && self.machine.link.is_none();
-                self.machine.exit = Some(if serve { Exit::Serve } else { Exit::Quit });
+                let serve = self.ending.ends_maintenance && self.supervisor.link.is_none();
+                self.ending.exit = Some(if serve { Exit::Serve } else { Exit::Quit });
             }
         }
     }
 
-    /// The network gave another address: everything that is bound to the old one starts again.
-    fn watch_address(&mut self) {
-        if self.machine.file.address.is_some() || !self.machine.shutdown.serves() {
+    /// Restarts the agent if the machine got another address: its sockets are bound to the old one.
+    fn check_address(&self, cluster: &Cluster, out: &mut Outbox) {
+        if self.file.address.is_some() || !self.shutdown.serves() {
             return;
         }
-        if let Some(address) = Net::read(&self.config.run).address
-            && address != self.config.address
+        if let Some(address) = Net::read(&cluster.config.run).address
+            && address != cluster.config.address
         {
-            self.event(
+            out.event(
                 "machine",
                 format!(
                     "its address is {address} now, not {}: the agent starts again, its pods run on",
-                    self.config.address
+                    cluster.config.address
                 ),
             );
-            wiring::shutdown_step(self, shutdown::Input::Quit);
+            out.push(Effect::Shutdown(shutdown::Input::Quit));
         }
     }
 
-    /// Two machines with one SMBIOS UUID: a vendor's carelessness, or a disk or machine that was cloned.
-    fn watch_uuids(&mut self) {
-        let uuid = &self.machine.boot.uuid;
-        let me = &self.config.name;
+    /// Two machines share an SMBIOS UUID if one is a clone, or if the vendor set none of its own.
+    fn check_uuid(&self, cluster: &Cluster, out: &mut Outbox) {
+        let uuid = &self.boot.uuid;
+        let me = &cluster.config.name;
         let same = |(name, record): &(&String, &NodeRecord)| {
-            *name != me && !uuid.is_empty() && record.uuid == *uuid && self.is_live(name)
+            *name != me && !uuid.is_empty() && record.uuid == *uuid && cluster.is_live(name)
         };
         let names: Vec<&str> =
-            self.nodes.iter().filter(same).map(|(name, _)| name.as_str()).collect();
+            cluster.nodes.iter().filter(same).map(|(name, _)| name.as_str()).collect();
         let text = format!("uuid {uuid} is also that of {}", names.join(", "));
         if names.is_empty() {
-            self.machine.alerts.remove("uuid");
-        } else if self.machine.alerts.get("uuid").is_none_or(|(old, _)| *old != text) {
-            self.event("machine", text.clone());
-            self.machine.alert("uuid", text);
+            out.clear_alert(Alert::DuplicateUuid);
+        } else if out.alert_text(Alert::DuplicateUuid) != Some(&text) {
+            out.event("machine", text.clone());
+            out.alert(Alert::DuplicateUuid, text);
         }
     }
 
-    /// A kernel on trial stays once the node has been well for a while.
-    fn watch_health(&mut self, now_us: u64) {
-        if self.machine.kernel_confirmed {
+    /// Confirms a kernel on trial once the node has seen a majority for long enough.
+    fn check_kernel_trial(&mut self, now_us: u64, cluster: &Cluster) {
+        if self.kernel_confirmed {
             return;
         }
-        let gossip = self.driver.gossip();
+        let gossip = cluster.gossip();
         let me = &gossip.me().name;
         let others = || gossip.members().filter(|m| m.name != *me);
         let roster = others().filter(|m| m.state != gossip::State::Left).count() + 1;
         let live = others().filter(|m| m.state.is_live()).count() + 1;
-        let well = self.joined && live * 2 > roster && self.machine.shutdown.serves();
-        if !well || self.machine.in_maintenance() {
-            self.machine.steady_us = None;
+        let healthy = cluster.has_joined() && live * 2 > roster && self.shutdown.serves();
+        if !healthy || self.in_maintenance() {
+            self.healthy_since_us = None;
             return;
         }
-        let since = *self.machine.steady_us.get_or_insert(now_us);
-        if now_us >= since + STEADY_US {
-            self.machine.kernel_confirmed = true;
-            self.machine.say(&ToInit::Kept);
+        let since = *self.healthy_since_us.get_or_insert(now_us);
+        if now_us >= since + KERNEL_TRIAL_US {
+            self.kernel_confirmed = true;
+            self.supervisor.send(&ToInit::Kept);
         }
     }
 
-    /// This node was not there for a while and did not know.
-    pub(super) fn was_away(&mut self, why: &str) {
-        if self.machine.in_maintenance() {
+    /// Reports that the node was unreachable for a while without noticing.
+    pub(super) fn report_absence(&self, why: &str, out: &mut Outbox) {
+        if self.in_maintenance() {
             return;
         }
-        self.event(
+        out.event(
             "machine",
             format!("{why}: its pods count as not ready until it knows which were replaced"),
         );
     }
 
-    /// Another machine goes by this node's name.
-    pub(super) fn namesake(&mut self, addr: SocketAddr) {
+    /// Reports another machine that uses this node's name.
+    pub(super) fn name_conflict(&mut self, addr: SocketAddr, cluster: &Cluster, out: &mut Outbox) {
         let text = format!(
             "another machine at {} goes by the name {} with this flock's key: a cloned disk, or one boot image for two; give one of them its own credentials by `quelea init node`",
             addr.ip(),
-            self.config.name
+            cluster.config.name
         );
-        let until = self.clock.now_us() + SIGHTING_US;
-        let about = "namesake".to_owned();
-        if self.machine.alerts.insert(about, (text.clone(), Some(until))).is_none() {
-            self.event("machine", text);
-            self.publish();
+        self.name_conflict_until_us = cluster.clock.now_us() + NAME_CONFLICT_US;
+        let is_new = out.alert_text(Alert::NameConflict).is_none();
+        out.alert(Alert::NameConflict, text.clone());
+        if is_new {
+            out.event("machine", text);
+            out.republish();
         }
     }
+}
 
-    /// What the flock remembers of this node from before this start.
-    pub(super) fn remembered(&mut self, record: &NodeRecord) {
-        let old = record.boot < self.driver.gossip().me().generation;
-        if old && !self.machine.availability_known && !record.availability.is_empty() {
-            self.machine.availability_known = true;
-            self.event(
-                "machine",
-                format!("as an operator wanted it before: {}", record.availability),
-            );
-            self.take_availability(&record.availability);
-        }
-    }
+fn quit_leaving_pods(out: &mut Outbox) {
+    out.event("agent", "it ends; its pods run on");
+    out.push(Effect::Shutdown(shutdown::Input::Quit));
 }

@@ -1,4 +1,4 @@
-//! What metrics and monitoring read from the core thread.
+//! The state that metrics and monitoring read from the core thread.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use records::{Key, MonitorSettings};
 use telemetry::exposition::Exposition;
 use telemetry::forwarder::Source;
 
-use super::Node;
+use super::{Cluster, Images, LocalPods, Network, Outbox, Services};
 
 /// A pod of this node.
 pub(crate) struct PodState {
@@ -20,16 +20,16 @@ pub(crate) struct PodState {
 }
 
 impl PodState {
-    /// Microseconds and bytes. It reads files: not for the core thread.
+    /// CPU microseconds and memory bytes. It reads files, so it is not for the core thread.
     pub(crate) fn cpu_and_memory(&self) -> (Option<u64>, Option<u64>) {
         self.cgroup.as_deref().map(containers::cgroup::cpu_and_memory).unwrap_or_default()
     }
 }
 
 /// One pod per name: during an update, the ready one.
-pub(crate) fn pods(node: &Node) -> Vec<PodState> {
-    let pods = node.local.iter().map(|(claim, local)| {
-        let record = node.sched.claim(claim).unwrap_or(local.record());
+pub(crate) fn pods(cluster: &Cluster, pods: &LocalPods) -> Vec<PodState> {
+    let pods = pods.iter().map(|(claim, local)| {
+        let record = cluster.sched.claim(claim).unwrap_or(local.record());
         PodState {
             claim: claim.clone(),
             namespace: record.namespace.clone(),
@@ -37,7 +37,7 @@ pub(crate) fn pods(node: &Node) -> Vec<PodState> {
             name: record.pod_name(),
             is_ready: record.ready,
             restarts: record.restarts.into(),
-            cgroup: node.cgroup.as_ref().map(|cgroup| cgroup.pod(claim)),
+            cgroup: pods.pod_cgroup(claim),
         }
     });
     let mut pods: Vec<PodState> = pods.collect();
@@ -48,39 +48,45 @@ pub(crate) fn pods(node: &Node) -> Vec<PodState> {
     pods
 }
 
-pub(crate) fn log_sources(node: &Node) -> Vec<Source> {
-    let sources = node.local.iter().flat_map(|(claim, local)| {
+pub(crate) fn log_sources(cluster: &Cluster, pods: &LocalPods) -> Vec<Source> {
+    let sources = pods.iter().flat_map(|(claim, local)| {
         local.checkpoint.containers.iter().map(move |container| Source {
-            node: node.config.name.clone(),
+            node: cluster.config.name.clone(),
             namespace: local.record().namespace.clone(),
             pod: local.record().pod_name(),
             claim: claim.clone(),
             container: container.clone(),
-            dir: node.pod_dir(claim).join("logs"),
+            dir: pods.pod_dir(claim).join("logs"),
         })
     });
     sources.collect()
 }
 
-pub(crate) fn settings(node: &Node) -> MonitorSettings {
-    let record = node.driver.gossip().record(&Key::Monitor.to_string());
+pub(crate) fn settings(cluster: &Cluster) -> MonitorSettings {
+    let record = cluster.gossip().record(&Key::Monitor.to_string());
     record
         .and_then(|record| MonitorSettings::decode(record.body.as_deref()?).ok())
         .unwrap_or_default()
 }
 
-/// Each member's name and state, this node's too.
-pub(crate) fn members(node: &Node) -> impl Iterator<Item = (&str, gossip::State)> {
-    let gossip = node.driver.gossip();
+/// The name and state of each member, including this node.
+pub(crate) fn members(cluster: &Cluster) -> impl Iterator<Item = (&str, gossip::State)> {
+    let gossip = cluster.gossip();
     let others = gossip.members().filter(|member| member.name != gossip.me().name);
     others.chain([gossip.me()]).map(|member| (&*member.name, member.state))
 }
 
 /// The counters of gossip, overlay, DNS and the core thread.
-pub(crate) fn counters(node: &Node) -> Exposition {
+pub(crate) fn counters(
+    cluster: &Cluster,
+    network: &Network,
+    images: &Images,
+    services: &Services,
+    outbox: &Outbox,
+) -> Exposition {
     // No `..`: a new counter does not compile until it is exported.
     let gossip::Stats { accepted, refused, sent: frames, health, records } =
-        node.driver.gossip().stats();
+        cluster.gossip().stats();
     let gossip::driver::DriverStats {
         received,
         sent,
@@ -89,10 +95,9 @@ pub(crate) fn counters(node: &Node) -> Exposition {
         too_long,
         slow_calls,
         slowest_us,
-    } = node.driver.stats();
-    let netshim::names::Stats { questions, outside, failed } =
-        node.names.server.as_ref().map(|server| server.stats()).unwrap_or_default();
-    let overlay = node.overlay.stats();
+    } = cluster.socket_stats();
+    let netshim::names::Stats { questions, outside, failed } = services.dns_stats();
+    let overlay = network.overlay().stats();
     let mut out = Exposition::default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
     add("gossip_accepted_frames_total", accepted, "Authentic, fresh frames.");
@@ -110,10 +115,10 @@ pub(crate) fn counters(node: &Node) -> Exposition {
     add("dns_queries_total", questions, "Queries of pods.");
     add("dns_forwarded_queries_total", outside, "Queries sent to the node's resolvers.");
     add("dns_failed_queries_total", failed, "Forwarded queries without an answer.");
-    add("core_longest_turn_seconds", node.longest_turn_us, "CPU time of the longest turn.");
-    add("agent_uptime_seconds", node.clock.now_us(), "Time since the agent started.");
-    add("images", node.copies.here().count() as u64, "Images on this node.");
-    add("published_ports", node.names.ports.published().len() as u64, "Ports open for apps.");
+    add("core_longest_turn_seconds", outbox.longest_turn_us(), "CPU time of the longest turn.");
+    add("agent_uptime_seconds", cluster.clock.now_us(), "Time since the agent started.");
+    add("images", images.count_present() as u64, "Images on this node.");
+    add("published_ports", services.published(network).len() as u64, "Ports open for apps.");
     add("overlay_sessions", overlay.sessions, "Peers with a working session.");
     add("overlay_offload", overlay.gso.into(), "1 if UDP segmentation offload is on.");
     for (counter, value) in &overlay.counts {
@@ -133,7 +138,7 @@ pub(crate) fn counters(node: &Node) -> Exposition {
     {
         out.sample(
             &[("state", &state.to_string())],
-            members(node).filter(|member| member.1 == state).count() as u64,
+            members(cluster).filter(|member| member.1 == state).count() as u64,
         );
     }
     out.family("build_info", "The agent's version.")

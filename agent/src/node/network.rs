@@ -1,132 +1,148 @@
-//! Addresses and the overlay: from a claimed prefix to packets that flow.
+//! The pod network: this node's prefix, its pods' addresses, and the overlay's peers.
+
+mod addresses;
+mod host;
 
 use std::fs;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use identity::Credentials;
-use netshim::ipam::{Ipam, PodAddresses, Prefix4};
+use netshim::ipam::{self, Ipam, PodAddresses, Prefix4};
 use netshim::keys::{Psk, PublicKey, SecretKey};
 use netshim::overlay::{Config, Gso, LINK_MTU_MIN, Peer};
 use netshim::podnet::{self, HostConfig};
 use netshim::{Overlay, nft};
 use pods::worker::POD_MTU;
+use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use sched::NodeRecord;
 use serde::{Deserialize, Serialize};
 use setup::config::NodeConfig;
+use setup::host::PODS_MAX;
 
-use super::Node;
+pub(super) use self::addresses::AddressOwner;
+use super::outbox::{Alert, Effect, Output};
+use super::{Cluster, Outbox};
 
-/// A node whose seeds have not answered by then claims its prefix on its own, in microseconds.
-pub(super) const ALONE_AFTER_US: u64 = 5_000_000;
-
-/// Nodes that a condition names.
+/// Nodes that a condition lists by name.
 const NAMED_MAX: usize = 5;
 
-/// A peer that joined this node has told what it knows by then, in microseconds; what comes later is settled by the claims' own
-/// rules.
-pub(super) const EXCHANGE_US: u64 = 300_000;
-
-/// The prefix that this node had before a restart: `network.json` in the state directory.
+/// `network.json` in the state directory: the prefix that this node had before a restart.
 #[derive(Default, Serialize, Deserialize)]
-struct Remembered {
+struct NetworkFile {
     prefix4: String,
     /// Fields of a later build.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
 }
 
-/// Starts the data thread with the node's certified key.
-pub(super) fn open(
-    config: &NodeConfig,
-    credentials: &Credentials,
-    ipam: &Ipam,
-) -> anyhow::Result<Overlay> {
-    let (key, bind) = (credentials.overlay_key()?, config.overlay_addr());
-    let overlay =
-        Overlay::spawn(self::config(bind, key, credentials, ipam)).with_context(|| {
-            format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
-        })?;
-    // In memory, as the pods are: connections to services outlive the agent as they do.
-    let path = config.run.join("flows");
-    let file = fs::File::options().create(true).read(true).write(true).truncate(false).open(&path);
-    overlay.keep_flows(file.with_context(|| format!("cannot open {}", path.display()))?)?;
-    Ok(overlay)
+pub(crate) struct Network {
+    ipam: Ipam,
+    overlay: Arc<Overlay>,
+    /// `None` while this node has no prefix.
+    pub(super) addresses: Option<PodAddresses>,
+    /// Whether the data thread has `mesh0`.
+    host_attached: bool,
+    peers_stale: bool,
+    host_watch: Option<host::Watch>,
+    host_addresses: host::Addresses,
 }
 
-/// A data thread without packets, for a node in maintenance: no disk, no port that another may hold.
-pub(super) fn open_idle(
-    credentials: &Credentials,
-    ipam: &Ipam,
-    rng: &mut StdRng,
-) -> anyhow::Result<Overlay> {
-    let key = SecretKey::generate(rng);
-    let bind = SocketAddr::from(([127, 0, 0, 1], 0));
-    Overlay::spawn(Config { gso: Gso::Off, ..config(bind, key, credentials, ipam) })
-        .context("cannot start the data thread")
-}
-
-fn config(bind: SocketAddr, key: SecretKey, credentials: &Credentials, ipam: &Ipam) -> Config {
-    Config {
-        bind,
-        static_key: key,
-        psk: Psk::from_bytes(credentials.derive("overlay")),
-        boot: boot_ms(),
-        mtu: POD_MTU,
-        range4: ipam.range(),
-        prefix4: None,
-        prefix6: ipam.prefix6(),
-        overlay6: ipam.overlay6(),
-        egress: false,
-        gso: Gso::Auto,
-    }
-}
-
-/// A number that grows with every start; the wall clock does, and where it does not a handshake is refused until it has
-/// passed the old one.
-fn boot_ms() -> u64 {
-    setup::host::Clock::start().wall_ms()
-}
-
-impl Node {
-    /// Claiming may begin: a peer has told what is claimed, or there is nobody to ask.
-    pub(super) fn begin_addresses(&mut self) {
-        self.alone_us = None;
-        if self.machine.in_maintenance() {
-            return;
-        }
-        self.ipam_step(netshim::ipam::Input::Synced);
-    }
-
-    /// Takes back the prefix of before a restart; pods may still use it.
-    pub(super) fn restore_network(&mut self) {
-        let path = self.config.state.join("network.json");
-        let Ok(bytes) = fs::read(&path) else { return };
-        let Ok(remembered) = serde_json::from_slice::<Remembered>(&bytes) else {
-            self.event("network", format!("{} is not readable: ignored", path.display()));
-            return;
+impl Network {
+    /// Starts the data thread.
+    pub(super) fn open(cluster: &Cluster, maintenance: bool) -> anyhow::Result<Self> {
+        let credentials = &cluster.credentials;
+        let info = &credentials.info;
+        let ipam = Ipam::new(cluster.name(), &info.id_bytes()?, info.pods()?);
+        let overlay = match maintenance {
+            true => open_idle_overlay(credentials, &ipam)?,
+            false => open_overlay(&cluster.config, credentials, &ipam)?,
         };
-        if let Ok(prefix) = remembered.prefix4.parse::<Prefix4>() {
-            let mut out = Vec::new();
-            self.ipam.restore(prefix, &mut out);
-            // At once: the addresses of adopted pods are checked against it.
-            for output in out {
-                wiring::ipam_output(self, output);
-            }
+        Ok(Self {
+            ipam,
+            overlay: Arc::new(overlay),
+            addresses: None,
+            host_attached: false,
+            peers_stale: false,
+            host_watch: None,
+            host_addresses: host::Addresses::default(),
+        })
+    }
+
+    pub(super) fn ipam(&self) -> &Ipam {
+        &self.ipam
+    }
+
+    pub(crate) fn overlay(&self) -> &Arc<Overlay> {
+        &self.overlay
+    }
+
+    pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
+        // Without addresses no pod can run here.
+        if self.addresses.is_some() {
+            record.pods = config.capacity.pods.unwrap_or(PODS_MAX).min(PODS_MAX);
+        }
+        record.v4_prefix = self.ipam.prefix4().map(|prefix| prefix.to_string()).unwrap_or_default();
+        record.v6_prefix = self.ipam.prefix6().to_string();
+        record.addresses = self.host_addresses().to_vec();
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        if self.peers_stale { Some(0) } else { self.ipam.next_deadline() }
+    }
+
+    pub(super) fn tick(&mut self, now_us: u64, cluster: &Cluster, out: &mut Outbox) {
+        if self.ipam.next_deadline().is_some_and(|at| at <= now_us) {
+            self.step_ipam(ipam::Input::Timer, cluster, out);
         }
     }
 
-    pub(super) fn addresses_changed(&mut self, output: netshim::ipam::Output) {
+    pub(super) fn step_ipam(
+        &mut self,
+        input: ipam::Input<'_>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let mut outputs = Vec::new();
+        self.ipam.step(cluster.clock.now_us(), input, &mut outputs);
+        out.queue(outputs.into_iter().map(Output::Ipam));
+    }
+
+    /// Reclaims the prefix of before a restart, which pods may still use.
+    pub(super) fn restore_prefix(
+        &mut self,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Vec<ipam::Output> {
+        let path = cluster.config.state.join("network.json");
+        let mut outputs = Vec::new();
+        let Ok(bytes) = fs::read(&path) else { return outputs };
+        match serde_json::from_slice::<NetworkFile>(&bytes).map(|saved| saved.prefix4.parse()) {
+            Ok(Ok(prefix)) => self.ipam.restore(prefix, &mut outputs),
+            Ok(Err(_)) => {}
+            Err(_) => out.event("network", format!("{} is not readable: ignored", path.display())),
+        }
+        outputs
+    }
+
+    pub(super) fn prefix_changed(
+        &mut self,
+        output: ipam::Output,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
         use netshim::ipam::Output;
 
         match output {
-            // The map's, not ours.
+            // `wiring` routes these to gossip.
             Output::Put { .. } => {}
-            Output::Usable(prefix) => self.prefix_usable(prefix),
-            Output::Lost { prefix, to } => self.prefix_lost(prefix, &to),
+            Output::Usable(prefix) => self.prefix_usable(prefix, cluster, out),
+            Output::Lost { prefix, to } => self.prefix_lost(prefix, &to, out),
             Output::Exhausted => {
                 let range = self.ipam.range();
-                self.condition(format!(
+                out.condition(format!(
                     "all {} IPv4 prefixes of {range} are claimed: forget dead nodes",
                     range.nodes()
                 ));
@@ -134,30 +150,35 @@ impl Node {
         }
     }
 
-    fn prefix_usable(&mut self, prefix: Prefix4) {
-        let prefix6 = self.ipam.prefix6();
-        let path = self.config.state.join("network.json");
-        let before = fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        let remembered = Remembered { prefix4: prefix.to_string(), ..before.unwrap_or_default() };
-        // One short field: serialising it cannot fail.
-        let json = serde_json::to_vec(&remembered).unwrap_or_default();
-        if let Err(error) = fs::write(&path, json) {
-            self.condition(format!("cannot write {}: {error}", path.display()));
-        }
-        let config = HostConfig {
+    fn host_config(&self, prefix: Prefix4) -> HostConfig {
+        HostConfig {
             range4: self.ipam.range(),
             prefix4: Some(prefix),
-            prefix6,
+            prefix6: self.ipam.prefix6(),
             overlay6: self.ipam.overlay6(),
             mtu: POD_MTU,
             offload: true,
-        };
-        // The ports of the agent before stay open.
+        }
+    }
+
+    fn prefix_usable(&mut self, prefix: Prefix4, cluster: &Cluster, out: &mut Outbox) {
+        let prefix6 = self.ipam.prefix6();
+        let path = cluster.config.state.join("network.json");
+        let before = fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let saved = NetworkFile { prefix4: prefix.to_string(), ..before.unwrap_or_default() };
+        // One short field: serialising it cannot fail.
+        let json = serde_json::to_vec(&saved).unwrap_or_default();
+        if let Err(error) = fs::write(&path, json) {
+            out.condition(format!("cannot write {}: {error}", path.display()));
+        }
+        let config = self.host_config(prefix);
+        // Ports that the previous agent published stay open.
         let ports = nft::published().unwrap_or_default();
-        // Without it whatever listens on this machine would answer pods: then they do not reach the host at all.
+        // Without the firewall, pods could reach every listener on this machine. If it cannot
+        // be installed, they get no route to the host at all.
         let guarded = nft::forward().and_then(|_| nft::apply(&ports));
         if let Err(error) = &guarded {
-            self.condition(format!(
+            out.condition(format!(
                 "pods reach no address outside of the flock, nor this machine them: {error}; does the kernel have nf_tables with ct, fib, masq, nat and reject?"
             ));
         }
@@ -175,45 +196,45 @@ impl Node {
             .and_then(|()| self.overlay.set_egress(guarded.is_ok()));
         self.host_attached |= result.is_ok() && guarded.is_ok();
         if let Err(error) = result {
-            self.condition(format!("pods have no network: {error}"));
+            out.condition(format!("pods have no network: {error}"));
             return;
         }
         for route in identity::range::in_the_way(self.ipam.range()) {
-            self.condition(format!(
+            out.condition(format!(
                 "this machine routes {route}, which is in the pods' range {}: nobody here reaches pods there",
                 self.ipam.range()
             ));
         }
-        self.serve_names(prefix, prefix6);
+        out.push(Effect::PrefixReady(prefix, prefix6));
         self.addresses = Some(PodAddresses::new(prefix, prefix6));
-        self.names.changed();
-        self.event("network", format!("pods have addresses from {prefix} and {prefix6}"));
-        self.publish();
+        out.push(Effect::ServicesChanged);
+        out.event("network", format!("pods have addresses from {prefix} and {prefix6}"));
+        out.republish();
     }
 
-    fn prefix_lost(&mut self, prefix: Prefix4, to: &str) {
-        self.event("network", format!("{prefix} belongs to {to}: pods here get new addresses"));
+    fn prefix_lost(&mut self, prefix: Prefix4, to: &str, out: &mut Outbox) {
+        out.event("network", format!("{prefix} belongs to {to}: pods here get new addresses"));
         self.addresses = None;
-        self.names.changed();
-        self.publish();
-        let claims: Vec<String> = self.local.keys().cloned().collect();
-        for claim in claims {
-            let failure = pods::Failure {
-                reason: format!("its address was in {prefix}, which belongs to {to}"),
-                retryable: true,
-            };
-            self.pods_step(pods::Input::Broken { claim, failure });
-        }
+        out.push(Effect::ServicesChanged);
+        out.republish();
+        out.push(Effect::FailPods(format!("its address was in {prefix}, which belongs to {to}")));
     }
 
-    /// Tells the data thread which nodes there are. Their keys are certified, and their prefixes follow from their names and claims, whatever their records say:
-    /// else a stolen node would name another's as its own, and get its packets.
-    pub(super) fn update_overlay_peers(&mut self) {
-        let me = &self.config.name;
+    pub(super) fn peers_changed(&mut self) {
+        self.peers_stale = true;
+    }
+
+    /// Gives the data thread its peers. Keys come from certified records and prefixes from claims,
+    /// never from a node's own record: a compromised node could otherwise attract another's packets.
+    pub(super) fn update_peers(&mut self, cluster: &Cluster, out: &mut Outbox) {
+        if !std::mem::take(&mut self.peers_stale) {
+            return;
+        }
+        let me = &cluster.config.name;
         let peers =
-            self.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {
+            cluster.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {
                 let endpoint: SocketAddr = record.overlay.parse().ok()?;
-                let certified = self.trust.node(name)?.overlay;
+                let certified = cluster.trust.node(name)?.overlay;
                 let public_key = PublicKey(certified.as_slice().try_into().ok()?);
                 let (prefix4, prefix6) = self.ipam.prefixes_of(name);
                 Some(Peer { name: name.clone(), public_key, endpoint, prefix4, prefix6 })
@@ -222,28 +243,74 @@ impl Node {
         match result {
             Ok(refused) => {
                 for peer in refused {
-                    self.event(format!("node/{}", peer.name), format!("no overlay: {}", peer.why));
+                    out.event(format!("node/{}", peer.name), format!("no overlay: {}", peer.why));
                 }
             }
-            Err(error) => self.condition(format!("overlay: {error}")),
+            Err(error) => out.condition(format!("overlay: {error}")),
         }
     }
 
-    /// The nodes whose path takes less than pods' packets need, each with its MTU; `None` where not even the least passes.
-    pub(crate) fn narrow_paths(&self) -> Vec<(String, Option<u16>)> {
-        self.overlay.narrow_paths()
-    }
-
-    /// Tells the flock of the nodes that long packets do not reach.
-    pub(super) fn watch_paths(&mut self) {
-        match cut_off(&self.narrow_paths()) {
-            Some(text) => self.machine.alert("paths", text),
-            None => self.machine.unalert("paths"),
+    /// Raises an alert for the nodes that even packets of the minimum MTU do not reach.
+    pub(super) fn check_paths(&self, out: &mut Outbox) {
+        match path_mtu_alert(&self.overlay.narrow_paths()) {
+            Some(text) => out.alert(Alert::PathMtu, text),
+            None => out.clear_alert(Alert::PathMtu),
         }
     }
 }
 
-fn cut_off(paths: &[(String, Option<u16>)]) -> Option<String> {
+/// Starts the data thread with the node's certified key.
+fn open_overlay(
+    config: &NodeConfig,
+    credentials: &Credentials,
+    ipam: &Ipam,
+) -> anyhow::Result<Overlay> {
+    let (key, bind) = (credentials.overlay_key()?, config.overlay_addr());
+    let overlay =
+        Overlay::spawn(overlay_config(bind, key, credentials, ipam)).with_context(|| {
+            format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
+        })?;
+    // The run directory lives as long as pods do, so their connections survive the agent.
+    let path = config.run.join("flows");
+    let file = fs::File::options().create(true).read(true).write(true).truncate(false).open(&path);
+    overlay.keep_flows(file.with_context(|| format!("cannot open {}", path.display()))?)?;
+    Ok(overlay)
+}
+
+/// A data thread for a node in maintenance. It needs no disk and no port that may be in use.
+fn open_idle_overlay(credentials: &Credentials, ipam: &Ipam) -> anyhow::Result<Overlay> {
+    let mut rng =
+        StdRng::try_from_rng(&mut rand::rngs::SysRng).context("the kernel gave no random bytes")?;
+    let key = SecretKey::generate(&mut rng);
+    let bind = SocketAddr::from(([127, 0, 0, 1], 0));
+    Overlay::spawn(Config { gso: Gso::Off, ..overlay_config(bind, key, credentials, ipam) })
+        .context("cannot start the data thread")
+}
+
+fn overlay_config(
+    bind: SocketAddr,
+    key: SecretKey,
+    credentials: &Credentials,
+    ipam: &Ipam,
+) -> Config {
+    Config {
+        bind,
+        static_key: key,
+        psk: Psk::from_bytes(credentials.derive("overlay")),
+        // Must grow with every start. If the clock went back, handshakes are refused until it has
+        // passed the old value.
+        boot: setup::host::wall_ms(),
+        mtu: POD_MTU,
+        range4: ipam.range(),
+        prefix4: None,
+        prefix6: ipam.prefix6(),
+        overlay6: ipam.overlay6(),
+        egress: false,
+        gso: Gso::Auto,
+    }
+}
+
+fn path_mtu_alert(paths: &[(String, Option<u16>)]) -> Option<String> {
     let names: Vec<&str> =
         paths.iter().filter(|(_, mtu)| mtu.is_none()).map(|(name, _)| name.as_str()).collect();
     let more = match names.len().checked_sub(NAMED_MAX) {
@@ -260,16 +327,16 @@ fn cut_off(paths: &[(String, Option<u16>)]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::cut_off;
+    use super::path_mtu_alert;
 
     #[test]
-    fn the_condition_names_the_nodes_that_are_cut_off() {
+    fn the_alert_names_unreachable_nodes() {
         let node = |n: usize| (format!("n{n}"), n.is_multiple_of(2).then_some(1_340));
-        assert_eq!(cut_off(&[]), None);
-        assert_eq!(cut_off(&[node(2)]), None, "pods there are reached");
-        let two = cut_off(&[node(1), node(2), node(3)]).unwrap();
+        assert_eq!(path_mtu_alert(&[]), None);
+        assert_eq!(path_mtu_alert(&[node(2)]), None, "pods there are reached");
+        let two = path_mtu_alert(&[node(1), node(2), node(3)]).unwrap();
         assert!(two.starts_with("packets of 1280 bytes do not reach n1, n3, shorter"), "{two}");
-        let many = cut_off(&(0..20).map(node).collect::<Vec<_>>()).unwrap();
+        let many = path_mtu_alert(&(0..20).map(node).collect::<Vec<_>>()).unwrap();
         assert!(many.contains("n7, n9 and 5 more,"), "{many}");
     }
 }

@@ -33,9 +33,12 @@ use wiring::Shell as _;
 
 use crate::api::core::{CALLS_MAX, Call, Core};
 use crate::api::server::{ServerState, UPLOADS_MAX, router};
+use crate::event_loop::{GOSSIP, Handler as _, INIT, WAKER, thread_cpu};
 use crate::moves;
-use crate::node::{Channels, Machine, Node, Parts, find_pods};
-use crate::turns::{Core as _, GOSSIP, INIT, WAKER, thread_cpu};
+use crate::node::command::{Command, Submit};
+use crate::node::{
+    Channels, Cluster, LocalPods, Machine, Node, Outbox, Part, Refusal, Resources, find_pods, views,
+};
 
 pub(crate) use machine::{FakeMachine, FakePod};
 pub(crate) use peer::FakePeer;
@@ -60,12 +63,17 @@ pub(crate) struct Rig {
     pub(crate) dir: Dir,
     pub(crate) bundle: Bundle,
     file: NodeFile,
-    jobs: Receiver<Job>,
-    orders: Receiver<fetch::Order>,
-    calls: Receiver<Call>,
+    queues: Queues,
     /// CPU time that the node took at most to carry on and do what was due.
     pub(crate) longest_tick: Duration,
     poll: mio::Poll,
+}
+
+/// The channels that [`Rig::turn`] serves in place of the agent's threads.
+struct Queues {
+    jobs: Receiver<Job>,
+    orders: Receiver<fetch::Order>,
+    calls: Receiver<Call>,
 }
 
 /// An image of which nothing exists but its record.
@@ -157,7 +165,7 @@ impl Rig {
         let machine = FakeMachine::default();
         let mut rig = Self::open(Dir(dir), bundle, file, machine, BTreeMap::new(), options);
         if options.maintenance.is_none() {
-            rig.until("it has addresses", |rig| rig.node.status_view().network_ready);
+            rig.until("it has addresses", |rig| rig.status().network_ready);
         }
         rig
     }
@@ -169,7 +177,7 @@ impl Rig {
         machine.pods.values_mut().for_each(FakePod::lose_agent);
         meanwhile(&mut machine);
         let mut rig = Self::open(dir, bundle, file, machine, peers, &Options::default());
-        rig.until("it has addresses", |rig| rig.node.status_view().network_ready);
+        rig.until("it has addresses", |rig| rig.status().network_ready);
         rig
     }
 
@@ -211,11 +219,8 @@ impl Rig {
             }
             found.join().unwrap()
         });
-        let mut own = Machine::new(file.clone(), dir.join("node.toml"), link);
-        if let Some(reason) = options.maintenance {
-            own.maintain(reason);
-        }
-        let parts = Parts {
+        let own = Machine::new(file.clone(), dir.join("node.toml"), link, options.maintenance);
+        let resources = Resources {
             credentials,
             trust: trust.clone(),
             store: store.clone(),
@@ -250,7 +255,7 @@ impl Rig {
             name: config.name.as_str().into(),
             journal,
         };
-        let node = Node::open(config, parts, GOSSIP).unwrap();
+        let node = Node::open(config, resources).unwrap();
         let operator = OperatorKey::open(&dir.join("flock")).unwrap();
         Self {
             node,
@@ -264,9 +269,7 @@ impl Rig {
             dir,
             bundle,
             file,
-            jobs,
-            orders,
-            calls,
+            queues: Queues { jobs, orders, calls },
             longest_tick: Duration::ZERO,
             poll,
         }
@@ -277,7 +280,7 @@ impl Rig {
         let dir = self.dir.join(name);
         self.bundle.issue_node(name, &dir).unwrap();
         let ip = Ipv4Addr::new(127, 0, 0, u8::try_from(self.peers.len()).unwrap() + 2);
-        let mut peer = FakePeer::open(name, ip, self.node.config.gossip_addr(), &dir);
+        let mut peer = FakePeer::open(name, ip, self.cluster().config.gossip_addr(), &dir);
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         peer.record.labels.extend(labels);
         self.peers.insert(name.to_owned(), peer);
@@ -289,12 +292,12 @@ impl Rig {
     pub(crate) fn publish_peer(&mut self, name: &str) {
         self.peers.get_mut(name).unwrap().publish();
         self.until("it is known", |rig| {
-            let known = rig.node.nodes.get(name).is_some_and(|known| {
+            let known = rig.cluster().nodes.get(name).is_some_and(|known| {
                 let said = &rig.peers[name].record;
                 (&known.labels, &known.data, &known.epochs, &known.images)
                     == (&said.labels, &said.data, &said.epochs, &said.images)
             });
-            known && rig.node.is_live(name)
+            known && rig.cluster().is_live(name)
         });
     }
 
@@ -315,7 +318,7 @@ impl Rig {
         }
     }
 
-    /// One turn of the core thread's loop, as [`crate::turns::run`] does it; whether anything was done.
+    /// One turn of the core thread's loop, as [`crate::event_loop::run`] does it; whether anything was done.
     pub(crate) fn turn(&mut self) -> bool {
         let mut ready = mio::Events::with_capacity(64);
         self.poll.poll(&mut ready, Some(Duration::from_millis(1))).unwrap();
@@ -323,7 +326,7 @@ impl Rig {
         for event in &ready {
             match event.token() {
                 WAKER => {}
-                urgent @ (GOSSIP | INIT) => self.node.urgent(urgent),
+                urgent @ (GOSSIP | INIT) => self.node.urgent_readable(urgent),
                 shim => {
                     busy = true;
                     self.node.shim_readable(shim);
@@ -331,24 +334,24 @@ impl Rig {
             }
         }
         let until = Instant::now() + Duration::from_secs(1);
-        for job in self.jobs.try_iter().collect::<Vec<_>>() {
+        for job in self.queues.jobs.try_iter().collect::<Vec<_>>() {
             busy = true;
             if let Some(done) = self.machine.work(job) {
                 self.node.job_done(done);
             }
         }
-        for order in self.orders.try_iter().collect::<Vec<_>>() {
+        for order in self.queues.orders.try_iter().collect::<Vec<_>>() {
             busy = true;
             let fetched = self.machine.fetch(&order);
-            self.node.order_done(fetched);
+            self.node.fetch_done(fetched);
         }
-        for call in self.calls.try_iter().collect::<Vec<_>>() {
+        for call in self.queues.calls.try_iter().collect::<Vec<_>>() {
             busy = true;
             call(&mut self.node);
         }
         busy |= self.machine.play();
         let began = thread_cpu();
-        assert!(self.node.carry(until));
+        assert!(self.node.dispatch(until));
         self.node.tick();
         self.longest_tick = self.longest_tick.max(thread_cpu().saturating_sub(began));
         self.peers.values_mut().for_each(FakePeer::turn);
@@ -360,7 +363,7 @@ impl Rig {
         let spec = sched::Spec::parse(document, "spec").unwrap();
         let images = spec.containers.iter().map(|c| (c.image.clone(), image(&c.image).encode()));
         let place = (spec.namespace.as_str(), spec.app.as_str());
-        let range = self.node.credentials.info.pods().unwrap();
+        let range = self.cluster().credentials.info.pods().unwrap();
         let address = identity::range::service_address(range, place, &Default::default());
         Submission {
             namespace: spec.namespace.clone(),
@@ -376,10 +379,10 @@ impl Rig {
 
     /// An operator signs a record and hands it in.
     pub(crate) fn put(&mut self, key: &str, body: Option<Vec<u8>>) -> Result<(), (u16, String)> {
-        let last = self.node.signed_record(key);
+        let last = self.cluster().signed_record(key);
         let record = self.operator.record(key, last.as_ref(), body);
         for record in self.operator.in_chunks(record) {
-            self.node.submit(record)?;
+            self.submit(record)?;
         }
         self.settle();
         Ok(())
@@ -400,19 +403,55 @@ impl Rig {
         });
     }
 
+    pub(crate) fn command<C: Command>(&mut self, command: C) -> C::Answer {
+        command.run(&mut self.node)
+    }
+
+    pub(crate) fn submit(
+        &mut self,
+        record: gossip::Record,
+    ) -> Result<(client::types::SubmitResponse, tokio::sync::oneshot::Receiver<()>), Refusal> {
+        self.command(Submit { record }).1
+    }
+
+    pub(crate) fn part<P: Part>(&self) -> &P {
+        P::of(&self.node)
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.part()
+    }
+
+    pub(crate) fn status(&self) -> client::types::Status {
+        let all = Default::default();
+        views::status(self.part(), self.part(), self.part(), self.part(), self.part(), &all)
+    }
+
+    pub(crate) fn node_view(&self, name: &str) -> Option<client::types::Node> {
+        views::node(self.part(), name, &Default::default())
+    }
+
+    pub(crate) fn why(&self, namespace: &str, app: &str) -> Option<client::types::Why> {
+        views::why(self.part(), self.part(), namespace, app)
+    }
+
+    pub(crate) fn claim(&self, namespace: &str, pod: &str) -> Result<String, String> {
+        self.part::<LocalPods>().find(namespace, pod)
+    }
+
     pub(crate) fn pods(&self) -> Vec<client::types::Pod> {
-        self.node.pods_page(&Default::default(), None).items
+        views::pods_page(self.cluster(), &Default::default(), None).items
     }
 
     /// What a pod's shim was asked, and what it says; `APP.SLOT` of the namespace `default`.
     pub(crate) fn pod(&mut self, name: &str) -> &mut FakePod {
-        let claim = self.node.find_local("default", name).unwrap();
+        let claim = self.claim("default", name).unwrap();
         self.machine.pods.get_mut(&claim).unwrap()
     }
 
     /// What happened, one line each.
     pub(crate) fn events(&self) -> String {
-        let events = self.node.events.since(0, &Default::default());
+        let events = self.part::<Outbox>().events().since(0, &Default::default());
         events.iter().map(|event| format!("{}: {}\n", event.about, event.message)).collect()
     }
 
@@ -524,6 +563,6 @@ fn a_node_alone_runs_an_app_and_ends_it() {
 fn peers_are_members_with_what_they_say() {
     let mut rig = Rig::new();
     rig.peer("n2", &[("rack", "r2")]);
-    let view = rig.node.node_view("n2").unwrap();
+    let view = rig.node_view("n2").unwrap();
     assert_eq!((view.state.as_str(), view.labels["rack"].as_str()), ("alive", "r2"));
 }

@@ -10,8 +10,10 @@
 //! There is no other wiring: the agent is a [`Shell`] around it on a machine (`agent::node`), the simulator one on virtual time
 //! (`tools/sim`). A shell holds the two cores and does what they want of the world; it decides nothing about either.
 
+pub mod addresses;
 mod app;
 pub mod images;
+pub mod ports;
 pub mod shutdown;
 
 use gossip::{Event, Expect, Gossip, Record, State};

@@ -7,6 +7,8 @@ use client::types::{
 use identity::rotation::{Ring, Stand};
 use identity::tls::Caller;
 
+use crate::node::Services;
+use crate::node::command::Report;
 use crate::rig::{Rig, spec};
 
 #[test]
@@ -28,7 +30,7 @@ fn certificates_of_evicted_nodes_are_refused() {
 
     // An evicted node is refused from the moment that its key is gone.
     let gone = rig.bundle.certify(records::Key::NodeKey("n2"), None).unwrap();
-    rig.node.submit(gone).unwrap();
+    rig.submit(gone).unwrap();
     rig.settle();
     let (status, said) = rig.call(Method::GET, "/v1/status", n2, vec![]);
     assert!(status == 403 && said.contains("not the present key of a node n2"), "{said}");
@@ -113,7 +115,7 @@ fn an_events_long_poll_waits_for_news() {
     let news = rig.follow(&format!("/v1/events?since={next}&wait=true"));
     rig.settle();
     assert!(news.is_empty(), "nothing has happened");
-    rig.node.event("machine", "a fan fell out");
+    rig.command(Report { about: "machine", message: "a fan fell out".into() });
     let mut told = String::new();
     rig.until("it is told", |_| {
         told.extend(news.try_iter());
@@ -163,7 +165,7 @@ fn why_and_trace_and_connections_are_answered_by_any_node() {
     assert!(why.text.contains("0 of 1 ready") && why.text.contains("rejected"), "{}", why.text);
     rig.run(&spec("web", "")).unwrap();
     rig.until("it has a name", |rig| {
-        rig.node.directory_now().apps.values().any(|app| !app.pods.is_empty())
+        rig.part::<Services>().directory().apps.values().any(|app| !app.pods.is_empty())
     });
     let trace: Trace = rig.json("/v1/net/trace?from=web&to=192.0.2.1:443");
     assert!(trace.passes, "{trace:?}");

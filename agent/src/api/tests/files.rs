@@ -59,7 +59,9 @@ fn files_arrive_in_passes_and_count_once_they_are_taken() {
     assert_eq!(std::fs::read_to_string(&home).unwrap(), "one and two");
     // Who did not hear the answer says it again.
     assert_eq!(step(&mut rig, &n2, Method::POST, "take?epoch=5", vec![]).0, 200);
-    rig.until("the flock knows", |rig| rig.node.nodes.get("n1").is_some_and(|n1| n1.epochs == [5]));
+    rig.until("the flock knows", |rig| {
+        rig.cluster().nodes.get("n1").is_some_and(|n1| n1.epochs == [5])
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@ use client::types::{Image, RestoreResponse, VerifyResponse};
 use identity::tls::Caller;
 use imagefs::{Digest, ImageRecord};
 
+use crate::node::Images;
 use crate::rig::Rig;
 
 fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
@@ -130,7 +131,7 @@ fn blobs_are_handed_to_nodes_and_an_image_comes_back_from_them() {
         assert_eq!(status, 200, "{said}");
     }
     assert!(restore(&mut rig).missing.is_empty());
-    assert_eq!(rig.node.images.len(), 1);
+    assert_eq!(rig.part::<Images>().count_present(), 1);
 }
 
 #[test]

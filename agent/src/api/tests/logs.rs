@@ -8,7 +8,7 @@ use crate::rig::{Rig, spec};
 fn writes(rig: &mut Rig, second: u32, text: &str) {
     use std::io::Write as _;
 
-    let claim = rig.node.find_local("default", "web.0").unwrap();
+    let claim = rig.claim("default", "web.0").unwrap();
     let dir = rig.dir.join("run/pods").join(claim).join("logs");
     std::fs::create_dir_all(&dir).unwrap();
     let path = dir.join("main.log");

@@ -6,6 +6,7 @@ use identity::tls::Caller;
 use records::KeyRecord;
 use storage::volumes::Owner;
 
+use crate::node::tests::add_condition;
 use crate::rig::{Rig, kv, spec};
 
 /// `ci/web` and `shop/db`, and the operator `robot`, who deploys in the namespace `ci`.
@@ -27,7 +28,7 @@ fn two_namespaces(reads_all: bool) -> (Rig, Caller) {
         ..KeyRecord::default()
     };
     let record = rig.bundle.issue_operator("robot", &granted, &rig.dir.join("robot")).unwrap();
-    rig.node.submit(record).unwrap();
+    rig.submit(record).unwrap();
     rig.settle();
     let robot = rig.caller("robot");
     (rig, robot)
@@ -120,8 +121,8 @@ fn volumes_of_other_namespaces_are_not_listed() {
 #[test]
 fn conditions_of_nodes_name_no_app_of_another_namespace() {
     let (mut rig, robot) = two_namespaces(false);
-    rig.node.condition("shop/db is not reached by this node: 80/tcp is used by nginx".into());
-    rig.node.condition("cgroup v2 at /sys/fs/cgroup lacks io".into());
+    add_condition(&mut rig.node, "shop/db is not reached by this node: 80/tcp is used by nginx");
+    add_condition(&mut rig.node, "cgroup v2 at /sys/fs/cgroup lacks io");
     rig.settle();
     let alice = rig.caller("alice");
     for (caller, tells) in [(alice, true), (robot, false)] {

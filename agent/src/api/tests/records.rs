@@ -16,7 +16,7 @@ fn post(rig: &mut Rig, path: &str, body: Vec<u8>) -> (u16, String) {
 /// Signs this spec as the next version.
 fn sign(rig: &Rig, more: &str) -> Vec<u8> {
     let body = rig.submission(&spec("web", more)).encode();
-    let last = rig.node.signed_record(APP);
+    let last = rig.cluster().signed_record(APP);
     rig.operator.record(APP, last.as_ref(), Some(body)).encode()
 }
 
@@ -92,7 +92,7 @@ fn keys_of_secrets_are_handed_to_nodes_that_joined_later() {
     let readers = circle.readers("default", &rig.shared.trust).unwrap();
     let (sealed, _) = seal(b"hunter2", circle, &readers, &bind).unwrap();
     let record = rig.operator.record_at(rev, "x/default/db", None, Some(sealed.encode()));
-    rig.node.submit(record).unwrap();
+    rig.submit(record).unwrap();
     rig.peer("n2", &[]);
     let n2 = rig.caller("n2");
     let path = "/v1/shares/default/db";

@@ -2,15 +2,22 @@
 
 use std::net::Ipv4Addr;
 
+use crate::node::Services;
 use crate::rig::{Rig, spec};
 
 /// The app that the rules, the names and the traces of this node see behind an address.
 fn owner(rig: &Rig, ip: Ipv4Addr) -> Option<String> {
-    let directory = rig.node.directory_now();
+    let directory = rig.part::<Services>().directory();
     let has = |app: &netshim::names::directory::App| app.pods.iter().any(|pod| pod.ip == ip);
     let named = directory.apps.iter().find(|(_, app)| has(app)).map(|((_, app), _)| app.clone());
-    let ruled = rig.node.names.rules.pods.contains_key(&ip);
-    let traced = rig.node.trace_view(&ip.to_string(), "192.0.2.1", &Default::default());
+    let ruled = rig.node.services.rules.pods.contains_key(&ip);
+    let traced = rig.node.services.trace(
+        &ip.to_string(),
+        "192.0.2.1",
+        &Default::default(),
+        rig.part(),
+        rig.part(),
+    );
     assert_eq!(named.is_some(), ruled, "rules and names differ about {ip}");
     assert_eq!(named.is_some(), traced.is_ok(), "a trace and names differ about {ip}");
     named
@@ -42,7 +49,7 @@ fn an_address_has_no_owner_once_its_pod_has_ended() {
     let mut rig = with_rules();
     let had = completed_job(&mut rig);
     rig.until("nobody has it", |rig| owner(rig, had).is_none());
-    assert!(!rig.node.directory_now().askers.contains_key(&had));
+    assert!(!rig.part::<Services>().directory().askers.contains_key(&had));
 }
 
 #[test]
@@ -76,5 +83,11 @@ fn a_node_cannot_claim_an_address_of_another() {
     assert_eq!(ip(&rig, "job"), db);
     rig.settle();
     assert_eq!(owner(&rig, db).as_deref(), Some("db"));
-    assert!(rig.node.address_holders().values().all(|holder| holder.record.app == "db"));
+    assert!(
+        rig.node
+            .network
+            .address_owners(rig.cluster())
+            .values()
+            .all(|holder| holder.record.app == "db")
+    );
 }

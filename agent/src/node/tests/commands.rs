@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::moves::{Copy, What};
 use crate::node::ExecRequest;
+use crate::node::Volumes;
 use crate::node::command::*;
 use crate::rig::{FakePod, Rig, image, kv, spec};
 
@@ -37,7 +38,7 @@ impl Moving {
     fn look(&mut self, rig: &Rig) {
         for (owner, _) in self.ended.extract_if(.., |_, ended| ended.try_recv().is_ok()) {
             let writes = |(claim, pod): (&String, &FakePod)| {
-                let record = rig.node.local[claim].record();
+                let record = rig.node.pods.get(claim).unwrap().record();
                 pod.phase == PodPhase::Running && Owner::of(record) == owner
             };
             assert!(!rig.machine.pods.iter().any(writes), "{owner} is moved while its pod writes");
@@ -60,57 +61,53 @@ fn null() -> OwnedFd {
     std::fs::File::open("/dev/null").unwrap().into()
 }
 
-fn give<C: Command>(rig: &mut Rig, command: C) -> C::Answer {
-    command.run(&mut rig.node)
-}
-
 /// Gives the node a command of this name. Its arguments fit or do not: the answer is its own affair.
 fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
     let app = *APPS.choose(rng).unwrap();
     let (slot, node) = (rng.random_range(0..2), *NODES.choose(rng).unwrap());
     let (pod, namespace) = (format!("{app}.{slot}"), "default".to_owned());
     let owner = Owner { namespace: namespace.clone(), app: "kv".into(), slot };
-    let claim = rig.node.find_local(&namespace, &pod).unwrap_or_else(|_| "gone".into());
+    let claim = rig.claim(&namespace, &pod).unwrap_or_else(|_| "gone".into());
     let (to, epoch) = (node.to_owned(), rng.random_range(0..4));
     match name {
         "Submit" => {
             let key = format!("s/default/{app}");
-            let last = rig.node.signed_record(&key);
+            let last = rig.cluster().signed_record(&key);
             let stopped = rng.random_ratio(1, 4);
             let submission = rig.submission(&document(rng, app));
             let body = Submission { stopped, ..submission }.encode();
             let body = Some(body).filter(|_| rng.random_ratio(7, 8));
             let record = rig.operator.record(&key, last.as_ref(), body);
-            let _ = give(rig, Submit { record });
+            let _ = rig.command(Submit { record });
         }
         "Plan" => {
             let body = rig.submission(&document(rng, app)).encode();
-            give(rig, Plan { body }).unwrap();
+            rig.command(Plan { body }).unwrap();
         }
-        "Imported" => drop(give(rig, Imported { image: image("tool:1") })),
-        "MakeRoom" => give(rig, MakeRoom { bytes: 1 << 30 }),
-        "ImageForOthers" => {
+        "AddImage" => drop(rig.command(AddImage { image: image("tool:1") })),
+        "MakeRoom" => rig.command(MakeRoom { bytes: 1 << 30 }),
+        "RelayImage" => {
             let digest = image("web:1").manifest_digest.to_string();
-            let _ = give(rig, ImageForOthers { digest });
+            let _ = rig.command(RelayImage { digest });
         }
-        "TakeKeys" => {
-            let ring = rig.node.keys.clone();
-            give(rig, TakeKeys { ring }).unwrap();
+        "InstallKeys" => {
+            let ring = identity::rotation::Ring::first(rig.cluster().credentials.derive("gossip"));
+            rig.command(InstallKeys { ring }).unwrap();
         }
         "SetAvailability" => {
             let wish = ["", "", "", "cordon", "drain", "sleep"].choose(rng).unwrap().to_string();
-            let _ = give(rig, SetAvailability { wish });
+            let _ = rig.command(SetAvailability { wish });
         }
-        "EndMachine" => assert!(give(rig, EndMachine { power: "off".into() }).is_err()),
-        "Admit" => assert!(give(rig, Admit { ticket: "none".into() }).is_err()),
-        "Retry" => assert!(give(rig, Retry {}).is_err()),
+        "RequestPower" => assert!(rig.command(RequestPower { power: "off".into() }).is_err()),
+        "Admit" => assert!(rig.command(Admit { ticket: "none".into() }).is_err()),
+        "EndMaintenance" => assert!(rig.command(EndMaintenance {}).is_err()),
         "AdoptMachine" => {
             let (labels, join, files) = Default::default();
             let given = Adopt { name: to, labels, join, files };
-            assert!(give(rig, AdoptMachine { given }).is_err());
+            assert!(rig.command(AdoptMachine { given }).is_err());
         }
-        "NoteMachine" => give(rig, NoteMachine { message: "a fan fell out".into() }),
-        "Watch" => drop(give(rig, Watch {})),
+
+        "Watch" => drop(rig.command(Watch {})),
         "Exec" => {
             let request = ExecRequest {
                 pod,
@@ -123,80 +120,87 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
                 user: String::new(),
                 workdir: String::new(),
             };
-            let _ = give(rig, Exec { request });
+            let _ = rig.command(Exec { request });
         }
-        "ExecKill" => give(rig, ExecKill { claim, exec: ExecId(epoch) }),
-        "Attach" => drop(give(rig, Attach { namespace, pod, container: None })),
-        "CloseStdin" => give(rig, CloseStdin { claim, container: "main".into() }),
-        "Connect" => drop(give(rig, Connect { namespace, pod, port: 80 })),
-        "LookAt" => drop(give(rig, LookAt { namespace, pod })),
+        "ExecKill" => rig.command(ExecKill { claim, exec: ExecId(epoch) }),
+        "Attach" => drop(rig.command(Attach { namespace, pod, container: None })),
+        "CloseStdin" => rig.command(CloseStdin { claim, container: "main".into() }),
+        "Connect" => drop(rig.command(Connect { namespace, pod, port: 80 })),
+        "RefreshPod" => drop(rig.command(RefreshPod { namespace, pod })),
         "ExpectFiles" => {
             let copy = rng.random();
-            let _ = give(rig, ExpectFiles { owner, from: to, epoch, copy });
+            let _ = rig.command(ExpectFiles { owner, from: to, epoch, copy });
         }
         // Only what has arrived is taken.
         "TakeFiles" => {
-            if rig.node.arriving_from(&owner, "n2").is_some_and(|(_, there)| there == epoch) {
-                give(rig, TakeFiles { owner, mark: Mark { epoch, ..Mark::default() } });
+            if rig
+                .part::<Volumes>()
+                .arriving_from(&owner, "n2", rig.cluster())
+                .is_some_and(|(_, there)| there == epoch)
+            {
+                rig.command(TakeFiles { owner, mark: Mark { epoch, ..Mark::default() } });
             }
         }
         "MoveFiles" => {
             let to = Some(to).filter(|_| rng.random());
-            let _ = give(rig, MoveFiles { owner, to });
+            let _ = rig.command(MoveFiles { owner, to });
         }
         "CopyFiles" => {
             let (run, whole, by_hand) = (Vec::new(), rng.random(), true);
             let copy = Copy { to, volume: None, run, whole, keep: 1, by_hand };
-            let _ = give(rig, CopyFiles { owner, copy });
+            let _ = rig.command(CopyFiles { owner, copy });
         }
-        "GiveUpFiles" => drop(give(rig, GiveUpFiles { owner })),
-        "BeginMove" => drop(give(rig, BeginMove { owner, to: "n2".into() })),
-        "TellMove" => give(rig, TellMove { owner, said: "half of it".into() }),
-        "EndForMove" => {
+        "ReleaseFiles" => drop(rig.command(ReleaseFiles { owner })),
+        "BeginMove" => drop(rig.command(BeginMove { owner, to: "n2".into() })),
+        "MoveProgress" => rig.command(MoveProgress { owner, progress: "half of it".into() }),
+        "StopForMove" => {
             moving.ordered.extend(rig.moves.try_iter().filter_map(|order| match order.what {
                 What::Move { .. } => Some(order.owner),
                 _ => None,
             }));
             if let Some(owner) = moving.ordered.pop_first() {
-                if let Err(reason) = give(rig, BeginMove { owner: owner.clone(), to: "n2".into() })
+                if let Err(reason) =
+                    rig.command(BeginMove { owner: owner.clone(), to: "n2".into() })
                 {
                     moving.still.remove(&owner);
-                    return give(rig, EndMove { owner, result: Err(reason) });
+                    return rig.command(EndMove { owner, result: Err(reason) });
                 }
-                let ended = give(rig, EndForMove { owner: owner.clone() });
+                let ended = rig.command(StopForMove { owner: owner.clone() });
                 moving.ended.insert(owner, ended);
             }
         }
         "HandOver" => {
             let Some(owner) = moving.still.pop_first() else { return };
-            let begun = give(rig, BeginMove { owner: owner.clone(), to: "n2".into() });
+            let begun = rig.command(BeginMove { owner: owner.clone(), to: "n2".into() });
             let result = begun.map(|begun| {
                 let (to, epoch) = (begun.to.clone(), begun.epoch);
-                give(rig, HandOver { owner: owner.clone(), to, epoch });
+                rig.command(HandOver { owner: owner.clone(), to, epoch });
                 begun.to
             });
-            give(rig, EndMove { owner, result });
+            rig.command(EndMove { owner, result });
         }
         "EndMove" => {
             moving.still.remove(&owner);
             moving.ended.remove(&owner);
-            give(rig, EndMove { owner, result: Err("it broke off".into()) });
+            rig.command(EndMove { owner, result: Err("it broke off".into()) });
         }
-        "NotTaken" => give(rig, NotTaken { owner, to }),
-        "Report" => give(rig, Report { text: to }),
-        "FoundOld" => give(rig, FoundOld { owners: vec![owner] }),
+        "MoveRejected" => rig.command(MoveRejected { owner, to }),
+        "Report" => rig.command(Report { about: "monitor", message: to }),
+        "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =
                 ("data".into(), vec!["dump".into()], [null(), null(), null()]);
-            let _ = give(rig, RunBeforeCopy { owner, volume, argv, stdio });
+            let _ = rig.command(RunBeforeCopy { owner, volume, argv, stdio });
         }
         "EndCopy" => {
             let copied = LastCopy { at_ms: epoch, to, ..LastCopy::default() };
             let copied = if rng.random() { Ok(copied) } else { Err("no room".into()) };
-            give(
-                rig,
-                EndCopy { owner, volume: "data".into(), copied, result: Ok("copied".into()) },
-            );
+            rig.command(EndCopy {
+                owner,
+                volume: "data".into(),
+                copied,
+                result: Ok("copied".into()),
+            });
         }
         // It needs a PID 1 of ours, and a boot image that is signed.
         "StartUpgrade" => {}
@@ -209,12 +213,12 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
 }
 
 fn check(rig: &Rig) {
-    let kept: Vec<_> = rig.node.local.values().map(|local| &local.checkpoint).collect();
+    let kept: Vec<_> = rig.node.pods.iter().map(|(_, pod)| &pod.checkpoint).collect();
     let addresses: BTreeSet<_> = kept.iter().map(|kept| kept.addr.ip4).collect();
     assert_eq!(addresses.len(), kept.len(), "two pods have one address");
     let mut writers = BTreeSet::new();
     for (claim, pod) in &rig.machine.pods {
-        let local = rig.node.local.get(claim).expect("a pod that the node has forgotten");
+        let local = rig.node.pods.get(claim).expect("a pod that the node has forgotten");
         let record = local.record();
         if record.app == "kv" && pod.phase == PodPhase::Running {
             assert!(writers.insert(record.slot), "two pods write the files of kv.{}", record.slot);
@@ -232,7 +236,7 @@ fn a_cancelled_move_does_not_report_a_running_pod_as_stopped() {
     rig.run(&kv("")).unwrap();
     rig.until("it runs", |rig| rig.pods().iter().any(|pod| pod.ready));
     let owner = Owner { namespace: "default".into(), app: "kv".into(), slot: 0 };
-    let mut stopped = give(&mut rig, EndForMove { owner });
+    let mut stopped = rig.command(StopForMove { owner });
     assert_eq!(stopped.try_recv(), Err(oneshot::error::TryRecvError::Closed));
 }
 
@@ -249,7 +253,7 @@ fn any_commands_in_any_order() {
         rig.until("something runs", |rig| rig.pods().iter().any(|pod| pod.ready));
         let mut moving = Moving::default();
         for _ in 0..STEPS {
-            let moves = ["MoveFiles", "EndForMove", "HandOver"];
+            let moves = ["MoveFiles", "StopForMove", "HandOver"];
             let names = if rng.random_ratio(1, 3) { &moves[..] } else { ALL };
             let name = *names.choose(&mut rng).unwrap();
             println!("  {name}");
@@ -258,9 +262,9 @@ fn any_commands_in_any_order() {
         }
         for slot in 0..2 {
             let owner = Owner { namespace: "default".into(), app: "kv".into(), slot };
-            give(&mut rig, EndMove { owner, result: Err("the test ends".into()) });
+            rig.command(EndMove { owner, result: Err("the test ends".into()) });
         }
-        give(&mut rig, SetAvailability { wish: String::new() }).unwrap();
+        rig.command(SetAvailability { wish: String::new() }).unwrap();
         for app in APPS {
             let _ = rig.put(&format!("s/default/{app}"), None);
         }

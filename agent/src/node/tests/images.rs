@@ -4,6 +4,8 @@ use imagefs::Digest;
 use imagefs::oci::Platform;
 use records::Key;
 
+use crate::node::Images;
+use crate::node::command::RelayImage;
 use crate::rig::{Rig, image, spec};
 
 /// Longer than any image is kept for nothing, in milliseconds.
@@ -11,20 +13,18 @@ const MONTH_MS: u64 = 30 * 86_400_000;
 
 /// This image is in the store, and was used so long ago.
 fn has(rig: &mut Rig, name: &str, unused_ms: u64) -> String {
-    let (record, used_ms) = (image(name), rig.node.clock.wall_ms() - unused_ms);
+    let (record, used_ms) = (image(name), rig.cluster().clock.wall_ms() - unused_ms);
     let digest = record.manifest_digest.to_string();
-    rig.node.images.insert(digest.clone(), record.clone());
-    rig.node.image_is_here(&digest);
-    rig.node.publish();
+    rig.node.images.add(record.clone(), &mut rig.node.out);
     rig.machine.images.push((record, used_ms));
     digest
 }
 
 /// The next periodic look, and what follows from it.
 fn look(rig: &mut Rig) {
-    let now_us = rig.node.clock.now_us();
-    rig.node.images_tick(now_us);
-    rig.node.images_tick(now_us + 3_600_000_000);
+    let now_us = rig.cluster().clock.now_us();
+    rig.node.images.tick(now_us, &rig.node.cluster, &mut rig.node.out);
+    rig.node.images.tick(now_us + 3_600_000_000, &rig.node.cluster, &mut rig.node.out);
     rig.settle();
 }
 
@@ -40,7 +40,7 @@ fn unused_images_are_collected_after_unused_hours() {
     let events = rig.events();
     assert!(events.contains(&format!("image/{old}: no longer kept here")), "{events}");
     assert!(events.contains("1 images removed, 1 bytes given back"));
-    let left = rig.node.nameless_images_page(None).items;
+    let left = rig.node.images.nameless_page(rig.cluster(), None).items;
     let mut left: Vec<&str> = left.iter().map(|image| image.digest.as_str()).collect();
     left.sort_unstable();
     let mut expected = [used.as_str(), young.as_str()];
@@ -66,9 +66,9 @@ fn the_last_copy_of_a_named_image_stays() {
 fn an_image_that_is_wanted_while_it_is_removed_is_fetched_again() {
     let mut rig = Rig::new();
     let digest = has(&mut rig, "web:1", MONTH_MS);
-    let now_us = rig.node.clock.now_us();
-    rig.node.images_tick(now_us);
-    rig.node.images_tick(now_us + 3_600_000_000);
+    let now_us = rig.cluster().clock.now_us();
+    rig.node.images.tick(now_us, &rig.node.cluster, &mut rig.node.out);
+    rig.node.images.tick(now_us + 3_600_000_000, &rig.node.cluster, &mut rig.node.out);
     rig.turn();
     rig.up(&spec("web", ""), 1);
     assert_eq!(rig.machine.collected, [digest]);
@@ -136,11 +136,16 @@ fn a_node_fetches_the_image_for_its_own_platform() {
     assert_eq!(asked, [own.manifest_digest]);
     // Others get theirs through this node.
     let others = [first.manifest_digest, own.manifest_digest].map(|digest| digest.to_string());
-    assert!(others.iter().all(|digest| rig.node.image_for_others(digest).is_some()));
+    assert!(
+        others.iter().all(|digest| rig.command(RelayImage { digest: digest.to_owned() }).is_some())
+    );
     let key = Key::App("default", "web").to_string();
     rig.put(&key, None).unwrap();
     rig.until("it is gone", |rig| rig.pods().is_empty());
-    assert!(rig.node.image_for_others(&others[0]).is_none(), "nothing names it any more");
+    assert!(
+        rig.command(RelayImage { digest: others[0].clone() }).is_none(),
+        "nothing names it any more"
+    );
 }
 
 #[test]
@@ -149,15 +154,17 @@ fn images_are_listed_with_who_has_and_who_uses_them() {
     rig.up(&spec("web", ""), 1);
     let name = Key::ImageName("web:1").to_string();
     rig.put(&name, Some(image("web:1").encode())).unwrap();
-    rig.until("its node says so", |rig| rig.node.resolve_image("web:1").unwrap().nodes == ["n1"]);
-    let named = rig.node.named_images_page(None).items;
+    rig.until("its node says so", |rig| {
+        rig.part::<Images>().resolve("web:1", rig.cluster()).unwrap().nodes == ["n1"]
+    });
+    let named = rig.node.images.named_page(rig.cluster(), None).items;
     assert_eq!((named.len(), named[0].reference.as_str()), (1, "web:1"));
     assert_eq!(named[0].used_by, ["default/web"]);
-    assert!(rig.node.nameless_images_page(None).items.is_empty());
+    assert!(rig.node.images.nameless_page(rig.cluster(), None).items.is_empty());
     // Another image gets the name: the first is there without one.
     let mut newer = image("web:2");
     newer.reference = "web:1".into();
     rig.put(&name, Some(newer.encode())).unwrap();
-    let nameless = rig.node.nameless_images_page(None).items;
+    let nameless = rig.node.images.nameless_page(rig.cluster(), None).items;
     assert_eq!(nameless[0].digest, image("web:1").manifest_digest.to_string());
 }

@@ -2,6 +2,7 @@
 
 use identity::{Credentials, hex, invite};
 
+use crate::node::command::Admit;
 use crate::rig::Rig;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -11,17 +12,17 @@ fn invite(rig: &Rig, name: &str, valid_ms: u64) -> bundle::InviteBundle {
 }
 
 fn refusal(rig: &mut Rig, ticket: &str) -> String {
-    rig.node.admit(ticket).err().unwrap().1
+    rig.command(Admit { ticket: ticket.to_owned() }).err().unwrap().1
 }
 
 #[test]
 fn an_invite_makes_one_machine_a_node() {
     let mut rig = Rig::new();
     let invited = invite(&rig, "n4", HOUR_MS);
-    let (admission, _) = rig.node.admit(&invited.ticket).unwrap();
+    let (admission, _) = rig.command(Admit { ticket: invited.ticket.clone() }).unwrap();
     let mut given = admission.given;
     assert_eq!((given.name.as_str(), given.labels["rack"].as_str()), ("n4", "r4"));
-    assert_eq!(given.join, [rig.node.config.gossip_addr()]);
+    assert_eq!(given.join, [rig.cluster().config.gossip_addr()]);
     // The node that lets it in has half of its key.
     assert!(!given.files.contains_key("node.key"));
     let half = hex::decode_array(&admission.half).unwrap();
@@ -36,7 +37,7 @@ fn an_invite_makes_one_machine_a_node() {
     let said = gossip::Record::new("n/n4", 1, 1, "n4".into(), 0, Some([1][..].into()));
     let said = said.clone().signed(gossip::Trust::sign(&signed, &said.statement()));
     rig.settle();
-    assert!(gossip::Trust::admits(&*rig.node.trust, &said), "the flock believes the new node");
+    assert!(gossip::Trust::admits(&*rig.cluster().trust, &said), "the flock believes the new node");
 
     assert!(refusal(&mut rig, &invited.ticket).contains("works once: `quelea invite n4`"));
 }
@@ -49,13 +50,13 @@ fn an_invite_that_counts_no_more_is_refused_with_the_way_to_another() {
     assert!(refusal(&mut rig, &late.ticket).contains("expired 0 min ago"));
     let first = invite(&rig, "n4", HOUR_MS);
     let second = invite(&rig, "n4", HOUR_MS);
-    rig.node.admit(&second.ticket).unwrap();
+    rig.command(Admit { ticket: second.ticket.clone() }).unwrap();
     rig.settle();
     let said = refusal(&mut rig, &first.ticket);
     assert!(said.contains("another line was made since: `quelea invite n4`"), "{said}");
     let taken_back = invite(&rig, "n5", HOUR_MS);
     let gone = rig.bundle.certify(records::Key::NodeKey("n5"), None).unwrap();
-    rig.node.submit(gone).unwrap();
+    rig.submit(gone).unwrap();
     rig.settle();
     assert!(refusal(&mut rig, &taken_back.ticket).contains("taken back"));
     // A machine came by that name in another way.

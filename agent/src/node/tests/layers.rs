@@ -3,6 +3,7 @@
 use pods::worker::JobResult;
 use storage::disk::{Over, UsageScan};
 
+use crate::event_loop::Handler as _;
 use crate::rig::{Rig, kv, spec};
 
 const MAIN: &str = "main";
@@ -26,11 +27,21 @@ fn each_container_that_runs_is_looked_at_one_look_at_a_time() {
     });
     let claims: Vec<String> = rig.pods().into_iter().map(|pod| pod.claim).collect();
     assert!(layers.iter().all(|layer| claims.contains(&layer.claim) && layer.container == MAIN));
-    let now_us = rig.node.clock.now_us();
-    rig.node.layers_tick(now_us + 3_600_000_000);
+    let now_us = rig.cluster().clock.now_us();
+    rig.node.usage.tick(
+        now_us + 3_600_000_000,
+        &rig.node.pods,
+        &rig.node.cluster,
+        &mut rig.node.out,
+    );
     assert!(rig.layers.is_empty(), "the last look is still under way");
     measured(&mut rig, UsageScan::default());
-    rig.node.layers_tick(now_us + 3_600_000_000);
+    rig.node.usage.tick(
+        now_us + 3_600_000_000,
+        &rig.node.pods,
+        &rig.node.cluster,
+        &mut rig.node.out,
+    );
     assert_eq!(rig.layers.len(), 1);
 }
 
@@ -61,7 +72,12 @@ fn notes_of_a_pod_are_shown_together_until_they_are_taken_back() {
         ..UsageScan::default()
     };
     measured(&mut rig, note("91 % of its memory is used"));
-    rig.node.note(&claim, "copy data".into(), "volume data is not copied".into());
+    rig.node.pods.note(
+        &claim,
+        "copy data".into(),
+        "volume data is not copied".into(),
+        &mut rig.node.out,
+    );
     rig.until("both are shown", |rig| {
         rig.pods()[0].reason == "volume data is not copied; 91 % of its memory is used"
     });
@@ -76,12 +92,12 @@ fn volume_without_a_size_takes_the_room_that_it_uses() {
     let mut rig = Rig::new();
     rig.up(&kv("").replace("size = \"64Mi\"\n", ""), 1);
     let claim = rig.pods()[0].claim.clone();
-    let before = rig.node.volume_bytes().unwrap();
+    let before = rig.node.volumes.available_bytes(rig.cluster()).unwrap();
     for held in [5 << 20, 3 << 20] {
         measured(&mut rig, UsageScan { open: vec![(claim.clone(), held)], ..UsageScan::default() });
-        assert_eq!(rig.node.volume_bytes(), Some(before - held));
+        assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(before - held));
     }
     // Its app is stopped, its files are there.
     measured(&mut rig, UsageScan::default());
-    assert_eq!(rig.node.volume_bytes(), Some(before - (3 << 20)));
+    assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(before - (3 << 20)));
 }

@@ -5,7 +5,10 @@ use initd::machine::Power;
 use initd::machine::phase::Phase;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use crate::event_loop::Handler as _;
 use crate::node::Exit;
+use crate::node::command::{EndMaintenance, RequestPower, SetAvailability};
+use crate::node::{Services, views};
 use crate::rig::{Options, Rig, spec};
 
 fn with_init() -> Rig {
@@ -24,22 +27,22 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
     rig.peer("n2", &[]);
-    let (status, words) = rig.node.wish("sleep").unwrap_err();
+    let (status, words) = rig.command(SetAvailability { wish: "sleep".into() }).unwrap_err();
     assert!(status == 400 && words.contains("\"sleep\" is no wish: cordon, drain or nothing"));
-    rig.node.wish("drain").unwrap();
+    rig.command(SetAvailability { wish: "drain".into() }).unwrap();
     rig.until("all are on n2", |rig| {
         let pods = rig.pods();
         pods.len() == 2 && pods.iter().all(|pod| pod.node == "n2" && pod.ready)
     });
     assert!(rig.machine.pods.is_empty());
-    let view = rig.node.node_view("n1").unwrap();
+    let view = rig.node_view("n1").unwrap();
     assert!(view.draining && view.wish == "drain");
 
     // It is remembered: a node that an operator drains does not come back with a new agent.
     let mut rig = rig.restart(|_| {});
-    rig.until("it still drains", |rig| rig.node.node_view("n1").unwrap().draining);
-    rig.node.wish("").unwrap();
-    rig.until("it is free again", |rig| !rig.node.node_view("n1").unwrap().draining);
+    rig.until("it still drains", |rig| rig.node_view("n1").unwrap().draining);
+    rig.command(SetAvailability { wish: String::new() }).unwrap();
+    rig.until("it is free again", |rig| !rig.node_view("n1").unwrap().draining);
     rig.run(&spec("kv", "[place]\nrequire = [\"node == n1\"]")).unwrap();
     rig.until("it takes pods", |rig| !rig.machine.pods.is_empty());
 }
@@ -47,20 +50,20 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
 #[test]
 fn an_operator_ends_the_machine_by_its_pid_1() {
     let mut rig = Rig::new();
-    let (status, words) = rig.node.power("off").unwrap_err();
+    let (status, words) = rig.command(RequestPower { power: "off".into() }).unwrap_err();
     assert!(status == 409 && words.contains("PID 1 of n1 is not Quelea's"), "{words}");
 
     let mut rig = with_init();
-    let (status, words) = rig.node.power("kexec").unwrap_err();
+    let (status, words) = rig.command(RequestPower { power: "kexec".into() }).unwrap_err();
     assert!(status == 400 && words.contains("off, reboot or halt is needed"), "{words}");
     told(&mut rig);
-    let mut refusal = rig.node.power("reboot").unwrap();
+    let mut refusal = rig.command(RequestPower { power: "reboot".into() }).unwrap();
     assert_eq!(told(&mut rig), [ToInit::Power(Power::Reboot)]);
     let reason = "a file system is being repaired".to_owned();
     rig.init.as_mut().unwrap().send(&ToAgent::Refused { reason: reason.clone() });
     rig.until("it is told", |_| refusal.try_recv() == Ok(reason.clone()));
 
-    let mut refusal = rig.node.power("off").unwrap();
+    let mut refusal = rig.command(RequestPower { power: "off".into() }).unwrap();
     assert_eq!(refusal.try_recv(), Err(TryRecvError::Empty));
     rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
     rig.until("there is none", |_| refusal.try_recv() == Err(TryRecvError::Closed));
@@ -83,7 +86,7 @@ fn an_agent_that_is_told_to_end_leaves_its_pods() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     rig.node.quit();
-    rig.until("it is over", |rig| rig.node.exit() == Some(Exit::Quit));
+    rig.until("it is over", |rig| rig.node.machine.exit() == Some(Exit::Quit));
     assert_eq!(rig.machine.pods.len(), 1);
     assert!(rig.pod("web.0").asked.is_empty(), "its shim was asked for nothing");
 }
@@ -94,17 +97,17 @@ fn pid_1_hears_that_the_loop_turns_and_its_phase_is_shown() {
     rig.until("it lives", |rig| {
         rig.init.as_ref().unwrap().receive().unwrap() == Some(ToInit::Alive)
     });
-    rig.node.is_up();
+    rig.node.notify_ready();
     assert_eq!(told(&mut rig), [ToInit::Ready]);
     let reason = "no clock: asked 3 servers".to_owned();
     rig.init.as_mut().unwrap().send(&ToAgent::Phase { phase: Phase::Degraded, reason });
     rig.until("it is shown", |rig| {
-        rig.node.node_view("n1").unwrap().phase == "degraded: no clock: asked 3 servers"
+        rig.node_view("n1").unwrap().phase == "degraded: no clock: asked 3 servers"
     });
     // PID 1 is another one now: the node goes on without.
     rig.init = None;
-    rig.until("it knows", |rig| rig.node.machine.link.is_none());
-    assert!(rig.node.power("off").is_err());
+    rig.until("it knows", |rig| rig.node.machine.link().is_none());
+    assert!(rig.command(RequestPower { power: "off".into() }).is_err());
 }
 
 #[test]
@@ -115,15 +118,15 @@ fn a_node_in_maintenance_serves_nothing_until_an_operator_ends_it() {
         ..Options::default()
     });
     rig.run(&spec("web", "")).unwrap();
-    let view = rig.node.node_view("n1").unwrap();
+    let view = rig.node_view("n1").unwrap();
     assert_eq!((view.pods, view.cpu_milli, view.prefix.as_str()), (0, 0, ""));
     assert_eq!(view.conditions, ["maintenance: three agents fell"]);
-    assert!(rig.node.why_view("default", "web").unwrap().text.contains("pending"));
+    assert!(rig.why("default", "web").unwrap().text.contains("pending"));
     told(&mut rig);
-    rig.node.retry().unwrap();
-    rig.until("it ends, for another", |rig| rig.node.exit().is_some());
+    rig.command(EndMaintenance {}).unwrap();
+    rig.until("it ends, for another", |rig| rig.node.machine.exit().is_some());
     assert_eq!(told(&mut rig), [ToInit::Retry]);
-    let (status, words) = Rig::new().node.retry().unwrap_err();
+    let (status, words) = Rig::new().command(EndMaintenance {}).unwrap_err();
     assert!(status == 409 && words == "n1 is not in maintenance");
 }
 
@@ -132,14 +135,14 @@ fn two_machines_with_one_identity_are_told_of() {
     let uuid = "4c4c4544-0042-3510-8052-b9c04f4d4e32";
     let boot = format!("uuid={uuid}\nfault=netup: eth1 has no link\n");
     let mut rig = Rig::with(&Options { boot: &boot, ..Options::default() });
-    assert_eq!(rig.node.status_view().conditions, ["boot: netup: eth1 has no link"]);
+    assert_eq!(rig.status().conditions, ["boot: netup: eth1 has no link"]);
     rig.peer("n2", &[]).record.uuid = uuid.into();
     rig.publish_peer("n2");
     let words = format!("uuid {uuid} is also that of n2");
-    rig.until("it is told", |rig| rig.node.status_view().conditions.contains(&words));
+    rig.until("it is told", |rig| rig.status().conditions.contains(&words));
     rig.peers.get_mut("n2").unwrap().record.uuid.clear();
     rig.publish_peer("n2");
-    rig.until("it is taken back", |rig| !rig.node.status_view().conditions.contains(&words));
+    rig.until("it is taken back", |rig| !rig.status().conditions.contains(&words));
 }
 
 /// Its agent carries no packets, whatever it or its peers wrote about its pods before.
@@ -149,9 +152,9 @@ fn pods_of_a_node_in_maintenance_are_not_ready() {
     rig.peer("n2", &[]);
     rig.up(&spec("web", "replicas = 2\n[place]\nunique = \"host\""), 2);
     let ready = |rig: &Rig| {
-        let directory = rig.node.directory_now();
+        let directory = rig.part::<Services>().directory();
         let named = directory.apps.values().flat_map(|app| &app.pods).filter(|pod| pod.ready);
-        let app = rig.node.apps_page(&Default::default(), None).items.remove(0);
+        let app = views::apps_page(rig.cluster(), &Default::default(), None).items.remove(0);
         let pods = rig.pods().iter().filter(|pod| pod.ready).count();
         (app.ready, pods, named.count())
     };
@@ -160,7 +163,7 @@ fn pods_of_a_node_in_maintenance_are_not_ready() {
     rig.peers.get_mut("n2").unwrap().record.conditions = conditions;
     rig.publish_peer("n2");
     rig.until("one serves", |rig| ready(rig) == (1, 1, 1));
-    let why = rig.node.why_view("default", "web").unwrap().text;
+    let why = rig.why("default", "web").unwrap().text;
     assert!(why.contains("its node is in maintenance"), "{why}");
     rig.peers.get_mut("n2").unwrap().record.conditions.clear();
     rig.publish_peer("n2");

@@ -4,7 +4,7 @@ use crate::rig::{Rig, spec};
 
 /// Bytes that pods hold on the node.
 fn held(rig: &Rig) -> u64 {
-    let node = rig.node.node_view("n1").unwrap();
+    let node = rig.node_view("n1").unwrap();
     node.memory_bytes - node.memory_free_bytes
 }
 
@@ -18,7 +18,11 @@ fn a_pod_without_a_limit_counts_for_what_it_uses() {
     assert_eq!(held(&rig) >> 20, 128, "until it is measured");
     let claim = rig.pods()[0].claim.clone();
     let mut uses = |mib: u64| {
-        rig.node.memory_seen(vec![(claim.clone(), [("main".to_owned(), mib << 20)].into())]);
+        crate::node::usage::report_memory(
+            vec![(claim.clone(), [("main".to_owned(), mib << 20)].into())],
+            &rig.node.pods,
+            &mut rig.node.out,
+        );
         rig.settle();
         held(&rig) >> 20
     };

@@ -18,3 +18,7 @@ mod sessions;
 mod shims;
 mod submit;
 mod values;
+
+pub(crate) fn add_condition(node: &mut super::Node, text: &str) {
+    node.out.condition(text.to_owned());
+}

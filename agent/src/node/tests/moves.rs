@@ -6,6 +6,11 @@ use storage::volumes::mark::Mark;
 use storage::volumes::retention::{History, LastCopy};
 
 use crate::moves::{Copy, Order, What};
+use crate::node::command::{
+    BeginMove, CopyFiles, EndMove, ExpectFiles, HandOver, MoveFiles, ReleaseFiles, StopForMove,
+    TakeFiles,
+};
+use crate::node::{Volumes, views};
 use crate::rig::{Options, Rig, kv};
 
 fn owner() -> Owner {
@@ -46,18 +51,18 @@ fn has_files(rig: &mut Rig, node: &str, epoch: u64) {
 #[test]
 fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let mut rig = flock();
-    let to = rig.node.order_move(&owner(), None).unwrap();
+    let to = rig.command(MoveFiles { owner: owner(), to: None }).unwrap();
     assert_eq!(to, "n2");
     assert!(matches!(ordered(&mut rig), What::Move { to } if to == "n2"));
-    let again = rig.node.order_move(&owner(), None).unwrap_err();
+    let again = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert!(again.contains("are on their way: waits for others"), "{again}");
 
-    let begun = rig.node.begin_move(&owner(), &to).unwrap();
+    let begun = rig.command(BeginMove { owner: owner(), to: to.clone() }).unwrap();
     assert_eq!((begun.to.as_str(), begun.epoch), ("n2", 2));
     rig.settle();
     assert!(rig.pods()[0].ready, "it serves while its files are copied");
     rig.machine.by_hand = true;
-    let mut ended = rig.node.end_for_move(&owner());
+    let mut ended = rig.command(StopForMove { owner: owner() });
     rig.until("its pod is told", |rig| !rig.pod("kv.0").asked.is_empty());
     assert!(ended.try_recv().is_err(), "it still writes");
     rig.pod("kv.0").end(0);
@@ -67,30 +72,30 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     rig.machine.by_hand = false;
     assert_eq!(rig.pods().len(), 1, "its slot is not free: nobody may start it without its files");
 
-    rig.node.handed_over(&owner(), "n2", 2);
-    rig.node.end_move(&owner(), Ok("its files were moved to n2".into()));
+    rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
+    rig.command(EndMove { owner: owner(), result: Ok("its files were moved to n2".into()) });
     rig.until("its slot is free", |rig| rig.pods().is_empty());
     assert!(rig.events().contains("volume/kv.0: its files were moved to n2"));
-    let moved = rig.node.order_move(&owner(), None).unwrap_err();
+    let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert_eq!(moved, "the files of kv.0 were moved from n1 to n2");
     // n2 has not said that it has them: it is told once more, and the old copy stays.
     assert!(matches!(ordered(&mut rig), What::Tell { to, epoch: 2 } if to == "n2"));
     rig.until("the flock knows", |rig| {
-        rig.node.nodes.get("n1").is_some_and(|n1| n1.moved_to == ["n2"])
+        rig.cluster().nodes.get("n1").is_some_and(|n1| n1.moved_to == ["n2"])
     });
 }
 
 #[test]
 fn a_move_that_fails_leaves_files_and_pod_where_they_were() {
     let mut rig = flock();
-    rig.node.order_move(&owner(), Some("n2")).unwrap();
-    rig.node.begin_move(&owner(), "n2").unwrap();
-    let mut ended = rig.node.end_for_move(&owner());
+    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
+    rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
+    let mut ended = rig.command(StopForMove { owner: owner() });
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
-    rig.node.end_move(&owner(), Err("n2 is not alive any more".into()));
+    rig.command(EndMove { owner: owner(), result: Err("n2 is not alive any more".into()) });
     rig.until("it runs here again", |rig| rig.pods().iter().any(|pod| pod.ready));
     assert_eq!(rig.pods()[0].node, "n1");
-    let (_, failed) = rig.node.move_words();
+    let (_, failed) = rig.node.volumes.move_status(rig.part(), rig.part());
     assert_eq!(failed[&owner().hash()], "n2 is not alive any more");
 }
 
@@ -99,22 +104,22 @@ fn moves_and_copies_that_cannot_be_say_why() {
     let backup = scratch::temp_dir("backup").display().to_string();
     let config = format!("[grants]\nhost_paths = [\"{backup}\"]");
     let mut rig = Rig::with(&Options { config: &config, ..Options::default() });
-    let none = rig.node.order_move(&owner(), None).unwrap_err();
+    let none = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert_eq!(none, "n1 has no files of kv.0");
     rig.up(&kv(""), 1);
-    let alone = rig.node.order_move(&owner(), None).unwrap_err();
+    let alone = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert!(!alone.is_empty() && rig.moves.try_iter().all(|o| matches!(o.what, What::Sweep)));
     for (to, words) in [
         ("n1", "are on n1 already: name another node"),
         ("n9", "n1 knows no node n9 in this flock"),
         ("/etc", "n1 does not grant"),
     ] {
-        let said = rig.node.order_copy(&owner(), copy(to)).unwrap_err();
+        let said = rig.command(CopyFiles { owner: owner(), copy: copy(to) }).unwrap_err();
         assert!(said.contains(words), "{said}");
     }
-    rig.node.order_copy(&owner(), copy(&backup)).unwrap();
+    rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap();
     assert!(matches!(ordered(&mut rig), What::Copy(copy) if copy.to == backup));
-    let busy = rig.node.order_copy(&owner(), copy(&backup)).unwrap_err();
+    let busy = rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap_err();
     std::fs::remove_dir(&backup).unwrap();
     assert!(busy.contains(&format!("under way: is copied to {backup}")), "{busy}");
 }
@@ -122,16 +127,16 @@ fn moves_and_copies_that_cannot_be_say_why() {
 #[test]
 fn files_of_a_slot_that_is_wanted_are_not_given_up() {
     let mut rig = flock();
-    let runs = rig.node.give_up_data(&owner()).unwrap_err();
+    let runs = rig.command(ReleaseFiles { owner: owner() }).unwrap_err();
     assert!(runs.contains("kv.0 still runs here: `quelea stop default/kv` first"), "{runs}");
     let stopped = records::Submission { stopped: true, ..rig.submission(&kv("")) };
     rig.put("s/default/kv", Some(stopped.encode())).unwrap();
     rig.until("it has ended", |rig| rig.pods().is_empty());
-    let wanted = rig.node.give_up_data(&owner()).unwrap_err();
+    let wanted = rig.command(ReleaseFiles { owner: owner() }).unwrap_err();
     assert!(wanted.contains("still wants its slot 0"), "{wanted}");
     rig.put("s/default/kv", None).unwrap();
-    rig.node.give_up_data(&owner()).unwrap();
-    assert!(rig.node.files.is_empty());
+    rig.command(ReleaseFiles { owner: owner() }).unwrap();
+    assert!(rig.node.volumes.files.is_empty());
 }
 
 #[test]
@@ -143,21 +148,28 @@ fn files_are_taken_only_from_the_node_that_has_the_newest() {
     let stopped = records::Submission { stopped: true, ..rig.submission(&kv("")) };
     rig.put("s/default/kv", Some(stopped.encode())).unwrap();
     has_files(&mut rig, "n2", 4);
-    let thief = rig.node.expect_files(&owner(), "n3", 9, false).unwrap_err();
+    let thief = rig
+        .command(ExpectFiles { owner: owner(), from: "n3".into(), epoch: 9, copy: false })
+        .unwrap_err();
     assert!(!thief.is_empty());
-    let wrong = rig.node.expect_files(&owner(), "n2", 9, false).unwrap_err();
+    let wrong = rig
+        .command(ExpectFiles { owner: owner(), from: "n2".into(), epoch: 9, copy: false })
+        .unwrap_err();
     assert_eq!(wrong, "n2 has files 4 of kv.0, it cannot hand over 9");
-    assert!(rig.node.arriving_from(&owner(), "n2").is_none());
+    assert!(rig.part::<Volumes>().arriving_from(&owner(), "n2", rig.cluster()).is_none());
 
-    rig.node.expect_files(&owner(), "n2", 5, false).unwrap();
-    assert_eq!(rig.node.arriving_from(&owner(), "n2").unwrap().1, 5);
-    assert!(rig.node.arriving_from(&owner(), "n3").is_none(), "another node writes nothing there");
+    rig.command(ExpectFiles { owner: owner(), from: "n2".into(), epoch: 5, copy: false }).unwrap();
+    assert_eq!(rig.part::<Volumes>().arriving_from(&owner(), "n2", rig.cluster()).unwrap().1, 5);
+    assert!(
+        rig.part::<Volumes>().arriving_from(&owner(), "n3", rig.cluster()).is_none(),
+        "another node writes nothing there"
+    );
     rig.until("its image comes meanwhile", |rig| rig.machine.orders.len() == 1);
-    rig.node.files_taken(&owner(), Mark { epoch: 5, ..Mark::default() });
-    rig.until("the flock knows", |rig| rig.node.files_of(&owner()).newest == 5);
+    rig.command(TakeFiles { owner: owner(), mark: Mark { epoch: 5, ..Mark::default() } });
+    rig.until("the flock knows", |rig| views::files_of(rig.cluster(), &owner()).newest == 5);
     // Who comes late with older ones changes nothing.
-    rig.node.files_taken(&owner(), Mark { epoch: 3, ..Mark::default() });
-    assert_eq!(rig.node.files[&owner().hash()].epoch, 5);
+    rig.command(TakeFiles { owner: owner(), mark: Mark { epoch: 3, ..Mark::default() } });
+    assert_eq!(rig.node.volumes.files[&owner().hash()].epoch, 5);
 }
 
 #[test]
@@ -167,34 +179,34 @@ fn forget_lists_volumes_that_only_this_node_has() {
     let stopped = records::Submission { stopped: true, ..rig.submission(&kv("")) };
     rig.put("s/default/kv", Some(stopped.encode())).unwrap();
     has_files(&mut rig, "n2", 1);
-    let lost = rig.node.files_only_on("n2");
+    let lost = views::files_only_on(rig.cluster(), "n2");
     assert_eq!((lost.len(), lost[0].newest, lost[0].nodes["n2"]), (1, 1, 1));
-    assert!(rig.node.files_only_on("n1").is_empty());
+    assert!(views::files_only_on(rig.cluster(), "n1").is_empty());
 }
 
 /// The slot has been ready elsewhere for ten minutes: the old copy is one too many.
 #[test]
 fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let mut rig = flock();
-    rig.node.order_move(&owner(), Some("n2")).unwrap();
-    rig.node.begin_move(&owner(), "n2").unwrap();
-    let mut ended = rig.node.end_for_move(&owner());
+    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
+    rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
+    let mut ended = rig.command(StopForMove { owner: owner() });
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
-    rig.node.handed_over(&owner(), "n2", 2);
-    rig.node.end_move(&owner(), Ok("moved".into()));
+    rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
+    rig.command(EndMove { owner: owner(), result: Ok("moved".into()) });
     has_files(&mut rig, "n2", 2);
     rig.until("its slot is free", |rig| rig.pods().is_empty());
     let minutes = |n: u64| n * 60_000_000;
-    let now_us = rig.node.clock.now_us();
+    let now_us = rig.cluster().clock.now_us();
     let discards = |rig: &mut Rig, at_us| {
-        rig.node.moves_tick(at_us);
+        tick_volumes(&mut rig.node, at_us);
         rig.moves.try_iter().any(|order| matches!(order.what, What::Discard))
     };
     rig.until("it serves there", |rig| rig.pods().iter().any(|pod| pod.ready));
     assert!(!discards(&mut rig, now_us + minutes(30)));
     assert!(!discards(&mut rig, now_us + minutes(39)));
     assert!(discards(&mut rig, now_us + minutes(41)));
-    assert!(rig.node.files.is_empty());
+    assert!(rig.node.volumes.files.is_empty());
 }
 
 #[test]
@@ -206,21 +218,31 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.run(&kv("").replace("size = \"64Mi\"", copied)).unwrap();
     let What::Copy(first) = ordered(&mut rig) else { panic!("no copy") };
     assert_eq!((first.to.as_str(), first.volume.as_deref(), first.keep), ("n2", Some("data"), 2));
-    rig.node.copied(&owner(), "data", Err("n2: no room".into()));
-    rig.node.end_move(&owner(), Err("n2: no room".into()));
+    rig.node.volumes.copied(
+        &owner(),
+        "data",
+        Err("n2: no room".into()),
+        &rig.node.cluster,
+        &rig.node.pods,
+        &mut rig.node.out,
+    );
+    rig.command(EndMove { owner: owner(), result: Err("n2: no room".into()) });
     rig.until("it is noted", |rig| {
         rig.pods()[0].reason.contains("volume data is not copied: n2: no room")
     });
 
-    let at_ms = rig.node.clock.wall_ms();
-    rig.node.copied(
+    let at_ms = rig.cluster().clock.wall_ms();
+    rig.node.volumes.copied(
         &owner(),
         "data",
         Ok(LastCopy { at_ms, to: "n2".into(), ..LastCopy::default() }),
+        &rig.node.cluster,
+        &rig.node.pods,
+        &mut rig.node.out,
     );
     rig.until("the note is taken back", |rig| rig.pods()[0].reason.is_empty());
-    let now_us = rig.node.clock.now_us();
-    rig.node.moves_tick(now_us + 900_000_000);
+    let now_us = rig.cluster().clock.now_us();
+    tick_volumes(&mut rig.node, now_us + 900_000_000);
     let copies = rig.moves.try_iter().filter(|order| matches!(order.what, What::Copy(_))).count();
     assert_eq!(copies, 0, "the next is due in an hour");
 }
@@ -229,17 +251,22 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
 fn files_that_came_from_elsewhere_are_copied_a_full_period_later() {
     let mut rig = flock();
     let copied = "size = \"64Mi\"\ncopy = { every = \"24h\", keep = 2 }";
-    let now_ms = rig.node.clock.wall_ms();
+    let now_ms = rig.cluster().clock.wall_ms();
     let last = LastCopy { at_ms: now_ms - 3_600_000, to: "n2".into(), ..LastCopy::default() };
     let moved = History { copied: [("data".to_owned(), last)].into(), ..History::begin(1) };
     for (epoch, history) in [(2, moved.clone()), (3, moved.restore(now_ms))] {
-        rig.node.files_taken(&owner(), Mark { epoch, history, ..Mark::default() });
+        rig.command(TakeFiles { owner: owner(), mark: Mark { epoch, history, ..Mark::default() } });
     }
     rig.run(&kv("").replace("size = \"64Mi\"", copied)).unwrap();
     rig.settle();
     let mut copies = |after_us| {
-        rig.node.moves_tick(rig.node.clock.now_us() + after_us);
+        let at_us = rig.cluster().clock.now_us() + after_us;
+        tick_volumes(&mut rig.node, at_us);
         rig.moves.try_iter().filter(|order| matches!(order.what, What::Copy(_))).count()
     };
     assert_eq!((copies(0), copies(900_000_000)), (0, 0));
+}
+
+fn tick_volumes(node: &mut crate::node::Node, now_us: u64) {
+    node.volumes.tick(now_us, node.machine.is_draining(), &node.cluster, &node.pods, &mut node.out);
 }

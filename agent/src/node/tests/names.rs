@@ -3,11 +3,12 @@
 use containers::shim::fake::Reply;
 use netshim::names::directory::Pod;
 
+use crate::node::Services;
 use crate::rig::{Rig, spec};
 
 fn entry(rig: &Rig, app: &str) -> netshim::names::directory::App {
     let key = ("default".to_owned(), app.to_owned());
-    rig.node.directory_now().apps.get(&key).cloned().unwrap_or_default()
+    rig.part::<Services>().directory().apps.get(&key).cloned().unwrap_or_default()
 }
 
 #[test]
@@ -24,7 +25,7 @@ fn an_app_has_its_address_and_its_replicas() {
     slots.sort_unstable();
     assert_eq!(slots, ["0", "1"]);
     // Only who asks from a pod's address is in a namespace.
-    assert_eq!(rig.node.directory_now().askers.len(), 2);
+    assert_eq!(rig.part::<Services>().directory().askers.len(), 2);
     rig.put("s/default/web", None).unwrap();
     rig.until("the name is gone", |rig| entry(rig, "web") == Default::default());
 }

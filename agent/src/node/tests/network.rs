@@ -10,14 +10,17 @@ use crate::rig::{Rig, spec};
 fn pods_get_new_addresses_when_another_node_has_theirs() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
-    let old = rig.node.ipam.prefix4().unwrap();
-    rig.node.addresses_changed(Output::Lost { prefix: old, to: "n2".into() });
+    let old = rig.node.network.ipam().prefix4().unwrap();
+    wiring::ipam_output(&mut rig.node, Output::Lost { prefix: old, to: "n2".into() });
     rig.settle();
-    assert!(rig.node.addresses.is_none());
+    assert!(rig.node.network.addresses.is_none());
     assert!(rig.events().contains(&format!("{old} belongs to n2: pods here get new addresses")));
-    assert_eq!(rig.node.node_view("n1").unwrap().prefix, old.to_string(), "until it has another");
-    let other = (0..9).filter_map(|at| rig.node.ipam.range().node(at)).find(|p| *p != old).unwrap();
-    rig.node.addresses_changed(Output::Usable(other));
+    assert_eq!(rig.node_view("n1").unwrap().prefix, old.to_string(), "until it has another");
+    let other = (0..9)
+        .filter_map(|at| rig.node.network.ipam().range().node(at))
+        .find(|p| *p != old)
+        .unwrap();
+    wiring::ipam_output(&mut rig.node, Output::Usable(other));
     rig.until("both run there", |rig| {
         let pods = rig.pods();
         let there = |ip: &str| ip.parse::<Ipv4Addr>().is_ok_and(|ip| other.contains(ip));
@@ -28,8 +31,8 @@ fn pods_get_new_addresses_when_another_node_has_theirs() {
 #[test]
 fn a_flock_without_free_prefixes_says_what_to_do() {
     let mut rig = Rig::new();
-    rig.node.addresses_changed(Output::Exhausted);
-    let conditions = rig.node.status_view().conditions.join("\n");
+    wiring::ipam_output(&mut rig.node, Output::Exhausted);
+    let conditions = rig.status().conditions.join("\n");
     assert!(conditions.contains("are claimed: forget dead nodes"), "{conditions}");
 }
 
@@ -38,9 +41,11 @@ fn a_flock_without_free_prefixes_says_what_to_do() {
 fn packets_go_to_certified_nodes_where_they_say_they_are() {
     let mut rig = Rig::new();
     rig.peer("n2", &[]);
-    let known = |rig: &mut Rig| rig.node.overlay_peers().iter().any(|(n2, _)| n2.prefix4.is_some());
+    let known = |rig: &mut Rig| {
+        rig.node.network.overlay().peers().iter().any(|(n2, _)| n2.prefix4.is_some())
+    };
     rig.until("n2 is a peer with addresses", known);
-    let (peer, _) = rig.node.overlay_peers().remove(0);
+    let (peer, _) = rig.node.network.overlay().peers().remove(0);
     let certified = rig.shared.trust.node("n2").unwrap().overlay;
     assert_eq!((peer.name.as_str(), &peer.public_key.0[..]), ("n2", &certified[..]));
     assert_eq!(peer.endpoint.to_string(), "127.0.0.2:7401");
@@ -51,7 +56,7 @@ fn packets_go_to_certified_nodes_where_they_say_they_are() {
     let (key, expect) = ("p/n2", gossip::Expect::Any);
     rig.peers.get_mut("n2").unwrap().says(gossip::Input::Put { key, body: claim, expect });
     rig.until("its pods are reached there", |rig| {
-        rig.node.overlay_peers()[0].0.prefix4 == rig.node.ipam.range().node(7)
+        rig.node.network.overlay().peers()[0].0.prefix4 == rig.node.network.ipam().range().node(7)
     });
 }
 

@@ -19,7 +19,7 @@ fn a_pod_that_the_machine_cannot_make_says_why_and_is_tried_again() {
     rig.machine.refuses = vec![refuses("no loop device is free")];
     rig.run(&spec("web", "")).unwrap();
     rig.until("why is told", |rig| reason(rig, "web.0").contains("no loop device is free"));
-    assert!(rig.node.why_view("default", "web").unwrap().text.contains("no loop device is free"));
+    assert!(rig.why("default", "web").unwrap().text.contains("no loop device is free"));
     rig.until("it runs all the same", |rig| rig.pods().iter().any(|pod| pod.ready));
     assert_eq!(rig.machine.pods.len(), 1, "one replica, one pod");
 }
@@ -62,7 +62,7 @@ fn a_missing_config_is_named_with_the_command_that_makes_it() {
 fn pods_have_addresses_and_user_ids_of_their_own() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 5"), 5);
-    let kept: Vec<_> = rig.node.local.values().map(|local| &local.checkpoint).collect();
+    let kept: Vec<_> = rig.node.pods.iter().map(|(_, pod)| &pod.checkpoint).collect();
     let slots: BTreeSet<u32> = kept.iter().map(|kept| kept.slot).collect();
     let addresses: BTreeSet<_> = kept.iter().map(|kept| kept.addr.ip4).collect();
     assert_eq!((slots.len(), addresses.len()), (5, 5));
@@ -120,7 +120,7 @@ fn peers_of_a_pod_are_the_replicas_of_its_app() {
     let mut rig = Rig::new();
     rig.up(&spec("db", "replicas = 2"), 2);
     rig.up(&spec("web", ""), 3);
-    let claim = rig.node.find_local("default", "db.0").unwrap();
+    let claim = rig.claim("default", "db.0").unwrap();
     rig.until("both are ready in its file", |rig| {
         rig.machine.told[&claim].matches("\"ready\":true").count() == 2
     });
@@ -134,13 +134,13 @@ fn a_replica_that_is_not_the_last_keeps_its_connections_for_a_while() {
     let drained = spec("web", "replicas = 2\ndrain = \"7s\"");
     rig.up(&drained, 2);
     let claim = rig.pods()[0].claim.clone();
-    assert_eq!(rig.node.drain_ms(&claim), 7_000);
+    assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 7_000);
     // One that never served has nobody to wait for.
-    rig.node.set_ready(&claim, false);
-    assert_eq!(rig.node.drain_ms(&claim), 0);
+    rig.node.pods.set_ready(&claim, false);
+    assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 0);
     let stopped = records::Submission { stopped: true, ..rig.submission(&drained) };
     rig.machine.by_hand = true;
     rig.put("s/default/web", Some(stopped.encode())).unwrap();
     let other = rig.pods()[1].claim.clone();
-    assert_eq!(rig.node.drain_ms(&other), 0, "nobody takes over");
+    assert_eq!(rig.node.pods.drain_ms(&other, rig.cluster()), 0, "nobody takes over");
 }

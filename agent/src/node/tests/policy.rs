@@ -2,6 +2,7 @@
 
 use client::types::Trace;
 
+use crate::node::Services;
 use crate::rig::{Rig, spec};
 
 fn flock() -> Rig {
@@ -10,14 +11,14 @@ fn flock() -> Rig {
     rig.run(&spec("web", "")).unwrap();
     rig.run(&spec("job", "[allow]\nto = [\"192.0.2.0/24\"]")).unwrap();
     rig.until("all are named", |rig| {
-        let directory = rig.node.directory_now();
+        let directory = rig.part::<Services>().directory();
         directory.apps.len() == 3 && directory.apps.values().all(|app| app.pods.len() == 1)
     });
     rig
 }
 
 fn trace(rig: &Rig, from: &str, to: &str) -> Trace {
-    rig.node.trace_view(from, to, &Default::default()).unwrap()
+    rig.node.services.trace(from, to, &Default::default(), rig.part(), rig.part()).unwrap()
 }
 
 #[test]
@@ -56,12 +57,20 @@ fn a_trace_of_nobody_says_how_names_read() {
         ("web", "db.7", "[NAMESPACE/]APP[.SLOT], or an IPv4 address"),
         ("web", "db:http", "\"db:http\" ends with no port"),
     ] {
-        let said = rig.node.trace_view(from, to, &Default::default()).unwrap_err();
+        let said = rig
+            .node
+            .services
+            .trace(from, to, &Default::default(), rig.part(), rig.part())
+            .unwrap_err();
         assert!(said.contains(words), "{said}");
     }
-    let unused = rig.node.addresses.as_ref().unwrap().in_use().next().unwrap().ip4;
+    let unused = rig.node.network.addresses.as_ref().unwrap().in_use().next().unwrap().ip4;
     let free = std::net::Ipv4Addr::from(u32::from(unused) + 200).to_string();
-    let said = rig.node.trace_view("web", &free, &Default::default()).unwrap_err();
+    let said = rig
+        .node
+        .services
+        .trace("web", &free, &Default::default(), rig.part(), rig.part())
+        .unwrap_err();
     assert_eq!(said, format!("no replica has the address {free}"));
 }
 
@@ -70,7 +79,7 @@ fn replicas_of_one_app_reach_each_other_whatever_it_allows() {
     let mut rig = Rig::new();
     rig.up(&spec("db", "replicas = 2\n[allow]\nfrom = []\nto = []"), 2);
     rig.until("both are named", |rig| {
-        rig.node.directory_now().apps.values().all(|app| app.pods.len() == 2)
+        rig.part::<Services>().directory().apps.values().all(|app| app.pods.len() == 2)
     });
     let between = trace(&rig, "db.0", "db.1");
     assert!(between.passes);

@@ -2,6 +2,7 @@
 
 use records::Submission;
 
+use crate::node::Services;
 use crate::rig::{Rig, spec};
 
 const HTTP: &str = "[[publish]]\nport = 80\nto = 8080";
@@ -14,8 +15,8 @@ fn a_port_leads_to_its_app_until_the_app_stops() {
     let port = rig.machine.published[0];
     let address = rig.submission(&spec("web", HTTP)).address.parse().unwrap();
     assert_eq!((port.tcp, port.port, port.to), (true, 80, (address, 8080)));
-    rig.until("it is shown", |rig| rig.node.status_view().published.len() == 1);
-    assert_eq!(rig.node.status_view().published[0].port, "80/tcp");
+    rig.until("it is shown", |rig| rig.status().published.len() == 1);
+    assert_eq!(rig.status().published[0].port, "80/tcp");
 
     let stopped = Submission { stopped: true, ..rig.submission(&spec("web", HTTP)) };
     rig.put("s/default/web", Some(stopped.encode())).unwrap();
@@ -43,22 +44,22 @@ fn of_two_apps_with_one_port_the_older_claim_has_it() {
     rig.until("it is open", |rig| rig.machine.published.len() == 1);
     let early = Submission { since_ms: 2, ..rig.submission(&spec("web", HTTP)) };
     let record = rig.operator.record("s/default/web", None, Some(early.encode()));
-    rig.node.gossip_step(gossip::Input::HandIn(record));
+    rig.node.cluster.step_gossip(gossip::Input::HandIn(record), &mut rig.node.out);
     let address: std::net::Ipv4Addr = early.address.parse().unwrap();
     rig.until("the older has it", |rig| rig.machine.published.iter().any(|p| p.to.0 == address));
     assert_eq!(rig.machine.published.len(), 1);
-    let why = rig.node.why_view("default", "api").unwrap().text;
+    let why = rig.why("default", "api").unwrap().text;
     assert!(
         why.contains("n1: 80/tcp is published by default/web, which has claimed it longer"),
         "{why}"
     );
-    let alerts = rig.node.status_view().conditions.join("\n");
+    let alerts = rig.status().conditions.join("\n");
     assert!(alerts.contains("default/api is not reached by this node"), "{alerts}");
     rig.put("s/default/web", None).unwrap();
     rig.until("the other gets it", |rig| {
         rig.machine.published.iter().any(|p| p.to.0.to_string() == late.address)
     });
-    assert!(rig.node.names.ports.refused("default", "api").is_empty());
+    assert!(rig.node.services.port_conflicts("default", "api").is_empty());
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn a_port_that_a_program_of_this_machine_has_stays_its_own() {
     let program = std::net::TcpListener::bind("0.0.0.0:80").unwrap();
     rig.run(&spec("web", HTTP)).unwrap();
     rig.until("why is told", |rig| {
-        let why = rig.node.why_view("default", "web").unwrap().text;
+        let why = rig.why("default", "web").unwrap().text;
         why.contains("80/tcp is used by") && why.contains("of this machine")
     });
     assert!(rig.machine.published.is_empty());
@@ -111,7 +112,7 @@ fn a_thousand_ports_are_given_to_the_firewall_at_once() {
     // A first look may come before all specs are read.
     assert!(rig.machine.publishes <= 2, "{} times", rig.machine.publishes);
     rig.until("who has the other is told", |rig| {
-        !rig.node.names.ports.refused("default", "app0").is_empty()
+        !rig.node.services.port_conflicts("default", "app0").is_empty()
     });
     // One look at the sockets of a machine takes milliseconds: the core thread has none. This build is slow.
     assert!(rig.longest_tick < std::time::Duration::from_millis(200), "{:?}", rig.longest_tick);
@@ -123,7 +124,7 @@ fn a_refusal_of_the_firewall_is_told_and_not_tried_without_end() {
     let mut rig = Rig::new();
     rig.machine.refuses_ports = Some("No buffer space available".into());
     rig.run(&spec("web", HTTP)).unwrap();
-    let told = |rig: &Rig| rig.node.status_view().conditions.join("\n");
+    let told = |rig: &Rig| rig.status().conditions.join("\n");
     rig.until("it is told", |rig| told(rig).contains("No buffer space available"));
     let before = rig.machine.publishes;
     let start = std::time::Instant::now();
@@ -148,9 +149,9 @@ fn a_range_is_published_as_one_and_a_program_keeps_its_port_of_it() {
     let [before, after] = rig.machine.published[..] else { panic!("around the program's port") };
     assert_eq!((before.port, before.end_port, before.to.1), (20_000, 20_006, 30_000));
     assert_eq!((after.port, after.end_port, after.to.1), (20_008, 20_999, 30_008));
-    rig.until("it is shown", |rig| !rig.node.status_view().conditions.is_empty());
-    assert_eq!(rig.node.status_view().published[0].port, "20000-20999/udp");
-    let alerts = rig.node.status_view().conditions.join("\n");
+    rig.until("it is shown", |rig| !rig.status().conditions.is_empty());
+    assert_eq!(rig.status().published[0].port, "20000-20999/udp");
+    let alerts = rig.status().conditions.join("\n");
     assert!(alerts.contains("20007/udp is used by"), "{alerts}");
     let (status, words) =
         rig.run(&spec("dns", "[[publish]]\nport = 20500\nprotocol = \"udp\"")).unwrap_err();
@@ -173,11 +174,13 @@ fn what_others_take_from_the_hosts_network_is_put_right_and_told() {
         mended: Vec::new(),
         closed: closed.map(str::to_owned),
     };
-    let told = |rig: &Rig| rig.node.status_view().conditions.join("\n");
-    rig.node.host_looked(look(Some("cannot write the firewall's table")));
+    let told = |rig: &Rig| rig.status().conditions.join("\n");
+    rig.node
+        .network
+        .host_checked(look(Some("cannot write the firewall's table")), &mut rig.node.out);
     rig.settle();
     assert!(told(&rig).contains("cannot write the firewall's table"), "{}", told(&rig));
-    rig.node.host_looked(look(None));
+    rig.node.network.host_checked(look(None), &mut rig.node.out);
     rig.settle();
     assert!(!told(&rig).contains("firewall"), "{}", told(&rig));
 }
@@ -187,8 +190,8 @@ fn a_port_at_an_address_that_no_node_has_is_said_to_be_published_nowhere() {
     let mut rig = Rig::new();
     let at = |address: &str| format!("[[publish]]\nport = 80\naddress = \"{address}\"");
     let told = |rig: &Rig| {
-        let why = rig.node.why_view("default", "web").unwrap().text;
-        (why, rig.node.status_view())
+        let why = rig.why("default", "web").unwrap().text;
+        (why, rig.status())
     };
     rig.run(&spec("web", &at("10.9.9.9"))).unwrap();
     let nowhere = "80/tcp is published nowhere: no node has 10.9.9.9";
@@ -217,7 +220,9 @@ const SHOP: &str = "[[publish]]\nhost = \"shop.test\"\nto = 8080\ntls = \"intern
 fn a_host_name_has_one_app_and_no_port_of_its_own() {
     let mut rig = Rig::new();
     rig.run(&spec("web", SHOP)).unwrap();
-    let names = |rig: &Rig| rig.node.web_routes(&records::Grants::default());
+    let names = |rig: &Rig| {
+        rig.part::<Services>().ingress_routes(&records::Grants::default(), rig.cluster())
+    };
     rig.until("the ingress is told", |rig| names(rig).len() == 1);
     let [name] = &names(&rig)[..] else { unreachable!() };
     assert_eq!((&*name.app, name.to, &*name.tls), ("default/web", 8080, "internal"));
@@ -245,13 +250,17 @@ fn of_a_port_and_a_host_name_the_older_claim_is_served() {
     rig.put("s/default/api", Some(late.encode())).unwrap();
     let early = Submission { since_ms: 2, ..rig.submission(&spec("web", HTTP)) };
     let record = rig.operator.record("s/default/web", None, Some(early.encode()));
-    rig.node.gossip_step(gossip::Input::HandIn(record));
+    rig.node.cluster.step_gossip(gossip::Input::HandIn(record), &mut rig.node.out);
     rig.until("the port is open", |rig| rig.machine.published.len() == 1);
     rig.until("the other hears why", |rig| {
-        let why = rig.node.why_view("default", "api").unwrap().text;
+        let why = rig.why("default", "api").unwrap().text;
         why.contains("n1: 80/tcp is published by default/web, which has claimed it longer")
     });
-    assert_eq!(rig.node.web_routes(&records::Grants::default())[0].expires_s, None);
+    assert_eq!(
+        rig.part::<Services>().ingress_routes(&records::Grants::default(), rig.cluster())[0]
+            .expires_s,
+        None
+    );
 }
 
 #[test]
@@ -259,7 +268,7 @@ fn only_public_names_use_acme_by_default() {
     let mut rig = Rig::new();
     let hosts = r#"["shop.example.com", "shop.localhost", "nas.home.arpa", "intranet"]"#;
     rig.run(&spec("web", &format!("[[publish]]\nhost = {hosts}\nto = 80"))).unwrap();
-    let routes = rig.node.web_routes(&records::Grants::default());
+    let routes = rig.part::<Services>().ingress_routes(&records::Grants::default(), rig.cluster());
     let tls: Vec<&str> = routes.iter().map(|route| &*route.tls).collect();
     assert_eq!(tls, ["acme", "internal", "internal", "internal"]);
 }

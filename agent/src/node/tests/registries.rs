@@ -5,6 +5,7 @@ use records::registry::{RegistryRoute, login_name};
 use records::sealed::{Bind, Circle, Rule, seal};
 use records::{Key, Submission};
 
+use crate::node::images::registries;
 use crate::rig::{Rig, image, spec};
 
 const ORIGIN: &str = "ghcr.io/acme/web";
@@ -36,7 +37,7 @@ fn log_in(rig: &mut Rig, namespace: &str, rule: Rule) {
     let (sealed, _) = seal(b"ann:secret", circle, &readers, &bind).unwrap();
     let key = Key::Sealed(namespace, &name).to_string();
     let record = rig.operator.record_at(rev, &key, None, Some(sealed.encode()));
-    rig.node.submit(record).unwrap();
+    rig.submit(record).unwrap();
     rig.settle();
 }
 
@@ -65,10 +66,17 @@ fn only_nodes_that_can_read_the_login_ask_the_registry() {
     rig.until("somebody asks", |rig| {
         !rig.machine.orders.is_empty() || !rig.peers["n2"].pods.is_empty()
     });
-    let known = rig.node.known_of(&private());
+    let known = registries::access(&private(), rig.cluster());
     let all = vec![("n1".to_owned(), ()), ("n2".to_owned(), ())];
-    assert_eq!(rig.node.readers_of(all.clone(), &private(), &known), [("n2".to_owned(), ())]);
-    assert_eq!(rig.node.readers_of(all.clone(), &image("web:1"), &known), all, "it needs no login");
+    assert_eq!(
+        registries::login_readers(all.clone(), &private(), &known, rig.cluster()),
+        [("n2".to_owned(), ())]
+    );
+    assert_eq!(
+        registries::login_readers(all.clone(), &image("web:1"), &known, rig.cluster()),
+        all,
+        "it needs no login"
+    );
 }
 
 #[test]

@@ -6,7 +6,8 @@ use containers::launch::Step;
 use containers::shim::Exit;
 use containers::shim::fake::{Reply, Request};
 
-use crate::node::{ExecNews, ExecRequest};
+use crate::node::command::{Attach, Connect, Exec, ExecKill};
+use crate::node::{ExecEvent, ExecRequest};
 use crate::rig::{Rig, spec};
 
 fn program(pod: &str, argv: &[&str]) -> ExecRequest {
@@ -35,16 +36,16 @@ fn asked(rig: &mut Rig) -> (Request, usize) {
 fn a_program_gets_its_streams_and_its_caller_the_exit_code() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
-    let mut running = rig.node.exec(program("web.0", &["ls", "/"])).unwrap();
+    let mut running = rig.command(Exec { request: program("web.0", &["ls", "/"]) }).unwrap();
     let (Request::Exec(exec, wanted), 3) = asked(&mut rig) else { panic!("no exec") };
     assert_eq!((wanted.container.as_str(), wanted.argv.len()), ("main", 2));
     let exit = Exit { code: Some(2), signal: None, oom: false };
     rig.pod("web.0").say(Reply::ExecExited { exec, exit });
-    rig.until("it is told", |_| !running.news.is_empty());
-    let Ok(ExecNews::Exited(told)) = running.news.try_recv() else { panic!("no end") };
+    rig.until("it is told", |_| !running.events.is_empty());
+    let Ok(ExecEvent::Exited(told)) = running.events.try_recv() else { panic!("no end") };
     assert_eq!(told, exit);
     // It is over: nobody kills what may have its number now.
-    rig.node.exec_kill(&running.claim, running.exec);
+    rig.command(ExecKill { claim: running.claim.clone(), exec: running.exec });
     rig.settle();
     assert!(rig.pod("web.0").asked.is_empty());
 }
@@ -53,9 +54,9 @@ fn a_program_gets_its_streams_and_its_caller_the_exit_code() {
 fn a_program_whose_caller_goes_away_is_killed() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
-    let running = rig.node.exec(program("web.0", &["sleep", "9"])).unwrap();
+    let running = rig.command(Exec { request: program("web.0", &["sleep", "9"]) }).unwrap();
     asked(&mut rig);
-    rig.node.exec_kill(&running.claim, running.exec);
+    rig.command(ExecKill { claim: running.claim.clone(), exec: running.exec });
     let (Request::ExecKill(exec), _) = asked(&mut rig) else { panic!("not killed") };
     assert_eq!(exec, running.exec.0);
 }
@@ -64,12 +65,12 @@ fn a_program_whose_caller_goes_away_is_killed() {
 fn a_program_that_is_not_there_ends_as_in_a_shell() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
-    let mut running = rig.node.exec(program("web.0", &["nosuch"])).unwrap();
+    let mut running = rig.command(Exec { request: program("web.0", &["nosuch"]) }).unwrap();
     let (Request::Exec(exec, _), _) = asked(&mut rig) else { panic!("no exec") };
     let (step, errno, text) = (Step::Exec, nix::libc::ENOENT, "no program \"nosuch\"".into());
     rig.pod("web.0").say(Reply::ExecFailed { exec, step, errno, text });
-    rig.until("it is told", |_| !running.news.is_empty());
-    let Ok(ExecNews::Failed { reason, code: 127 }) = running.news.try_recv() else { panic!() };
+    rig.until("it is told", |_| !running.events.is_empty());
+    let Ok(ExecEvent::Failed { reason, code: 127 }) = running.events.try_recv() else { panic!() };
     assert!(reason.contains("no program \"nosuch\""), "{reason}");
 }
 
@@ -78,13 +79,13 @@ fn a_terminal_has_the_size_of_its_callers() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let wanted = ExecRequest { stdio: None, size: Some((120, 40)), ..program("web.0", &["sh"]) };
-    let mut running = rig.node.exec(wanted).unwrap();
+    let mut running = rig.command(Exec { request: wanted }).unwrap();
     let (Request::ExecTerminal(exec, _), 0) = asked(&mut rig) else { panic!("no terminal") };
     let (Request::TerminalSize { columns: 120, rows: 40 }, _) = asked(&mut rig) else { panic!() };
     let terminal = std::fs::File::open("/dev/null").unwrap().into();
     rig.pod("web.0").say_with(Reply::Terminal { exec }, &[&terminal]);
-    rig.until("it is told", |_| !running.news.is_empty());
-    assert!(matches!(running.news.try_recv(), Ok(ExecNews::Terminal(_))));
+    rig.until("it is told", |_| !running.events.is_empty());
+    assert!(matches!(running.events.try_recv(), Ok(ExecEvent::Terminal(_))));
 }
 
 #[test]
@@ -93,7 +94,9 @@ fn streams_and_connections_are_handed_to_who_asked() {
     rig.up(&spec("web", ""), 1);
     let null: OwnedFd = std::fs::File::open("/dev/null").unwrap().into();
 
-    let (_, container, mut attached) = rig.node.attach("default", "web.0", None).unwrap();
+    let (_, container, mut attached) = rig
+        .command(Attach { namespace: "default".into(), pod: "web.0".into(), container: None })
+        .unwrap();
     assert!(matches!(asked(&mut rig).0, Request::AttachTo { .. }));
     rig.pod("web.0").say_with(
         Reply::Attached { container: container.clone(), input: false, terminal: false },
@@ -107,7 +110,9 @@ fn streams_and_connections_are_handed_to_who_asked() {
     let streams = told.unwrap().unwrap();
     assert!(streams.input.is_none() && streams.errors.is_some() && !streams.terminal);
 
-    let mut connected = rig.node.connect_to("default", "web.0", 5432).unwrap();
+    let mut connected = rig
+        .command(Connect { namespace: "default".into(), pod: "web.0".into(), port: 5432 })
+        .unwrap();
     let (Request::Connect { connect, port: 5432 }, _) = asked(&mut rig) else { panic!() };
     let text = "nothing listens on port 5432".to_owned();
     let failed = Reply::ConnectFailed { connect, errno: nix::libc::ECONNREFUSED, text };
@@ -125,14 +130,16 @@ fn streams_and_connections_are_handed_to_who_asked() {
 fn exec_and_port_forward_end_when_the_pod_is_gone() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
-    let mut running = rig.node.exec(program("web.0", &["sleep", "9"])).unwrap();
-    let mut connected = rig.node.connect_to("default", "web.0", 80).unwrap();
+    let mut running = rig.command(Exec { request: program("web.0", &["sleep", "9"]) }).unwrap();
+    let mut connected = rig
+        .command(Connect { namespace: "default".into(), pod: "web.0".into(), port: 80 })
+        .unwrap();
     let claim = running.claim.clone();
     rig.machine.pods.remove(&claim);
     rig.until("both hear it", |_| {
         use tokio::sync::{mpsc, oneshot};
 
-        running.news.try_recv().err() == Some(mpsc::error::TryRecvError::Disconnected)
+        running.events.try_recv().err() == Some(mpsc::error::TryRecvError::Disconnected)
             && matches!(connected.try_recv(), Err(oneshot::error::TryRecvError::Closed))
     });
 }
@@ -140,11 +147,11 @@ fn exec_and_port_forward_end_when_the_pod_is_gone() {
 #[test]
 fn exec_in_an_unknown_pod_or_container_says_what_there_is() {
     let mut rig = Rig::new();
-    let Err(none) = rig.node.exec(program("web.0", &["ls"])) else { panic!("ran") };
+    let Err(none) = rig.command(Exec { request: program("web.0", &["ls"]) }) else { panic!("ran") };
     assert_eq!(none, "default/web.0 does not run on n1; see `quelea ps`");
     rig.up(&spec("web", ""), 1);
     let other = ExecRequest { container: Some("side".into()), ..program("web.0", &["ls"]) };
-    let Err(none) = rig.node.exec(other) else { panic!("ran") };
+    let Err(none) = rig.command(Exec { request: other }) else { panic!("ran") };
     assert_eq!(none, "web.0 has no container side; it has main");
 }
 
@@ -153,13 +160,13 @@ fn exec_in_an_unknown_pod_or_container_says_what_there_is() {
 fn of_two_pods_with_one_name_the_newer_is_meant_once_it_runs() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
-    let old = rig.node.find_local("default", "web.0").unwrap();
+    let old = rig.claim("default", "web.0").unwrap();
     rig.machine.by_hand = true;
     let update = "[update]\nmax_surge = 1\nmax_unavailable = 0";
     rig.run(&(spec("web", update) + "env = { VERSION = \"2\" }\n")).unwrap();
     rig.until("there are two", |rig| rig.machine.pods.len() == 2);
-    assert_eq!(rig.node.find_local("default", "web.0").unwrap(), old);
+    assert_eq!(rig.claim("default", "web.0").unwrap(), old);
     let new = rig.machine.pods.keys().find(|claim| **claim != old).unwrap().clone();
     rig.machine.pods.get_mut(&new).unwrap().start();
-    rig.until("the new one runs", |rig| rig.node.find_local("default", "web.0") == Ok(new.clone()));
+    rig.until("the new one runs", |rig| rig.claim("default", "web.0") == Ok(new.clone()));
 }

@@ -4,6 +4,7 @@ use containers::launch::Step;
 use containers::shim::fake::Reply;
 use containers::shim::{Exit, Remark};
 
+use crate::node::LocalPods;
 use crate::rig::{Rig, spec};
 
 const MAIN: &str = "main";
@@ -14,7 +15,7 @@ fn exited(code: Option<i32>, signal: Option<i32>, oom: bool, restart_in_ms: Opti
 
 /// The state of the only container of `web.0`, and the reason beside it.
 fn container(rig: &Rig) -> (String, String) {
-    let detail = rig.node.pod_detail("default", "web.0").unwrap();
+    let detail = rig.part::<LocalPods>().detail("default", "web.0").unwrap();
     (detail.containers[0].state.clone(), detail.containers[0].reason.clone())
 }
 
@@ -29,7 +30,7 @@ fn a_container_that_falls_says_how_what_it_said_last_and_when_it_starts_again() 
     let words =
         "container main exited with code 3; it said last: no route to db; starts again in 1.5 s";
     assert_eq!(container(&rig).1, words);
-    let ended = rig.node.pod_detail("default", "web.0").unwrap().containers.remove(0);
+    let ended = rig.part::<LocalPods>().detail("default", "web.0").unwrap().containers.remove(0);
     assert_eq!((ended.exit_code, ended.signal, ended.left_processes), (Some(3), None, false));
     assert!(!rig.pods()[0].ready && rig.pods()[0].reason.contains(words));
 
@@ -68,7 +69,7 @@ fn what_a_probe_got_is_told_until_the_container_is_ready() {
     rig.pod("web.0").say(Reply::NotReady { container: MAIN.into(), text: text.into() });
     rig.until("it is told", |rig| rig.pods()[0].reason.contains(text));
     assert!(rig.events().contains(text), "{}", rig.events());
-    let why = rig.node.why_view("default", "web").unwrap().text;
+    let why = rig.why("default", "web").unwrap().text;
     assert!(why.contains(text), "{why}");
     rig.pod("web.0").say(ready(true));
     rig.until("it is taken back", |rig| rig.pods()[0].ready && rig.pods()[0].reason.is_empty());

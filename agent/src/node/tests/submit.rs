@@ -2,6 +2,7 @@
 
 use records::{Key, NodeLabels, Submission};
 
+use crate::node::Images;
 use crate::rig::{Rig, image, spec};
 
 const APP: &str = "s/default/web";
@@ -17,7 +18,7 @@ fn a_record_from_the_future_is_refused_and_who_is_asked_says_both_times() {
     let body = rig.submission(&spec("web", "")).encode();
     let mut record = rig.operator.record(APP, None, Some(body));
     record.at_ms += 600_000;
-    let (status, words) = rig.node.submit(record).unwrap_err();
+    let (status, words) = rig.submit(record).unwrap_err();
     assert_eq!(status, 400);
     assert!(words.contains("ahead of the clock of n1") && words.contains("ms since 1970"));
     assert!(rig.pods().is_empty());
@@ -29,16 +30,16 @@ fn a_record_without_a_valid_operator_signature_is_refused() {
     let body = rig.submission(&spec("web", "")).encode();
     let mut record = rig.operator.record(APP, None, Some(body.clone()));
     record.body = Some(rig.submission(&spec("web", "replicas = 9")).encode().into());
-    let (status, words) = rig.node.submit(record).unwrap_err();
+    let (status, words) = rig.submit(record).unwrap_err();
     assert!(status == 403 && words.contains("the signature is not that of an operator alice"));
 
     let strangers = rig.dir.join("other");
     bundle::Bundle::create(&strangers, "other", "alice").unwrap();
     let other = identity::OperatorKey::open(&strangers).unwrap();
-    let (status, _) = rig.node.submit(other.record(APP, None, Some(body))).unwrap_err();
+    let (status, _) = rig.submit(other.record(APP, None, Some(body))).unwrap_err();
     assert_eq!(status, 403);
     rig.settle();
-    assert!(rig.node.specs.is_empty());
+    assert!(rig.cluster().apps.is_empty());
 }
 
 #[test]
@@ -46,9 +47,9 @@ fn submitting_twice_is_idempotent_and_a_stale_record_is_refused() {
     let mut rig = Rig::new();
     let body = rig.submission(&spec("web", "")).encode();
     let record = rig.operator.record(APP, None, Some(body));
-    let (first, mut durable) = rig.node.submit(record.clone()).unwrap();
+    let (first, mut durable) = rig.submit(record.clone()).unwrap();
     rig.until("it is on the disk", |_| durable.try_recv().is_ok());
-    let (second, mut at_once) = rig.node.submit(record.clone()).unwrap();
+    let (second, mut at_once) = rig.submit(record.clone()).unwrap();
     assert_eq!(first.rev, second.rev);
     assert!(at_once.try_recv().is_ok(), "it is on the disk already");
 
@@ -56,7 +57,7 @@ fn submitting_twice_is_idempotent_and_a_stale_record_is_refused() {
     let newer = rig.submission(&spec("web", "replicas = 2")).encode();
     rig.put(APP, Some(newer)).unwrap();
     let stale = rig.operator.record_at(record.rev - 1, APP, None, record.body.map(|b| b.to_vec()));
-    let (status, words) = rig.node.submit(stale).unwrap_err();
+    let (status, words) = rig.submit(stale).unwrap_err();
     assert!(status == 409 && words.contains("has a newer version"), "{words}");
 }
 
@@ -102,8 +103,11 @@ fn the_last_name_of_an_image_stays_while_an_app_needs_it() {
     again.reference = second.clone();
     rig.put(&Key::ImageName(&second).to_string(), Some(again.encode())).unwrap();
     rig.put(&Key::ImageName(&name).to_string(), None).unwrap();
-    assert_eq!(rig.node.resolve_image("web:stable").unwrap().used_by, ["default/web"]);
-    let (status, words) = rig.node.resolve_image("web:1").unwrap_err();
+    assert_eq!(
+        rig.part::<Images>().resolve("web:stable", rig.cluster()).unwrap().used_by,
+        ["default/web"]
+    );
+    let (status, words) = rig.part::<Images>().resolve("web:1", rig.cluster()).unwrap_err();
     assert!(status == 404 && words.contains("the flock has 1 images, among them"), "{words}");
 }
 
@@ -120,7 +124,7 @@ fn labels_that_operators_give_count_before_those_of_the_file() {
     assert!(rig.pods().is_empty(), "no node has the label");
     rig.put("l/n1", Some(labels(&[("disk", "ssd")]))).unwrap();
     rig.until("it is placed", |rig| rig.pods().iter().any(|pod| pod.ready));
-    let view = rig.node.node_view("n1").unwrap();
+    let view = rig.node_view("n1").unwrap();
     assert_eq!(
         (view.labels["disk"].as_str(), view.label_from["disk"].as_str()),
         ("ssd", "an operator")
@@ -128,7 +132,7 @@ fn labels_that_operators_give_count_before_those_of_the_file() {
     let (status, words) = refused(rig.put("l/n1", Some(labels(&[("", "x")]))));
     assert!(status == 400 && words.contains("must have 1 to 63 bytes"), "{words}");
     rig.put("l/n1", None).unwrap();
-    rig.until("it is gone", |rig| !rig.node.node_view("n1").unwrap().labels.contains_key("disk"));
+    rig.until("it is gone", |rig| !rig.node_view("n1").unwrap().labels.contains_key("disk"));
 }
 
 #[test]
@@ -136,8 +140,12 @@ fn the_audit_log_says_what_a_record_changes() {
     let mut rig = Rig::new();
     let submission = rig.submission(&spec("web", ""));
     let deed = |rig: &Rig, body: Option<Vec<u8>>| {
-        let last = rig.node.signed_record(APP);
-        let deed = rig.node.deed(&rig.operator.record(APP, last.as_ref(), body)).unwrap();
+        let last = rig.cluster().signed_record(APP);
+        let deed = crate::node::admission::audit_action(
+            &rig.operator.record(APP, last.as_ref(), body),
+            rig.cluster(),
+        )
+        .unwrap();
         (deed.verb, deed.what, deed.before, deed.after)
     };
     let app = || "app/default/web".to_owned();

@@ -60,11 +60,11 @@ fn a_long_config_counts_once_all_of_it_is_there() {
     let site = "c/default/site";
     rig.put(site, Some(vec![b'a'; 1 << 20])).unwrap();
     rig.up(&(spec("web", "") + "configs = [{ name = \"site\" }]\n"), 1);
-    let last = rig.node.signed_record(site);
+    let last = rig.cluster().signed_record(site);
     let new = rig.operator.record(site, last.as_ref(), Some(vec![b'b'; 100_000]));
     let mut records = rig.operator.in_chunks(new);
     let index = records.last().cloned().unwrap();
-    assert_eq!(rig.node.submit(index).unwrap_err().0, 409, "nothing is taken that lacks a part");
+    assert_eq!(rig.submit(index).unwrap_err().0, 409, "nothing is taken that lacks a part");
     // By gossip they come in any order.
     records.reverse();
     let last = records.pop().unwrap();
@@ -75,7 +75,7 @@ fn a_long_config_counts_once_all_of_it_is_there() {
     assert_eq!(rig.machine.given, []);
     rig.node.tell_gossip(gossip::Input::HandIn(last));
     rig.until("it is given", |rig| rig.machine.given.len() == 1);
-    assert_eq!(rig.node.signed_records(site, "", usize::MAX).len(), 8, "the old chunks are gone");
+    assert_eq!(rig.cluster().signed_records(site).len(), 8, "the old chunks are gone");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_long_spec_keeps_its_way_back_over_a_restart() {
     rig.put("s/default/web", Some(now.to_body().unwrap())).unwrap();
     let mut rig = rig.restart(|_| {});
     rig.settle();
-    let known = &rig.node.specs[&("default".to_owned(), "web".to_owned())].submission;
+    let known = &rig.cluster().apps[&("default".to_owned(), "web".to_owned())].submission;
     assert_eq!(known.fallback().unwrap().unwrap().document, before.document);
     assert!(known.document.contains(&"b".repeat(60_000)));
 }

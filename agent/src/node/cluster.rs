@@ -1,0 +1,522 @@
+//! Membership and records: gossip, the scheduler, and the decoded node and app records. Every
+//! other part reads this one.
+
+pub(super) mod events;
+mod invites;
+mod keys;
+mod open;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use client::opener::HOLDERS_MAX;
+use gossip::driver::{Driver, DriverStats};
+use identity::Credentials;
+use imagefs::ImageRecord;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use records::{Key, Keyring, NodeLabels, Submission, chunks};
+use sched::spec::defaults;
+use sched::{NodeRecord, Sched};
+use setup::config::NodeConfig;
+use setup::host::{self, Clock};
+use tokio::sync::{oneshot, watch};
+pub(crate) use wiring::addresses::AppKey;
+
+use super::outbox::Output;
+use super::{Outbox, Refusal};
+
+/// A node whose seeds have not answered by then claims a prefix on its own.
+const JOIN_TIMEOUT_US: u64 = 5_000_000;
+/// A peer that contacted this node has synced its map by then. Later conflicts are resolved by the
+/// rules of prefix claims.
+const SYNC_US: u64 = 300_000;
+/// The start of the condition that [`gossip::Event::LogRestored`] clears.
+const LOG_FAILED: &str = "gossip log:";
+
+/// An app as an operator submitted it.
+pub(crate) struct AppRecord {
+    pub(crate) submission: Submission,
+    pub(crate) operator: String,
+    /// The revision of the record, which the scheduler calls the generation.
+    pub(crate) rev: u64,
+    /// The manifest digest of each image reference.
+    pub(crate) images: BTreeMap<String, String>,
+    /// The digests of all images that its pods may need, including the previous revision's.
+    pub(crate) needs: BTreeSet<String>,
+}
+
+/// How an app's need for images has changed.
+pub(super) struct AppChange {
+    pub(super) old_needs: BTreeSet<String>,
+    pub(super) needs: BTreeSet<String>,
+    pub(super) images: Vec<ImageRecord>,
+}
+
+/// Which aspects of a node's record have changed.
+pub(super) struct NodeChange {
+    /// Labels, addresses or maintenance.
+    pub(super) placement: bool,
+    pub(super) maintenance: bool,
+}
+
+#[derive(Default)]
+struct Join {
+    joined: bool,
+    /// When the node stops waiting for its seeds.
+    deadline_us: Option<u64>,
+}
+
+pub(crate) struct Cluster {
+    pub(crate) config: NodeConfig,
+    pub(crate) credentials: Credentials,
+    pub(crate) clock: Clock,
+    /// The public keys of nodes and operators.
+    pub(crate) trust: Arc<Keyring>,
+    pub(crate) sched: Sched,
+    pub(crate) nodes: BTreeMap<String, NodeRecord>,
+    pub(crate) apps: BTreeMap<AppKey, AppRecord>,
+    driver: Driver,
+    keys: identity::rotation::Ring,
+    rng: StdRng,
+    join: Join,
+    /// This node's record as last published.
+    published: Option<NodeRecord>,
+    /// By key, the callers that wait for its newest version to reach the disk.
+    sync_waiters: BTreeMap<String, Vec<oneshot::Sender<()>>>,
+    /// [`Sched::changes`], for watch requests.
+    changes: watch::Sender<u64>,
+}
+
+/// Inputs.
+impl Cluster {
+    pub(super) fn open(
+        config: NodeConfig,
+        credentials: Credentials,
+        trust: Arc<Keyring>,
+        clock: Clock,
+        maintenance: bool,
+        out: &mut Outbox,
+    ) -> anyhow::Result<Self> {
+        let now_us = clock.now_us();
+        let rng = StdRng::try_from_rng(&mut rand::rngs::SysRng)
+            .context("the kernel gave no random bytes")?;
+        let keys = keys::load(&config, &credentials)?;
+        let driver = open::open(&config, &keys, trust.clone(), maintenance, now_us, out)?;
+        // A node with seeds starts nothing until it has met one.
+        let bootstrap = config.join.is_empty();
+        let sched =
+            Sched::new(sched::Config { bootstrap, ..sched::Config::new(&config.name) }, now_us);
+        Ok(Self {
+            config,
+            credentials,
+            clock,
+            trust,
+            sched,
+            nodes: BTreeMap::new(),
+            apps: BTreeMap::new(),
+            driver,
+            keys,
+            rng,
+            join: Join::default(),
+            published: None,
+            sync_waiters: BTreeMap::new(),
+            changes: watch::Sender::default(),
+        })
+    }
+
+    pub(super) fn register(
+        &mut self,
+        registry: &mio::Registry,
+        token: mio::Token,
+    ) -> anyhow::Result<()> {
+        Ok(self.driver.register(registry, token)?)
+    }
+
+    /// The first node of a flock has joined at once; the others wait for their seeds.
+    pub(super) fn begin_join(&mut self) {
+        let joined = self.config.is_first();
+        let wait_us = if joined { 0 } else { JOIN_TIMEOUT_US };
+        self.join = Join { joined, deadline_us: Some(self.clock.now_us() + wait_us) };
+    }
+
+    /// True once, when the wait for the seeds is over.
+    pub(super) fn join_timed_out(&mut self, now_us: u64) -> bool {
+        self.join.deadline_us.take_if(|at| *at <= now_us).is_some()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        let all = [self.driver.next_deadline(), self.sched.next_deadline(), self.join.deadline_us];
+        all.into_iter().flatten().min()
+    }
+
+    pub(super) fn tick(&mut self, now_us: u64, out: &mut Outbox) {
+        let mut events = Vec::new();
+        let result = self.driver.timer(now_us, &mut events);
+        queue_gossip(result, events, out);
+        if self.sched.next_deadline().is_some_and(|at| at <= now_us) {
+            self.step_sched(sched::Input::Timer, out);
+        }
+    }
+
+    pub(super) fn read_socket(&mut self, out: &mut Outbox) {
+        let mut events = Vec::new();
+        let result = self.driver.readable(self.clock.now_us(), &mut events);
+        queue_gossip(result, events, out);
+    }
+
+    pub(super) fn step_gossip(&mut self, input: gossip::Input<'_>, out: &mut Outbox) {
+        let mut events = Vec::new();
+        let result = self.driver.input(self.clock.now_us(), input, &mut events);
+        queue_gossip(result, events, out);
+    }
+
+    pub(super) fn step_sched(&mut self, input: sched::Input<'_>, out: &mut Outbox) {
+        let mut outputs = Vec::new();
+        let (now_us, wall_ms) = (self.clock.now_us(), self.clock.wall_ms());
+        self.sched.step(now_us, wall_ms, input, &mut self.rng, &mut outputs);
+        out.queue(outputs.into_iter().map(Output::Sched));
+    }
+
+    /// Writes or deletes a record of this node.
+    pub(super) fn write(&mut self, key: &str, body: Option<Vec<u8>>, out: &mut Outbox) {
+        let input = match body {
+            Some(body) => gossip::Input::Put { key, body, expect: gossip::Expect::Any },
+            None => gossip::Input::Delete { key },
+        };
+        self.step_gossip(input, out);
+    }
+
+    /// Stores a signed record. The channel fires when it is on disk.
+    pub(super) fn store(
+        &mut self,
+        record: gossip::Record,
+        out: &mut Outbox,
+    ) -> Result<oneshot::Receiver<()>, Refusal> {
+        let key = record.key.to_string();
+        let (sender, receiver) = oneshot::channel();
+        if self.gossip().versions(&key).next() == Some(&record) {
+            // A client that lost the answer retries.
+            super::reply(sender, ());
+            return Ok(receiver);
+        }
+        let waiters = self.sync_waiters.entry(key.clone()).or_default();
+        // Callers give up on a disk that hangs.
+        waiters.retain(|waiter| !waiter.is_closed());
+        waiters.push(sender);
+        self.merge(record, out).inspect_err(|_| drop(self.sync_waiters.remove(&key)))?;
+        Ok(receiver)
+    }
+
+    /// Merges a signed record into the map, and translates a refusal for the API.
+    fn merge(&mut self, record: gossip::Record, out: &mut Outbox) -> Result<(), Refusal> {
+        let (key, writer) = (record.key.to_string(), record.writer.to_string());
+        let mut events = Vec::new();
+        let input = gossip::Input::HandIn(record);
+        let result = self.driver.input(self.clock.now_us(), input, &mut events);
+        let refused = events.iter().find_map(|event| match event {
+            gossip::Event::Refused(error) => Some(error.clone()),
+            _ => None,
+        });
+        let answer = match (&result, refused) {
+            (Err(error), _) => Err((500, format!("cannot store {key}: {error}"))),
+            (Ok(()), Some(gossip::Error::Stale { .. })) => Err((
+                409,
+                format!(
+                    "{key} has a newer version: somebody changed it meanwhile; look at it and submit again"
+                ),
+            )),
+            (Ok(()), Some(gossip::Error::Untrusted { .. })) => Err((
+                403,
+                format!(
+                    "{key}: the signature is not that of an operator {writer} of this flock who may write it; see `quelea operator ls`"
+                ),
+            )),
+            (Ok(()), Some(error)) => Err((507, format!("cannot store {key}: {error}"))),
+            (Ok(()), None) => Ok(()),
+        };
+        queue_gossip(result, events, out);
+        answer
+    }
+
+    /// Writes the gossip log to disk.
+    pub(super) fn flush(&mut self) {
+        if let Err(error) = self.driver.flush() {
+            tracing::warn!(%error, "gossip log");
+        }
+    }
+
+    pub(super) fn handle_event(&mut self, event: &gossip::Event) {
+        match event {
+            gossip::Event::Joined { .. } => self.join = Join { joined: true, deadline_us: None },
+            // A peer contacted this node first; its map arrives with the next sync.
+            gossip::Event::Member(member) if member.state.is_live() && !self.join.joined => {
+                let soon_us = self.clock.now_us() + SYNC_US;
+                let deadline_us = self.join.deadline_us.map(|at| at.min(soon_us));
+                self.join = Join { joined: true, deadline_us };
+            }
+            gossip::Event::Durable { key, .. } => {
+                for waiter in self.sync_waiters.remove(key).unwrap_or_default() {
+                    super::reply(waiter, ());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes a node's record; `None` if it is deleted or unreadable.
+    pub(super) fn node_changed(
+        &mut self,
+        name: &str,
+        body: Option<&[u8]>,
+        out: &mut Outbox,
+    ) -> Option<NodeChange> {
+        let record = match body.map(NodeRecord::decode) {
+            Some(Ok(record)) => record,
+            Some(Err(error)) => {
+                out.event(format!("node/{name}"), format!("its record is not readable: {error}"));
+                return None;
+            }
+            None => {
+                self.nodes.remove(name);
+                return None;
+            }
+        };
+        let old = self.nodes.get(name);
+        let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
+        let same =
+            |old: &NodeRecord| old.labels == record.labels && old.addresses == record.addresses;
+        let placement = maintenance || !old.is_some_and(same);
+        self.nodes.insert(name.to_owned(), record);
+        Some(NodeChange { placement, maintenance })
+    }
+
+    /// Takes an app that an operator submitted, stopped or deleted; `None` if it is invalid.
+    pub(super) fn app_changed(
+        &mut self,
+        record: &gossip::Record,
+        app: Result<Option<wiring::App>, String>,
+        out: &mut Outbox,
+    ) -> Option<AppChange> {
+        let Some(Key::App(namespace, name)) = Key::parse(&record.key) else { return None };
+        let about = format!("app/{namespace}/{name}");
+        let key = (namespace.to_owned(), name.to_owned());
+        let by = &record.writer;
+        let needs_of = |old: Option<AppRecord>| old.map(|old| old.needs).unwrap_or_default();
+        let wiring::App { submission, images, fallback, .. } = match app {
+            Ok(Some(app)) => app,
+            Ok(None) => {
+                out.event(about, format!("deleted by {by}"));
+                let old_needs = needs_of(self.apps.remove(&key));
+                return Some(AppChange { old_needs, needs: BTreeSet::new(), images: Vec::new() });
+            }
+            Err(reason) => {
+                out.event(about, format!("what {by} submitted is not acted on: {reason}"));
+                return None;
+            }
+        };
+        let digest = |image: &ImageRecord| image.manifest_digest.to_string();
+        let digests = images.iter().map(|(name, image)| (name.clone(), digest(image))).collect();
+        let previous = fallback.map(|(_, images)| images).unwrap_or_default();
+        let images: Vec<ImageRecord> = images.into_values().chain(previous.into_values()).collect();
+        let needs: BTreeSet<String> =
+            images.iter().flat_map(ImageRecord::platforms).map(digest).collect();
+        let app = AppRecord {
+            submission,
+            operator: by.to_string(),
+            rev: record.rev,
+            images: digests,
+            needs: needs.clone(),
+        };
+        Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, images })
+    }
+
+    /// Forgets an app whose signer is no longer an operator. Its pods keep running.
+    pub(super) fn app_voided(&mut self, namespace: &str, app: &str, out: &mut Outbox) {
+        self.apps.remove(&(namespace.to_owned(), app.to_owned()));
+        let message = "its spec is void: no operator of the flock stands for it any more";
+        out.event(format!("app/{namespace}/{app}"), message);
+    }
+
+    /// This node's record with its identity and labels; the other parts fill in the rest.
+    pub(super) fn own_record(&self) -> NodeRecord {
+        let mut labels = self.config.labels.clone();
+        let mut label_from = self.config.label_from.clone();
+        labels.entry("arch".into()).or_insert_with(|| {
+            label_from.insert("arch".into(), "measured".into());
+            host::arch().into()
+        });
+        for (key, value) in self.operator_labels(self.name()) {
+            label_from.insert(key.clone(), "an operator".into());
+            labels.insert(key, value);
+        }
+        // This label places pods whose secrets only some nodes can read.
+        labels.insert("node".into(), self.config.name.clone());
+        labels.insert(defaults::LABEL.into(), defaults::LEVEL.to_string());
+        NodeRecord {
+            boot: self.boot(),
+            labels,
+            label_from,
+            api: self.config.api_addr().to_string(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            ..NodeRecord::default()
+        }
+    }
+
+    pub(super) fn publish(&mut self, record: NodeRecord, out: &mut Outbox) {
+        if self.published.as_ref() != Some(&record) {
+            self.published = Some(record.clone());
+            self.step_sched(sched::Input::SelfRecord(record), out);
+        }
+    }
+
+    /// What a submission would change.
+    pub(super) fn plan(&mut self, body: &[u8]) -> Result<sched::Plan, String> {
+        let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
+        let spec = wiring::read(&submission.namespace, &submission.app, body)?.spec;
+        let conflicts = super::services::conflicts::with_other_apps(&spec, self);
+        Ok(sched::Plan { conflicts, ..self.sched.plan(&spec) })
+    }
+
+    /// Starts tracking changes. Returns the prefix of this agent's cursors and a change signal.
+    pub(super) fn watch(&mut self) -> (String, watch::Receiver<u64>) {
+        self.sched.watch();
+        let agent = format!("{}.{}", self.config.name, self.gossip().me().generation);
+        (agent, self.changes.subscribe())
+    }
+
+    pub(super) fn notify_watchers(&mut self) {
+        let changes = self.sched.changes();
+        self.changes.send_if_modified(|last| std::mem::replace(last, changes) != changes);
+    }
+}
+
+/// Queries.
+impl Cluster {
+    pub(crate) fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    pub(crate) fn gossip(&self) -> &gossip::Gossip {
+        self.driver.gossip()
+    }
+
+    pub(super) fn socket_stats(&self) -> DriverStats {
+        self.driver.stats()
+    }
+
+    /// Counts the starts of this node's agent.
+    pub(super) fn boot(&self) -> u64 {
+        self.gossip().me().generation
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        self.join.joined
+    }
+
+    pub(super) fn is_waiting_for_seeds(&self) -> bool {
+        self.join.deadline_us.is_some()
+    }
+
+    /// This node's labels as the flock knows them, including the built-in ones.
+    pub(super) fn published_labels(&self) -> Option<&BTreeMap<String, String>> {
+        self.published.as_ref().map(|record| &record.labels)
+    }
+
+    pub(crate) fn is_live(&self, node: &str) -> bool {
+        node == self.config.name || self.gossip().member(node).is_some_and(|m| m.state.is_live())
+    }
+
+    /// Live nodes that are not in maintenance, including this one.
+    pub(super) fn live_nodes(&self) -> BTreeSet<String> {
+        let live = self.gossip().members().filter(|member| member.state.is_live());
+        let names = live.map(|member| member.name.to_string()).chain([self.config.name.clone()]);
+        names.filter(|name| self.nodes.get(name).is_some_and(|n| !n.in_maintenance())).collect()
+    }
+
+    /// Other live nodes and their API addresses, by round-trip time.
+    pub(super) fn nearest_peers(&self) -> Vec<(String, SocketAddr)> {
+        let members = self.gossip().members();
+        let others = members.filter(|m| m.state.is_live() && *m.name != *self.config.name);
+        let mut near: Vec<(u32, String, SocketAddr)> = others
+            .filter_map(|m| {
+                let api = self.nodes.get(&*m.name)?.api.parse().ok()?;
+                Some((m.rtt_us, m.name.to_string(), api))
+            })
+            .collect();
+        near.sort();
+        near.into_iter().take(HOLDERS_MAX).map(|(_, name, addr)| (name, addr)).collect()
+    }
+
+    /// The API address of a node.
+    ///
+    /// # Errors
+    /// The node is unknown or has published no address.
+    pub(crate) fn api_of(&self, name: &str) -> Result<SocketAddr, String> {
+        if name == self.config.name {
+            return Ok(self.config.api_addr());
+        }
+        let member = self.gossip().member(name).is_some();
+        let record = self.nodes.get(name).filter(|_| member);
+        let record = record.ok_or_else(|| {
+            format!("{} knows no node {name} in this flock; see `quelea nodes`", self.config.name)
+        })?;
+        record.api.parse().map_err(|_| format!("{name} has not told where its API is"))
+    }
+
+    /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.
+    pub(super) fn outdated_nodes(&self) -> Option<String> {
+        let old = self.nodes.iter().filter(|(_, record)| defaults::level_of(&record.labels) == 0);
+        let old: Vec<&str> = old.map(|(name, _)| name.as_str()).collect();
+        (!old.is_empty()).then(|| old.join(", "))
+    }
+
+    /// Labels that operators gave a node at run time.
+    pub(super) fn operator_labels(&self, node: &str) -> BTreeMap<String, String> {
+        let record = self.signed_record(&Key::Labels(node).to_string());
+        let body = record.and_then(|record| record.body);
+        let given = body.and_then(|body| NodeLabels::decode(&body).ok());
+        given.unwrap_or_default().labels
+    }
+
+    /// The spec of an app whose stopping pods drain their connections while other replicas take
+    /// over.
+    pub(super) fn drained_spec(&self, namespace: &str, app: &str) -> Option<&sched::Spec> {
+        let stored = self.apps.get(&(namespace.to_owned(), app.to_owned()))?;
+        let spec = self.sched.spec_of(namespace, app)?;
+        let wanted = !stored.submission.stopped && spec.replicas > 0 && spec.drain_ms > 0;
+        // No other replica can take over from the only one that has the volumes.
+        (wanted && (!spec.has_data() || spec.replicas > 1)).then_some(spec)
+    }
+
+    /// The signed records under a key prefix, including tombstones.
+    pub(super) fn signed_records(&self, prefix: &str) -> Vec<gossip::Record> {
+        self.gossip().versions(prefix).cloned().collect()
+    }
+
+    /// The newest version of a key, which may be a tombstone.
+    pub(crate) fn signed_record(&self, key: &str) -> Option<gossip::Record> {
+        self.gossip().versions(key).find(|record| *record.key == *key).cloned()
+    }
+
+    /// A record with its chunks joined; `None` while chunks are missing.
+    pub(crate) fn assemble(&self, record: &gossip::Record) -> Option<gossip::Record> {
+        wiring::whole(self.gossip(), record)
+    }
+
+    /// The records that hold those wrapped keys of a secret that did not fit into its own record.
+    pub(crate) fn key_pages(&self, key: &str) -> Vec<gossip::Record> {
+        let mut pages = self.signed_records(&format!("{key}/"));
+        pages.retain(|page| chunks::parse(&page.key).is_none());
+        pages
+    }
+}
+
+fn queue_gossip(result: Result<(), gossip::Error>, events: Vec<gossip::Event>, out: &mut Outbox) {
+    if let Err(error) = result {
+        out.condition(format!("{LOG_FAILED} {error}"));
+    }
+    out.queue(events.into_iter().map(Output::Gossip));
+}

@@ -1,0 +1,94 @@
+//! Invites (see [`identity::invite`]). Each works once, because this node stores the new node's key
+//! record before it answers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use identity::invite::Invite;
+use identity::{KEYRING_FILE, hex, read_text, rotation};
+use records::Key;
+
+use super::Cluster;
+use crate::node::Refusal;
+
+/// Seeds given to a new node.
+const SEEDS_MAX: usize = 8;
+/// Operator keys given to a new node; it finds the others in the map.
+const OPERATORS_MAX: usize = 16;
+
+impl Cluster {
+    /// Validates a ticket. Returns the new node's name, the invite and the node's key record.
+    pub(crate) fn check_invite(
+        &self,
+        ticket: &str,
+    ) -> Result<(String, Invite, gossip::Record), Refusal> {
+        let invite = Invite::open(ticket, &self.keys).map_err(|error| {
+            let another = "`quelea invite NAME` makes another line";
+            (403, format!("{} lets nobody in by this: {error}; {another}", self.config.name))
+        })?;
+        let record = invite.record().filter(|record| record.body.is_some());
+        let Some((record, Key::NodeKey(name))) =
+            record.as_ref().and_then(|record| Some((record, Key::parse(&record.key)?)))
+        else {
+            return Err((
+                403,
+                "the invite is of a build that this node does not understand".into(),
+            ));
+        };
+        let refused = |why: String| Err((409, format!("the invite of {name} {why}")));
+        let another = format!("`quelea invite {name}` makes another line");
+        let late_ms = self.clock.wall_ms().saturating_sub(invite.expires_ms);
+        if late_ms > 0 {
+            let (minutes, node) = (late_ms / 60_000, &self.config.name);
+            return refused(format!("expired {minutes} min ago by the clock of {node}: {another}"));
+        }
+        match self.signed_record(&record.key) {
+            Some(held) if held == *record => {
+                return refused(format!(
+                    "was used, and works once: {another}, after `quelea forget {name}` if {name} was there and is lost"
+                ));
+            }
+            Some(held) if held.order(record).is_ge() => {
+                return refused(format!(
+                    "was taken back, or another line was made since: {another}"
+                ));
+            }
+            _ => {}
+        }
+        if self.nodes.contains_key(name) {
+            return refused(format!(
+                "is for a name that a node has by now: `quelea forget {name}` if that one is gone, or invite this machine by another name"
+            ));
+        }
+        Ok((name.to_owned(), invite, record.clone()))
+    }
+
+    /// The gossip addresses at which a new node joins.
+    pub(crate) fn seeds(&self) -> Vec<SocketAddr> {
+        let members = self.gossip().members().filter(|member| member.state.is_live());
+        let own = std::iter::once(self.config.gossip_addr());
+        own.chain(members.map(|member| member.addr)).take(SEEDS_MAX).collect()
+    }
+
+    /// The credential files of a new node, except its private key.
+    pub(crate) fn invitee_files(
+        &self,
+        record: &gossip::Record,
+        invite: &Invite,
+    ) -> Result<BTreeMap<String, String>, identity::Error> {
+        let own = |name: &str| Ok((name.to_owned(), read_text(&self.credentials.dir.join(name))?));
+        let mut files = ["flock.json", "ca.pem", "gossip.key"]
+            .into_iter()
+            .map(own)
+            .collect::<Result<BTreeMap<_, _>, identity::Error>>()?;
+        let operators = self.gossip().range("k/o/").take(OPERATORS_MAX);
+        let keyring: Vec<String> = std::iter::once(record)
+            .chain(operators)
+            .map(|record| hex::encode(&record.encode()))
+            .collect();
+        files.insert(KEYRING_FILE.into(), keyring.join("\n") + "\n");
+        files.insert("node.pem".into(), identity::pem("CERTIFICATE", &invite.certificate));
+        files.insert(rotation::FILE.into(), self.keys.text());
+        Ok(files)
+    }
+}

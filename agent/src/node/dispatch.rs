@@ -1,0 +1,268 @@
+//! Routing between the parts: effects, outputs of the cores, and changed records. [`wiring`] routes
+//! between gossip and the scheduler; the node is its [`Shell`].
+
+use pods::Action;
+use records::Key;
+use sched::PodObservation;
+use wiring::shutdown::{Purpose, Shutdown};
+use wiring::{AWAY_US, App, Shell};
+
+use super::outbox::{Effect, Output};
+use super::pods::values;
+use super::{Node, cluster};
+
+impl Node {
+    /// Applies pending effects, then dispatches one output. Returns false if none was queued.
+    pub(super) fn dispatch_next(&mut self) -> bool {
+        self.apply_effects();
+        match self.out.next_output() {
+            Some(Output::Gossip(event)) => wiring::gossip_event(self, event),
+            Some(Output::Sched(output)) => wiring::sched_output(self, output),
+            Some(Output::Pods(action)) => self.pod_action(action),
+            Some(Output::Ipam(output)) => wiring::ipam_output(self, output),
+            None => return false,
+        }
+        true
+    }
+
+    pub(super) fn apply_effects(&mut self) {
+        while let Some(effect) = self.out.next_effect() {
+            let Self { cluster, network, pods, images, services, out, .. } = self;
+            match effect {
+                Effect::Observe { claim, observed } => {
+                    cluster.step_sched(sched::Input::Pod { claim: &claim, observed }, out);
+                }
+                Effect::Adopt { claim, record, observed } => {
+                    let input = sched::Input::Adopt { claim: &claim, record: *record, observed };
+                    cluster.step_sched(input, out);
+                }
+                Effect::Leave { claim } => {
+                    cluster.step_sched(sched::Input::Leave { claim: &claim }, out)
+                }
+                Effect::Drain(drain) => cluster.step_sched(sched::Input::Drain(drain), out),
+                Effect::Write { key, body } => cluster.write(&key, body, out),
+                Effect::Pod(input) => pods.step(input, out),
+                Effect::Note { claim, topic, text } => pods.note(&claim, topic, text, out),
+                Effect::FetchImage(digest) if images.is_present(&digest) => {}
+                Effect::FetchImage(digest) => images.fetch(digest, cluster, out),
+                Effect::ImageAdded(digest) => pods.image_added(&digest),
+                Effect::ImageRemoved(digest) => pods.image_removed(&digest),
+                Effect::PrefixReady(v4, v6) => services.start_dns(v4, v6, network, out),
+                Effect::FailPods(reason) => pods.fail_all(&reason, out),
+                Effect::ServicesChanged => services.changed(),
+                Effect::Shutdown(input) => wiring::shutdown_step(self, input),
+            }
+        }
+    }
+
+    /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
+    fn start_pod(&mut self, claim: sched::Claim) -> Result<(), String> {
+        let Self { cluster, network, pods, images, volumes, services, out, .. } = self;
+        let values = values::resolve(&claim.spec, cluster)?;
+        let addr = network.allocate_address(cluster)?;
+        let epoch =
+            volumes.claim(&claim, out).inspect_err(|_| network.release_address(addr, cluster))?;
+        pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
+        // The pod queries DNS as soon as it starts.
+        services.changed();
+        Ok(())
+    }
+
+    fn pod_action(&mut self, action: Action) {
+        let Self { cluster, network, pods, images, volumes, out, .. } = self;
+        match action {
+            Action::Fetch { digest } => images.fetch(digest, cluster, out),
+            Action::Prepare { claim } => {
+                let denial = pods.get(&claim).and_then(|pod| {
+                    let mut digests = pod.checkpoint.images.iter();
+                    digests
+                        .find_map(|digest| images.denial(&pod.record().namespace, digest, cluster))
+                });
+                pods.prepare(claim, denial, cluster, network, out);
+            }
+            Action::StopShim { claim, grace_ms } => pods.stop_shim(claim, grace_ms, out),
+            Action::Look { claim } => pods.check_idle(claim, out),
+            Action::Teardown { claim } => pods.tear_down(claim, network, out),
+            Action::Observe { claim, observed } => {
+                let ended = matches!(
+                    observed,
+                    PodObservation::Gone
+                        | PodObservation::Failed { .. }
+                        | PodObservation::Over { .. }
+                );
+                // The slot of a moving pod stays taken until its volumes have arrived.
+                if ended && volumes.pod_stopped_for_move(&claim) {
+                    return;
+                }
+                let crashed = matches!(observed, PodObservation::Exited { .. });
+                out.observe(&claim, observed);
+                if crashed {
+                    pods.replace_if_values_changed(&claim, None, cluster, out);
+                }
+            }
+        }
+    }
+
+    /// Routes a changed record other than an app's. Without a body it is deleted or void. Gossip
+    /// has verified that its signer may write it.
+    fn record_changed(&mut self, key: &str, body: Option<&[u8]>) {
+        let Self { cluster, network, pods, images, services, machine, out, .. } = self;
+        let key = Key::parse(key);
+        services.record_changed(key.as_ref());
+        match key {
+            Some(Key::ImageName(reference)) => images.name_changed(reference, body, cluster, out),
+            Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
+                pods.value_changed(namespace, name, cluster, out);
+            }
+            // The record holds the node's overlay key.
+            Some(Key::NodeKey(_)) if body.is_some() => network.peers_changed(),
+            Some(Key::NodeKey(name)) => {
+                out.event(format!("node/{name}"), "its key was ended: it is no member any more");
+            }
+            Some(Key::Node(name)) => {
+                network.peers_changed();
+                let Some(change) = cluster.node_changed(name, body, out) else { return };
+                if change.placement {
+                    services.ingress_changed();
+                }
+                if change.maintenance {
+                    // The readiness of its pods has changed.
+                    pods.peers_changed();
+                }
+                if name == cluster.name() {
+                    machine.restore_availability(cluster, out);
+                }
+            }
+            Some(Key::Claim(..)) => pods.peers_changed(),
+            Some(Key::Prefix(_)) => network.peers_changed(),
+            Some(
+                Key::App(..)
+                | Key::Rollout(..)
+                | Key::Monitor
+                | Key::Ingress
+                | Key::Certificate(..),
+            )
+            | None => {}
+            // This node's record is built from records such as its labels.
+            Some(_) => out.republish(),
+        }
+    }
+}
+
+impl Shell for Node {
+    fn gossip(&self) -> &gossip::Gossip {
+        self.cluster.gossip()
+    }
+
+    fn tell_gossip(&mut self, input: gossip::Input<'_>) {
+        self.cluster.step_gossip(input, &mut self.out);
+    }
+
+    fn tell_sched(&mut self, input: sched::Input<'_>) {
+        self.cluster.step_sched(input, &mut self.out);
+    }
+
+    fn tell_ipam(&mut self, input: netshim::ipam::Input<'_>) {
+        self.network.step_ipam(input, &self.cluster, &mut self.out);
+    }
+
+    fn heard(&mut self, event: &gossip::Event) {
+        use gossip::Event;
+
+        let Self { cluster, network, pods, services, machine, out, .. } = self;
+        cluster::events::report_gossip(event, cluster, out);
+        cluster.handle_event(event);
+        match event {
+            Event::Joined { .. } => machine.notify_status(cluster, pods),
+            Event::Member(_) => {
+                network.peers_changed();
+                pods.peers_changed();
+                services.ingress_changed();
+            }
+            Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
+            Event::HeldDead => machine.report_absence("the flock took this node for dead", out),
+            Event::Stalled { stall_us } if *stall_us >= AWAY_US => {
+                machine.report_absence("it stood still", out);
+            }
+            _ => {}
+        }
+    }
+
+    fn record(&mut self, record: &gossip::Record) {
+        self.record_changed(&record.key, record.body.as_deref());
+        self.apply_effects();
+    }
+
+    fn app(&mut self, record: &gossip::Record, app: Result<Option<App>, String>) {
+        let Self { cluster, images, services, out, .. } = self;
+        services.specs_changed();
+        out.record_history(record);
+        if let Some(change) = cluster.app_changed(record, app, out) {
+            images.app_changed(change, cluster, out);
+        }
+    }
+
+    fn dropped(&mut self, key: &str) {
+        match Key::parse(key) {
+            Some(Key::App(namespace, app)) => {
+                self.services.specs_changed();
+                self.cluster.app_voided(namespace, app, &mut self.out);
+            }
+            _ => self.record_changed(key, None),
+        }
+    }
+
+    fn start(&mut self, claim: sched::Claim) {
+        let id = claim.id.clone();
+        if self.pods.get(&id).is_some() {
+            return;
+        }
+        failpoint::hit("admitted");
+        if let Err(reason) = self.start_pod(claim) {
+            self.out.observe(&id, PodObservation::Failed { reason, retryable: true });
+        }
+    }
+
+    fn stop(&mut self, claim: String, grace_ms: u64) {
+        let drain_ms = self.pods.drain_ms(&claim, &self.cluster);
+        self.pods.step(pods::Input::Stop { claim, grace_ms, drain_ms }, &mut self.out);
+    }
+
+    fn decided(&mut self, event: sched::Event) {
+        cluster::events::report_sched(&event, &self.cluster, &mut self.out);
+    }
+
+    fn addresses(&mut self, output: netshim::ipam::Output) {
+        self.network.prefix_changed(output, &self.cluster, &mut self.out);
+    }
+
+    fn now_us(&self) -> u64 {
+        self.cluster.clock.now_us()
+    }
+
+    fn shutdown(&mut self) -> &mut Shutdown {
+        &mut self.machine.shutdown
+    }
+
+    fn pods(&self) -> (usize, usize) {
+        let movable = self.pods.iter().filter(|(_, pod)| !pod.record().daemon).count();
+        (self.pods.count(), movable)
+    }
+
+    fn stop_all(&mut self, grace_ms: u64) {
+        self.pods.stop_all(grace_ms, &self.cluster, &mut self.out);
+    }
+
+    fn publish(&mut self) {
+        self.publish_record();
+    }
+
+    fn over(&mut self, purpose: Purpose) {
+        self.cluster.flush();
+        self.machine.shutdown_done(purpose);
+    }
+
+    fn serves(&self) -> bool {
+        !self.machine.in_maintenance()
+    }
+}

@@ -1,0 +1,176 @@
+//! Operators' commands for a machine: cordon, drain, power, upgrade, adoption.
+
+use std::path::PathBuf;
+
+use client::types::Adopt;
+use initd::init::link::ToInit;
+use initd::machine::Power;
+use sched::record::{CORDON, DRAIN};
+use setup::adopt;
+use setup::boot_facts;
+use setup::upgrade::{Order, UpgradeReceiver};
+use tokio::sync::oneshot;
+use wiring::shutdown;
+
+use super::Machine;
+use crate::node::outbox::Effect;
+use crate::node::{Cluster, Outbox, Refusal};
+
+/// Requests that wait for a refusal from PID 1; further ones do not learn of it.
+const WAITERS_MAX: usize = 8;
+
+impl Machine {
+    fn apply_availability(&mut self, wish: &str, out: &mut Outbox) {
+        self.availability = Some(wish.to_owned());
+        out.push(Effect::Drain(
+            wish == DRAIN || self.in_maintenance() || self.shutdown.moves_away(),
+        ));
+        out.republish();
+    }
+
+    /// Restores a cordon or drain from this node's record of before the restart.
+    pub(crate) fn restore_availability(&mut self, cluster: &Cluster, out: &mut Outbox) {
+        let Some(record) = cluster.nodes.get(cluster.name()) else { return };
+        let wish = &record.availability;
+        if record.boot < cluster.boot() && self.availability.is_none() && !wish.is_empty() {
+            out.event("machine", format!("as an operator wanted it before: {wish}"));
+            self.apply_availability(wish, out);
+        }
+    }
+
+    /// Cordons or drains this node; an empty `wish` uncordons it.
+    pub(crate) fn set_availability(&mut self, wish: &str, out: &mut Outbox) -> Result<(), Refusal> {
+        if !["", CORDON, DRAIN].contains(&wish) {
+            return Err((400, format!("{wish:?} is no wish: {CORDON}, {DRAIN} or nothing")));
+        }
+
+        if self.availability.as_deref().unwrap_or_default() != wish {
+            let state = if wish.is_empty() { "free for new pods" } else { wish };
+            out.event("machine", format!("an operator wants it: {state}"));
+        }
+        self.apply_availability(wish, out);
+        Ok(())
+    }
+
+    /// Asks PID 1 to drain and stop the machine. The channel carries its refusal, if any.
+    pub(crate) fn power(
+        &mut self,
+        power: &str,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<oneshot::Receiver<String>, Refusal> {
+        let power = match Power::by_word(power) {
+            Some(power @ (Power::Off | Power::Reboot | Power::Halt)) => power,
+            _ => return Err((400, format!("{power:?}: off, reboot or halt is needed"))),
+        };
+        self.request(&ToInit::Power(power), cluster, out)
+    }
+
+    fn require_init(&self, cluster: &Cluster) -> Result<(), Refusal> {
+        if self.link().is_some() {
+            return Ok(());
+        }
+        let name = cluster.name();
+        Err((409, format!("PID 1 of {name} is not Quelea's: end that machine by its own means")))
+    }
+
+    fn request(
+        &mut self,
+        message: &ToInit,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<oneshot::Receiver<String>, Refusal> {
+        self.require_init(cluster)?;
+        out.event("machine", format!("an operator wants: {message}"));
+        self.supervisor.send(message);
+        let (sender, receiver) = oneshot::channel();
+        self.supervisor.waiters.retain(|waiting| !waiting.is_closed());
+        if self.supervisor.waiters.len() < WAITERS_MAX {
+            self.supervisor.waiters.push(sender);
+        }
+        Ok(receiver)
+    }
+
+    pub(crate) fn end_maintenance(
+        &mut self,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<(), Refusal> {
+        if !self.in_maintenance() {
+            return Err((409, format!("{} is not in maintenance", cluster.config.name)));
+        }
+        out.event("machine", "an operator ends maintenance");
+        self.supervisor.send(&ToInit::Retry);
+        self.ending.ends_maintenance = true;
+        out.push(Effect::Shutdown(shutdown::Input::Quit));
+        Ok(())
+    }
+
+    /// Gives this machine its own name and credentials. The answer says where they were written.
+    pub(crate) fn adopt(
+        &mut self,
+        given: &Adopt,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<String, Refusal> {
+        if !self.in_maintenance() {
+            return Err((
+                409,
+                format!(
+                    "{} serves already: only a machine in maintenance is adopted",
+                    cluster.config.name
+                ),
+            ));
+        }
+
+        let disk = self.boot.state == "disk";
+        let adopted = adopt::adopt(
+            given,
+            &self.file,
+            &self.file_path,
+            Some(&cluster.credentials.info.id),
+            disk,
+        )
+        .map_err(|error| match error {
+            identity::Error::Io { .. } => (500, error.to_string()),
+            _ => (400, error.to_string()),
+        })?;
+        let location = adopted.words(self.boot.state == "memory");
+        out.event("machine", format!("adopted as {}; {location}", given.name));
+        self.end_maintenance(cluster, out)?;
+        Ok(location)
+    }
+
+    /// The receiver that stages and verifies a boot image.
+    pub(crate) fn upgrade_receiver(&self, cluster: &Cluster) -> Result<UpgradeReceiver, Refusal> {
+        self.require_init(cluster)?;
+        let running = boot_facts::read("/proc/cmdline".as_ref());
+        let name = &cluster.config.name;
+        let operators = &operators_with(records::Verb::Node, cluster);
+        let own = self.file_path.parent().unwrap_or("/etc/quelea".as_ref());
+        Ok(UpgradeReceiver::new(&cluster.config.run.join("kexec"), name, operators, &running, own))
+    }
+
+    /// Boots a staged image. Returns the current boot counter and a channel for PID 1's refusal.
+    pub(crate) fn start_upgrade(
+        &mut self,
+        dir: PathBuf,
+        order: &Order,
+        by: &str,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<(u64, oneshot::Receiver<String>), Refusal> {
+        let image = order.image();
+        out.event("machine", format!("{by} upgrades it to the boot image {image}"));
+        Ok((cluster.boot(), self.request(&ToInit::Kexec(dir), cluster, out)?))
+    }
+}
+
+/// The public keys and names of the operators who have this right in the whole flock.
+fn operators_with(verb: records::Verb, cluster: &Cluster) -> Vec<([u8; 32], String)> {
+    let operators = cluster.trust.operators();
+    let allowed =
+        operators.iter().filter(|(_, record)| records::Grants::of(record).allow(verb, None));
+    let key = |record: &records::KeyRecord| record.public.as_slice().try_into().ok();
+    allowed.filter_map(|(name, record)| Some((key(record)?, name.to_string()))).collect()
+}

@@ -1,0 +1,130 @@
+//! The host's side of the pod network, which other programs on the machine may change.
+
+use std::net::Ipv4Addr;
+use std::thread;
+
+use crossbeam_channel::{Receiver, bounded};
+use netshim::addr::Prefix4;
+use netshim::podnet::{HostNetwork, Look};
+
+use super::Network;
+use crate::node::outbox::{Alert, Effect};
+use crate::node::{Cluster, Outbox};
+
+/// Reports queued for the core thread; beyond that the watching thread waits.
+const REPORTS_MAX: usize = 16;
+const STACK_BYTES: usize = 1 << 20;
+/// The interval at which the machine's addresses are read.
+const ADDRESSES_INTERVAL_US: u64 = 5_000_000;
+/// Addresses in a node's record.
+const ADDRESSES_MAX: usize = 32;
+
+/// A thread that watches and repairs the firewall, forwarding and `mesh0`.
+pub(super) struct Watch {
+    host: HostNetwork,
+    prefix: Prefix4,
+    reports: Receiver<Look>,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.host.release();
+    }
+}
+
+/// The machine's IPv4 addresses, and when they are read again.
+#[derive(Default)]
+pub(super) struct Addresses {
+    all: Vec<Ipv4Addr>,
+    due_us: u64,
+}
+
+/// Leaves out loopback addresses, which every machine has.
+fn read_addresses() -> Vec<Ipv4Addr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip()));
+    let mut all: Vec<Ipv4Addr> = addresses.filter(|ip| !ip.is_loopback()).collect();
+    all.sort_unstable();
+    all.dedup();
+    all.truncate(ADDRESSES_MAX);
+    all
+}
+
+impl Network {
+    pub(crate) fn host_addresses(&self) -> &[Ipv4Addr] {
+        &self.host_addresses.all
+    }
+
+    /// Starts the watch once there is a prefix, and reports its findings.
+    pub(crate) fn watch_host(&mut self, cluster: &Cluster, out: &mut Outbox) {
+        self.refresh_host_addresses(cluster.clock.now_us(), out);
+        let prefix = self.ipam.prefix4().filter(|_| self.addresses.is_some());
+        let watched = self.host_watch.as_ref().map(|watch| watch.prefix);
+        if let Some(prefix) = prefix
+            && watched != Some(prefix)
+        {
+            self.start_watch(prefix, out);
+        }
+        let Some(watch) = &self.host_watch else { return };
+        for look in watch.reports.try_iter().collect::<Vec<_>>() {
+            self.host_checked(look, out);
+        }
+    }
+
+    /// Addresses come and go, such as a virtual IP that two machines share.
+    fn refresh_host_addresses(&mut self, now_us: u64, out: &mut Outbox) {
+        let addresses = &mut self.host_addresses;
+        if now_us < addresses.due_us {
+            return;
+        }
+        addresses.due_us = now_us + ADDRESSES_INTERVAL_US;
+        let all = read_addresses();
+        if all != addresses.all {
+            addresses.all = all;
+            out.push(Effect::ServicesChanged);
+            out.republish();
+        }
+    }
+
+    fn start_watch(&mut self, prefix: Prefix4, out: &mut Outbox) {
+        let config = self.host_config(prefix);
+        let host = HostNetwork::default();
+        let closed = match host.set_up(config, &self.overlay, self.host_attached) {
+            Ok(closed) => closed,
+            Err(error) => Some(error.to_string()),
+        };
+        self.host_checked(Look { mended: Vec::new(), closed }, out);
+        if let Some(watch) = &mut self.host_watch {
+            watch.prefix = prefix;
+            return;
+        }
+        let (sender, reports) = bounded(REPORTS_MAX);
+        let watched = HostNetwork::default();
+        let run = move || watched.watch(|look| sender.send(look).is_ok());
+        let thread = thread::Builder::new().name("firewall".into()).stack_size(STACK_BYTES);
+        if let Err(error) = thread.spawn(run) {
+            out.condition(format!("nobody watches this machine's firewall: {error}"));
+        }
+        self.host_watch = Some(Watch { host, prefix, reports });
+    }
+
+    /// Reports what was repaired, and whether the kernel refuses the configuration.
+    pub(crate) fn host_checked(&mut self, look: Look, out: &mut Outbox) {
+        for what in look.mended {
+            out.event("network", format!("{what}: it is put right"));
+        }
+        match look.closed {
+            None => {
+                self.host_attached = true;
+                out.clear_alert(Alert::HostNetwork);
+            }
+            Some(error) => {
+                let text =
+                    format!("pods reach neither this machine nor through it the outside: {error}");
+                out.event("network", text.clone());
+                out.alert(Alert::HostNetwork, text);
+            }
+        }
+        out.republish();
+    }
+}

@@ -1,0 +1,98 @@
+//! The file in each pod that lists the replicas of its app.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::types::Peer;
+use pods::peers::{App, PeerFiles, Text};
+use pods::worker::{Job, PEERS_NAME};
+
+use super::LocalPods;
+use crate::node::network::AddressOwner;
+use crate::node::{Cluster, Network, Outbox};
+
+impl LocalPods {
+    pub(crate) fn peers_changed(&mut self) {
+        self.peer_files.changed();
+    }
+
+    pub(crate) fn peer_files_written(&mut self, failed: &[String]) {
+        self.peer_files.written(failed);
+    }
+
+    /// Rewrites the files that are out of date, if that is due.
+    pub(crate) fn update_peer_files(
+        &mut self,
+        cluster: &Cluster,
+        network: &Network,
+        out: &mut Outbox,
+    ) {
+        let now_us = self.clock.now_us();
+        if self.peer_files.next_deadline().is_none_or(|at| at > now_us) {
+            return;
+        }
+        // A pod that is not prepared yet gets its file with its directory.
+        let made = self.pods.iter().filter(|(_, pod)| pod.plan.is_none());
+        let pods: Vec<(String, App)> =
+            made.map(|(claim, pod)| (claim.clone(), app_of(pod.record()))).collect();
+        let apps: BTreeSet<&App> = pods.iter().map(|(_, app)| app).collect();
+        let texts = peer_lists(&apps, cluster, network);
+
+        let pods = pods.iter().map(|(claim, app)| (claim.as_str(), app));
+        let files: Vec<_> = self
+            .peer_files
+            .batch(now_us, texts, pods)
+            .into_iter()
+            .map(|(claim, text)| (self.pod_dir(&claim).join("info").join(PEERS_NAME), claim, text))
+            .map(|(path, claim, text)| (claim, path, text))
+            .collect();
+        if files.is_empty() {
+            return;
+        }
+        let claims: Vec<String> = files.iter().map(|(claim, ..)| claim.clone()).collect();
+        if out.submit_job(Job::Tell { files }).is_err() {
+            self.peer_files.refused(&claims);
+        }
+    }
+}
+
+/// The file's content for a new pod.
+pub(super) fn initial(
+    files: &mut PeerFiles,
+    claim: &sched::Claim,
+    cluster: &Cluster,
+    network: &Network,
+) -> Text {
+    let app = (claim.spec.namespace.clone(), claim.spec.app.clone());
+    let text =
+        peer_lists(&BTreeSet::from([&app]), cluster, network).remove(&app).unwrap_or_default();
+    files.first(&claim.id, &app, text)
+}
+
+/// The JSON list of replicas of each of these apps.
+fn peer_lists(
+    apps: &BTreeSet<&App>,
+    cluster: &Cluster,
+    network: &Network,
+) -> BTreeMap<App, Vec<u8>> {
+    // Keys are borrowed: the flock may have thousands of claims, and few of them match.
+    let mut by_app: BTreeMap<(&str, &str), Vec<Peer>> =
+        apps.iter().map(|app| ((app.0.as_str(), app.1.as_str()), Vec::new())).collect();
+    for AddressOwner { record, .. } in network.address_owners(cluster).into_values() {
+        if let Some(peers) = by_app.get_mut(&(record.namespace.as_str(), record.app.as_str())) {
+            peers.push(Peer {
+                pod: record.pod_name(),
+                node: record.node.clone(),
+                ip: record.ip.clone(),
+                ready: cluster.sched.is_ready(record),
+            });
+        }
+    }
+    // Strings and booleans only: serialising them cannot fail.
+    let text = |peers: &[Peer]| serde_json::to_vec(peers).unwrap_or_default();
+    let own = |(namespace, app): (&str, &str)| (namespace.to_owned(), app.to_owned());
+    by_app.into_iter().map(|(app, peers)| (own(app), text(&peers))).collect()
+}
+
+fn app_of(record: &sched::ClaimRecord) -> App {
+    (record.namespace.clone(), record.app.clone())
+}

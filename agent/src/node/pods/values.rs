@@ -1,0 +1,135 @@
+//! Secrets and configs of local pods, and their updates.
+
+use pods::values::Value;
+use pods::worker::Job;
+use pods::{Failure, Input};
+use records::Key;
+use sched::Spec;
+use sched::spec::{Container, ValueMount};
+
+use super::LocalPods;
+use crate::events::About;
+use crate::node::{Cluster, Outbox};
+
+/// The secrets and configs that a spec's containers mount.
+///
+/// # Errors
+/// One is missing; the message says how to create it.
+pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, String> {
+    let mut values = Vec::new();
+    for container in &spec.containers {
+        let secrets = container.secrets.iter().map(|given| (true, given));
+        for (secret, given) in secrets.chain(container.configs.iter().map(|g| (false, g))) {
+            let (namespace, name) = (spec.namespace.as_str(), given.name.as_str());
+            let key = match secret {
+                true => Key::Sealed(namespace, name).to_string(),
+                false => Key::Config(namespace, name).to_string(),
+            };
+            let kind = if secret { "secret" } else { "config" };
+            let record = cluster.signed_record(&key).filter(|record| record.body.is_some());
+            let record = record.ok_or_else(|| {
+                    format!("no {kind} {namespace}/{name} in this flock: make it by `quelea {kind} set {namespace}/{name}`")
+                })?;
+            let record = cluster.assemble(&record).ok_or_else(|| {
+                format!("the {kind} {namespace}/{name} is still on its way to this node")
+            })?;
+            let pages = if secret { cluster.key_pages(&key) } else { vec![] };
+            let holders = if secret { cluster.nearest_peers() } else { vec![] };
+            let (container, given) = (container.name.clone(), given.clone());
+            values.push(Value { container, given, record, pages, holders });
+        }
+    }
+    Ok(values)
+}
+
+impl LocalPods {
+    /// A crashed container restarts with the values that its pod was created with. If one has a
+    /// newer version, such as an operator's fix, the pod is replaced. `changed` names a value that
+    /// has just been updated.
+    pub(crate) fn replace_if_values_changed(
+        &mut self,
+        claim: &str,
+        changed: Option<&str>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let Some(pod) = self.pods.get(claim) else { return };
+        if !pod.containers.values().any(|info| info.state == "backing off") {
+            return;
+        }
+        let (namespace, since_ms) = (&pod.record().namespace, pod.values_ms);
+        let Some(spec) = cluster.sched.spec_of(namespace, &pod.record().app) else { return };
+        let is_new = |(key, name): (Key<'_>, &str)| {
+            let signed = || cluster.signed_record(&key.to_string());
+            changed == Some(name) || signed().is_some_and(|record| record.at_ms > since_ms)
+        };
+        let of = |c: &'_ Container| {
+            let at_start = |given: &&ValueMount| given.is_read_at_start();
+            let secrets = c.secrets.iter().filter(at_start);
+            let secrets = secrets.map(|g| (Key::Sealed(namespace, &g.name), g.name.as_str()));
+            let configs = c.configs.iter().filter(at_start);
+            let configs = configs.map(|g| (Key::Config(namespace, &g.name), g.name.as_str()));
+            secrets.chain(configs).find(|value| is_new(*value)).map(|(_, name)| name.to_owned())
+        };
+        let Some(name) = spec.containers.iter().find_map(of) else { return };
+        let reason = format!("{namespace}/{name} has a new version: another pod begins with it");
+        let about = format!("pod/{}", pod.record().pod_name());
+        out.event(about, reason.clone());
+        let failure = Failure { reason, retryable: true };
+        self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
+    }
+
+    /// Writes a new version into the pods that mount it in their shared directory of values.
+    pub(crate) fn value_changed(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let uses = |spec: &Spec| {
+            let given = spec.containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs));
+            given.into_iter().any(|given| given.name == name)
+        };
+        let theirs = self.pods.iter().filter(|(_, l)| l.checkpoint.record.namespace == namespace);
+        let claims: Vec<(String, String)> =
+            theirs.map(|(id, l)| (id.clone(), l.checkpoint.record.app.clone())).collect();
+        for (claim, app) in claims {
+            self.replace_if_values_changed(&claim, Some(name), cluster, out);
+            let Some(spec) = cluster.sched.spec_of(namespace, &app).filter(|spec| uses(spec))
+            else {
+                continue;
+            };
+            // Pods keep a value that was deleted.
+            let Ok(mut values) = resolve(spec, cluster) else { continue };
+            values.retain(|value| value.given.name == name && value.given.path.is_none());
+            let dir = self.pod_dir(&claim);
+            if !values.is_empty() {
+                let given = out.submit_job(Job::Give { claim: claim.clone(), dir, values });
+                if let Err(reason) = given {
+                    let about = About::within(namespace, format!("pod/{claim}"));
+                    out.event(about, format!("{namespace}/{name}: {reason}"));
+                }
+            }
+        }
+    }
+
+    /// Sends containers the signals that their spec names for updated values.
+    pub(crate) fn values_written(
+        &mut self,
+        claim: &str,
+        signals: Result<Vec<(String, i32)>, String>,
+        out: &mut Outbox,
+    ) {
+        match signals {
+            Ok(signals) => {
+                let Some(connection) = self.connection(claim) else { return };
+                for (container, signal) in signals {
+                    // The loss of a shim is reported by its socket.
+                    let _ = connection.shim.signal(&container, signal);
+                }
+            }
+            Err(reason) => out.event(self.about_claim(claim), reason),
+        }
+    }
+}

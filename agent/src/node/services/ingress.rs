@@ -1,0 +1,225 @@
+//! The ingress: turns the host names that apps own here into a plan for the keeper thread.
+
+mod acme_view;
+mod status;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use client::opener::Opener;
+use identity::tls;
+use ingress::routes::Route;
+use keeper::{Config, Issuer, Keeper, Plan, Secret, State};
+use records::{ConfigObject, IngressSettings, Key};
+use sched::spec::{PeerSelector, Publish, Tls};
+
+use super::{WARM_UP_US, policy};
+use crate::node::cluster::AppKey;
+use crate::node::outbox::Effect;
+use crate::node::{Cluster, LocalPods, Outbox};
+
+/// After a change the keeper is polled this often for that long, so that a new certificate spreads
+/// at once. Otherwise each turn polls it.
+const POLL_US: u64 = 50_000;
+const POLL_FOR_US: u64 = 5_000_000;
+/// The purpose for which the key of the flock's internal CA is derived.
+const AUTHORITY: &str = "ingress authority";
+
+/// Host names with their apps and service addresses, the oldest app first.
+type Claims<'a> = [(&'a Publish, &'a AppKey, Ipv4Addr)];
+
+#[derive(Default)]
+pub(super) struct Ingress {
+    keeper: Option<Keeper>,
+    plan: Plan,
+    state: State,
+    /// The hosts that the plan's ACME view was built for; `None` after a change of the flock.
+    acme_hosts: Option<acme_view::Hosts>,
+    poll_until_us: u64,
+    /// [`WARM_UP_US`] has passed.
+    complete: bool,
+}
+
+impl Ingress {
+    pub(super) fn next_deadline(&self, now_us: u64) -> Option<u64> {
+        (now_us < self.poll_until_us).then_some((now_us / POLL_US + 1) * POLL_US)
+    }
+
+    pub(super) fn invalidate(&mut self) {
+        self.acme_hosts = None;
+    }
+
+    /// If several apps share a host, the oldest chooses its certificate.
+    fn plan(&self, claims: &Claims<'_>, cluster: &Cluster) -> (Plan, acme_view::Hosts) {
+        let (settings, revision) = settings(cluster);
+        let (mut plan, mut acme_hosts) = (Plan::default(), BTreeMap::new());
+        for (publish, app, address) in claims {
+            let Some(web) = &publish.web else { continue };
+            let route = route(publish, web, app, *address, cluster);
+            for host in &web.hosts {
+                let issuer = match tls_mode(&web.tls, host, &settings, cluster) {
+                    Tls::None => None,
+                    Tls::Acme => Some(Issuer::Acme),
+                    Tls::Auto | Tls::Internal => Some(Issuer::Internal),
+                    Tls::Secret(name) => Some(Issuer::Secret(secret(&app.0, &name, cluster))),
+                };
+                let issuer =
+                    issuer.map(|issuer| &*plan.issuers.entry(host.clone()).or_insert(issuer));
+                let acme = issuer == Some(&Issuer::Acme);
+                if acme {
+                    let rev = cluster.apps.get(*app).map_or(0, |stored| stored.rev);
+                    acme_hosts.entry(host.clone()).or_insert_with(|| (publish.nodes.clone(), rev));
+                }
+                plan.routes.push(Route { hosts: vec![host.clone()], acme, ..route.clone() });
+            }
+        }
+        if !acme_hosts.is_empty()
+            && let Some((namespace, name)) = settings.eab_secret.split_once('/')
+        {
+            plan.eab = Some(secret(namespace, name, cluster));
+        }
+
+        plan.acme = match self.acme_hosts.as_ref() == Some(&acme_hosts) {
+            true => self.plan.acme.clone(),
+            false => Arc::new(acme_view::build(&acme_hosts, settings, revision, cluster)),
+        };
+        (plan, acme_hosts)
+    }
+
+    /// Has the ingress serve exactly these host names.
+    pub(super) fn update(
+        &mut self,
+        claims: &Claims<'_>,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        let (plan, acme_hosts) = self.plan(claims, cluster);
+        let leftovers =
+            || cluster.config.run.join("ingress").exists() || !plan.acme.records.is_empty();
+        let needed =
+            self.keeper.is_some() || !plan.routes.is_empty() || self.complete && leftovers();
+        // A node that finds no peer still serves the apps on its disk.
+        if !needed || !(cluster.has_joined() || self.complete) {
+            return;
+        }
+        self.acme_hosts = Some(acme_hosts);
+        if self.keeper.is_some() && self.plan == plan {
+            return;
+        }
+        (self.plan, self.poll_until_us) = (plan.clone(), cluster.clock.now_us() + POLL_FOR_US);
+        if let Some(keeper) = &self.keeper {
+            return keeper.apply(plan);
+        }
+        match start_keeper(plan, cluster, pods) {
+            Ok(keeper) => self.keeper = keeper,
+            Err(error) => out.condition(format!("no host names are answered here: {error:#}")),
+        }
+    }
+
+    /// Takes the keeper's state and writes its records. Returns true if an update is needed.
+    pub(super) fn poll(&mut self, cluster: &Cluster, out: &mut Outbox) -> bool {
+        let mut changed = !self.complete && cluster.clock.now_us() >= WARM_UP_US;
+        self.complete |= changed;
+        let Some((state, writes)) = self.keeper.as_ref().map(Keeper::poll) else { return changed };
+        if let Some(state) = state.filter(|state| *state != self.state) {
+            (self.state, changed) = (state, true);
+        }
+        for (key, body) in writes {
+            out.push(Effect::Write { key, body });
+        }
+        changed
+    }
+}
+
+/// The ingress settings and their revision.
+fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
+    let record = cluster.gossip().record(&Key::Ingress.to_string());
+    let settings = record.and_then(|r| IngressSettings::decode(r.body.as_deref()?).ok());
+    (settings.unwrap_or_default(), record.map_or(0, |record| record.rev))
+}
+
+/// Resolves the default of `tls`.
+fn tls_mode(tls: &Tls, host: &str, settings: &IngressSettings, cluster: &Cluster) -> Tls {
+    let reachable = !cluster.config.dev || !settings.directory.is_empty();
+    match tls {
+        Tls::Auto if reachable && sched::spec::Web::is_public(host) => Tls::Acme,
+        Tls::Auto => Tls::Internal,
+        tls => tls.clone(),
+    }
+}
+
+fn route(
+    publish: &Publish,
+    web: &sched::spec::Web,
+    app: &AppKey,
+    ip: Ipv4Addr,
+    cluster: &Cluster,
+) -> Route {
+    let range = |named: &PeerSelector| match named {
+        PeerSelector::Range(ip, len) => Some((*ip, *len)),
+        PeerSelector::On(who, ports) if ports.contains(&publish.to) => match **who {
+            PeerSelector::Range(ip, len) => Some((ip, len)),
+            _ => None,
+        },
+        _ => None,
+    };
+    let (name, to) = (format!("{}/{}", app.0, app.1), SocketAddrV4::new(ip, publish.to));
+    Route {
+        redirect: web.redirect,
+        from: policy::effective(app, cluster)
+            .allow
+            .from
+            .map(|from| from.iter().filter_map(range).collect()),
+        client_ca: web.client_ca.as_ref().map(|name| client_ca(&app.0, name, cluster)),
+        body_bytes_max: web.body_bytes_max,
+        ..Route::new(Vec::new(), web.path.clone(), name, to)
+    }
+}
+
+/// Empty if the config object is missing or holds no certificate: then no client passes.
+fn client_ca(namespace: &str, name: &str, cluster: &Cluster) -> Arc<str> {
+    let record = cluster.signed_record(&Key::Config(namespace, name).to_string());
+    let object = record.and_then(|r| ConfigObject::from_body(&cluster.assemble(&r)?.body?).ok());
+    ingress::x509::chain_pem(&object.map(|object| object.bytes).unwrap_or_default()).into()
+}
+
+fn secret(namespace: &str, name: &str, cluster: &Cluster) -> Result<Secret, String> {
+    let (key, name) = (Key::Sealed(namespace, name).to_string(), format!("{namespace}/{name}"));
+    let record = cluster.signed_record(&key).filter(|record| record.body.is_some());
+    let record = record.ok_or_else(|| {
+        format!("no secret {name} in this flock: make it by `quelea secret set {name}`")
+    })?;
+    let record = cluster.assemble(&record);
+    let record =
+        record.ok_or_else(|| format!("the secret {name} is still on its way to this node"))?;
+    Ok(Secret { name, record, pages: cluster.key_pages(&key), holders: cluster.nearest_peers() })
+}
+
+fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Result<Option<Keeper>> {
+    // The keeper starts the current executable, which in a test is not `quelead`.
+    if cfg!(test) {
+        return Ok(None);
+    }
+    let tls = tls::client(&cluster.config.credentials, "node")?;
+    let secret = cluster.credentials.sealing_secret()?;
+    let cgroup = pods.ingress_cgroup();
+    let started_s = cluster.clock.wall_ms().saturating_sub(cluster.clock.now_us() / 1000) / 1000;
+    let (name, proxy) = (cluster.config.name.clone(), cluster.config.registry.settings().proxy);
+    let config = Config {
+        acme: acme::Manager::new(name, cluster.credentials.sealing_secret()?, proxy, started_s)?,
+        run: cluster.config.run.clone(),
+        cgroup,
+        opener: Arc::new(Opener::new(secret, cluster.trust.clone(), tls)),
+        secret: cluster.credentials.derive(AUTHORITY),
+        flock: cluster.credentials.info.name.clone(),
+    };
+    Ok(Some(Keeper::start(config, plan)?))
+}
+
+/// The certificate of the flock's internal CA for host names, in PEM.
+pub(crate) fn ingress_authority(cluster: &Cluster) -> Result<String, String> {
+    let secret = cluster.credentials.derive(AUTHORITY);
+    keeper::authority(&secret, &cluster.credentials.info.name).map_err(|error| error.to_string())
+}

@@ -1,0 +1,70 @@
+//! The flock as the ACME manager needs it: above all, which nodes may hold a host's key.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use acme::{Host, Peer, View};
+use records::{IngressSettings, Key};
+use sched::spec::Expr;
+
+use crate::node::Cluster;
+
+/// The purpose for which the account key is derived from the gossip key in use.
+const ACCOUNT: &str = "acme account";
+
+/// By host: the selector of its ingress nodes, and the revision of its spec.
+pub(super) type Hosts = BTreeMap<String, (Vec<Expr>, u64)>;
+
+pub(super) fn build(
+    hosts: &Hosts,
+    settings: IngressSettings,
+    revision: u64,
+    cluster: &Cluster,
+) -> View {
+    let gossip = cluster.gossip();
+    if hosts.is_empty() {
+        // This node's own records remain to be deleted when they expire.
+        let own = Key::Certificate(&cluster.config.name, "").to_string();
+        return View {
+            records: gossip.range(&own).cloned().collect(),
+            settings,
+            ..View::default()
+        };
+    }
+    let mut selections: Vec<(&[Expr], Arc<[Peer]>)> = Vec::new();
+    let hosts = hosts.iter().map(|(name, (selector, submitted_ms))| {
+        let known = selections.iter().find(|(other, _)| other == selector);
+        let peers = known.map(|(_, peers)| peers.clone()).unwrap_or_else(|| {
+            let peers = key_holders(selector, cluster);
+            selections.push((selector, peers.clone()));
+            peers
+        });
+        Host { name: name.clone(), peers, submitted_ms: *submitted_ms }
+    });
+    let ended = gossip.versions("k/n/").filter(|record| record.is_tombstone());
+    let addresses = cluster.nodes.values().flat_map(|node| &node.addresses);
+    View {
+        hosts: hosts.collect(),
+        records: gossip.range("e/").cloned().collect(),
+        evicted: ended.filter_map(|r| r.key.strip_prefix("k/n/").map(str::to_owned)).collect(),
+        settings,
+        settings_ms: revision,
+        account: cluster.derive_key(ACCOUNT),
+        addresses: addresses.map(|ip| (*ip).into()).collect(),
+    }
+}
+
+/// Nodes must match by their signed labels too: a compromised node can report any label.
+fn key_holders(selector: &[Expr], cluster: &Cluster) -> Arc<[Peer]> {
+    let live = cluster.live_nodes();
+    let peers = cluster.nodes.iter().filter_map(|(name, record)| {
+        let key = cluster.trust.node(name)?;
+        let mut signed = key.labels;
+        signed.extend(cluster.operator_labels(name));
+        signed.insert("node".into(), name.clone());
+        let matches = selector.iter().all(|e| e.holds(&signed) && e.holds(&record.labels));
+        let key = key.sealing.as_slice().try_into().ok().filter(|_| matches)?;
+        Some(Peer { name: name.clone(), key, live: live.contains(name.as_str()) })
+    });
+    peers.collect()
+}

@@ -1,0 +1,101 @@
+//! The ingress as operators see it: `ingress ls`, `why`, conditions.
+
+use std::collections::BTreeMap;
+
+use client::types::IngressRoute;
+use ingress::routes::Route;
+use records::Grants;
+use sched::spec::Tls;
+
+use super::{Ingress, settings, tls_mode};
+use crate::node::cluster::AppKey;
+use crate::node::{Cluster, Services};
+
+impl Ingress {
+    /// By app, the reasons why its host names are not served as specified.
+    pub(crate) fn failures(&self) -> BTreeMap<AppKey, Vec<String>> {
+        let mut closed = BTreeMap::<AppKey, Vec<String>>::new();
+        for route in &self.plan.routes {
+            let Some((namespace, app)) = route.app.split_once('/') else { continue };
+            for error in self.errors(route) {
+                let known = closed.entry((namespace.into(), app.into())).or_default();
+                known.extend(Some(error).filter(|error| !known.contains(error)));
+            }
+        }
+        closed
+    }
+
+    fn errors(&self, route: &Route) -> Vec<String> {
+        let host = route.hosts.concat();
+        let encrypted = self.plan.issuers.contains_key(&host);
+        let ports = self.state.closed.iter().filter(|(port, _)| encrypted || **port != 443);
+        let mut errors: Vec<_> =
+            self.state.failed.iter().chain(ports.map(|p| p.1)).cloned().collect();
+        errors.extend(self.state.errors.get(&host).map(|error| format!("{host}: {error}")));
+        if route.client_ca.as_deref() == Some("") {
+            errors.push(format!("{host}: all clients are refused: the config object of `client_ca` is missing or holds no certificate in PEM"));
+        }
+        errors
+    }
+
+    /// The hosts of `NAMESPACE/APP` whose certificates are being ordered.
+    pub(crate) fn pending_certificates<'a>(
+        &'a self,
+        app: &'a str,
+    ) -> impl Iterator<Item = &'a String> {
+        let routes = self.plan.routes.iter().filter(move |route| route.acme && route.app == app);
+        routes.flat_map(|route| &route.hosts).filter(|host| {
+            !self.state.expires_s.contains_key(*host) && !self.state.errors.contains_key(*host)
+        })
+    }
+
+    /// Adds this node's own state of a route.
+    fn describe(&self, view: &mut IngressRoute) {
+        let same = |route: &&Route| route.hosts.contains(&view.host) && route.path == view.path;
+        let Some(route) = self.plan.routes.iter().find(same) else { return };
+        if route.app != view.app {
+            view.errors.push(format!("{} is published by an older app", view.host));
+            return;
+        }
+        view.expires_s = self.state.expires_s.get(&view.host).copied();
+        view.errors = self.errors(route);
+        let traffic =
+            self.keeper.as_ref().and_then(|keeper| keeper.traffic(&self.state, &view.app));
+        view.traffic = traffic.unwrap_or_default();
+    }
+}
+
+impl Services {
+    /// The host names of all apps that these grants show.
+    pub(crate) fn ingress_routes(&self, grants: &Grants, cluster: &Cluster) -> Vec<IngressRoute> {
+        let (settings, live) = (settings(cluster).0, cluster.live_nodes());
+        let mut routes = Vec::new();
+        for ((namespace, app), stored) in &cluster.apps {
+            let shown = grants.reads(Some(namespace)) && !stored.submission.stopped;
+            let spec = cluster.sched.spec_of(namespace, app).filter(|_| shown);
+            for publish in spec.iter().flat_map(|spec| &spec.publish) {
+                let Some(web) = &publish.web else { continue };
+                let nodes = cluster.nodes.iter().filter(|(name, node)| {
+                    live.contains(*name) && publish.nodes.iter().all(|e| e.holds(&node.labels))
+                });
+                let nodes: Vec<String> = nodes.map(|(name, _)| name.clone()).collect();
+                routes.extend(web.hosts.iter().map(|host| IngressRoute {
+                    host: host.clone(),
+                    path: web.path.clone(),
+                    app: format!("{namespace}/{app}"),
+                    to: publish.to,
+                    tls: match tls_mode(&web.tls, host, &settings, cluster) {
+                        Tls::None => "none".into(),
+                        Tls::Acme => "acme".into(),
+                        Tls::Auto | Tls::Internal => "internal".into(),
+                        Tls::Secret(name) => format!("secret:{name}"),
+                    },
+                    nodes: nodes.clone(),
+                    ..IngressRoute::default()
+                }));
+            }
+        }
+        routes.iter_mut().for_each(|route| self.ingress.describe(route));
+        routes
+    }
+}

@@ -1,0 +1,158 @@
+//! Network policy: compiles the apps' `[allow]` rules and their namespaces' defaults for the data
+//! thread.
+
+mod index;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use netshim::addr::Prefix4;
+use netshim::names::Directory;
+use netshim::policy::{AllowList, Rules, Sides};
+use records::Key;
+use sched::spec::{Allow, PeerSelector};
+
+use self::index::Index;
+use crate::node::cluster::AppKey;
+use crate::node::{Cluster, Network};
+
+/// All selectors, resolved against the apps' labels. Valid until a spec or a default changes.
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    numbers: BTreeMap<AppKey, u32>,
+    /// Rules by app number; empty if no app has any.
+    sides: Arc<Vec<Sides>>,
+    /// For each service that fronts other apps, those apps.
+    pub(super) selected: BTreeMap<AppKey, Vec<AppKey>>,
+}
+
+pub(super) struct EffectiveRules {
+    pub(super) allow: Allow,
+    /// Whether `from`, and whether `to`, come from the namespace's default.
+    pub(super) by_default: [bool; 2],
+}
+
+impl Policy {
+    /// The rules by pod address.
+    pub(super) fn rules(
+        &self,
+        directory: &Directory,
+        cluster: &Cluster,
+        network: &Network,
+    ) -> Rules {
+        if self.sides.is_empty() {
+            return Rules::default();
+        }
+        // The ingress gets its own number. It applies the rules to its external clients itself.
+        let ingress = u32::try_from(self.sides.len()).unwrap_or(u32::MAX);
+        let gateway = |node: &String| Some(network.ipam().prefix4_of(node)?.gateway());
+        let mut pods: HashMap<Ipv4Addr, u32> =
+            cluster.nodes.keys().filter_map(gateway).map(|ip| (ip, ingress)).collect();
+        for (app, entry) in directory.apps.iter().filter(|(_, entry)| !entry.borrowed) {
+            if let Some(number) = self.numbers.get(app) {
+                pods.extend(entry.pods.iter().map(|pod| (pod.ip, *number)));
+            }
+        }
+        Rules { pods, apps: self.sides.clone() }
+    }
+}
+
+/// The labels that selectors match: an app's own, plus `app` and `namespace`.
+fn labels_of((namespace, app): &AppKey, cluster: &Cluster) -> BTreeMap<String, String> {
+    let spec = cluster.sched.spec_of(namespace, app);
+    let mut labels = spec.map(|spec| spec.labels.clone()).unwrap_or_default();
+    labels.insert("app".into(), app.clone());
+    labels.insert("namespace".into(), namespace.clone());
+    labels
+}
+
+pub(super) fn compile(cluster: &Cluster) -> Policy {
+    let apps: Vec<AppKey> = cluster.apps.keys().cloned().collect();
+    let numbers = apps.iter().cloned().zip(0..).collect();
+    let rules: Vec<Allow> = apps.iter().map(|app| effective(app, cluster).allow).collect();
+    let serve = |app: &AppKey| cluster.sched.spec_of(&app.0, &app.1).map(|spec| &spec.serve);
+    let for_others = |app: &&AppKey| serve(app).is_some_and(sched::spec::Serve::is_for_others);
+    let (open, alone) = (
+        rules.iter().all(|allow| *allow == Allow::default()),
+        !apps.iter().any(|app| for_others(&app)),
+    );
+    if open && alone {
+        return Policy { numbers, ..Policy::default() };
+    }
+    let labels: Vec<_> = apps.iter().map(|app| labels_of(app, cluster)).collect();
+    let index = Index::new(&labels);
+    let selected = apps.iter().filter(for_others).map(|app| {
+        let named = serve(app).into_iter().flat_map(|serve| &serve.apps);
+        let named = named.flat_map(|named| index.named(&app.0, named).0);
+        let named: std::collections::BTreeSet<u32> = named.collect();
+        let others = named.into_iter().filter_map(|at| apps.get(usize::try_from(at).ok()?));
+        (app.clone(), others.filter(|other| !for_others(other)).cloned().collect())
+    });
+    let selected = selected.collect();
+    if open {
+        return Policy { numbers, selected, ..Policy::default() };
+    }
+    // Apps of a namespace often have the same rules, so lists are shared.
+    let mut lists: HashMap<(String, String), Arc<AllowList>> = HashMap::new();
+    let mut side = |namespace: &'_ str, named: &Option<Vec<PeerSelector>>, web: Option<u32>| {
+        let named = named.as_ref()?;
+        let mut text: Vec<String> = named.iter().map(ToString::to_string).collect();
+        text.extend(web.map(|_| "ingress".to_owned()));
+        let list = lists.entry((namespace.to_owned(), text.join("\n")));
+        let make = || {
+            let mut allowed = allowed(&index, namespace, named);
+            allowed.apps.extend(web);
+            Arc::new(allowed)
+        };
+        Some(list.or_insert_with(make).clone())
+    };
+    let ingress = u32::try_from(apps.len()).ok();
+    let has_web = |(namespace, app): &AppKey| {
+        let spec = cluster.sched.spec_of(namespace, app);
+        spec.is_some_and(|spec| spec.publish.iter().any(|publish| publish.web.is_some()))
+    };
+    let sides = apps.iter().zip(&rules);
+    let sides = sides.map(|(app, allow)| Sides {
+        from: side(&app.0, &allow.from, ingress.filter(|_| has_web(app))),
+        to: side(&app.0, &allow.to, None),
+    });
+    Policy { numbers, sides: Arc::new(sides.collect()), selected }
+}
+
+/// An app's own rules, with its namespace's default for a direction that has none. An unreadable
+/// default denies everything.
+pub(super) fn effective((namespace, app): &AppKey, cluster: &Cluster) -> EffectiveRules {
+    let own = cluster.sched.spec_of(namespace, app).map(|spec| spec.allow.clone());
+    let Allow { from, to } = own.unwrap_or_default();
+    let key = Key::Config(namespace, Allow::DEFAULTS).to_string();
+    let default = cluster.signed_record(&key).and_then(|record| record.body);
+    let default = default.map(|body| {
+        let text = std::str::from_utf8(&body).unwrap_or("not text");
+        let closed = || Allow { from: Some(Vec::new()), to: Some(Vec::new()) };
+        Allow::read(text).unwrap_or_else(|_| closed())
+    });
+    let default = default.unwrap_or_default();
+    let by_default =
+        [from.is_none() && default.from.is_some(), to.is_none() && default.to.is_some()];
+    EffectiveRules {
+        allow: Allow { from: from.or(default.from), to: to.or(default.to) },
+        by_default,
+    }
+}
+
+/// Resolves selectors for an app in the namespace `home`.
+fn allowed(index: &Index<'_>, home: &str, named: &[PeerSelector]) -> AllowList {
+    let mut allowed = AllowList::default();
+    for named in named {
+        match named {
+            PeerSelector::Apps(_) => allowed.apps.extend(index.named(home, named).0),
+            PeerSelector::Range(ip, len) => allowed.ranges.extend(Prefix4::new(*ip, *len)),
+            PeerSelector::On(who, ports) => {
+                let who = self::allowed(index, home, std::slice::from_ref(who));
+                allowed.on_ports.push((ports.clone(), who));
+            }
+        }
+    }
+    allowed
+}

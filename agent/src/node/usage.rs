@@ -1,0 +1,163 @@
+//! Periodic measurements of local pods, taken on other threads: the disk use of writable layers and
+//! volumes, and the memory of containers without a limit, which counts for placement.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use containers::cgroup;
+use crossbeam_channel::Sender;
+use imagefs::Store;
+use sched::spec::VolumeKind;
+use storage::disk::{self, Layer, UsageScan};
+use storage::volumes;
+
+use super::{Cluster, LocalPods, Outbox};
+
+const MEMORY_INTERVAL_US: u64 = 10_000_000;
+
+/// For each claim, the bytes used by each container.
+type MemoryUse = Vec<(String, BTreeMap<String, u64>)>;
+
+pub(super) struct Usage {
+    store: Arc<Store>,
+    scanner: Sender<Vec<Layer>>,
+    disk_due_us: u64,
+    disk_busy: bool,
+    memory_due_us: u64,
+    memory_scan: Option<Receiver<MemoryUse>>,
+}
+
+impl Usage {
+    pub(super) fn new(store: Arc<Store>, scanner: Sender<Vec<Layer>>) -> Self {
+        Self {
+            store,
+            scanner,
+            disk_due_us: 0,
+            disk_busy: false,
+            memory_due_us: 0,
+            memory_scan: None,
+        }
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        now_us: u64,
+        pods: &LocalPods,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        self.scan_disk(now_us, pods, cluster, out);
+        self.scan_memory(now_us, pods, cluster, out);
+    }
+
+    pub(super) fn scan_done(&mut self, scan: &UsageScan, cluster: &Cluster) {
+        self.disk_due_us = cluster.clock.now_us().saturating_add(scan.rest_us());
+        self.disk_busy = false;
+    }
+
+    fn scan_disk(&mut self, now_us: u64, pods: &LocalPods, cluster: &Cluster, out: &mut Outbox) {
+        if self.disk_busy || now_us < self.disk_due_us {
+            return;
+        }
+        let mut layers = Vec::new();
+        for (claim, local) in pods.iter().filter(|(_, local)| local.has_shim()) {
+            let dir = self.store.upper_dir(claim);
+            let (pod, cgroup) = (pods.pod_dir(claim), pods.pod_cgroup(claim));
+            let mut volumes = local_volumes(local.record(), cluster);
+            layers.extend(local.checkpoint.containers.iter().map(|container| Layer {
+                volumes: std::mem::take(&mut volumes),
+                claim: claim.clone(),
+                container: container.clone(),
+                dir: dir.join(container),
+                root: pod.join("containers").join(container).join("rootfs"),
+                cgroup: cgroup.as_ref().map(|pod| pod.join(container)),
+                asked: local.checkpoint.disk.get(container).copied(),
+            }));
+        }
+        if layers.is_empty() {
+            self.disk_due_us = now_us.saturating_add(UsageScan::default().rest_us());
+            return;
+        }
+        self.disk_busy = true;
+        // Only one scan runs at a time, so the channel is never full.
+        if self.scanner.try_send(layers).is_err() {
+            out.condition("nobody measures what containers write: restart the agent".into());
+        }
+    }
+
+    /// Reports the result of the last scan, and starts the next when it is due.
+    fn scan_memory(&mut self, now_us: u64, pods: &LocalPods, cluster: &Cluster, out: &mut Outbox) {
+        match self.memory_scan.as_ref().map(Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return,
+            Some(Ok(uses)) => report_memory(uses, pods, out),
+            Some(Err(TryRecvError::Disconnected)) | None => {}
+        }
+        self.memory_scan = None;
+        let dirs = if now_us < self.memory_due_us {
+            Vec::new()
+        } else {
+            unlimited_containers(pods, cluster)
+        };
+        if dirs.is_empty() {
+            return;
+        }
+        self.memory_due_us = now_us.saturating_add(MEMORY_INTERVAL_US);
+        let (sender, receiver) = channel();
+        // The kernel sums these counters on each read, which is slow on a large machine.
+        let scan = move || {
+            let used = |(name, dir): (String, PathBuf)| Some((name, cgroup::working_set(&dir)?));
+            let uses = dirs.into_iter().map(|(claim, containers)| {
+                (claim, containers.into_iter().filter_map(used).collect())
+            });
+            let _ = sender.send(uses.collect());
+        };
+        if std::thread::Builder::new().name("memory".into()).spawn(scan).is_ok() {
+            self.memory_scan = Some(receiver);
+        }
+    }
+}
+
+/// The persistent volumes of a pod, with their size limits.
+fn local_volumes(record: &sched::ClaimRecord, cluster: &Cluster) -> Vec<disk::Volume> {
+    let (namespace, app) = (&record.namespace, &record.app);
+    let spec = cluster.sched.spec_of(namespace, app).filter(|spec| spec.has_data());
+    let dir = volumes::slot_dir(&cluster.config.state, namespace, app, record.slot);
+    let volumes = spec.into_iter().flat_map(|spec| &spec.volumes);
+    let local = volumes.filter(|volume| volume.kind == VolumeKind::Local);
+    let volume = |volume: &sched::spec::Volume| disk::Volume {
+        name: volume.name.clone(),
+        dir: dir.join(&volume.name),
+        bytes: volume.bound(),
+    };
+    local.map(volume).collect()
+}
+
+/// By claim, the cgroups of running containers without a memory limit.
+fn unlimited_containers(
+    pods: &LocalPods,
+    cluster: &Cluster,
+) -> Vec<(String, Vec<(String, PathBuf)>)> {
+    let running = pods.iter().filter(|(_, local)| local.has_shim());
+    let of_pod = running.filter_map(|(claim, local)| {
+        let record = local.record();
+        let spec = cluster.sched.spec_of(&record.namespace, &record.app);
+        let free = spec.into_iter().flat_map(|spec| &spec.containers);
+        let free = free.filter(|container| container.memory_bytes.is_none());
+        let dir = pods.pod_cgroup(claim)?;
+        let cgroups: Vec<_> = free.map(|c| (c.name.clone(), dir.join(&c.name))).collect();
+        Some((claim.clone(), cgroups))
+    });
+    of_pod.filter(|(_, containers)| !containers.is_empty()).collect()
+}
+
+/// A pod without measurements keeps counting with its initial estimate.
+pub(super) fn report_memory(uses: MemoryUse, pods: &LocalPods, out: &mut Outbox) {
+    for (claim, used) in uses.into_iter().filter(|(_, used)| !used.is_empty()) {
+        if pods.get(&claim).is_some() {
+            let observed = sched::PodObservation::Memory { used };
+            out.observe(&claim, observed);
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Which app owns a published port or host name on a node, and keeping the node's firewall in line
+//! with that. Pure: the shell passes in the apps, the time and the kernel's answers.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use netshim::listening::InUse;
+use netshim::nft;
+use records::Submission;
+use sched::Spec;
+use sched::spec::Publish;
+
+use crate::addresses::AppKey;
+
+/// How often ports that host programs occupy are checked again.
+const RECHECK_US: u64 = 5_000_000;
+/// The backoff after the kernel refuses the rules; it doubles up to the maximum.
+const RETRY_FIRST_US: u64 = 5_000_000;
+const RETRY_MAX_US: u64 = 300_000_000;
+
+/// Port mappings, each with its app.
+pub type Mappings = Vec<(nft::PortMapping, AppKey)>;
+/// By app, the reasons why it lacks ports that it publishes.
+pub type Conflicts = BTreeMap<AppKey, Vec<String>>;
+
+/// The owners of one node's ports and host names.
+#[derive(Debug, Default)]
+pub struct Allocation<'a> {
+    pub ports: Mappings,
+    /// Host names, each with its app and that app's service address; the oldest app first.
+    pub hosts: Vec<(&'a Publish, &'a AppKey, Ipv4Addr)>,
+    pub conflicts: Conflicts,
+}
+
+/// Allocates the ports and host names of a node with these labels. Of two apps that want the same
+/// one the older gets it, and of two equally old ones the first by name. Apps that are stopped or
+/// own no service address get none.
+pub fn allocate<'a>(
+    apps: impl IntoIterator<Item = (&'a AppKey, &'a Submission, &'a Spec)>,
+    addresses: &BTreeMap<AppKey, Ipv4Addr>,
+    labels: &BTreeMap<String, String>,
+) -> Allocation<'a> {
+    let mut claims = Vec::new();
+    for (app, submission, spec) in apps.into_iter().filter(|(_, submission, _)| !submission.stopped)
+    {
+        let Some(&address) = addresses.get(app) else { continue };
+        let here = spec.publish.iter().filter(|p| p.nodes.iter().all(|expr| expr.holds(labels)));
+        let since_ms = submission.since_ms;
+        claims.extend(here.map(|publish| Claim { since_ms, app, publish, address }));
+    }
+    claims.sort_by_key(|claim| (claim.since_ms, claim.app));
+    let (mut allocation, mut owners) = (Allocation::default(), Owners::default());
+    for claim in claims {
+        let Claim { app, publish, address, .. } = claim;
+        if let Some(owner) = owners.conflict(publish) {
+            let (name, (namespace, other)) = (claim.contested(owner.publish), owner.app);
+            let reason =
+                format!("{name} is published by {namespace}/{other}, which has claimed it longer");
+            allocation.conflicts.entry(app.clone()).or_default().push(reason);
+            continue;
+        }
+        owners.add(claim);
+        if publish.web.is_some() {
+            allocation.hosts.push((publish, app, address));
+        } else {
+            let Publish { tcp, port, end_port, .. } = *publish;
+            let to = (address, publish.to);
+            let mapping = nft::PortMapping { tcp, port, end_port, address: publish.address, to };
+            allocation.ports.push((mapping, app.clone()));
+        }
+    }
+    allocation
+}
+
+/// An app's request for a port or host name.
+#[derive(Clone, Copy)]
+struct Claim<'a> {
+    since_ms: u64,
+    app: &'a AppKey,
+    publish: &'a Publish,
+    address: Ipv4Addr,
+}
+
+impl Claim<'_> {
+    /// The name of the port or host that both want.
+    fn contested(&self, owner: &Publish) -> String {
+        match (&self.publish.web, &owner.web) {
+            (Some(_), None) => owner.name(),
+            _ => self.publish.name(),
+        }
+    }
+}
+
+/// An index of the claims granted so far.
+#[derive(Default)]
+struct Owners<'a> {
+    /// By protocol and first port. Of the claims for host names only the first is listed under each
+    /// port, since they all conflict with a port range alike.
+    ports: BTreeMap<(bool, u16), Vec<Claim<'a>>>,
+    /// The length of the longest range: a conflicting one starts at most this far before a port.
+    longest: u16,
+    hosts: BTreeMap<(&'a str, &'a str), Claim<'a>>,
+}
+
+impl<'a> Owners<'a> {
+    fn conflict(&self, publish: &Publish) -> Option<Claim<'a>> {
+        let near = |port: u16, end_port: u16| {
+            let from = (publish.tcp, port.saturating_sub(self.longest));
+            let near =
+                self.ports.range(from..=(publish.tcp, end_port)).flat_map(|(_, owner)| owner);
+            near.copied().find(|owner| owner.publish.clashes(publish))
+        };
+        let Some(web) = &publish.web else { return near(publish.port, publish.end_port) };
+        let same = |host: &String| self.hosts.get(&(host.as_str(), web.path.as_str())).copied();
+        web.hosts.iter().find_map(same).or_else(|| web.ports().iter().find_map(|p| near(*p, *p)))
+    }
+
+    fn add(&mut self, claim: Claim<'a>) {
+        let publish = claim.publish;
+        let Some(web) = &publish.web else {
+            self.longest = self.longest.max(publish.end_port - publish.port);
+            return self.ports.entry((publish.tcp, publish.port)).or_default().push(claim);
+        };
+        for host in &web.hosts {
+            self.hosts.insert((host, &web.path), claim);
+        }
+        for port in web.ports() {
+            let owner = self.ports.entry((true, *port)).or_default();
+            if !owner.iter().any(|owner| owner.publish.web.is_some()) {
+                owner.push(claim);
+            }
+        }
+    }
+}
+
+/// The port mappings in the kernel, and the update that is in progress.
+#[derive(Debug, Default)]
+pub struct Firewall {
+    applied: Mappings,
+    /// The last update, whether it is running, has succeeded or has failed.
+    requested: Option<Mappings>,
+    busy: bool,
+    /// Ports that host programs occupy.
+    in_use: Vec<InUse>,
+    /// When the update is repeated even if nothing has changed.
+    retry_at_us: Option<u64>,
+    /// Set while the kernel refuses updates.
+    backoff_us: Option<u64>,
+}
+
+impl Firewall {
+    /// Whether an update is running. [`Self::request`] has to wait for its [`Self::complete`].
+    pub fn is_busy(&self) -> bool {
+        self.busy
+    }
+
+    /// When to call [`Self::request`] even if nothing has changed.
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.retry_at_us
+    }
+
+    /// Takes the wanted mappings. Returns the rules if the kernel has to be updated.
+    pub fn request(&mut self, now_us: u64, wanted: Mappings) -> Option<Vec<nft::PortMapping>> {
+        let due = self.retry_at_us.is_some_and(|at| at <= now_us);
+        if self.requested.as_ref() == Some(&wanted) && !due {
+            return None;
+        }
+        let ports = wanted.iter().map(|(port, _)| *port).collect();
+        (self.requested, self.busy, self.retry_at_us) = (Some(wanted), true, None);
+        Some(ports)
+    }
+
+    /// Takes the result of an update: the ports that were skipped because host programs occupy
+    /// them, or the kernel's refusal of the whole update. Returns a message for a refusal.
+    pub fn complete(&mut self, now_us: u64, result: Result<Vec<InUse>, String>) -> Option<String> {
+        self.busy = false;
+        match result {
+            Ok(in_use) => {
+                self.applied = self.requested.clone().unwrap_or_default();
+                self.retry_at_us = (!in_use.is_empty()).then_some(now_us + RECHECK_US);
+                (self.in_use, self.backoff_us) = (in_use, None);
+                None
+            }
+            Err(error) => {
+                let pause_us = self.backoff_us.map_or(RETRY_FIRST_US, |last| last * 2);
+                let pause_us = pause_us.min(RETRY_MAX_US);
+                (self.backoff_us, self.retry_at_us) = (Some(pause_us), Some(now_us + pause_us));
+                let ports: usize =
+                    self.requested.iter().flatten().map(|(port, _)| port.ports().count()).sum();
+                Some(format!(
+                    "{ports} published ports are not led to their apps, those of before are: {error}; tried again every {} s",
+                    pause_us / 1_000_000
+                ))
+            }
+        }
+    }
+
+    /// The applied mappings that have at least one port that no host program occupies.
+    pub fn open(&self) -> impl Iterator<Item = &(nft::PortMapping, AppKey)> {
+        self.applied.iter().filter(|(port, _)| !port.without(&self.in_use).is_empty())
+    }
+
+    /// The conflicts with host programs.
+    pub fn host_conflicts(&self) -> Conflicts {
+        let mut taken = BTreeMap::<AppKey, Vec<String>>::new();
+        for one in &self.in_use {
+            let protocol = if one.tcp { "tcp" } else { "udp" };
+            let of = self.applied.iter().filter(|(port, _)| port.has(one));
+            for (_, app) in of {
+                let why = format!("{}/{protocol} is used by {} of this machine", one.port, one.by);
+                taken.entry(app.clone()).or_default().push(why);
+            }
+        }
+        taken
+    }
+}
