@@ -1,4 +1,4 @@
-//! What the fuzzer has found worth keeping, run again: each file of `fuzz/corpus/TARGET` through the target's function.
+//! Replays each file of `fuzz/corpus/TARGET` through that target's function.
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 const MUTANTS: u32 = 2;

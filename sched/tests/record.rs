@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use sched::record::BODY_MAX;
 use sched::{ClaimRecord, ClaimState, Error, NodeRecord, RolloutRecord};
 
-/// A field of a build to come: tag 60, four bytes.
+/// A field of a future build: tag 60, four bytes.
 const FUTURE: [u8; 6] = [60, 4, 1, 2, 3, 4];
 
 #[test]
@@ -45,7 +45,7 @@ fn an_unknown_state_holds_resources_and_is_not_lost() {
 }
 
 #[test]
-fn damage_is_named() {
+fn corrupt_bodies_give_specific_errors() {
     assert!(matches!(
         ClaimRecord::decode(&[1, 9, 1]),
         Err(Error::Truncated { what: "claim record" })
@@ -64,7 +64,7 @@ fn text() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn a_claim_says_in_one_line_what_is_to_be_known() {
+fn claim_summary_is_one_line() {
     let said = |state, ready, reason: &str, note: &str| {
         let (reason, note) = (reason.into(), note.into());
         ClaimRecord { state, ready, reason, note, ..ClaimRecord::default() }.said()
@@ -120,7 +120,7 @@ proptest! {
     }
 }
 
-/// What every node keeps of every pod, and is told of each change.
+/// Every node stores every claim and receives each change, so its size matters.
 #[test]
 fn a_usual_claim_has_at_most_160_bytes() {
     let record = ClaimRecord {

@@ -161,7 +161,7 @@ fn errors_name_the_way_out() {
     let tool = "[[container]]\nname = \"t\"\nexec = [\"/bin/t\"]\ndevices = [\"a.com/b\"]";
     for (top, rest, part) in [
         ("", "[place]\nwith = \"cache\"", "with = [\"cache\"]"),
-        ("", "[place]\nwith = [3]", "wants strings or tables"),
+        ("", "[place]\nwith = [3]", "expects strings or tables"),
         ("", "[place]\nwith = [\"10.0.0.0/8\"]", "selects apps, not addresses"),
         ("", "[place]\napart = [{ by = \"rack\" }]", "`apps` is missing in `apart`"),
         ("", "[place]\napart = [{ apps = \"a\", by = \"a b\" }]", "not a node label"),

@@ -1,4 +1,4 @@
-//! The app spec as an operator meets it.
+//! Parsing, validation and template hashes of the app spec.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ fn errors(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Refused for exactly one reason, which says `part`.
+/// The text has exactly one error, which contains `part`.
 #[track_caller]
 fn refused(text: &str, part: &str) {
     let found = errors(text);
@@ -111,7 +111,7 @@ fn defaults_are_as_documented() {
 }
 
 #[test]
-fn all_mistakes_at_once_each_at_its_place() {
+fn all_errors_are_reported_with_their_positions() {
     let text = "app = \"Web\"\nreplcias = 3\n[[container]]\nname = \"c\"\nmemory = 256\nports = { http = 0 }\n[update]\nmax_surge = \"x\"\n";
     let found = errors(text);
     let at = |i: usize, part: &str| assert!(found[i].contains(part), "{part}: {found:#?}");
@@ -121,9 +121,9 @@ fn all_mistakes_at_once_each_at_its_place() {
     at(2, "3:1 `image` is missing in [[container]]");
     at(
         3,
-        "5:10 `memory` in [[container]] wants a size in quotes Some(\"with a unit: memory = \\\"256Mi\\\"\")",
+        "5:10 `memory` in [[container]] expects a size in quotes Some(\"with a unit: memory = \\\"256Mi\\\"\")",
     );
-    at(4, "6:18 port `http` wants a number from 1 to 65535");
+    at(4, "6:18 port `http` expects a number from 1 to 65535");
     at(5, "8:13 `max_surge` in [update]: `x` is neither");
 }
 
@@ -148,23 +148,26 @@ fn fields_of_later_versions_are_refused_by_name() {
         ),
         (with("[place]\nprefer = []"), "`prefer` in [place] is not supported yet"),
         (with("[partition]\nminority = \"stop\""), "`minority = \"stop\"` is not supported yet"),
-        (with("env = { P = \"{{ secret.db }}\" }"), "secrets are not supported yet"),
+        (with("env = { P = \"{{ secret.db }}\" }"), "give the secret a variable"),
     ] {
         refused(&text, part);
     }
 }
 
 #[test]
-fn single_mistakes() {
+fn single_errors() {
     for (text, part) in [
         (String::new() + "[[container]]\nname=\"c\"\nimage=\"i\"", "`app` is missing"),
         ("app = \"a\"".into(), "there is no `[[container]]`"),
         (format!("kind = \"cron\"\n{}", with("")), "a cron app needs a `schedule`"),
         (format!("schedule = \"@daily\"\n{}", with("")), "a service has no `schedule`"),
-        (format!("kind = \"cron\"\nschedule = \"0 25 * * *\"\n{}", with("")), "is no schedule"),
+        (
+            format!("kind = \"cron\"\nschedule = \"0 25 * * *\"\n{}", with("")),
+            "is not a valid schedule",
+        ),
         (
             format!("kind = \"cron\"\nschedule = \"@daily\"\nzone = \"A B\"\n{}", with("")),
-            "is no time zone",
+            "is not a valid time zone",
         ),
         (format!("kind = \"job\"\nreplicas = 2\n{}", with("")), "a job has no `replicas`"),
         (format!("completions = 2\n{}", with("")), "a service has no `completions`"),
@@ -179,31 +182,31 @@ fn single_mistakes() {
             format!("kind = \"job\"\n{}", with("restart = \"always\"")),
             "`always` would begin it again",
         ),
-        ("app = \"a\"\ncontainer = 3".into(), "wants a list of tables"),
+        ("app = \"a\"\ncontainer = 3".into(), "expects a list of tables"),
         ("app = \"a/b/c\"\n[[container]]\nname=\"c\"\nimage=\"i\"".into(), "is no app name"),
-        (with("cpu = -1"), "wants CPUs from"),
-        (with("cpu = \"two\""), "wants CPUs from"),
+        (with("cpu = -1"), "expects CPUs from"),
+        (with("cpu = \"two\""), "expects CPUs from"),
         (with("memory = \"1Ki\""), "between 1Mi and 64Ti"),
         (with("caps = [\"NET_ADMN\"]"), "did you mean `NET_ADMIN`?"),
-        (with("ready = {}"), "wants one of"),
-        (with("ready = { http = \":80/\", tcp = \":80\" }"), "wants one of"),
+        (with("ready = {}"), "expects one of"),
+        (with("ready = { http = \":80/\", tcp = \":80\" }"), "expects one of"),
         (with("ready = { http = \"80/x\" }"), "does not begin with a port; write `:80/x`"),
         (with("ready = { tcp = \":80\", every = \"1ms\" }"), "must be between 100ms"),
         (with("stop = { signal = \"BOO\" }"), "one of TERM, QUIT"),
-        (with("groups = [\"a b\"]"), "is no group"),
+        (with("groups = [\"a b\"]"), "is not a valid group"),
         (format!("sysctls = {{ 'vm.swappiness' = 1 }}\n{}", with("")), "no sysctl of a pod"),
         (format!("sysctls = {{ 'net.core./x' = 1 }}\n{}", with("")), "no sysctl of a pod"),
-        (format!("sysctls = {{ net.core.somaxconn = 1 }}\n{}", with("")), "wants a number"),
-        (with("workdir = \"srv\""), "is no absolute path"),
+        (format!("sysctls = {{ net.core.somaxconn = 1 }}\n{}", with("")), "expects a number"),
+        (with("workdir = \"srv\""), "is not a valid absolute path"),
         (with("image2 = \"x\""), "did you mean `image`?"),
         (with("command = []"), "nothing is left to run"),
-        (with("env = { A = [] }"), "`A` wants a string"),
+        (with("env = { A = [] }"), "`A` expects a string"),
         (with("[place]\nrequire = [\"arch = x\"]"), "to compare, write `==`"),
         (with("[place]\nunique = \"hst\""), "did you mean `host`?"),
         (with("[update]\nmax_surge = 0\nmax_unavailable = 0"), "nothing could ever be updated"),
         (with("[[container]]\nname = \"c\"\nimage = \"j\""), "two containers are named `c`"),
         (format!("kind = \"daemon\"\nreplicas = 2\n{}", with("")), "a daemon has no `replicas`"),
-        (format!("replicas = 1.5\n{}", with("")), "wants a whole number, not a fraction"),
+        (format!("replicas = 1.5\n{}", with("")), "expects a whole number, not a fraction"),
         (format!("replicas = 10001\n{}", with("")), "between 0 and 10000"),
         (format!("replicas = \n{}", with("")), ""),
         ("x".repeat(66_000), "at most 65536"),
@@ -307,7 +310,7 @@ fn a_pod_of_several_containers_reads_as_written() {
 }
 
 #[test]
-fn a_pod_holds_what_it_needs_at_once_and_stops_one_after_the_other() {
+fn pod_requests_are_peaks_and_grace_periods_add_up() {
     let s = Spec::parse(RICH, "r").unwrap();
     // The init container's two CPUs and the sidecar's tenth: more than both main ones.
     assert_eq!(s.cpu_milli(), 2000 + 100);
@@ -316,7 +319,7 @@ fn a_pod_holds_what_it_needs_at_once_and_stops_one_after_the_other() {
 }
 
 #[test]
-fn what_a_node_must_have_is_listed_and_compared() {
+fn demands_are_listed_and_checked_against_features() {
     let demands = Spec::parse(RICH, "r").unwrap().demands();
     let names: Vec<String> = demands.iter().map(Demand::feature).collect();
     for name in [
@@ -366,7 +369,7 @@ fn a_grpc_probe_asks_for_a_service_or_for_the_server() {
 }
 
 #[test]
-fn mistakes_in_containers() {
+fn container_errors() {
     let volume = "[[volume]]\nname = \"d\"\nsize = \"1Mi\"\n";
     let before = |top: &str, line: &str| {
         format!("app = \"a\"\n{top}[[container]]\nname = \"c\"\nimage = \"i:1\"\n{line}\n")
@@ -379,34 +382,34 @@ fn mistakes_in_containers() {
         (with("live = { tcp = \":80\", pass = 3 }"), "`live` has no `pass`"),
         (with("live = { exec = [] }"), "`exec` in `live` is empty"),
         (with("ready = { grpc = \"80\" }"), "does not begin with a port; write `:80`"),
-        (with("ready = { grpc = \":0/a\" }"), "is no port; write `:80`"),
-        (with("ready = { grpc = \":66000\" }"), "is no port; write `:80`"),
+        (with("ready = { grpc = \":0/a\" }"), "is not a valid port; write `:80`"),
+        (with("ready = { grpc = \":66000\" }"), "is not a valid port; write `:80`"),
         (with("ready = { grpc = \":90/a b\" }"), "printable ASCII"),
         (with(&format!("ready = {{ grpc = \":90/{}\" }}", "s".repeat(257))), "at most 256 bytes"),
-        (with("ready = { grpc = \":90\", tcp = \":90\" }"), "`ready` wants one of"),
-        (with("ready = { tcp = \":90/a\" }"), "is no port; write `:80`"),
-        (with("start = { every = \"1s\" }"), "`start` wants one of"),
+        (with("ready = { grpc = \":90\", tcp = \":90\" }"), "`ready` expects one of"),
+        (with("ready = { tcp = \":90/a\" }"), "is not a valid port; write `:80`"),
+        (with("start = { every = \"1s\" }"), "`start` expects one of"),
         (with("live = { tcp = \":80\", start_grace = \"2w\" }"), "is no duration"),
         (with("cpu = 2\ncpu_max = 1"), "is less than its `cpu`"),
         (with("memory = \"1Mi\"\nmemory_high = \"1Gi\""), "more than its `memory`"),
-        (with("memory_high = 5"), "wants a size in quotes"),
+        (with("memory_high = 5"), "expects a size in quotes"),
         (with("disk = \"1Ki\""), "must be between 1Mi"),
-        (with("disk = 5"), "wants a size in quotes"),
+        (with("disk = 5"), "expects a size in quotes"),
         (with("io = { read = \"1\" }"), "must be between 4Ki"),
         (with("io = { weight = 0 }"), "between 1 and 10000"),
         (with("io = { raed = \"1Mi\" }"), "did you mean `read`?"),
-        (with("cpuset = \"3-1\""), "is no list of CPUs; write `0-3,8`"),
-        (with("cpuset = \"\""), "is no list of CPUs"),
-        (with("cpuset = \"0,+1\""), "is no list of CPUs"),
+        (with("cpuset = \"3-1\""), "is not a valid list of CPUs; write `0-3,8`"),
+        (with("cpuset = \"\""), "is not a valid list of CPUs"),
+        (with("cpuset = \"0,+1\""), "is not a valid list of CPUs"),
         (with("hugepages = { \"4Mi\" = \"4Mi\" }"), "there are 2Mi, 1Gi"),
-        (with("hugepages = { \"2Mi\" = \"3Mi\" }"), "wants a multiple of 2Mi"),
+        (with("hugepages = { \"2Mi\" = \"3Mi\" }"), "expects a multiple of 2Mi"),
         (with("rlimits = { nofiles = 3 }"), "did you mean `nofile`?"),
         (with("rlimits = { nofile = \"9:3\" }"), "SOFT not above HARD"),
-        (with("rlimits = { nofile = -1 }"), "wants a number"),
+        (with("rlimits = { nofile = -1 }"), "expects a number"),
         (with("tmpfs = [{ size = \"1Mi\" }]"), "`path` is missing in `tmpfs`"),
         (with("tmpfs = [{ path = \"/a/../b\" }]"), "without dots"),
-        (with("tmpfs = [{ path = \"/\" }]"), "no absolute path below /"),
-        (with("tmpfs = [{ path = \"/t\", mode = \"9\" }]"), "is no mode"),
+        (with("tmpfs = [{ path = \"/\" }]"), "not a valid absolute path below /"),
+        (with("tmpfs = [{ path = \"/t\", mode = \"9\" }]"), "is not a valid mode"),
         (with("mounts = [{ volume = \"d\", path = \"/d\" }]"), "no volume named `d`"),
         (before(volume, "mounts = [{ volume = \"dd\", path = \"/d\" }]"), "did you mean `d`?"),
         (
@@ -418,12 +421,12 @@ fn mistakes_in_containers() {
         ),
         (before(&volume.repeat(2), ""), "two volumes are named `d`"),
         (before("[[volume]]\nname = \"d\"\n", ""), "says neither `kind` nor `size`"),
-        (before("[[volume]]\nname = \"D\"\nsize = \"1Mi\"\n", ""), "is no volume name"),
+        (before("[[volume]]\nname = \"D\"\nsize = \"1Mi\"\n", ""), "is not a valid volume name"),
         (with("devices = [\"/dev/kvm\"]"), "names that nodes grant in node.toml"),
         (with("profile = \"strong\""), "cannot be `strong`"),
         (with("seccomp = \"unconfined\""), "no container runs without a filter"),
         (with("caps = [\"SYS_ADMIN\"]"), "is given to no container"),
-        (with("init = 1"), "wants true or false"),
+        (with("init = 1"), "expects true or false"),
         (with("exec = [\"/bin/x\"]"), "`image` cannot stand beside `exec`"),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = [\"/bin/x\"]\ndisk = \"1Gi\"\n"
@@ -434,7 +437,7 @@ fn mistakes_in_containers() {
         (before("limits = \"hard\"\n", ""), "`limits` in the spec cannot be `hard`"),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = [\"sh\"]\n".into(),
-            "is no absolute path",
+            "is not a valid absolute path",
         ),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = []\n".into(),
@@ -471,6 +474,21 @@ fn an_upgrade_restarts_nothing() {
         new.template(),
         0x71bb_3c93_e06f_ccf0,
         "one that says all is the same by any defaults"
+    );
+}
+
+#[test]
+fn templates_of_later_fields_never_change() {
+    let top = "kind = 'job'\nno_retry = [2]\ndeadline = '1h'\nhosts = { a = '10.0.0.1' }\n\
+               sysctls = { 'kernel.msgmax' = 1 }\n";
+    let rest = "primary = { tcp = ':1' }\nready_after = '2s'\ngroups = ['1']\n\
+                secrets = [{ name = 's' }]\nconfigs = [{ name = 'c' }]\n\
+                [[volume]]\nname = 'h'\nkind = 'host'\npath = '/srv'";
+    let job = Spec::parse(&format!("{top}{}", with(rest)), "j").unwrap();
+    let templates = [Spec::parse(RICH, "r").unwrap(), Spec { restarted_ms: 5, ..job }];
+    assert_eq!(
+        templates.map(|spec| spec.template()),
+        [0x8005_3027_737a_d014, 0x8aeb_b724_d199_2f17,]
     );
 }
 
@@ -538,7 +556,7 @@ fn template_changes_with_the_pod_only() {
 }
 
 proptest::proptest! {
-    /// Whatever is written, the answer is a spec or diagnostics that can be shown.
+    /// Any text gives a spec or printable diagnostics.
     #[test]
     fn no_text_panics(mut text in ".{0,200}", cut in 0..FULL.len(), insert in ".{0,6}") {
         if let Err(all) = Spec::parse(&text, "f") {
@@ -555,7 +573,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn how_an_app_is_reached_reads_as_written() {
+fn publish_and_allow_parse() {
     let top = "drain = \"30s\"\nhosts = { \"db.old\" = \"10.0.0.5\" }\n";
     let publish = "[[publish]]\nport = 80\nto = 8080\nnodes = [\"ingress\"]\n[[publish]]\nport = 53\nprotocol = \"udp\"\naddress = \"203.0.113.7\"\n[[publish]]\nport = 20000\nend_port = 20999\nto = 30000\nprotocol = \"udp\"\n";
     let spec = Spec::parse(&format!("{top}{}{publish}", with("")), "a").unwrap();
@@ -573,7 +591,7 @@ fn how_an_app_is_reached_reads_as_written() {
     for (text, part) in [
         ("[[publish]]\nto = 80", "`port` is missing"),
         ("[[publish]]\nport = 0", "must be between 1 and 65535"),
-        ("[[publish]]\nport = 1\naddress = \"::1\"", "no IPv4 address"),
+        ("[[publish]]\nport = 1\naddress = \"::1\"", "not a valid IPv4 address"),
         ("[[publish]]\nport = 1\nnodes = [\"a = b\"]", "write `==`"),
         ("[[publish]]\nport = 1\n[[publish]]\nport = 1\nto = 2", "1/tcp is published twice"),
         (
@@ -586,12 +604,15 @@ fn how_an_app_is_reached_reads_as_written() {
     ] {
         refused(&with(text), part);
     }
-    refused(&format!("hosts = {{ \"a b\" = \"10.0.0.5\" }}\n{}", with("")), "no host name");
-    refused(&format!("hosts = {{ a = \"b\" }}\n{}", with("")), "wants an address");
+    refused(
+        &format!("hosts = {{ \"a b\" = \"10.0.0.5\" }}\n{}", with("")),
+        "not a valid host name",
+    );
+    refused(&format!("hosts = {{ a = \"b\" }}\n{}", with("")), "expects an address");
 }
 
 #[test]
-fn an_address_may_be_for_others() {
+fn service_may_name_other_backends() {
     let read = Spec::parse("app = \"read\"\n[service]\napps = [\"app == db\"]\nnear = true\n", "a");
     let read = read.unwrap();
     assert!(read.containers.is_empty() && read.replicas == 0 && !read.ends() && read.serve.near);
@@ -607,8 +628,14 @@ fn an_address_may_be_for_others() {
         (format!("{}[service]\nrole = \"primary\"\n", with("")), "needs a container with a probe"),
         ("app = \"a\"\n[service]\nnear = true\n".into(), "there is no `[[container]]`"),
         ("app = \"a\"\n[service]\napps = [\"10.0.0.5\"]\n".into(), "names apps by their labels"),
-        ("app = \"a\"\n[service]\nexternal = [\"db.example\"]\n".into(), "no IPv4 address"),
-        ("app = \"a\"\n[service]\nexternal = [\"10.0.0.5:0\"]\n".into(), "no IPv4 address"),
+        (
+            "app = \"a\"\n[service]\nexternal = [\"db.example\"]\n".into(),
+            "not a valid IPv4 address",
+        ),
+        (
+            "app = \"a\"\n[service]\nexternal = [\"10.0.0.5:0\"]\n".into(),
+            "not a valid IPv4 address",
+        ),
         (
             "app = \"a\"\nkind = \"daemon\"\n[service]\nexternal = [\"10.0.0.5\"]\n".into(),
             "of no kind",
@@ -625,7 +652,7 @@ fn an_address_may_be_for_others() {
 }
 
 #[test]
-fn volumes_read_as_written_and_say_what_is_wrong() {
+fn volumes_parse_and_report_errors() {
     let with = |lines: &str| {
         let text = format!(
             "app = \"db\"\n[[container]]\nname = \"c\"\nimage = \"i\"\n[[volume]]\nname = \"data\"\n{lines}\n"
@@ -643,7 +670,7 @@ fn volumes_read_as_written_and_say_what_is_wrong() {
     let demands: Vec<String> = spec.demands().iter().map(ToString::to_string).collect();
     assert!(demands.iter().any(|d| d.contains("the class ssd")), "{demands:?}");
     assert!(demands.iter().any(|d| d.contains("/mnt/backup of the host")), "{demands:?}");
-    // When and where to it is copied restarts nobody; another directory does.
+    // A change of the copy schedule restarts nothing; a change of directory does.
     let plain = with(local).unwrap().template();
     assert_eq!(plain, spec.template());
     let host = |path: &str| with(&format!("kind = \"host\"\npath = \"{path}\"")).unwrap();
@@ -653,11 +680,11 @@ fn volumes_read_as_written_and_say_what_is_wrong() {
     for (lines, said) in [
         ("size = \"1Gi\"\nretain = \"1h\"", "`retain` is for a volume with `kind = \"local\"`"),
         ("kind = \"host\"", "`path` is missing"),
-        ("kind = \"host\"\npath = \"/srv/../etc\"", "no absolute path"),
+        ("kind = \"host\"\npath = \"/srv/../etc\"", "not a valid absolute path"),
         ("kind = \"host\"\npath = \"/srv\"\nsize = \"1Gi\"", "has no `size`"),
         ("kind = \"local\"\nsize = \"1Gi\"\ncopy = { keep = 2 }", "`every` is missing"),
         ("kind = \"local\"\nsize = \"1Gi\"\ncopy = { every = \"1s\" }", "must be between"),
-        ("kind = \"local\"\nsize = \"1Gi\"\nclass = \"Fast!\"", "no class of disks"),
+        ("kind = \"local\"\nsize = \"1Gi\"\nclass = \"Fast!\"", "not a valid class of disks"),
     ] {
         let wrong = with(lines).unwrap_err();
         assert!(wrong[0].to_string().contains(said), "{lines}: {}", wrong[0]);

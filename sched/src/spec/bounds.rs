@@ -1,6 +1,7 @@
-//! How much a spec may hold. Nodes of level 0 refuse what is more than theirs, so a spec is read by the bounds of its own level.
+//! Size limits of a spec. Level 0 nodes refuse larger specs, so each spec is checked against the
+//! limits of its own level.
 
-/// The bounds of a level, where they differ.
+/// The limits that depend on the level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// Bytes of TOML.
@@ -20,14 +21,15 @@ impl Bounds {
         }
     }
 
-    /// What to add where a bound of this level is exceeded.
+    /// The suffix for an error about a limit of this level.
     #[must_use]
     pub fn hint(level: u32) -> &'static str {
         if level == 0 { "; more once no node of the flock has an earlier build" } else { "" }
     }
 }
 
-/// Whether secrets and config objects may have this name: those of Compose files do. Nodes of level 0 know `a-z`, `0-9` and `-` alone.
+/// Whether this is a valid secret or config name. Names from Compose files are; level 0 nodes
+/// accept only `a-z`, `0-9` and `-`.
 #[must_use]
 pub fn is_value_name(text: &str) -> bool {
     let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');

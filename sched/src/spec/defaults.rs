@@ -1,20 +1,21 @@
-//! The level of a flock: which defaults a spec has, and which keys its nodes know.
+//! The format level: which defaults a spec gets, and which keys a node knows.
 //!
-//! A spec is stored as the text that was written. What the text leaves out would otherwise mean what the reader's build has as its
-//! default: one that changes would restart every pod that relies on it, and nodes of two builds would disagree. So the submission
-//! beside the text says by which level it is read, and each node says up to which level it reads, in the label [`LABEL`].
+//! A spec is stored as text. If each build filled in its own defaults, a changed default would
+//! restart every pod that relies on it, and nodes of two builds would disagree. So a submission
+//! records its level, and each node publishes its highest level in the label [`LABEL`].
 //!
-//! **A default changes** in its place in `parse`: `if cx.level >= N { new } else { old }`, with a line in [`OLD`]. `N` is [`LEVEL`], raised by
-//! one where a release has that level already. **A key that older nodes must not pass over** is given `formats >= N` in `Submission::require`,
-//! which every build heeds.
+//! **To change a default**, write `if cx.level >= N { new } else { old }` in `parse` and add a line
+//! to [`OLD`]. `N` is [`LEVEL`], raised by one if a release already has that level. **For a key
+//! that older nodes must not ignore**, add `formats >= N` to `Submission::require`, which every
+//! build honours.
 
 use std::collections::BTreeMap;
 
 /// The highest level that this build knows.
 pub const LEVEL: u32 = 1;
-/// What a spec had without the key, below which level.
+/// Former defaults, each with the level that replaced it.
 pub const OLD: [(u32, &str); 1] = [(1, "a container without `memory` is killed beyond 128Mi")];
-/// The node label that holds the highest level that the node knows. Builds before there were levels have none: their level is 0.
+/// The node label with the node's highest level. A node without it has level 0.
 pub const LABEL: &str = "formats";
 
 /// The level of a node with these labels.

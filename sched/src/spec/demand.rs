@@ -1,7 +1,7 @@
-//! What a spec insists on and a node may lack, and the words in which a node says what it has.
+//! What a spec requires of a node besides capacity, and the features by which nodes offer it.
 //!
-//! A node lists its features in its record. Both halves of scheduling ask the same question here, so that a node refuses
-//! what its coordinator would not have offered, for the same reason.
+//! A node lists its features in its record. The coordinator and admission both check them here, so
+//! they reject a node for the same reasons.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::fmt;
 use super::units::show_size;
 use super::{Container, Spec};
 
-/// Features of a node: name → how much of it.
+/// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
 
 /// The level of scheduling features of this build. 1: affinity, priority, autoscaling and counted
@@ -27,13 +27,12 @@ pub fn built_in_features() -> Features {
 pub enum Demand {
     /// A controller of cgroup v2, by its name.
     Controller(&'static str),
-    /// So many CPUs: the highest number in a `cpuset`, plus one.
+    /// A number of CPUs: the highest one in a `cpuset`, plus one.
     Cpus(u64),
-    /// Huge pages of this size, so many bytes of them set aside at boot or since.
+    /// Reserved huge pages of one size.
     Hugepages {
         /// `2Mi` or `1Gi`.
         page: String,
-        /// Bytes.
         bytes: u64,
     },
     /// A device that the node grants under this name.
@@ -42,18 +41,18 @@ pub enum Demand {
     HostTool(String),
     /// A system call filter of this name.
     Seccomp(String),
-    /// The right to raise this limit of processes above what a machine begins with.
+    /// The privilege to raise this rlimit above the machine's initial value.
     Rlimit(String),
     /// A directory of the host that the node grants.
     HostPath(String),
-    /// A disk for volumes that the node calls so.
+    /// A volume disk of this class.
     DiskClass(String),
     /// A build that knows this level of scheduling features; see [`SCHEDULING_LEVEL`].
     Scheduling(u64),
 }
 
 impl Demand {
-    /// The name under which a node says that it has this.
+    /// The name of the feature that satisfies it.
     #[must_use]
     pub fn feature(&self) -> String {
         match self {
@@ -70,8 +69,8 @@ impl Demand {
         }
     }
 
-    /// Whether these features have it. A host tool, or a directory, is permitted by its path or by a directory above it that is
-    /// listed with a slash at its end.
+    /// Whether the features satisfy it. A host tool or directory is granted by its own path, or by
+    /// a parent directory listed with a trailing slash.
     #[must_use]
     pub fn met(&self, features: &Features) -> bool {
         let have = |name: &str| features.get(name).copied().unwrap_or(0);
@@ -82,7 +81,7 @@ impl Demand {
             Self::HostTool(path) | Self::HostPath(path) => {
                 let name = self.feature();
                 let kind = name.strip_suffix(path.as_str()).unwrap_or_default();
-                // A directory may be asked for as it is listed.
+                // A listed directory grants itself too.
                 let path = format!("{path}/");
                 let above = path.match_indices('/').filter_map(|(at, _)| path.get(..=at));
                 let own = matches!(self, Self::HostPath(_));
@@ -161,10 +160,10 @@ impl fmt::Display for Demand {
 }
 
 impl Spec {
-    /// Everything a node must have beyond room, in a fixed order, each once.
+    /// All demands, sorted and without duplicates.
     #[must_use]
     pub fn demands(&self) -> Vec<Demand> {
-        let mut list: Vec<Demand> = self.containers.iter().flat_map(of).collect();
+        let mut list: Vec<Demand> = self.containers.iter().flat_map(container_demands).collect();
         for volume in &self.volumes {
             list.extend(volume.path.clone().map(Demand::HostPath));
             list.extend(volume.class.clone().map(Demand::DiskClass));
@@ -190,20 +189,20 @@ impl Spec {
             || self.containers.iter().any(|c| c.counted_devices().next().is_some())
     }
 
-    /// The first demand that these features do not meet, and its place in [`demands`](Self::demands).
+    /// The first demand that these features do not meet, and its place in
+    /// [`demands`](Self::demands).
     #[must_use]
     pub fn lacking(&self, features: &Features) -> Option<(usize, Demand)> {
         self.demands().into_iter().enumerate().find(|(_, d)| !d.met(features))
     }
 }
 
-/// Limits that a machine's first process begins with (asm-generic/resource.h), or what is common where it is more; those that are
-/// unlimited there are not named.
-const RLIMITS_AT_FIRST: [(&str, u64); 5] =
+/// The initial hard limits of PID 1 (asm-generic/resource.h), or the common value where that is
+/// higher. Unlimited ones are left out.
+const INITIAL_RLIMITS: [(&str, u64); 5] =
     [("memlock", 8 << 20), ("msgqueue", 819_200), ("nice", 0), ("nofile", 1 << 20), ("rtprio", 0)];
 
-/// `io`, `cpuset`, `hugepages`, devices, host tools and own filters are insisted on by whoever writes them.
-fn of(c: &Container) -> Vec<Demand> {
+fn container_demands(c: &Container) -> Vec<Demand> {
     let mut list = Vec::new();
     if c.io != super::Io::default() {
         list.push(Demand::Controller("io"));
@@ -218,7 +217,7 @@ fn of(c: &Container) -> Vec<Demand> {
         list.push(Demand::Hugepages { page: page.clone(), bytes: *bytes });
     }
     list.extend(c.granted_devices().map(|name| Demand::Device(name.to_owned())));
-    let raised = RLIMITS_AT_FIRST
+    let raised = INITIAL_RLIMITS
         .iter()
         .filter(|(name, first)| c.rlimits.get(*name).is_some_and(|r| r.hard > *first));
     list.extend(raised.map(|(name, _)| Demand::Rlimit((*name).to_owned())));
@@ -236,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_of_tools_permits_what_is_below_it_only() {
+    fn granted_directory_covers_only_paths_below_it() {
         let have = |names: &[&str]| -> Features {
             names.iter().map(|n| (format!("host.{n}"), 1)).collect()
         };
@@ -256,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn raising_a_limit_is_a_right_and_lowering_one_is_not() {
+    fn only_raising_an_rlimit_needs_a_feature() {
         let demands = |line: &str| {
             let text = format!(
                 "app = \"a\"\n[[container]]\nname = \"c\"\nimage = \"i\"\nrlimits = {{ {line} }}"
@@ -270,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_count() {
+    fn amounts_of_features_are_compared() {
         let have = Features::from([("cpus".into(), 4), ("hugepages.2Mi".into(), 4 << 20)]);
         assert!(Demand::Cpus(4).met(&have) && !Demand::Cpus(5).met(&have));
         let pages = |bytes| Demand::Hugepages { page: "2Mi".into(), bytes };

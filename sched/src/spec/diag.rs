@@ -1,4 +1,4 @@
-//! Mistakes in a spec, shown where they are.
+//! Errors in a spec, with their position.
 
 use std::fmt;
 
@@ -14,12 +14,12 @@ pub struct Diagnostic {
     pub width: usize,
     pub source: String,
     pub message: String,
-    /// What to do, when there is something to say.
+    /// How to fix it.
     pub help: Option<String>,
 }
 
 impl Diagnostic {
-    /// A mistake at a byte range of the text.
+    /// An error at a byte range of the text.
     pub(crate) fn at(
         file: &str,
         text: &str,
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nearest_finds_typos_only() {
+    fn nearest_suggests_only_close_words() {
         let known = ["replicas", "container", "place", "update"];
         assert_eq!(nearest("replcias", &known), Some("replicas"));
         assert_eq!(nearest("replica", &known), Some("replicas"));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn any_span_is_survived() {
+    fn no_span_panics() {
         let text = "\u{e9}\u{e9}";
         for (a, b) in [(0, 0), (1, 3), (4, 4), (9, 12), (3, 1)] {
             let _ = Diagnostic::at("f", text, a..b, "m".into(), None).to_string();

@@ -1,4 +1,5 @@
-//! Expressions over a node's labels: `arch == amd64`, `gen >= 3`, `disk in [ssd, nvme]`, `gpu`, `!gpu`.
+//! Expressions over a node's labels: `arch == amd64`, `gen >= 3`, `disk in [ssd, nvme]`, `gpu`,
+//! `!gpu`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,9 +11,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expr {
     pub key: String,
-    /// How it is compared.
     pub op: Op,
-    /// With what; several for [`Op::In`], none for [`Op::Has`] and [`Op::HasNot`].
+    /// Several for [`Op::In`], none for [`Op::Has`] and [`Op::HasNot`], otherwise one.
     pub values: Vec<String>,
 }
 
@@ -43,7 +43,7 @@ impl Expr {
     /// Reads one expression.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    /// A message for the operator.
     pub fn parse(text: &str) -> Result<Expr, String> {
         let text = text.trim();
         if let Some(key) = text.strip_prefix('!').filter(|k| !k.starts_with('=')) {
@@ -64,7 +64,7 @@ impl Expr {
         }
         if let Some((key, list)) = text.split_once(" in ") {
             let inner = list.trim().strip_prefix('[').and_then(|l| l.strip_suffix(']'));
-            let inner = inner.ok_or("`in` wants a list: `disk in [ssd, nvme]`")?;
+            let inner = inner.ok_or("`in` expects a list: `disk in [ssd, nvme]`")?;
             let values = inner.split(',').map(unquote).collect::<Result<Vec<_>, _>>()?;
             return Ok(Expr { key: label(key)?, op: Op::In, values });
         }
@@ -133,7 +133,7 @@ fn label(text: &str) -> Result<String, String> {
             }
             _ => "an expression reads `arch == amd64`",
         };
-        return Err(format!("`{key}` is no label; {help}"));
+        return Err(format!("`{key}` is not a valid label; {help}"));
     }
     Ok(key.to_owned())
 }
@@ -149,7 +149,7 @@ fn unquote(text: &str) -> Result<String, String> {
         } else {
             ""
         };
-        return Err(format!("`{text}` is no label value{help}"));
+        return Err(format!("`{text}` is not a valid label value{help}"));
     }
     Ok(value.to_owned())
 }

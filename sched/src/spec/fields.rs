@@ -1,4 +1,4 @@
-//! Typed reading of TOML tables that collects every mistake with its place.
+//! Typed access to TOML tables that collects every error with its position.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,39 +9,39 @@ use toml::de::{DeTable, DeValue};
 
 use super::bounds::Bounds;
 use super::diag::nearest;
-use super::keys::{OF_WORK, SPEC, Section, elsewhere, right_place};
+use super::keys::{JOB_KEYS, SPEC, Section, elsewhere, right_place};
 use super::{Diagnostic, ENTRIES_MAX, shape, units};
 
-/// Mistakes reported of one spec; the rest would be noise.
+/// Errors reported for one spec; more would be noise.
 pub(super) const DIAGNOSTICS_MAX: usize = 50;
 
-/// How far a text has come.
+/// Where a text comes from, which decides how strictly it is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// An operator's file.
     File,
-    /// A submission: of a client of any version, or once more what was submitted before.
+    /// A submission by a client of any version, or a resubmission of a stored text.
     Submission,
-    /// The flock's records, maybe by a later version.
+    /// A stored record, possibly written by a later version.
     Record,
 }
 
-/// Collects the mistakes of one text.
+/// The parser's context: collects the errors of one text.
 pub(super) struct Cx<'t> {
     pub(super) file: &'t str,
     pub(super) text: &'t str,
-    /// The text was accepted before: keys that are not known are passed over.
+    /// The text is a stored record: unknown keys are skipped.
     pub(super) stored: bool,
-    /// What earlier versions took is taken: someone relies on it.
+    /// Lints are off: earlier versions accepted such text, and it may be in use.
     pub(super) accepted: bool,
-    /// By which [defaults](super::defaults) the text is read.
+    /// The level of [defaults](super::defaults).
     pub(super) level: u32,
-    /// The keys above all tables.
+    /// The top-level keys in the text.
     pub(super) top: Vec<String>,
     errors: Vec<(usize, Diagnostic)>,
 }
 
-/// A value and where it stands.
+/// A value and its position.
 pub(super) struct At<T> {
     pub(super) value: T,
     pub(super) span: Range<usize>,
@@ -66,7 +66,7 @@ impl<'t> Cx<'t> {
         self.report(span, message.into(), Some(help.into()));
     }
 
-    /// A mistake that earlier versions let pass.
+    /// A lint: an error only in an operator's file, because earlier versions accepted it.
     pub(super) fn refuse(
         &mut self,
         span: Range<usize>,
@@ -83,7 +83,7 @@ impl<'t> Cx<'t> {
         self.errors.push((at, Diagnostic::at(self.file, self.text, span, message, help)));
     }
 
-    /// The mistakes in the order of the text.
+    /// The errors, in the order of the text.
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {
         self.errors.sort_by_key(|(at, _)| *at);
         self.errors.truncate(DIAGNOSTICS_MAX);
@@ -93,7 +93,7 @@ impl<'t> Cx<'t> {
 
 /// One table of the spec.
 pub(super) struct Table<'a, 'i> {
-    /// As a person would name it: `[update]`.
+    /// The name in messages: `[update]`.
     pub(super) name: &'static str,
     pub(super) span: Range<usize>,
     section: &'static Section,
@@ -101,7 +101,7 @@ pub(super) struct Table<'a, 'i> {
 }
 
 impl<'a, 'i> Table<'a, 'i> {
-    /// Takes a table whose keys must be among those of the section.
+    /// Wraps a table and reports keys that the section does not have.
     pub(super) fn new(
         cx: &mut Cx<'_>,
         section: &'static Section,
@@ -141,7 +141,7 @@ impl<'a, 'i> Table<'a, 'i> {
         self.entries.iter().find(|(k, _)| k.get_ref() == key).map(|(_, v)| v)
     }
 
-    /// A mistake of type: what was wanted, what is there.
+    /// Reports a value of the wrong type.
     pub(super) fn wrong(
         &self,
         cx: &mut Cx<'_>,
@@ -150,8 +150,8 @@ impl<'a, 'i> Table<'a, 'i> {
         want: &str,
     ) {
         let found = kind(value.get_ref());
-        let message = format!("`{key}` in {} wants {want}, not {found}", self.name);
-        // Whether help is right is found out by a submission that has it.
+        let message = format!("`{key}` in {} expects {want}, not {found}", self.name);
+        // A hint is validated by parsing it as a submission, so that must not compute hints again.
         let help = (!cx.accepted).then(|| shape::help(self.section, key, value.get_ref(), want));
         match help.flatten() {
             Some(help) => cx.error_help(value.span(), message, help),
@@ -204,7 +204,7 @@ impl<'a, 'i> Table<'a, 'i> {
         T::try_from(n).ok()
     }
 
-    /// A string that `read` understands.
+    /// A string, parsed by `read`.
     pub(super) fn read<T>(
         &self,
         cx: &mut Cx<'_>,
@@ -221,7 +221,7 @@ impl<'a, 'i> Table<'a, 'i> {
         }
     }
 
-    /// The same for what may be a number without quotes, too.
+    /// As [`read`](Self::read), but a bare number is accepted too.
     pub(super) fn read_number<T>(
         &self,
         cx: &mut Cx<'_>,
@@ -240,7 +240,7 @@ impl<'a, 'i> Table<'a, 'i> {
         result.ok()
     }
 
-    /// One of a few words.
+    /// One of `words`. Those in `later` are reserved and reported as not supported yet.
     pub(super) fn word<T: Copy>(
         &self,
         cx: &mut Cx<'_>,
@@ -308,7 +308,7 @@ impl<'a, 'i> Table<'a, 'i> {
         entries > max
     }
 
-    /// A table whose keys are the operator's own; `read` takes each value.
+    /// A table with free-form keys; `read` parses each value.
     pub(super) fn map<T>(
         &self,
         cx: &mut Cx<'_>,
@@ -325,7 +325,7 @@ impl<'a, 'i> Table<'a, 'i> {
             return map;
         }
         for (name, item) in table {
-            if self.swallowed(cx, value, name, item) {
+            if self.is_misplaced(cx, value, name, item) {
                 continue;
             }
             if let Some(v) = read(cx, name.get_ref(), item) {
@@ -335,9 +335,9 @@ impl<'a, 'i> Table<'a, 'i> {
         map
     }
 
-    /// Whether a line was meant for a table above: a header such as [container.env] takes in all that follows. A name in
-    /// quotes is meant as it stands.
-    fn swallowed(
+    /// Whether a line was meant for an outer table: a header such as [container.env] captures all
+    /// lines below it. A quoted name is taken literally.
+    fn is_misplaced(
         &self,
         cx: &mut Cx<'_>,
         map: &Spanned<DeValue<'_>>,
@@ -353,11 +353,11 @@ impl<'a, 'i> Table<'a, 'i> {
             section.takes(word, item.get_ref()) || shape::takes(section, word, item.get_ref(), text)
         };
         let own = self.get(word).is_none() && takes(self.section);
-        // Above all tables, what only jobs and cron apps have needs a `kind`.
-        let fits = cx.top.iter().any(|key| key == "kind") || !OF_WORK.contains(&word);
+        // Job keys would be valid at the top level only with a `kind`.
+        let fits = cx.top.iter().any(|key| key == "kind") || !JOB_KEYS.contains(&word);
         let top = !cx.top.iter().any(|key| key == word) && fits && takes(&SPEC);
         if !own && !top {
-            // Programs write their variables otherwise than `mem_limit` and `livenessProbe`.
+            // Environment variables are rarely spelled like `mem_limit` or `livenessProbe`.
             let is_foreign = word.contains('_') || word.contains(char::is_uppercase);
             let is_foreign = is_foreign && word.starts_with(char::is_lowercase);
             if let Some(here) = elsewhere(word).filter(|_| is_foreign) {
@@ -381,7 +381,7 @@ impl<'a, 'i> Table<'a, 'i> {
         true
     }
 
-    /// A table of this table.
+    /// A nested table.
     pub(super) fn table(
         &self,
         cx: &mut Cx<'_>,
@@ -423,7 +423,7 @@ impl<'a, 'i> Table<'a, 'i> {
     }
 }
 
-/// A whole number, with or without quotes, as other tools take it, too.
+/// An integer, with or without quotes, as in other tools.
 fn whole(value: &DeValue<'_>) -> Option<i128> {
     integer(value).or_else(|| value.as_str()?.trim().parse().ok())
 }
@@ -431,7 +431,7 @@ fn whole(value: &DeValue<'_>) -> Option<i128> {
 /// A TOML integer in any radix.
 pub(super) fn integer(value: &DeValue<'_>) -> Option<i128> {
     let number = value.as_integer()?;
-    // The parser keeps sign and digits as written; underscores are gone in neither.
+    // The parser keeps the sign and any underscores.
     let digits: String = number.as_str().chars().filter(|c| *c != '_').collect();
     let digits = digits.strip_prefix('+').unwrap_or(&digits);
     i128::from_str_radix(digits, number.radix()).ok()

@@ -1,19 +1,24 @@
-//! What makes two specs the same pod.
+//! The pod template hash: two specs with the same hash run the same pod.
 //!
-//! The hash of a template is in every claim. A build that adds a field must give the same hash to every spec that does not
-//! use it, or an upgrade of the agents would restart every pod of the flock: what version 0.1 knew is hashed as it
-//! hashed it, and all that came later is appended only where it says something.
+//! Every claim holds this hash. A build that adds a field must leave the hash of specs without it
+//! unchanged, or upgrading the agents would restart every pod. So the original fields are hashed
+//! in their original layout, and each later field is appended only if it is not the default.
+//!
+//! The structs are destructured without `..`: a new field does not compile until it is either
+//! hashed or excluded with `_` and a reason.
+
+#![deny(unused_variables)]
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Backoff, Check, Container, Io, Log, Probe, Profile, Restart, Role, Spec, Stdin, Stop};
+use super::{Check, Container, Probe, Restart, Spec, Stop, Volume};
 use crate::hash;
 
-/// A container as version 0.1 wrote it; the order of the fields is part of the hash.
+/// The original fields of a container. Their order is part of the hash.
 #[derive(Serialize)]
-struct First<'a> {
+struct BaseContainer<'a> {
     name: &'a str,
     image: &'a str,
     command: &'a Option<Vec<String>>,
@@ -23,7 +28,7 @@ struct First<'a> {
     pids: u32,
     env: &'a BTreeMap<String, String>,
     ports: &'a BTreeMap<String, u16>,
-    ready: Option<FirstProbe<'a>>,
+    ready: Option<BaseProbe<'a>>,
     stop: &'a Stop,
     caps: &'a Option<Vec<String>>,
     user: &'a Option<String>,
@@ -33,126 +38,147 @@ struct First<'a> {
 }
 
 #[derive(Serialize)]
-struct FirstProbe<'a> {
+struct BaseProbe<'a> {
     check: &'a Check,
     every_ms: u64,
     timeout_ms: u64,
     fail: u32,
 }
 
-impl<'a> First<'a> {
-    fn of(c: &'a Container) -> Self {
-        let probe = |p: &'a Probe| FirstProbe {
-            check: &p.check,
-            every_ms: p.every_ms,
-            timeout_ms: p.timeout_ms,
-            fail: p.fail,
-        };
-        Self {
-            name: &c.name,
-            image: &c.image,
-            command: &c.command,
-            args: &c.args,
-            cpu_milli: c.cpu_milli,
-            // Version 0.1 had always one, and none of zero.
-            memory_bytes: c.memory_bytes.unwrap_or(0),
-            pids: c.pids,
-            env: &c.env,
-            ports: &c.ports,
-            ready: c.ready.as_ref().map(probe),
-            stop: &c.stop,
-            caps: &c.caps,
-            user: &c.user,
-            workdir: &c.workdir,
-            read_only: c.read_only,
-            restart: c.restart,
-        }
+/// The later fields that are set: container index (or [`POD`]), name, encoded value. Names and
+/// order are part of the hash.
+type Extensions = Vec<(usize, &'static str, Vec<u8>)>;
+
+/// The index of extensions that belong to the pod as a whole.
+const POD: usize = usize::MAX;
+
+fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("plain data into a Vec cannot fail")
+}
+
+fn unless_default<T: Serialize + Default + PartialEq>(value: &T) -> Option<Vec<u8>> {
+    (*value != T::default()).then(|| encode(value))
+}
+
+/// Splits a readiness probe into its original fields and its later ones.
+fn split_probe(probe: &Probe) -> (BaseProbe<'_>, (u32, u64)) {
+    let &Probe { ref check, every_ms, timeout_ms, fail, pass, start_grace_ms } = probe;
+    (BaseProbe { check, every_ms, timeout_ms, fail }, (pass, start_grace_ms))
+}
+
+/// Returns the original fields and appends the later ones.
+fn split_container<'a>(
+    index: usize,
+    container: &'a Container,
+    extensions: &mut Extensions,
+) -> BaseContainer<'a> {
+    #[rustfmt::skip]
+    let Container {
+        name, image, command, args, cpu_milli, memory_bytes, pids, env, ports, ready, stop, caps,
+        user, workdir, read_only, restart,
+        retries, no_retry, deadline_ms, role, backoff, live, start, primary, cpu_max_milli,
+        memory_high_bytes, disk_bytes, io, cpuset, hugepages, rlimits, tmpfs, mounts, secrets,
+        configs, devices, profile, seccomp, init, exec, ready_after_ms, stdin, groups, log,
+        // Stored specs with `init = true` have the hash of the default and must keep it.
+        init_stays: _,
+    } = container;
+    let (ready, ready_extension) = ready.as_ref().map(split_probe).unzip();
+    let later = [
+        ("retries", unless_default(retries)),
+        ("no_retry", unless_default(no_retry)),
+        ("deadline", unless_default(deadline_ms)),
+        ("role", unless_default(role)),
+        ("backoff", unless_default(backoff)),
+        ("live", unless_default(live)),
+        ("start", unless_default(start)),
+        ("primary", unless_default(primary)),
+        ("ready2", unless_default(&ready_extension.filter(|fields| *fields != (1, 0)))),
+        ("cpu_max", unless_default(cpu_max_milli)),
+        ("memory_high", unless_default(memory_high_bytes)),
+        ("disk", unless_default(disk_bytes)),
+        ("io", unless_default(io)),
+        ("cpuset", unless_default(cpuset)),
+        ("hugepages", unless_default(hugepages)),
+        ("rlimits", unless_default(rlimits)),
+        ("tmpfs", unless_default(tmpfs)),
+        ("mounts", unless_default(mounts)),
+        ("secrets", unless_default(secrets)),
+        ("configs", unless_default(configs)),
+        ("devices", unless_default(devices)),
+        ("profile", unless_default(profile)),
+        ("seccomp", unless_default(seccomp)),
+        ("init", (!init).then(|| encode(init))),
+        ("exec", unless_default(exec)),
+        ("ready_after", unless_default(ready_after_ms)),
+        ("stdin", unless_default(stdin)),
+        ("groups", unless_default(groups)),
+        ("log", unless_default(log)),
+    ];
+    extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
+    BaseContainer {
+        name,
+        image,
+        command,
+        args,
+        cpu_milli: *cpu_milli,
+        // The original layout always had a limit, and never 0.
+        memory_bytes: memory_bytes.unwrap_or(0),
+        pids: *pids,
+        env,
+        ports,
+        ready,
+        stop,
+        caps,
+        user,
+        workdir,
+        read_only: *read_only,
+        restart: *restart,
     }
 }
 
-/// Values of later versions that say something, each behind a name that never changes.
-fn later(c: &Container) -> Vec<(&'static str, Vec<u8>)> {
-    let mut list = Vec::new();
-    // Serialising plain owned data into a Vec has no failing case.
-    fn bytes<T: Serialize>(value: &T) -> Vec<u8> {
-        postcard::to_allocvec(value).expect("plain data into a Vec cannot fail")
+fn add_volume(volume: &Volume, extensions: &mut Extensions) {
+    // The excluded fields matter when a volume is placed, created, copied or deleted, not to a
+    // running pod.
+    let Volume { name, kind, size_bytes, path, class: _, retain_ms: _, copy: _, fill: _ } = volume;
+    extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));
+    if let Some(path) = path {
+        extensions.push((POD, "volume path", path.clone().into_bytes()));
     }
-    let mut add = |name, said: bool, value: Vec<u8>| {
-        if said {
-            list.push((name, value));
-        }
-    };
-    add("retries", c.retries.is_some(), bytes(&c.retries));
-    add("no_retry", !c.no_retry.is_empty(), bytes(&c.no_retry));
-    add("deadline", c.deadline_ms.is_some(), bytes(&c.deadline_ms));
-    add("role", c.role != Role::default(), bytes(&c.role));
-    add("backoff", c.backoff != Backoff::default(), bytes(&c.backoff));
-    add("live", c.live.is_some(), bytes(&c.live));
-    add("start", c.start.is_some(), bytes(&c.start));
-    add("primary", c.primary.is_some(), bytes(&c.primary));
-    let ready = c.ready.as_ref().map(|p| (p.pass, p.start_grace_ms));
-    add("ready2", ready.is_some_and(|r| r != (1, 0)), bytes(&ready));
-    add("cpu_max", c.cpu_max_milli.is_some(), bytes(&c.cpu_max_milli));
-    add("memory_high", c.memory_high_bytes.is_some(), bytes(&c.memory_high_bytes));
-    add("disk", c.disk_bytes.is_some(), bytes(&c.disk_bytes));
-    add("io", c.io != Io::default(), bytes(&c.io));
-    add("cpuset", c.cpuset.is_some(), bytes(&c.cpuset));
-    add("hugepages", !c.hugepages.is_empty(), bytes(&c.hugepages));
-    add("rlimits", !c.rlimits.is_empty(), bytes(&c.rlimits));
-    add("tmpfs", !c.tmpfs.is_empty(), bytes(&c.tmpfs));
-    add("mounts", !c.mounts.is_empty(), bytes(&c.mounts));
-    add("secrets", !c.secrets.is_empty(), bytes(&c.secrets));
-    add("configs", !c.configs.is_empty(), bytes(&c.configs));
-    add("devices", !c.devices.is_empty(), bytes(&c.devices));
-    add("profile", c.profile != Profile::default(), bytes(&c.profile));
-    add("seccomp", c.seccomp.is_some(), bytes(&c.seccomp));
-    add("init", !c.init, bytes(&c.init));
-    add("exec", c.exec.is_some(), bytes(&c.exec));
-    add("ready_after", c.ready_after_ms.is_some(), bytes(&c.ready_after_ms));
-    add("stdin", c.stdin != Stdin::default(), bytes(&c.stdin));
-    add("groups", !c.groups.is_empty(), bytes(&c.groups));
-    add("log", c.log != Log::default(), bytes(&c.log));
-    list
 }
 
 impl Spec {
-    /// Names what a pod is: two specs of one template need no restart between them. Scaling, placement,
-    /// budgets and the app's labels are not part of it.
+    /// The hash of everything that defines a pod. Pods are replaced when it changes.
     #[must_use]
     pub fn template(&self) -> u64 {
-        let first: Vec<First<'_>> = self.containers.iter().map(First::of).collect();
-        // Serialising plain owned data into a Vec has no failing case.
-        let bytes = postcard::to_allocvec(&first).expect("plain data into a Vec cannot fail");
-        let mut more: Vec<(usize, &str, Vec<u8>)> = Vec::new();
-        for (at, container) in self.containers.iter().enumerate() {
-            more.extend(later(container).into_iter().map(|(name, value)| (at, name, value)));
+        #[rustfmt::skip]
+        let Spec {
+            containers, volumes, share_pid, hosts, sysctls, restarted_ms,
+            // These name the app.
+            namespace: _, app: _, labels: _, version: _,
+            // These decide how many pods run, where and when.
+            kind: _, replicas: _, scale: _, parallelism: _, schedule: _, before: _, place: _,
+            limits_required: _, files: _, update: _, partition: _, drain_ms: _,
+            // These route traffic and apply to running pods.
+            publish: _, allow: _, serve: _,
+        } = self;
+        let mut extensions = Extensions::new();
+        let base: Vec<BaseContainer<'_>> = (containers.iter().enumerate())
+            .map(|(index, container)| split_container(index, container, &mut extensions))
+            .collect();
+        volumes.iter().for_each(|volume| add_volume(volume, &mut extensions));
+        if *share_pid {
+            extensions.push((POD, "share_pid", Vec::new()));
         }
-        for volume in &self.volumes {
-            let first = (&volume.name, volume.kind, volume.size_bytes);
-            let value = postcard::to_allocvec(&first).expect("plain data into a Vec cannot fail");
-            more.push((usize::MAX, "volume", value));
-            if let Some(path) = &volume.path {
-                more.push((usize::MAX, "volume path", path.clone().into_bytes()));
-            }
+        extensions.extend(unless_default(hosts).map(|value| (POD, "hosts", value)));
+        for (name, value) in sysctls {
+            extensions.push((POD, "sysctl", format!("{name}={value}").into_bytes()));
         }
-        if self.share_pid {
-            more.push((usize::MAX, "share_pid", Vec::new()));
+        if *restarted_ms != 0 {
+            extensions.push((POD, "restarted", restarted_ms.to_le_bytes().to_vec()));
         }
-        if !self.hosts.is_empty() {
-            let value = postcard::to_allocvec(&self.hosts);
-            more.push((usize::MAX, "hosts", value.expect("plain data into a Vec cannot fail")));
+        if extensions.is_empty() {
+            return hash::stable(&[b"template", &encode(&base)]);
         }
-        for (name, value) in &self.sysctls {
-            more.push((usize::MAX, "sysctl", format!("{name}={value}").into_bytes()));
-        }
-        if self.restarted_ms != 0 {
-            let value = self.restarted_ms.to_le_bytes().to_vec();
-            more.push((usize::MAX, "restarted", value));
-        }
-        if more.is_empty() {
-            return hash::stable(&[b"template", &bytes]);
-        }
-        let more = postcard::to_allocvec(&more).expect("plain data into a Vec cannot fail");
-        hash::stable(&[b"template", &bytes, &more])
+        hash::stable(&[b"template", &encode(&base), &encode(&extensions)])
     }
 }

@@ -1,13 +1,15 @@
 //! The app spec: what an operator writes in TOML.
 //!
-//! [`Spec::parse`] reads it and reports every mistake at once, each with its line, its column and the nearest known key. A key
-//! of the full design on which this version does not act yet is refused by name: nothing an operator writes is ignored.
+//! [`Spec::parse`] reports all errors at once, each with its line, column and the nearest known
+//! key. Reserved keys that this version does not implement are refused by name, so nothing is
+//! silently ignored.
 //!
 //! [`keys`] lists every key with its meaning and an example; `docs/spec.md` is printed from it.
 //!
-//! `io`, `cpuset`, `hugepages`, `devices`, `exec` and own `seccomp` filters are insisted on: a node that lacks them refuses the pod
-//! and `quelea why` says what is lacking. Limits on CPU, memory and processes are insisted on with `limits = "required"`; else a
-//! node that cannot enforce them says so in its conditions and runs the pod.
+//! `io`, `cpuset`, `hugepages`, `devices`, `exec` and custom `seccomp` filters are hard
+//! requirements ([`Demand`]): a node that lacks one refuses the pod, and `quelea why` says so. CPU,
+//! memory and process limits are hard only with `limits = "required"`; otherwise a node that cannot
+//! enforce them runs the pod and reports a condition.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,8 +37,8 @@ pub mod units;
 
 pub use container::{
     Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount, Probe,
-    Profile, READY_AFTER_MS, RLIMITS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount,
-    Volume, VolumeKind,
+    Profile, READY_AFTER_MS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount, Volume,
+    VolumeKind,
 };
 pub use demand::{Demand, Features, SCHEDULING_LEVEL, built_in_features};
 pub use diag::Diagnostic;
@@ -50,11 +52,11 @@ pub use schedule::{Overlap, Schedule};
 pub const REPLICAS_MAX: u32 = 10_000;
 /// Containers of one pod.
 pub const CONTAINERS_MAX: usize = 16;
-/// Ports, labels and the like: entries of one table or list. For variables and arguments see [`bounds`].
+/// Entries of one table or list. Variables and arguments have their own [`bounds`].
 pub const ENTRIES_MAX: usize = 128;
 /// Volumes of one pod.
 pub const VOLUMES_MAX: usize = 16;
-/// Volumes, tmpfs and devices of one container, each.
+/// Mounts, tmpfs entries and devices of one container, each.
 pub const MOUNTS_MAX: usize = 32;
 /// Counted devices of one pod.
 pub const DEVICES_MAX: u32 = 64;
@@ -70,20 +72,19 @@ pub struct Spec {
     pub namespace: String,
     /// App name, `[a-z0-9-]{1,63}`.
     pub app: String,
-    /// What the slots mean.
     pub kind: Kind,
-    /// Slots wanted, 0..=[`REPLICAS_MAX`]. 1 for a daemon: one on each node.
+    /// The number of slots, up to [`REPLICAS_MAX`]. A daemon has 1, on each node.
     pub replicas: u32,
-    /// The app's own labels.
+    /// Without the implicit `app` and `namespace`; see [`label`](Self::label).
     pub labels: BTreeMap<String, String>,
-    /// At least one, unless the app is an address for others.
+    /// At least one, unless [`serve`](Self::serve) names other backends.
     pub containers: Vec<Container>,
     pub place: Place,
-    /// How a new generation replaces an old one.
+    /// The rollout policy.
     pub update: Update,
     /// What happens when nodes cannot be reached.
     pub partition: Partition,
-    /// Shared by its containers, gone with the pod.
+    /// Volumes that the containers may mount.
     #[serde(default)]
     pub volumes: Vec<Volume>,
     /// A node that cannot enforce the limits on CPU, memory and processes may not run it.
@@ -94,54 +95,54 @@ pub struct Spec {
     pub share_pid: bool,
     /// Kernel parameters of the pod's network and IPC namespaces.
     pub sysctls: BTreeMap<String, String>,
-    /// Names for `/etc/hosts`, and what they mean.
+    /// Extra entries of `/etc/hosts`.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,
-    /// How long a replica that leaves may go on with its connections, milliseconds.
+    /// How long a leaving replica may finish its connections.
     #[serde(default)]
     pub drain_ms: u64,
-    /// Ports of nodes that lead to it.
+    /// Published ports and host names.
     #[serde(default)]
     pub publish: Vec<Publish>,
-    /// Of a job: pods at a time at most.
+    /// Jobs: the most pods at a time.
     #[serde(default)]
     pub parallelism: Option<u32>,
-    /// Of a cron app: when it runs.
+    /// Set for cron apps only.
     #[serde(default)]
     pub schedule: Option<Schedule>,
-    /// Jobs that must have ended well before its newest version begins.
+    /// Apps that must be ready, or jobs that must have succeeded, before a new version begins.
     #[serde(default)]
     pub before: Vec<String>,
-    /// Whom its pods may speak with.
+    /// The network policy.
     #[serde(default)]
     pub allow: Allow,
-    /// Who answers at its own address.
+    /// The backends of the app's address.
     #[serde(default)]
     pub serve: Serve,
     /// Autoscaling. With it, `replicas` is only the count to start with.
     #[serde(default)]
     pub scale: Option<Scale>,
-    /// Which files of a slot count. No key of the spec: an operator says so beside it.
+    /// By slot. Set by the submission, not by a spec key.
     #[serde(default)]
     pub files: BTreeMap<u32, EpochOverride>,
-    /// When an operator last had all pods replaced, milliseconds since 1970; 0 for never. No key of the spec, as above.
+    /// Unix time of the last `quelea restart`, or 0. Set by the submission.
     #[serde(default)]
     pub restarted_ms: u64,
-    /// The app's generation as people count it; 0 where nobody said. No key of the spec, as above.
+    /// The generation shown to people, or 0 if unknown. Set by the submission.
     #[serde(default)]
     pub version: u64,
 }
 
-/// An operator's word on the files of one slot: older ones than these are given up.
+/// An operator's choice among the copies of a slot's volumes: older epochs are abandoned.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochOverride {
-    /// Their epoch: see [`Files`](crate::record::Files).
+    /// See [`Files`](crate::record::Files).
     pub epoch: u64,
-    /// The node that has them; empty where the slot begins without any.
+    /// The node that has the chosen copy; empty if the slot starts without files.
     pub node: String,
 }
 
-/// What an app's slots mean.
+/// The kind of workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -150,14 +151,14 @@ pub enum Kind {
     Service,
     /// One pod on every node that `place.require` admits.
     Daemon,
-    /// N pods that do their part and end.
+    /// N pods that run to completion.
     Job,
     /// One pod at each time that its schedule names. Its slot is the minute, counted since 1970.
     Cron,
 }
 
 impl Kind {
-    /// Lower-case word for people.
+    /// The value of `kind` in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -168,7 +169,7 @@ impl Kind {
         }
     }
 
-    /// Its pods end by themselves, and none is to be there twice.
+    /// Whether it is a job or cron app: its pods end by themselves and must not run twice.
     #[must_use]
     pub fn is_work(self) -> bool {
         matches!(self, Kind::Job | Kind::Cron)
@@ -185,7 +186,7 @@ pub enum Amount {
 }
 
 impl Amount {
-    /// How many of `replicas`.
+    /// The absolute number, given `replicas`.
     #[must_use]
     pub fn of(self, replicas: u32) -> u32 {
         match self {
@@ -196,23 +197,21 @@ impl Amount {
     }
 }
 
-/// Budget of a rollout.
+/// The budget and health checks of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
-    /// Replicas that may be missing on purpose.
+    /// Replicas that the rollout may take down.
     pub max_unavailable: Amount,
-    /// Replicas that may be there beyond `replicas`.
+    /// Extra replicas beyond `replicas`.
     pub max_surge: Amount,
-    /// How long a new pod has to serve before others follow it, milliseconds.
+    /// How long a new pod must serve before others follow.
     pub watch_ms: u64,
-    /// How long a new pod may take to get ready, its image included, milliseconds.
+    /// How long a new pod may take to become ready, including the image pull.
     pub ready_within_ms: u64,
-    /// What becomes of an update that fails.
     pub on_failure: OnFailure,
-    /// The first pods of a new version, before others follow.
     #[serde(default)]
     pub canary: Option<Canary>,
-    /// It goes no further for now. No key of the spec: an operator says so beside it.
+    /// Set by `quelea pause` in the submission, not by a spec key.
     #[serde(default)]
     pub paused: bool,
 }
@@ -220,35 +219,35 @@ pub struct Update {
 /// The first pods of a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canary {
-    /// How many, from 1.
+    /// At least 1.
     pub replicas: u32,
-    /// How long they have to serve, milliseconds.
+    /// How long they must serve.
     pub bake_ms: u64,
 }
 
 impl Update {
-    /// How many pods of a new version have to serve, and for how long, before others follow.
+    /// The configured canary, or else one pod for `watch`.
     #[must_use]
     pub fn first(&self) -> Canary {
         self.canary.unwrap_or(Canary { replicas: 1, bake_ms: self.watch_ms })
     }
 }
 
-/// What becomes of an update whose pods fail.
+/// What to do when a rollout's pods fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnFailure {
-    /// What was there before comes back.
+    /// Roll back to the previous version.
     #[default]
     Undo,
-    /// It goes no further.
+    /// Stop the rollout where it is.
     Pause,
 }
 
 /// What happens when nodes cannot be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partition {
-    /// Milliseconds from a node's known death to the replacement of its pods.
+    /// The least delay from a node's known death to the replacement of its pods.
     pub replace_after_ms: u64,
     /// In an even split, replicas without local volumes may start on both sides.
     #[serde(default = "container::yes")]
@@ -256,34 +255,34 @@ pub struct Partition {
 }
 
 impl Spec {
-    /// Whether its slots keep files on their nodes: each then runs where its files are, and never twice at a time.
+    /// Whether it has local volumes. Each slot then runs where its files are, never twice at once.
     #[must_use]
     pub fn has_data(&self) -> bool {
         self.kind == Kind::Service && self.volumes.iter().any(|v| v.kind == VolumeKind::Local)
     }
 
-    /// What its local volumes may hold together.
+    /// The total size of its local volumes.
     #[must_use]
     pub fn volume_bytes(&self) -> u64 {
         let local = self.volumes.iter().filter(|v| v.kind == VolumeKind::Local);
         local.map(|v| v.size_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Whether its pods may end for good: no main container is started again whatever became of it.
+    /// Whether its pods can complete: no main container has `restart = "always"`.
     #[must_use]
     pub fn ends(&self) -> bool {
         let mut mains = self.containers.iter().filter(|c| c.role == Role::Main);
         !self.containers.is_empty() && mains.all(|c| c.restart != Restart::Always)
     }
 
-    /// Whether it is a job: no main container is started twice.
+    /// Whether every main container has `restart = "never"`.
     #[must_use]
     pub fn runs_once(&self) -> bool {
         let mut mains = self.containers.iter().filter(|c| c.role == Role::Main);
         !self.containers.is_empty() && mains.all(|c| c.restart == Restart::Never)
     }
 
-    /// Pods beyond `replicas` while it changes. Two that write the same files would destroy them.
+    /// Extra pods allowed during a rollout. Two pods on the same files would corrupt them.
     pub(crate) fn surge(&self) -> u32 {
         if self.has_data() || self.kind.is_work() {
             0
@@ -292,7 +291,7 @@ impl Spec {
         }
     }
 
-    /// Slots that may be down while it changes.
+    /// Slots that may be down during a rollout.
     pub(crate) fn unavailable(&self) -> u32 {
         if self.kind.is_work() {
             return self.replicas;
@@ -300,16 +299,17 @@ impl Spec {
         self.update.max_unavailable.of(self.replicas).max(u32::from(self.has_data()))
     }
 
-    /// Reads a spec that an operator wrote, by today's defaults. `file_name` is only named in the diagnostics.
+    /// Parses an operator's file with the current defaults. `file_name` appears only in
+    /// diagnostics.
     ///
     /// # Errors
-    /// Every mistake found, in the order of the text.
+    /// All errors, in the order of the text.
     pub fn parse(text: &str, file_name: &str) -> Result<Spec, Vec<Diagnostic>> {
         parse::parse(text, file_name, fields::Origin::File, defaults::LEVEL)
     }
 
-    /// Reads a spec that is submitted. What can only be a slip is refused where the file is, by [`parse`](Self::parse): clients
-    /// of earlier versions do not, and an app that is stopped, started or undone keeps the spec that it has.
+    /// Parses a submitted spec, without the lints of [`parse`](Self::parse): older clients do not
+    /// apply them, and `stop`, `start` and `rollback` resubmit the stored text.
     ///
     /// # Errors
     /// As [`parse`](Self::parse).
@@ -317,8 +317,8 @@ impl Spec {
         parse::parse(text, "spec", fields::Origin::Submission, level)
     }
 
-    /// Reads a spec that was accepted once, maybe by a newer version: keys that this one does not know are passed over. What it leaves
-    /// out is as today; `records::Submission::spec` reads a submission's as it was meant.
+    /// Parses a stored spec, possibly of a newer build, and skips unknown keys. It applies the
+    /// current defaults; `records::Submission::spec` applies containers of the submission.
     ///
     /// # Errors
     /// As [`parse`](Self::parse).
@@ -334,35 +334,36 @@ impl Spec {
         parse::parse(text, "spec", fields::Origin::Record, level)
     }
 
-    /// CPU of one pod, thousandths: what it holds at once at most.
+    /// The peak CPU request of one pod.
     #[must_use]
     pub fn cpu_milli(&self) -> u64 {
-        self.at_once(|c| c.cpu_milli)
+        self.peak(|c| c.cpu_milli)
     }
 
-    /// Memory of one pod, bytes: what it holds at once at most, or begins with where it has no limit.
+    /// The peak memory limit of one pod. A container without one counts as [`MEMORY_AT_FIRST`].
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.at_once(|c| c.memory_bytes.unwrap_or(MEMORY_AT_FIRST))
+        self.peak(|c| c.memory_bytes.unwrap_or(MEMORY_AT_FIRST))
     }
 
-    /// Init containers run one after the other and before the main ones; sidecars run beside them all.
-    fn at_once(&self, of: impl Fn(&Container) -> u64) -> u64 {
+    /// Init containers run one after the other and before the main ones; sidecars run beside them
+    /// all.
+    fn peak(&self, of: impl Fn(&Container) -> u64) -> u64 {
         let sum = |role: Role| {
-            let those = self.containers.iter().filter(|c| c.role == role);
-            those.fold(0_u64, |sum, c| sum.saturating_add(of(c)))
+            let containers = self.containers.iter().filter(|c| c.role == role);
+            containers.fold(0_u64, |sum, c| sum.saturating_add(of(c)))
         };
         let init = self.containers.iter().filter(|c| c.role == Role::Init).map(&of).max();
         sum(Role::Sidecar).saturating_add(sum(Role::Main).max(init.unwrap_or(0)))
     }
 
-    /// How long a stop may take, milliseconds: the main containers at once, then each sidecar.
+    /// How long a stop may take: the main containers together, then each sidecar in turn.
     #[must_use]
     pub fn grace_ms(&self) -> u64 {
         let graces = |sidecar: bool| {
-            let those =
+            let containers =
                 self.containers.iter().filter(move |c| (c.role == Role::Sidecar) == sidecar);
-            those.map(|c| c.stop.grace_ms)
+            containers.map(|c| c.stop.grace_ms)
         };
         graces(true).fold(graces(false).max().unwrap_or(0), u64::saturating_add)
     }

@@ -1,4 +1,4 @@
-//! How the world reaches an app.
+//! Published ports, service backends and network policy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,24 +16,24 @@ pub use web::{Tls, Web};
 
 /// Entries of `[[publish]]` of one app; each may be a range.
 pub const PUBLISH_MAX: usize = 16;
-/// Published ports of one app: as many as a TURN server takes.
+/// Published ports of one app; enough for a TURN server.
 pub(super) const PUBLISHED_PORTS_MAX: usize = 16_384;
 
-/// Ports of nodes that lead to the app, or host names.
+/// One `[[publish]]` entry: a range of node ports, or host names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publish {
-    /// The port that the world asks, 1..65535, the first of a range. Of host names 443.
+    /// The first public port; 443 for host names.
     pub port: u16,
-    /// The last; the same where it is one.
+    /// The last public port; equal to `port` for a single one.
     pub end_port: u16,
-    /// Where the first leads; the others follow.
+    /// The replicas' port for `port`; the rest of a range follows.
     pub to: u16,
     pub tcp: bool,
     /// All must hold on the labels of a node that publishes it.
     pub nodes: Vec<Expr>,
-    /// The one address of those nodes that has it; all of them where there is none.
+    /// The only node address that publishes it; `None` for all.
     pub address: Option<Ipv4Addr>,
-    /// Requests for these names come through an ingress: no packet is led to the app by its port.
+    /// Set for host names: requests then pass the ingress, and no port is forwarded.
     #[serde(default)]
     pub web: Option<Web>,
 }
@@ -57,7 +57,7 @@ impl Publish {
         (self.port..=self.end_port).zip(self.to..=u16::MAX)
     }
 
-    /// Whether the two cannot be on one node.
+    /// Whether the two conflict on one node.
     #[must_use]
     pub fn clashes(&self, other: &Self) -> bool {
         let has = |publish: &Self, web: &Web| {
@@ -76,14 +76,14 @@ impl Publish {
     }
 }
 
-/// Who answers at an app's own address.
+/// `[service]`: the backends of an app's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serve {
     /// The replicas of these apps.
     pub apps: Vec<PeerSelector>,
-    /// Addresses outside of the flock, and their port if it is not the one that is asked.
+    /// Addresses outside of the flock, each with a port if it differs from the client's.
     pub external: Vec<(Ipv4Addr, Option<u16>)>,
-    /// Only those that say that they are the primary.
+    /// Only replicas whose `primary` probe passes.
     pub primary: bool,
     pub near: bool,
     /// A client stays with its replica.
@@ -91,67 +91,69 @@ pub struct Serve {
 }
 
 impl Serve {
-    /// The app is an address for others, and runs nothing.
+    /// Whether the app only names other backends and runs no pods.
     #[must_use]
     pub fn is_for_others(&self) -> bool {
         !self.apps.is_empty() || !self.external.is_empty()
     }
 }
 
-/// Whom an app's pods speak with. A side without a list: everybody, unless the namespace has one.
+/// `[allow]`: an app's network policy. A missing list falls back to the namespace's, else allows
+/// all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allow {
-    /// Who may begin to speak with them.
+    /// Allowed clients.
     pub from: Option<Vec<PeerSelector>>,
-    /// With whom they may begin to.
+    /// Allowed destinations.
     pub to: Option<Vec<PeerSelector>>,
 }
 
-/// Whom an entry of [`Allow`] names.
+/// Selects apps or addresses, in [`Allow`], [`Serve`] and affinities.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerSelector {
-    /// Apps whose labels satisfy all; those of the namespace, unless one asks for another.
+    /// Apps whose labels satisfy all conditions; in the own namespace unless a condition names one.
     Apps(Vec<Expr>),
-    /// Addresses outside of the flock: the first, and how many bits are fixed.
+    /// Addresses outside of the flock: network address and prefix length.
     Range(Ipv4Addr, u8),
-    /// One of the two, on these ports alone.
+    /// Another selector, limited to these ports.
     On(Box<PeerSelector>, Vec<u16>),
 }
 
 impl Allow {
-    /// The config object of a namespace whose rules hold for its apps that have none.
+    /// The config object with a namespace's default policy.
     pub const DEFAULTS: &str = "network";
 
-    /// Reads the rules of a namespace that hold already: `from` and `to`, as `[allow]` has them.
+    /// Parses a namespace's stored policy: `from` and `to`, as in `[allow]`.
     ///
     /// # Errors
-    /// Every mistake.
+    /// All errors.
     pub fn read(text: &str) -> Result<Self, Vec<super::Diagnostic>> {
         super::parse::rules(text, "network", Origin::Submission)
     }
 
-    /// Reads new rules of a namespace. What can match nobody is a mistake.
+    /// Parses a new policy of a namespace, and refuses selectors that can never match.
     ///
     /// # Errors
-    /// Every mistake.
+    /// All errors.
     pub fn parse(text: &str) -> Result<Self, Vec<super::Diagnostic>> {
         super::parse::rules(text, "network", Origin::File)
     }
 }
 
 impl PeerSelector {
-    /// Reads `app == web`, `tier == front and namespace == shop` or `192.0.2.0/24`; each may end with ` on 80,443`.
+    /// Reads `app == web`, `tier == front and namespace == shop` or `192.0.2.0/24`; each may end
+    /// with ` on 80,443`.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    /// A message for the operator.
     pub fn parse(text: &str) -> Result<Self, String> {
-        if let Some((who, ports)) = text.rsplit_once(" on ") {
+        if let Some((peer, ports)) = text.rsplit_once(" on ") {
             let port = |port: &str| port.trim().parse().ok().filter(|port| *port != 0);
             let ports: Option<Vec<u16>> = ports.split(',').map(port).collect();
             let ports = ports.ok_or_else(|| {
                 format!("`{text}` names no ports: `app == db on 5432,5433` names two")
             })?;
-            return Self::one(who).map(|who| Self::On(Box::new(who), ports));
+            return Self::one(peer).map(|peer| Self::On(Box::new(peer), ports));
         }
         Self::one(text)
     }
@@ -159,16 +161,16 @@ impl PeerSelector {
     fn one(text: &str) -> Result<Self, String> {
         let (address, len) = text.split_once('/').unwrap_or((text, "32"));
         if let Ok(address) = address.trim().parse::<Ipv4Addr>() {
-            let len: u8 =
-                len.trim().parse().ok().filter(|len| *len <= 32).ok_or_else(|| {
-                    format!("`{text}` is no range of addresses: 192.0.2.0/24 is one")
-                })?;
+            let len: u8 = len.trim().parse().ok().filter(|len| *len <= 32).ok_or_else(|| {
+                format!("`{text}` is not a valid range of addresses: 192.0.2.0/24 is one")
+            })?;
             return Ok(Self::Range(address, len));
         }
         text.split(" and ").map(Expr::parse).collect::<Result<_, _>>().map(Self::Apps)
     }
 
-    /// Whether it names an app with these labels, among them `app` and `namespace`; `home` is the namespace of who says it.
+    /// Whether it selects an app with these labels, which include `app` and `namespace`. `home` is
+    /// the namespace of the selector's owner.
     #[must_use]
     pub fn admits(&self, home: &str, labels: &BTreeMap<String, String>) -> bool {
         self.selects(home, |key| labels.get(key).map(String::as_str))
@@ -195,9 +197,9 @@ impl fmt::Display for PeerSelector {
                 let all: Vec<String> = all.iter().map(ToString::to_string).collect();
                 write!(f, "`{}`", all.join(" and "))
             }
-            Self::On(who, ports) => {
+            Self::On(peer, ports) => {
                 let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
-                write!(f, "{who} on {}", ports.join(","))
+                write!(f, "{peer} on {}", ports.join(","))
             }
         }
     }

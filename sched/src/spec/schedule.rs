@@ -1,6 +1,6 @@
 //! When the runs of a cron app are due.
 //!
-//! A run is named by the minute that it is due at, counted since 1970: whoever coordinates the app next means the same run by it.
+//! A run is identified by its due minute, counted since 1970, so all coordinators agree on it.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,7 @@ use jiff_core::tz::posix::TimeZone;
 use jiff_core::tz::{AmbiguousOffset, Offset};
 use serde::{Deserialize, Serialize};
 
-/// The rule of UTC.
+/// The POSIX TZ rule of UTC.
 pub const UTC: &str = "UTC0";
 
 /// The minute of a time in milliseconds, counted since 1970.
@@ -23,13 +23,13 @@ pub fn minute(wall_ms: u64) -> u32 {
     u32::try_from(wall_ms / 60_000).unwrap_or(u32::MAX)
 }
 
-/// Whether a slot is a run: other apps have no slots of such numbers.
+/// Whether a slot is a cron run; other apps' slots are smaller.
 #[must_use]
 pub fn is_run(slot: u32) -> bool {
     slot > super::REPLICAS_MAX
 }
 
-/// A run for people: `2026-12-19 03:00 UTC`.
+/// Formats a run: `2026-12-19 03:00 UTC`.
 #[must_use]
 pub fn text(minute: u32) -> String {
     let at = Timestamp::from_second(i64::from(minute) * 60).unwrap_or(Timestamp::MIN);
@@ -50,33 +50,33 @@ pub fn text(minute: u32) -> String {
 pub struct Schedule {
     /// Minute, hour, day of the month, month, day of the week, as crontab has them.
     pub pattern: String,
-    /// The zone whose clocks it means: `UTC`, `Europe/Berlin`.
+    /// The time zone's name: `UTC`, `Europe/Berlin`.
     pub zone: String,
-    /// What that zone's clocks do, as `TZ` of POSIX says it: `CET-1CEST,M3.5.0,M10.5.0/3`. The operator's program signs it with the
-    /// spec: nodes know no zones. Empty until then.
+    /// The zone's POSIX TZ rule: `CET-1CEST,M3.5.0,M10.5.0/3`. Nodes have no zone database, so the
+    /// client signs the rule with the spec. Empty until then.
     pub rule: String,
-    /// What becomes of a run that is due while the one before it goes on.
+    /// The policy for a run that is due while the previous one still runs.
     pub overlap: Overlap,
-    /// A run may start so late, milliseconds; one that could not is left out.
+    /// How late a run may start before it is skipped.
     pub catch_up_ms: u64,
-    /// Its runs begin up to so much later, milliseconds.
+    /// The largest delay of a run.
     #[serde(default)]
     pub splay_ms: u64,
-    /// A run that an operator wants beside the others; 0 for none. No key of the spec: it is said beside it.
+    /// A manually requested run, or 0. Set by the submission, not by a spec key.
     #[serde(default)]
     pub extra: u32,
 }
 
-/// What becomes of a run that is due while the one before it goes on.
+/// The policy for a run that is due while the previous one still runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// It is left out.
+    /// The new run is skipped.
     #[default]
     Skip,
-    /// It starts when that one has ended; of several the last.
+    /// The new run starts after the previous one; of several, only the last.
     Queue,
-    /// That one is stopped.
+    /// The previous run is stopped.
     Replace,
 }
 
@@ -84,7 +84,7 @@ impl Schedule {
     /// Reads pattern and rule.
     ///
     /// # Errors
-    /// What is wrong with them, for people.
+    /// A message for the operator.
     pub fn times(&self) -> Result<Times, String> {
         let cron = pattern(&self.pattern)?;
         let zone = TimeZone::parse(&self.rule)
@@ -93,23 +93,24 @@ impl Schedule {
     }
 }
 
-/// A run that was begun may have to go on elsewhere for so long, minutes.
-const DAY: u32 = 1440;
+/// How long a run that has begun may still be restarted on another node.
+const RESTART_WINDOW_MINUTES: u32 = 1440;
 /// 2026-01-01.
-const SOME_DAY: u32 = 29_453_760;
-/// Clocks of nodes may differ by so much, minutes.
-const APART: u32 = 10;
+const REFERENCE_MINUTE: u32 = 29_453_760;
+/// The tolerated difference between nodes' clocks.
+const CLOCK_SKEW_MINUTES: u32 = 10;
 
 impl Schedule {
-    /// Whether a run may begin now, as a node sees it that is offered one: its minute is one of the schedule.
+    /// Whether a node may accept an offer for this run: it is in the schedule, and about now.
     #[must_use]
     pub fn allows(&self, run: u32, wall_ms: u64) -> bool {
         let now = minute(wall_ms);
         let late = u32::try_from(self.catch_up_ms / 60_000).unwrap_or(u32::MAX);
-        let in_time =
-            run <= now.saturating_add(APART) && run.saturating_add(late).saturating_add(DAY) >= now;
-        let meant = || run == self.extra || self.times().is_ok_and(|t| t.last(run) == Some(run));
-        in_time && meant()
+        let in_time = run <= now.saturating_add(CLOCK_SKEW_MINUTES)
+            && run.saturating_add(late).saturating_add(RESTART_WINDOW_MINUTES) >= now;
+        let is_scheduled =
+            || run == self.extra || self.times().is_ok_and(|t| t.last(run) == Some(run));
+        in_time && is_scheduled()
     }
 }
 
@@ -126,20 +127,20 @@ impl Schedule {
 pub(super) fn pattern(text: &str) -> Result<Cron, String> {
     let cron = parse(text).map_err(|error| {
         format!(
-            "`{text}` is no schedule ({error}); write minute, hour, day of the month, month and day of the week: `30 3 * * *`"
+            "`{text}` is not a valid schedule ({error}); write minute, hour, day of the month, month and day of the week: `30 3 * * *`"
         )
     })?;
     // Within the 28 years after which the calendar repeats.
     let zone = TimeZone::parse(UTC).map_err(|error| error.to_string())?;
-    if (Times { cron: cron.clone(), zone }).next(SOME_DAY).is_none() {
+    if (Times { cron: cron.clone(), zone }).next(REFERENCE_MINUTE).is_none() {
         return Err(format!("`{text}` never comes: there is no such day"));
     }
     Ok(cron)
 }
 
 fn parse(text: &str) -> Result<Cron, CronError> {
-    // As crontab(5): a day matches if either of its two fields does, and what names its hour and minute runs once on a day
-    // whose clocks change.
+    // As in crontab(5): a day matches if either of its two fields does, and a run with a fixed hour
+    // and minute happens once on a day when clocks change.
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
@@ -148,7 +149,7 @@ fn parse(text: &str) -> Result<Cron, CronError> {
     parser.parse(text)
 }
 
-/// A schedule that can be asked.
+/// A parsed schedule.
 #[derive(Clone, Debug)]
 pub struct Times {
     cron: Cron,
@@ -173,7 +174,7 @@ impl Times {
     }
 }
 
-/// An instant, seen on the clocks of a zone.
+/// An instant in a time zone.
 #[derive(Clone)]
 struct Moment<'a> {
     second: i64,
@@ -186,7 +187,7 @@ impl Moment<'_> {
     }
 
     fn local(&self) -> DateTime {
-        // Out of range by no 32-bit count of minutes, nor by what is searched around one.
+        // No 32-bit count of minutes, nor a search around one, is out of range.
         let at = Timestamp::from_second(self.second).unwrap_or(Timestamp::MIN);
         at.to_datetime(self.zone.to_offset(at))
     }
@@ -278,22 +279,22 @@ mod tests {
         // 2:30 happens twice on 25 October: it runs at the first.
         assert_eq!(nightly.next(utc(10, 24, 12, 0)), Some(utc(10, 25, 0, 30)));
         assert_eq!(nightly.next(utc(10, 25, 0, 30)), Some(utc(10, 26, 1, 30)));
-        // What runs again and again runs in both of the hours.
+        // A repeating pattern runs in both hours.
         let often = times("*/30 * * * *", BERLIN);
         assert_eq!(often.next(utc(10, 25, 0, 30)), Some(utc(10, 25, 1, 0)));
     }
 
     /// Debian's cron takes `*/2` for no restriction, and would run on Mondays with an odd date.
     #[test]
-    fn a_day_that_fits_one_of_two_fields_is_enough() {
+    fn either_day_field_may_match() {
         let either = times("0 0 */2 * 1", UTC);
         let days = [2, 3, 5, 7, 9].map(|day| utc(3, day, 0, 0));
         assert_eq!(either.next(utc(3, 1, 0, 0)), Some(days[0]));
         assert!(days.windows(2).all(|pair| either.next(pair[0]) == Some(pair[1])));
     }
 
-    /// 30 rules of zones, patterns of all kinds, a year: what is found backwards is what is found forwards, so that nodes agree on
-    /// what a run is called whenever they look.
+    /// Searching backwards finds the same runs as searching forwards, so nodes agree on a run's id
+    /// whenever they look.
     #[test]
     fn both_directions_name_the_same_runs() {
         let rules = [
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn invalid_patterns_are_refused() {
         for wrong in ["", "* * * *", "0 0 * * * *", "61 * * * *", "every day", "0 0 30 2 *"] {
             assert!(pattern(wrong).is_err(), "{wrong}");
         }

@@ -1,4 +1,4 @@
-//! Values as Docker and Compose have them, rewritten as specs do: help for who brought them along.
+//! Hints that rewrite a value in the style of Docker or Compose into the form that a spec expects.
 
 use toml::de::{DeTable, DeValue};
 use toml::value::Datetime;
@@ -11,7 +11,8 @@ use super::units::{show_duration, show_size};
 /// Keys whose list is a program and its arguments.
 const ARGV: [&str; 4] = ["command", "exec", "run", "args"];
 
-/// The line that a value of the wrong kind was meant as, if it would be taken, else an example; `want` is what the key takes.
+/// For a value of the wrong type: the line that was probably meant if it parses, else the key's
+/// example. `want` describes the expected type.
 pub(super) fn help(
     section: &Section,
     key: &str,
@@ -20,8 +21,8 @@ pub(super) fn help(
 ) -> Option<String> {
     let line = rewritten(key, value, want);
     let known = section.keys.iter().find(|known| known.name == key)?;
-    let is_taken = |line: &String| {
-        // Several keys are meant for the place where they stand.
+    let parses = |line: &String| {
+        // A hint with several keys cannot be validated here.
         let Some(value) = line.strip_prefix(key).and_then(|rest| rest.strip_prefix(" = ")) else {
             return true;
         };
@@ -34,10 +35,10 @@ pub(super) fn help(
         let line = known.example.lines().find(|line| line.contains(key))?;
         Some(format!("such as {line}"))
     };
-    line.filter(is_taken).or_else(example)
+    line.filter(parses).or_else(example)
 }
 
-/// Where the value of a key stands, at any depth.
+/// The span of a key's value, at any depth.
 fn value_of(key: &str, table: &DeTable<'_>) -> Option<std::ops::Range<usize>> {
     let below = |value: &DeValue<'_>| match value {
         DeValue::Table(table) => value_of(key, table),
@@ -56,10 +57,10 @@ fn replaced(text: &str, key: &str, value: &str) -> Option<String> {
     Some([&text[..at.start], value, &text[at.end..]].concat())
 }
 
-/// Whether a key would take this value, or one in the form of Compose that help rewrites.
+/// Whether a key accepts this value, as it is or rewritten from its Compose form.
 pub(super) fn takes(section: &Section, key: &str, value: &DeValue<'_>, text: &str) -> bool {
     let Some(known) = section.keys.iter().find(|known| known.name == key) else { return false };
-    let is_taken = |text: &str| {
+    let parses = |text: &str| {
         let text = replaced(&section.whole(known), key, text);
         text.is_some_and(|text| Spec::read_submitted(&text, LEVEL).is_ok())
     };
@@ -70,7 +71,7 @@ pub(super) fn takes(section: &Section, key: &str, value: &DeValue<'_>, text: &st
         "ports" => "a table like",
         _ => "",
     };
-    is_taken(text) || !want.is_empty() && rewritten(key, value, want).is_some()
+    parses(text) || !want.is_empty() && rewritten(key, value, want).is_some()
 }
 
 fn rewritten(key: &str, value: &DeValue<'_>, want: &str) -> Option<String> {
@@ -101,7 +102,7 @@ fn rewritten(key: &str, value: &DeValue<'_>, want: &str) -> Option<String> {
     (want == "a string" && !value.is_array()).then(|| format!("{key} = {:?}", as_text(key, text)))
 }
 
-/// A number as a key takes it whose text is more than its digits.
+/// The string form of a number, for keys that expect more than its digits.
 fn as_text(key: &str, text: String) -> String {
     let number = text.replace('_', "").parse::<f64>().ok();
     match (key, number) {
@@ -227,8 +228,8 @@ mod tests {
 
     /// Each key is given values of other kinds, as other tools have them.
     #[test]
-    fn a_line_that_help_tells_to_write_is_taken() {
-        let (mut told, mut wrong) = (0, Vec::new());
+    fn suggested_lines_parse() {
+        let (mut hints, mut wrong) = (0, Vec::new());
         for (section, key) in SECTIONS.iter().flat_map(|s| s.keys.iter().map(move |key| (s, key))) {
             for value in [
                 "5432", "0", "1e9", "0.25", "-1", "true", "01:30:00", "\"80\"", "\"a b\"",
@@ -252,14 +253,14 @@ mod tests {
                 });
                 wrong
                     .extend(same.map(|same| format!("{name} = {value}: {line}: {}", same.message)));
-                told += 1;
+                hints += 1;
             }
         }
-        assert!(told > 100 && wrong.is_empty(), "{told}: {wrong:#?}");
+        assert!(hints > 100 && wrong.is_empty(), "{hints}: {wrong:#?}");
     }
 
     #[test]
-    fn lines_that_slipped_below_the_variables_are_told_in_each_spelling() {
+    fn spec_keys_below_the_env_header_are_reported() {
         let text = |line: &str| {
             format!(
                 "app = \"a\"\n[[container]]\nname = \"c\"\nimage = \"i:1\"\n[container.env]\n{line}\n"
@@ -279,8 +280,8 @@ mod tests {
             "livenessProbe = \"/x\"",
         ] {
             let found = mistakes(&text(line));
-            let said = found.first().map(ToString::to_string).unwrap_or_default();
-            assert!(said.contains("stands below [container.env]"), "{line}\n{found:#?}");
+            let message = found.first().map(ToString::to_string).unwrap_or_default();
+            assert!(message.contains("stands below [container.env]"), "{line}\n{found:#?}");
             let (name, value) = line.split_once(" = ").unwrap();
             assert!(mistakes(&text(&format!("\"{name}\" = {value}"))).is_empty(), "{line}");
         }
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_other_tools_have_are_told_in_this_form() {
+    fn foreign_values_get_a_rewritten_hint() {
         let base = "[[container]]\nname = \"c\"\nimage = \"i:1\"\n";
         for (line, help) in [
             ("ready = { tcp = 5432 }", "tcp = \":5432\""),

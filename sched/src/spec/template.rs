@@ -17,15 +17,15 @@ pub const NAMES: [&str; 10] = [
 /// Checks every `{{ … }}` of a value.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A message for the operator.
 pub fn check(value: &str) -> Result<(), String> {
     render(value, |name| NAMES.contains(&name).then(String::new)).map(drop)
 }
 
-/// Replaces every `{{ name }}` by what `lookup` says.
+/// Replaces every `{{ name }}` with the result of `lookup`.
 ///
 /// # Errors
-/// An unclosed `{{` or a name that `lookup` does not know, for people.
+/// An unclosed `{{`, or a name that `lookup` does not know.
 pub fn render(value: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut done = String::with_capacity(value.len());
     let mut rest = value;
@@ -49,7 +49,8 @@ pub fn render(value: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<St
     Ok(done)
 }
 
-/// Whether a name is one of ours, maybe mistyped. Programs have templates of their own: `{{ .Names }}`.
+/// Whether a name is in one of our scopes, even if mistyped. Programs have their own templates,
+/// such as `{{ .Names }}`.
 fn is_ours(name: &str) -> bool {
     let word = |part: &str| {
         !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -58,10 +59,10 @@ fn is_ours(name: &str) -> bool {
         .is_some_and(|(of, rest)| matches!(of, "pod" | "node" | "app") && word(rest))
 }
 
-/// Checks an argument, whose other templates belong to the program.
+/// Checks our names in an argument and leaves the program's own templates alone.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A message for the operator.
 pub fn check_argument(value: &str) -> Result<(), String> {
     let mut wrong = None;
     let _ = fill(value, |name| {
@@ -73,7 +74,7 @@ pub fn check_argument(value: &str) -> Result<(), String> {
     wrong.map_or(Ok(()), Err)
 }
 
-/// Replaces names of ours in an argument by what `lookup` says. All else stays as it is.
+/// Replaces our names in an argument with the result of `lookup`, and keeps all other text.
 pub fn fill(value: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut done = String::with_capacity(value.len());
     let mut rest = value;
@@ -134,8 +135,8 @@ mod tests {
             render("{{{{ .Extension }} {{ pod.ip }}", lookup).unwrap(),
             "{{ .Extension }} 100.64.0.2"
         );
-        let said = check("{{ .Extension }}").unwrap_err();
-        assert!(said.ends_with("write `{{{{ .Extension }}`"), "{said}");
+        let message = check("{{ .Extension }}").unwrap_err();
+        assert!(message.ends_with("write `{{{{ .Extension }}`"), "{message}");
         assert!(render("{{ pod.ip", lookup).is_err());
         assert!(check("{{ secret.db.url }}").is_err());
         assert!(check("{{ node.rack }}").is_ok());

@@ -1,12 +1,13 @@
-//! Sizes, durations, CPUs and amounts as people write them: each in the spellings of Docker, Compose and Kubernetes, where these mean one thing.
+//! Sizes, durations, CPUs and amounts, in every spelling of Docker, Compose and Kubernetes that is
+//! unambiguous.
 
 use super::Amount;
 
-/// `"256Mi"`, `"1.5Gi"`, `"1g"`, `"500M"`, `"1024"`: bytes. Letters that Docker alone has (`g`, `mb`) are its powers of two; `M` and `G` are Kubernetes'
-/// powers of ten.
+/// Parses `"256Mi"`, `"1.5Gi"`, `"1g"`, `"500M"` or `"1024"` into bytes. Units that only Docker has
+/// (`g`, `mb`) are powers of two; `M` and `G` are powers of ten, as in Kubernetes.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A message for the operator.
 pub fn size(text: &str) -> Result<u64, String> {
     let (number, unit) = split(text);
     let factor = match unit {
@@ -17,7 +18,7 @@ pub fn size(text: &str) -> Result<u64, String> {
         "T" | "TB" => Some(1_000_000_000_000),
         _ => match unit.to_ascii_lowercase().as_str() {
             "ki" | "kib" | "kb" => Some(1 << 10),
-            // Docker's; thousandths of a byte, as Kubernetes has it, is no size.
+            // `m` is Docker's mebibyte; Kubernetes' thousandth of a byte is useless as a size.
             "m" | "mi" | "mb" | "mib" => Some(1 << 20),
             "g" | "gi" | "gb" | "gib" => Some(1 << 30),
             "t" | "ti" | "tb" | "tib" => Some(1 << 40),
@@ -26,13 +27,14 @@ pub fn size(text: &str) -> Result<u64, String> {
     };
     factor
         .and_then(|factor| scaled(number, factor))
-        .ok_or_else(|| format!("`{text}` is no size; write `256Mi`, `1.5Gi` or `500M`"))
+        .ok_or_else(|| format!("`{text}` is not a valid size; write `256Mi`, `1.5Gi` or `500M`"))
 }
 
-/// `"1500ms"`, `"2s"`, `"5m"`, `"1h"`, `"7d"`, `"1m30s"`, `"1m 30s"`, `"90 seconds"`: milliseconds. A number alone has seconds, as in Kubernetes.
+/// `"1500ms"`, `"2s"`, `"5m"`, `"1h"`, `"7d"`, `"1m30s"`, `"1m 30s"`, `"90 seconds"`: milliseconds.
+/// A number alone has seconds, as in Kubernetes.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A message for the operator.
 pub fn duration_ms(text: &str) -> Result<u64, String> {
     let wrong = || format!("`{text}` is no duration; write `1500ms`, `2s`, `5m` or `1m30s`");
     let mut rest = text.trim();
@@ -64,7 +66,7 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     u64::try_from(total_ns / 1_000_000).map_err(|_| wrong())
 }
 
-/// `"0.5"`, `"500m"`, `"2"`: thousandths of a CPU; what is finer is cut off.
+/// `"0.5"`, `"500m"`, `"2"`: thousandths of a CPU, rounded down.
 #[must_use]
 pub fn cpu_milli(text: &str) -> Option<u64> {
     milli(text)
@@ -79,7 +81,8 @@ pub fn milli(text: &str) -> Option<u64> {
     }
 }
 
-/// `"true"`, `"yes"`, `"on"` and their contraries, as YAML and the environment of programs have them.
+/// Parses `"true"`, `"yes"`, `"on"` and their opposites, as YAML and environment variables spell
+/// them.
 #[must_use]
 pub fn truth(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
@@ -92,7 +95,7 @@ pub fn truth(text: &str) -> Option<bool> {
 /// `"10%"` or `"2"`.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A message for the operator.
 pub fn amount(text: &str) -> Result<Amount, String> {
     let share = text.trim().parse::<f64>().ok().filter(|share| *share > 0.0 && *share < 1.0);
     let example = share.map_or(10.0, |share| (share * 100.0).round());
@@ -107,7 +110,7 @@ pub fn amount(text: &str) -> Result<Amount, String> {
     }
 }
 
-/// `256Mi`: bytes for people, in the largest binary unit that keeps it short.
+/// Formats bytes in the largest binary unit that keeps it short: `256Mi`.
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     for (shift, unit) in [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")] {
@@ -122,7 +125,7 @@ pub fn show_size(bytes: u64) -> String {
     format!("{bytes}B")
 }
 
-/// `90s`, `720h`: a duration for people, as a spec may have it.
+/// Formats a duration in the syntax of a spec: `90s`, `720h`.
 #[must_use]
 pub fn show_duration(ms: u64) -> String {
     for (factor, unit) in [(3_600_000, "h"), (60_000, "m"), (1_000, "s")] {
@@ -133,7 +136,7 @@ pub fn show_duration(ms: u64) -> String {
     format!("{ms}ms")
 }
 
-/// `0.5`: CPUs for people.
+/// Formats a number of CPUs: `0.5`.
 #[must_use]
 pub fn show_cpu(milli: u64) -> String {
     let text = format!("{}.{:03}", milli / 1000, milli % 1000);
@@ -147,8 +150,8 @@ fn split(text: &str) -> (&str, &str) {
     (number, unit.trim())
 }
 
-/// A decimal number times a factor, exactly; `None` when it is no number, does not fit, or has more than
-/// nine decimals.
+/// A decimal number times a factor, exactly; `None` when it is no number, does not fit, or has more
+/// than nine decimals.
 fn scaled(number: &str, factor: u64) -> Option<u64> {
     let (whole, part) = number.split_once('.').unwrap_or((number, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());

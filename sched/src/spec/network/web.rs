@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 /// Host names of one entry of `[[publish]]`.
 pub(in crate::spec) const HOSTS_MAX: usize = 32;
 
-/// What an entry of `[[publish]]` with `host` says beside ports and nodes.
+/// The HTTP settings of a `[[publish]]` entry with `host`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Web {
-    /// In lower case; `*.example.com` is each name with one label more.
+    /// In lower case; `*.example.com` matches one more label.
     pub hosts: Vec<String>,
-    /// `/`, or `/api` for itself and all below.
+    /// A path prefix without a trailing slash, or `/`.
     pub path: String,
     pub tls: Tls,
-    /// HTTP answers with the address of HTTPS.
+    /// HTTP redirects to HTTPS.
     pub redirect: bool,
     /// The config object with the CA of client certificates.
     pub client_ca: Option<String>,
@@ -76,7 +76,8 @@ impl Web {
         }
     }
 
-    /// Whether one request could be meant for both. A wildcard and a name that it covers are two: the name comes first.
+    /// Whether both claim the same host and path. A wildcard and a name that it covers do not
+    /// conflict: the exact name wins.
     #[must_use]
     pub fn clashes(&self, other: &Self) -> bool {
         self.path == other.path && self.hosts.iter().any(|host| other.hosts.contains(host))

@@ -1,24 +1,17 @@
-//! `[[container]]`: what runs, and its part in the pod.
+//! `[[container]]`.
 
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::super::fields::{At, Cx, Table, integer};
-use super::super::{
+use super::{
+    DAY_MS, arguments, argv, devices, duration, limits, name, path, plain, probe,
+    refuse_command_line, required, security, size, values,
+};
+use crate::spec::fields::{At, Cx, Table, integer};
+use crate::spec::{
     Backoff, CONTAINERS_MAX, Container, Kind, Log, MOUNTS_MAX, Mount, Restart, Role, Stdin, Stop,
     Tmpfs, Volume, keys, template,
 };
-use super::{
-    DAY_MS, arguments, argv, devices, duration, given, limits, name, no_command_line, path, plain,
-    probe, required, security, size,
-};
-
-/// Signals by name (signal(7)); beside them there are the real-time ones, `RTMIN+3`, and numbers.
-const SIGNALS: [&str; 31] = [
-    "TERM", "QUIT", "INT", "HUP", "USR1", "USR2", "WINCH", "KILL", "PWR", "ABRT", "ALRM", "BUS",
-    "CHLD", "CONT", "FPE", "ILL", "IO", "PIPE", "POLL", "PROF", "SEGV", "STKFLT", "STOP", "SYS",
-    "TRAP", "TSTP", "TTIN", "TTOU", "URG", "VTALRM", "XCPU",
-];
 
 pub(super) fn containers(
     cx: &mut Cx<'_>,
@@ -34,15 +27,14 @@ pub(super) fn containers(
     if let Some(extra) = tables.get(CONTAINERS_MAX) {
         cx.error(extra.span.clone(), format!("a pod has at most {CONTAINERS_MAX} containers"));
     }
-    // In range by the bounds given.
-    let retries = top.integer(cx, "retries", 0, 1000).unwrap_or(3) as u32;
+    let retries = top.number(cx, "retries", 0, 1000).unwrap_or(3);
     let no_retry = exit_codes(cx, top);
     let deadline_ms = super::duration(cx, top, "deadline", 1000, 30 * super::DAY_MS);
     let mut list: Vec<Container> = Vec::new();
     for table in &tables {
         let Some(mut container) = container(cx, table) else { continue };
         if kind.is_work() {
-            ends(cx, table, &mut container, retries);
+            apply_job_restart(cx, table, &mut container, retries);
             (container.no_retry, container.deadline_ms) = (no_retry.clone(), deadline_ms);
         }
         if list.iter().any(|c| c.name == container.name) {
@@ -75,15 +67,15 @@ fn known_volumes(cx: &mut Cx<'_>, table: &Table<'_, '_>, of: &Container, volumes
     let span = || table.get("mounts").map_or(table.span.clone(), Spanned::span);
     for mount in of.mounts.iter().filter(|m| !known.contains(&m.volume.as_str())) {
         let message = format!("there is no volume named `{}`", mount.volume);
-        let help = match super::super::diag::nearest(&mount.volume, &known) {
+        let help = match crate::spec::diag::nearest(&mount.volume, &known) {
             Some(near) => format!("did you mean `{near}`?"),
             None => format!("add [[volume]] with name = \"{}\"", mount.volume),
         };
         cx.error_help(span(), message, help);
     }
-    let given = of.secrets.iter().chain(&of.configs).filter_map(|g| g.path.as_ref());
+    let values = of.secrets.iter().chain(&of.configs).filter_map(|g| g.path.as_ref());
     let paths = of.mounts.iter().map(|m| &m.path).chain(of.tmpfs.iter().map(|t| &t.path));
-    let paths = paths.chain(given);
+    let paths = paths.chain(values);
     let mut seen: Vec<&str> = Vec::new();
     for path in paths.map(|p| p.trim_end_matches('/')) {
         if seen.contains(&path) {
@@ -97,7 +89,10 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
     let named = required(cx, table, "name").filter(|at| {
         let fine = name(&at.value);
         if !fine {
-            cx.error(at.span.clone(), format!("`{}` is no container name: a-z, 0-9, -", at.value));
+            cx.error(
+                at.span.clone(),
+                format!("`{}` is not a valid container name: a-z, 0-9, -", at.value),
+            );
         }
         fine
     });
@@ -123,8 +118,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         args,
         cpu_milli,
         memory_bytes,
-        // In range by the bounds given.
-        pids: table.integer(cx, "pids", 1, 4_194_304).unwrap_or(1024) as u32,
+        pids: table.number(cx, "pids", 1, 4_194_304).unwrap_or(1024),
         env: table.map(cx, "env", env_value),
         ports: table.map(cx, "ports", port_value),
         ready: probe::probe(cx, table, "ready"),
@@ -153,8 +147,8 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         rlimits: limits::rlimits(cx, table),
         tmpfs: tmpfs(cx, table),
         mounts: mounts(cx, table),
-        secrets: given::given(cx, table, "secrets"),
-        configs: given::given(cx, table, "configs"),
+        secrets: values::value_mounts(cx, table, "secrets"),
+        configs: values::value_mounts(cx, table, "configs"),
         devices: devices::devices(cx, table),
         profile: security::profile(cx, table),
         seccomp: security::seccomp(cx, table),
@@ -197,7 +191,7 @@ fn exec(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>> {
     if let Err(message) = path(program) {
         cx.error(span.clone(), format!("`exec` in [[container]]: {message}"));
     } else {
-        no_command_line(cx, table, "exec", &argv);
+        refuse_command_line(cx, table, "exec", &argv);
     }
     for other in ["image", "command", "args", "init", "disk"] {
         if let Some(value) = table.get(other) {
@@ -214,25 +208,30 @@ fn role(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Role {
     table.word(cx, "role", &words, &[]).unwrap_or_default()
 }
 
-/// What a program says when another try would end alike.
+/// `no_retry`: exit codes that mean a retry would fail too.
 fn exit_codes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<u8> {
     let Some(value) = top.get("no_retry") else { return Vec::new() };
     let items = value.get_ref().as_array();
     let code = |item: &Spanned<DeValue<'_>>| {
-        super::super::fields::integer(item.get_ref())
+        crate::spec::fields::integer(item.get_ref())
             .and_then(|n| u8::try_from(n).ok())
             .filter(|n| *n > 0)
     };
     let codes = items.and_then(|list| list.iter().map(code).collect::<Option<Vec<u8>>>());
     codes.unwrap_or_else(|| {
-        let help = "no_retry = [2, 78]; 128 and more is a signal and that much";
-        cx.error_help(value.span(), "`no_retry` wants a list of exit codes, 1 to 255", help);
+        let help = "no_retry = [2, 78]; 128 + N stands for signal N";
+        cx.error_help(value.span(), "`no_retry` expects a list of exit codes, 1 to 255", help);
         Vec::new()
     })
 }
 
-/// Work ends: its containers are started again after a failure only, so many times.
-fn ends(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &mut Container, retries: u32) {
+/// A job's containers restart only after a failure, at most `retries` times.
+fn apply_job_restart(
+    cx: &mut Cx<'_>,
+    table: &Table<'_, '_>,
+    container: &mut Container,
+    retries: u32,
+) {
     container.retries = Some(retries);
     match table.get("restart") {
         None => container.restart = Restart::OnFailure,
@@ -244,14 +243,13 @@ fn ends(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &mut Container, retri
     }
 }
 
-/// An init container that has ended well has done its part: `always` would never let the pod start, so it means
-/// `on-failure` there.
+/// For an init container `always` acts as `on-failure`; otherwise the pod would never start.
 fn restart(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Restart {
     let words = [
         ("always", Restart::Always),
         ("on-failure", Restart::OnFailure),
         ("never", Restart::Never),
-        // As other tools call them.
+        // Docker's names.
         ("unless-stopped", Restart::Always),
         ("no", Restart::Never),
     ];
@@ -291,34 +289,26 @@ fn stop(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Stop {
     Stop { signal, grace_ms }
 }
 
+/// A signal's name without `SIG`, or its number. Only capitals pass: the text is part of the
+/// template, and older nodes accept no other spelling.
 pub(super) fn signal(text: &str) -> Result<String, String> {
-    let bare = text.strip_prefix("SIG").unwrap_or(text);
-    let number = |text: &str| text.parse::<u32>().ok().filter(|n| *n <= 64);
-    let real_time = |from: &str, sign: char| {
-        let rest = bare.strip_prefix(from)?;
-        // 34 to 64, as C libraries count them.
-        if rest.is_empty() {
-            Some(0)
-        } else {
-            number(rest.strip_prefix(sign)?).filter(|n| *n <= 30)
+    let upper = text.trim().to_uppercase();
+    match abi::signal::number(text) {
+        Some(_) if upper == text => Ok(text.strip_prefix("SIG").unwrap_or(text).to_owned()),
+        Some(_) => Err(format!("`{text}` is written in capitals: `{upper}`")),
+        None => {
+            let common: Vec<&str> = abi::signal::NAMES.iter().take(9).map(|(n, _)| *n).collect();
+            let common = common.join(", ");
+            Err(format!(
+                "`{text}` is not a valid signal; write one of {common}, `RTMIN+3` or a number"
+            ))
         }
-    };
-    let known = SIGNALS.contains(&bare)
-        || real_time("RTMIN", '+').or(real_time("RTMAX", '-')).is_some()
-        || number(text).is_some_and(|n| n > 0);
-    let few = || SIGNALS.iter().take(9).copied().collect::<Vec<_>>().join(", ");
-    let upper = text.to_uppercase();
-    if !known && SIGNALS.contains(&upper.strip_prefix("SIG").unwrap_or(&upper)) {
-        return Err(format!("`{text}` is written in capitals: `{upper}`"));
     }
-    known.then(|| bare.to_owned()).ok_or_else(|| {
-        format!("`{text}` is no signal; write one of {}, `RTMIN+3` or a number", few())
-    })
 }
 
 fn workdir(text: &str) -> Result<String, String> {
     let fine = text.starts_with('/') && text.len() <= super::STRING_MAX && !text.contains('\0');
-    fine.then(|| text.to_owned()).ok_or_else(|| format!("`{text}` is no absolute path"))
+    fine.then(|| text.to_owned()).ok_or_else(|| format!("`{text}` is not a valid absolute path"))
 }
 
 fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
@@ -329,7 +319,7 @@ fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
         let size_bytes = size(cx, at, "size", 4096..=1 << 46).unwrap_or(64 << 20);
         let mode = at.read(cx, "mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
-            mode.ok_or_else(|| format!("`{text}` is no mode; write `1777` or `0755`"))
+            mode.ok_or_else(|| format!("`{text}` is not a valid mode; write `1777` or `0755`"))
         });
         if required(cx, at, "path").is_some()
             && let Some(path) = at.read(cx, "path", path)
@@ -371,8 +361,7 @@ fn log(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Log {
     };
     Log {
         size_bytes: size(cx, &table, "size", 64 << 10..=1 << 30).unwrap_or(default.size_bytes),
-        // In range by the bounds given.
-        files: table.integer(cx, "files", 1, 100).map_or(default.files, |n| n as u32),
+        files: table.number(cx, "files", 1, 100).unwrap_or(default.files),
         rate_bytes_per_s: size(cx, &table, "rate", 1024..=1 << 40),
     }
 }
@@ -380,7 +369,7 @@ fn log(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Log {
 fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option<String> {
     let fine_key = !key.is_empty() && !key.contains(['=', '\0']) && key.len() <= 255;
     if !fine_key {
-        cx.error(value.span(), format!("`{key}` is no environment variable name"));
+        cx.error(value.span(), format!("`{key}` is not a valid environment variable name"));
     }
     // TOML booleans and integers are taken as written: people expect `DEBUG = 1` to work.
     let text = match value.get_ref() {
@@ -402,7 +391,7 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
         }
         DeValue::Boolean(b) => b.to_string(),
         _ => {
-            let message = format!("environment variable `{key}` wants a string");
+            let message = format!("environment variable `{key}` expects a string");
             match cx.text.get(value.span()).filter(|text| !text.starts_with(['[', '{'])) {
                 Some(text) => {
                     let help = format!("{key} = \"{text}\"");
@@ -416,7 +405,8 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
     if let Err(message) = template::check(&text) {
         let secret = text.contains("{{ secret.") || text.contains("{{secret.");
         if secret {
-            let help = "secrets are not supported yet by this version";
+            let help =
+                "give the secret a variable: secrets = [{ name = \"db\", env = \"PASSWORD\" }]";
             cx.error_help(value.span(), message, help);
         } else {
             cx.error(value.span(), message);
@@ -429,11 +419,11 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
 
 fn port_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option<u16> {
     if !name(key) {
-        cx.error(value.span(), format!("`{key}` is no port name: a-z, 0-9, -"));
+        cx.error(value.span(), format!("`{key}` is not a valid port name: a-z, 0-9, -"));
     }
     let port = integer(value.get_ref()).and_then(|n| u16::try_from(n).ok()).filter(|p| *p > 0);
     if port.is_none() {
-        cx.error(value.span(), format!("port `{key}` wants a number from 1 to 65535"));
+        cx.error(value.span(), format!("port `{key}` expects a number from 1 to 65535"));
     }
     port
 }

@@ -2,9 +2,9 @@
 
 use toml::Spanned;
 
-use super::super::fields::{Cx, Table};
-use super::super::{Container, DEVICE_KINDS_MAX, DEVICES_MAX, MOUNTS_MAX, Spec};
 use super::name;
+use crate::spec::fields::{Cx, Table};
+use crate::spec::{Container, DEVICE_KINDS_MAX, DEVICES_MAX, MOUNTS_MAX, Spec};
 
 /// The entries, sorted. A counted one is always `KIND=N`, so both spellings give one template.
 pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {

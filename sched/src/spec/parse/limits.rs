@@ -1,21 +1,21 @@
-//! Limits of a container: CPU, memory, disk, CPUs, huge pages, and those of its processes.
+//! Resource limits of a container: CPU, memory, disk, IO, cpuset, huge pages and rlimits.
 
 use std::collections::BTreeMap;
 
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::super::diag::nearest;
-use super::super::fields::{Cx, Table, integer};
-use super::super::{Io, RLIMITS, Rlimit, keys, units};
 use super::size;
+use crate::spec::diag::nearest;
+use crate::spec::fields::{Cx, Table, integer};
+use crate::spec::{Io, Rlimit, keys, units};
 
 const CPU_MILLI_MAX: u64 = 1_024_000;
 const MEMORY_MIN: u64 = 1 << 20;
 const MEMORY_MAX: u64 = 1 << 46;
 const DISK_MIN: u64 = 1 << 20;
 const DISK_MAX: u64 = 1 << 46;
-/// CPUs that a kernel can number.
+/// The most CPUs that a kernel supports.
 const CPUS_MAX: u64 = 8192;
 const RATE_MAX: u64 = 1 << 50;
 
@@ -31,7 +31,7 @@ pub(super) fn cpu(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<u
         Some(milli) if (1..=CPU_MILLI_MAX).contains(&milli) => Some(milli),
         _ => {
             let message =
-                format!("`{key}` in [[container]] wants CPUs from 0.001 to 1024: `0.5`, `2`");
+                format!("`{key}` in [[container]] expects CPUs from 0.001 to 1024: `0.5`, `2`");
             cx.error(value.span(), message);
             None
         }
@@ -40,7 +40,7 @@ pub(super) fn cpu(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<u
 
 pub(super) fn cpu_max(cx: &mut Cx<'_>, table: &Table<'_, '_>, cpu_milli: u64) -> Option<u64> {
     let max = cpu(cx, table, "cpu_max")?;
-    if max < cpu_milli.min(10) || max < cpu_milli {
+    if max < cpu_milli {
         let span = table.get("cpu_max").map_or(table.span.clone(), Spanned::span);
         cx.error(span, "`cpu_max` in [[container]] is less than its `cpu`");
         return None;
@@ -79,14 +79,13 @@ pub(super) fn io(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Io {
         write_bytes_per_s: size(cx, &table, "write", 4096..=RATE_MAX),
         read_ops_per_s: table.integer(cx, "read_ops", 1, 1 << 32),
         write_ops_per_s: table.integer(cx, "write_ops", 1, 1 << 32),
-        // In range by the bounds given.
-        weight: table.integer(cx, "weight", 1, 10_000).map(|n| n as u32),
+        weight: table.number(cx, "weight", 1, 10_000),
     }
 }
 
 pub(super) fn cpuset(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
     table.read(cx, "cpuset", |text| {
-        let wrong = || format!("`{text}` is no list of CPUs; write `0-3,8`");
+        let wrong = || format!("`{text}` is not a valid list of CPUs; write `0-3,8`");
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let number = |n: &str| {
@@ -108,7 +107,7 @@ pub(super) fn hugepages(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<Stri
         let Ok(page_bytes) = units::size(page).map_err(drop) else {
             cx.error(
                 value.span(),
-                format!("`{page}` is no size of huge pages; there are 2Mi, 1Gi"),
+                format!("`{page}` is not a valid size of huge pages; there are 2Mi, 1Gi"),
             );
             return None;
         };
@@ -121,7 +120,7 @@ pub(super) fn hugepages(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<Stri
             Ok(bytes) if bytes > 0 && bytes % page_bytes == 0 && bytes <= MEMORY_MAX => Some(bytes),
             _ => {
                 let help = format!("hugepages = {{ \"{page}\" = \"{page}\" }}");
-                let message = format!("`hugepages.{page}` wants a multiple of {page} in quotes");
+                let message = format!("`hugepages.{page}` expects a multiple of {page} in quotes");
                 cx.error_help(value.span(), message, help);
                 None
             }
@@ -130,10 +129,10 @@ pub(super) fn hugepages(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<Stri
 }
 
 pub(super) fn rlimits(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<String, Rlimit> {
-    let names = RLIMITS.map(|(name, _)| name);
+    let names = abi::rlimit::NAMES.map(|(name, _)| name);
     table.map(cx, "rlimits", |cx, name, value| {
         if !names.contains(&name) {
-            let message = format!("`{name}` is no limit of processes");
+            let message = format!("`{name}` is not an rlimit");
             let help = match nearest(name, &names) {
                 Some(near) => format!("did you mean `{near}`?"),
                 None => format!("one of {}", names.join(", ")),
@@ -150,7 +149,7 @@ pub(super) fn rlimits(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<String
         };
         if limit.is_none() {
             let message = format!(
-                "`rlimits.{name}` wants a number, \"unlimited\" or \"SOFT:HARD\" with SOFT not above HARD"
+                "`rlimits.{name}` expects a number, \"unlimited\" or \"SOFT:HARD\" with SOFT not above HARD"
             );
             cx.error(value.span(), message);
         }

@@ -2,20 +2,20 @@
 
 mod container;
 mod devices;
-mod given;
 mod limits;
-mod named;
 mod network;
 mod place;
 mod probe;
 mod scale;
 mod security;
+mod selector_lint;
 mod syntax;
+mod values;
 pub use syntax::explained;
+mod job;
 #[cfg(test)]
 mod tests;
 mod volume;
-mod work;
 
 use std::collections::BTreeMap;
 
@@ -33,10 +33,10 @@ const STRING_MAX: usize = 4096;
 const VOLUME_MIN: u64 = 4096;
 const VOLUME_MAX: u64 = 1 << 46;
 const DAY_MS: u64 = 86_400_000;
-/// `drain` where a spec has none.
+/// The default of `drain`.
 const DRAIN_MS: u64 = 5_000;
 
-/// Reads a spec by the defaults of a level; every mistake at once.
+/// Parses a spec with the defaults of `level`, and reports all errors at once.
 pub(super) fn parse(
     text: &str,
     file: &str,
@@ -60,11 +60,11 @@ pub(super) fn parse(
             cx.error_help(0..0, what, help);
             return Err(cx.finish());
         }
-        // What a broken line did to its neighbours would be noise: syntax first.
+        // Only syntax errors are reported: errors that follow from them would be noise.
         syntax::report(&mut cx, &errors);
         return Err(cx.finish());
     }
-    let spec = whole(&mut cx, root.get_ref());
+    let spec = document(&mut cx, root.get_ref());
     let errors = cx.finish();
     match spec {
         Some(spec) if errors.is_empty() => Ok(spec),
@@ -72,7 +72,7 @@ pub(super) fn parse(
     }
 }
 
-/// Reads the rules of a namespace, `from` and `to` as in `[allow]`.
+/// Parses a namespace's default policy: `from` and `to`, as in `[allow]`.
 pub(super) fn rules(text: &str, file: &str, origin: Origin) -> Result<Allow, Vec<Diagnostic>> {
     let mut cx = Cx::new(file, text, origin, LEVEL);
     let (root, errors) = DeTable::parse_recoverable(text);
@@ -86,15 +86,15 @@ pub(super) fn rules(text: &str, file: &str, origin: Origin) -> Result<Allow, Vec
     if errors.is_empty() { Ok(allow) } else { Err(errors) }
 }
 
-fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
+fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     cx.top = root.keys().map(|key| key.get_ref().to_string()).collect();
     let top = Table::new(cx, &keys::SPEC, 0..0, root);
     let name = app_name(cx, &top);
     let kind = kind(cx, &top);
-    let replicas = work::replicas(cx, &top, kind);
-    let parallelism = top.integer(cx, "parallelism", 1, u64::from(REPLICAS_MAX));
-    let schedule = work::schedule(cx, &top, kind);
-    let before = work::before(cx, &top, kind);
+    let replicas = job::replicas(cx, &top, kind);
+    let parallelism = top.number(cx, "parallelism", 1, REPLICAS_MAX);
+    let schedule = job::schedule(cx, &top, kind);
+    let before = job::before(cx, &top, kind);
     let labels = top.map(cx, "labels", |cx, key, value| {
         let own = name.as_ref().filter(|_| matches!(key, "app" | "namespace"));
         let own = own.map(|(namespace, app)| if key == "app" { app } else { namespace });
@@ -107,7 +107,7 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         if !label(key) || !text.is_some_and(label) {
             cx.error(
                 value.span(),
-                format!("label `{key}` wants a string of letters, digits, `-_./`"),
+                format!("label `{key}` expects a string of letters, digits, `-_./`"),
             );
         }
         text.map(str::to_owned)
@@ -132,8 +132,8 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let (serve, for_others) = network::serve(cx, &top, kind);
     let containers =
         if for_others { Vec::new() } else { container::containers(cx, &top, kind, &volumes) };
-    let asked = containers.iter().any(|c| c.primary.is_some());
-    if serve.primary && !for_others && !asked {
+    let has_primary_probe = containers.iter().any(|c| c.primary.is_some());
+    if serve.primary && !for_others && !has_primary_probe {
         let span = top.get("service").map_or(0..0, Spanned::span);
         let help = "add one, such as primary = { http = \":8008/primary\" }";
         cx.error_help(span, "`role = \"primary\"` needs a container with a probe `primary`", help);
@@ -163,8 +163,7 @@ fn whole(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         publish,
         serve,
         allow,
-        // In range: REPLICAS_MAX fits.
-        parallelism: parallelism.map(|n| n as u32),
+        parallelism,
         schedule,
         before,
         scale: None,
@@ -199,7 +198,7 @@ fn size(
     if let Some(value) = table.get(key)
         && let Some(n) = super::fields::integer(value.get_ref())
     {
-        // Bytes, as everywhere.
+        // A bare number is a count of bytes.
         if let Some(bytes) = u64::try_from(n).ok().filter(|n| bounds.contains(n)) {
             return Some(bytes);
         }
@@ -207,14 +206,14 @@ fn size(
             ..=0 => format!("leave `{key}` out where there is no limit"),
             _ => format!("with a unit: {key} = \"{n}Mi\""),
         };
-        let message = format!("`{key}` in {} wants a size in quotes", table.name);
+        let message = format!("`{key}` in {} expects a size in quotes", table.name);
         cx.error_help(value.span(), message, help);
         return None;
     }
     let bytes = table.read(cx, key, |text| match text.trim() {
-        // Docker's, systemd's and the kernel's words.
+        // How Docker, systemd and the kernel spell "no limit".
         "0" | "-1" | "unlimited" | "infinity" | "max" | "none" => {
-            Err(format!("`{text}` is no size; leave the line out where there is no limit"))
+            Err(format!("`{text}` is not a valid size; leave the line out where there is no limit"))
         }
         text => units::size(text),
     })?;
@@ -235,7 +234,7 @@ fn path(text: &str) -> Result<String, String> {
     if fine && !dots && !text.trim_matches('/').is_empty() {
         return Ok(text.to_owned());
     }
-    Err(format!("`{text}` is no absolute path below / without dots"))
+    Err(format!("`{text}` is not a valid absolute path below / without dots"))
 }
 
 fn app_name(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Option<(String, String)> {
@@ -284,16 +283,16 @@ fn arguments(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Vec<St
 /// A program and its arguments.
 fn argv(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Vec<String>> {
     let argv = arguments(cx, table, key)?;
-    no_command_line(cx, table, key, &argv);
+    refuse_command_line(cx, table, key, &argv);
     Some(argv)
 }
 
-/// A program whose name is a whole command line does not exist.
-fn no_command_line(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str, argv: &[String]) {
+/// Refuses a whole command line in the place of the program.
+fn refuse_command_line(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str, argv: &[String]) {
     let span = table.get(key).map_or(table.span.clone(), Spanned::span);
     let (program, rest) =
         argv.split_first().map_or(("", &[][..]), |(first, rest)| (&**first, rest));
-    // Paths may have blanks; options, addresses and further paths belong to arguments.
+    // A path may contain blanks, but options, addresses and further paths indicate arguments.
     let mut words = program.split_whitespace();
     let line = words.next().is_some_and(|first| !first.starts_with('/'))
         || words.clone().any(|word| word.contains(['-', '/', ':', '\'', '"', '$']));
@@ -304,7 +303,7 @@ fn no_command_line(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str, argv: &[St
     }
 }
 
-/// A string that can be an argument or a path: no NUL, bounded.
+/// Checks that a string can be an argument or a path: bounded, and without NUL.
 fn plain(cx: &mut Cx<'_>, key: &str, at: &At<String>) -> bool {
     let (max, hint) = (Bounds::of(cx.level).string_bytes, Bounds::hint(cx.level));
     let fine = at.value.len() <= max && !at.value.contains('\0');

@@ -1,4 +1,4 @@
-//! How an app is found and what it finds: `hosts`, `[[publish]]`, `[service]`, `[allow]`.
+//! `hosts`, `[[publish]]`, `[service]` and `[allow]`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::super::fields::{Cx, Table};
-use super::super::network::PUBLISHED_PORTS_MAX;
-use super::super::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, keys};
-use super::named;
+use super::selector_lint;
+use crate::spec::fields::{Cx, Table};
+use crate::spec::network::PUBLISHED_PORTS_MAX;
+use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, keys};
 
 mod web;
 
@@ -21,7 +21,7 @@ pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) ->
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     };
     if name.len() > 253 || !name.split('.').all(part) {
-        cx.error(value.span(), format!("`{name}` is no host name"));
+        cx.error(value.span(), format!("`{name}` is not a valid host name"));
         return None;
     }
     let text = value.get_ref().as_str().unwrap_or_default();
@@ -30,13 +30,13 @@ pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) ->
         let help = format!("hosts = {{ {text:?} = {name:?} }}");
         cx.error_help(value.span(), "`hosts` has the name first, then its address", help);
     } else if address.is_none() {
-        let message = format!("`{name}` in `hosts` wants an address: {name:?} = \"10.0.0.9\"");
+        let message = format!("`{name}` in `hosts` expects an address: {name:?} = \"10.0.0.9\"");
         cx.error(value.span(), message);
     }
     address
 }
 
-/// An address of nodes as people write it; none where it means all that they have.
+/// Parses `address`. `None` stands for all addresses of a node.
 fn published_at(text: &str) -> Result<Option<Ipv4Addr>, String> {
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let help = match bare.parse::<IpAddr>() {
@@ -46,10 +46,9 @@ fn published_at(text: &str) -> Result<Option<Ipv4Addr>, String> {
         Err(_) if bare != "localhost" => "write one like `203.0.113.7`",
         _ => "for programs of the node itself write `127.0.0.1`",
     };
-    Err(format!("`{text}` is no IPv4 address; {help}"))
+    Err(format!("`{text}` is not a valid IPv4 address; {help}"))
 }
 
-/// Ports of nodes that lead to the app.
 pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
     let tables = top.tables(cx, "publish", &keys::PUBLISH).unwrap_or_default();
     if let Some(extra) = tables.get(PUBLISH_MAX) {
@@ -62,23 +61,22 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
         if table.get("port").is_none() && web.is_none() {
             cx.error(table.span.clone(), "`port` is missing in [[publish]]");
         }
-        // In range by the bounds given.
         let port = match &web {
             Some(web) => web.ports().first().copied(),
-            None => table.integer(cx, "port", 1, 65_535).map(|port| port as u16),
+            None => table.number(cx, "port", 1, 65_535),
         };
         let first = port.unwrap_or(1);
-        let end_port = table.integer(cx, "end_port", first.into(), 65_535);
-        let end_port = end_port.map_or(first, |port| port as u16);
-        // Each port of a range leads to one.
-        let last_to = u64::from(u16::MAX - (end_port - first));
-        let to = table.integer(cx, "to", 1, last_to).map(|port| port as u16);
+        let end_port = table.number(cx, "end_port", first, u16::MAX);
+        let end_port = end_port.unwrap_or(first);
+        // The target range must fit below 65,536 too.
+        let last_to = u16::MAX - (end_port - first);
+        let to = table.number(cx, "to", 1, last_to);
         let tcp = table.word(cx, "protocol", &[("tcp", true), ("udp", false)], &["sctp"]);
         let mut nodes = Vec::new();
         for at in table.strings(cx, "nodes").unwrap_or_default() {
             match Expr::parse(&at.value) {
                 Ok(expr) => {
-                    named::nodes(cx, &at, &expr);
+                    selector_lint::nodes(cx, &at, &expr);
                     nodes.push(expr);
                 }
                 Err(message) => cx.error(at.span, message),
@@ -104,8 +102,8 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
     list
 }
 
-/// Keys that mean nothing to an app that runs nothing.
-const OF_PODS: [&str; 15] = [
+/// Keys that are meaningless for an app without containers.
+const POD_KEYS: [&str; 15] = [
     "container",
     "replicas",
     "volume",
@@ -123,7 +121,7 @@ const OF_PODS: [&str; 15] = [
     "parallelism",
 ];
 
-/// `[service]`, and whether the app is an address for others.
+/// Parses `[service]`. The flag says that the app only names other backends.
 pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve, bool) {
     let Some(table) = top.table(cx, "service", &keys::SERVICE) else {
         return (Serve::default(), false);
@@ -144,9 +142,9 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
     }
     for at in apps {
         match PeerSelector::parse(&at.value) {
-            Ok(named @ PeerSelector::Apps(_)) => {
-                named::apps(cx, &at, &named, &BTreeMap::new());
-                serve.apps.push(named);
+            Ok(selector @ PeerSelector::Apps(_)) => {
+                selector_lint::apps(cx, &at, &selector, &BTreeMap::new());
+                serve.apps.push(selector);
             }
             Ok(_) => cx.error_help(
                 at.span,
@@ -164,7 +162,10 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
             (Ok(ip), Some(Some(port))) => serve.external.push((ip, Some(port))),
             _ => cx.error(
                 at.span,
-                format!("`{}` is no IPv4 address with or without a port: 10.0.0.5:3306", at.value),
+                format!(
+                    "`{}` is not a valid IPv4 address with or without a port: 10.0.0.5:3306",
+                    at.value
+                ),
             ),
         }
     }
@@ -177,7 +178,7 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
             "an app whose [service] names others is of no kind: it runs nothing",
         );
     }
-    for key in OF_PODS {
+    for key in POD_KEYS {
         if let Some(value) = top.get(key) {
             let message =
                 format!("`{key}`: an app whose [service] names others runs nothing itself");
@@ -201,9 +202,9 @@ pub(super) fn sides(
         let mut list = Vec::new();
         for at in entries {
             match PeerSelector::parse(&at.value) {
-                Ok(named) => {
-                    named::apps(cx, &at, &named, own);
-                    list.push(named);
+                Ok(selector) => {
+                    selector_lint::apps(cx, &at, &selector, own);
+                    list.push(selector);
                 }
                 Err(message) => cx.error(at.span, message),
             }
@@ -222,11 +223,11 @@ pub(super) fn allow(
 ) -> Allow {
     let Some(table) = top.table(cx, "allow", &keys::ALLOW) else { return Allow::default() };
     let allow = sides(cx, &table, own);
-    let outside = |named: &PeerSelector| match named {
+    let outside = |selector: &PeerSelector| match selector {
         PeerSelector::On(who, _) => matches!(**who, PeerSelector::Range(..)),
         who => matches!(who, PeerSelector::Range(..)),
     };
-    let closed = |named: &Vec<PeerSelector>| !named.iter().any(outside);
+    let closed = |selector: &Vec<PeerSelector>| !selector.iter().any(outside);
     if published && allow.from.as_ref().is_some_and(closed) {
         cx.error_help(
             table.span.clone(),

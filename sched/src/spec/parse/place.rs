@@ -1,15 +1,15 @@
-//! Where pods go and how they change: `[place]`, `[update]`, `[partition]`.
+//! `[place]`, `[update]` and `[partition]`.
 
 use std::collections::BTreeMap;
 
 use toml::de::{DeTable, DeValue};
 
-use super::super::fields::{At, Cx, Table};
-use super::super::{
+use super::{DAY_MS, duration, label, name, required, selector_lint};
+use crate::spec::fields::{At, Cx, Table};
+use crate::spec::{
     AFFINITIES_MAX, Affinity, Amount, Canary, Expr, Kind, OnFailure, PRIORITY_MAX, Partition,
     PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, keys, units,
 };
-use super::{DAY_MS, duration, label, name, named, required};
 
 pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
     let table = top.table(cx, "place", &keys::PLACE);
@@ -22,7 +22,7 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
     for at in table.strings(cx, "require").unwrap_or_default() {
         match Expr::parse(&at.value) {
             Ok(expr) => {
-                named::nodes(cx, &at, &expr);
+                selector_lint::nodes(cx, &at, &expr);
                 require.push(expr);
             }
             Err(message) => cx.error(at.span, message),
@@ -119,7 +119,7 @@ fn app_selector(cx: &mut Cx<'_>, key: &str, at: &At<String>) -> Option<PeerSelec
     };
     match selector {
         Ok(selector @ PeerSelector::Apps(_)) => {
-            named::apps(cx, at, &selector, &BTreeMap::new());
+            selector_lint::apps(cx, at, &selector, &BTreeMap::new());
             return Some(selector);
         }
         Ok(_) => {
@@ -151,18 +151,17 @@ fn tolerations(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
 fn spread(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Spread> {
     let by = required(cx, table, "by")?;
     if !label(&by.value) {
-        cx.error(by.span, format!("`{}` is no label", by.value));
+        cx.error(by.span, format!("`{}` is not a valid label", by.value));
         return None;
     }
-    // In range by the bounds given.
-    let max_skew = table.integer(cx, "max_skew", 1, 1000).unwrap_or(1) as u32;
+    let max_skew = table.number(cx, "max_skew", 1, 1000).unwrap_or(1);
     let hard = table.word(cx, "mode", &[("hard", true), ("soft", false)], &[]).unwrap_or(false);
     Some(Spread { by: by.value, max_skew, hard })
 }
 
-/// Whether a container has something of its node that may be for one pod alone: a directory that it writes to, or a device. Two at a
-/// time could lock each other out.
-fn holds_host(top: &Table<'_, '_>) -> bool {
+/// Whether a container writes to a host directory or has a device. An old and a new pod could lock
+/// each other out of those.
+fn uses_host_exclusively(top: &Table<'_, '_>) -> bool {
     let text = |table: &DeTable<'_>, key: &str, wanted: &str| {
         entry(table, key).is_some_and(|value| value.as_str() == Some(wanted))
     };
@@ -195,7 +194,7 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
     let none = |a: Amount| matches!(a, Amount::Count(0) | Amount::Percent(0));
     let default = Update {
         max_unavailable: Amount::Percent(10),
-        max_surge: if holds_host(top) { Amount::Count(0) } else { Amount::Percent(10) },
+        max_surge: if uses_host_exclusively(top) { Amount::Count(0) } else { Amount::Percent(10) },
         watch_ms: 10_000,
         ready_within_ms: 5 * 60_000,
         on_failure: OnFailure::Undo,
@@ -207,16 +206,15 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
     let within = duration(cx, &table, "ready_within", 100, DAY_MS);
     let watch_ms = duration(cx, &table, "watch", 0, DAY_MS).unwrap_or(default.watch_ms);
     let canary = table.table(cx, "canary", &keys::CANARY).map(|canary| Canary {
-        // In range: REPLICAS_MAX fits.
-        replicas: canary.integer(cx, "replicas", 1, u64::from(REPLICAS_MAX)).unwrap_or(1) as u32,
+        replicas: canary.number(cx, "replicas", 1, REPLICAS_MAX).unwrap_or(1),
         bake_ms: duration(cx, &canary, "bake", 0, DAY_MS).unwrap_or(watch_ms),
     });
     let max_unavailable = amount(cx, &table, "max_unavailable").unwrap_or(default.max_unavailable);
-    // Who wants no gap knows that two can be there.
-    let beside = if none(max_unavailable) { Amount::Percent(10) } else { default.max_surge };
+    // `max_unavailable = 0` implies that two pods may run at once.
+    let surge = if none(max_unavailable) { Amount::Percent(10) } else { default.max_surge };
     let update = Update {
         max_unavailable,
-        max_surge: amount(cx, &table, "max_surge").unwrap_or(beside),
+        max_surge: amount(cx, &table, "max_surge").unwrap_or(surge),
         watch_ms,
         ready_within_ms: within.unwrap_or(default.ready_within_ms),
         on_failure: table.word(cx, "on_failure", &words, &[]).unwrap_or_default(),
@@ -238,9 +236,8 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
 
 fn amount(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Amount> {
     if table.get(key).is_some_and(|v| v.get_ref().as_integer().is_some()) {
-        let n = table.integer(cx, key, 0, u64::from(REPLICAS_MAX))?;
-        // In range: REPLICAS_MAX fits.
-        return Some(Amount::Count(n as u32));
+        let n = table.number(cx, key, 0, REPLICAS_MAX)?;
+        return Some(Amount::Count(n));
     }
     table.read(cx, key, units::amount)
 }
@@ -258,8 +255,8 @@ pub(super) fn partition(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Partition {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::Spec;
     use super::Amount;
+    use crate::spec::Spec;
 
     fn surge(volume: &str, container: &str, update: &str) -> Amount {
         let text = format!(
@@ -270,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_that_holds_something_of_its_node_is_updated_alone() {
+    fn host_directory_or_device_disables_surge() {
         let share = Amount::Percent(10);
         let host = "kind = \"host\"\npath = \"/srv/db\"";
         let writes = "mounts = [{ volume = \"data\", path = \"/data\" }]";
@@ -279,7 +276,7 @@ mod tests {
         assert_eq!(surge(host, reads, ""), share);
         assert_eq!(surge("size = \"1Mi\"", writes, ""), share);
         assert_eq!(surge("size = \"1Mi\"", "devices = [\"tty\"]", ""), Amount::Count(0));
-        // Whoever says otherwise knows that two can be there.
+        // An explicit budget overrides the default.
         assert_eq!(surge(host, writes, "max_surge = 1"), Amount::Count(1));
         assert_eq!(surge(host, writes, "max_unavailable = 0"), share);
     }

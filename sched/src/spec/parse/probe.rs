@@ -2,15 +2,15 @@
 
 use toml::Spanned;
 
-use super::super::fields::{Cx, Table};
-use super::super::{Check, Container, Probe, Role, keys};
 use super::{DAY_MS, argv, duration};
+use crate::spec::fields::{Cx, Table};
+use crate::spec::{Check, Container, Probe, Role, keys};
 
 /// Longest name of a gRPC service; a pod's shim takes no more.
 const SERVICE_BYTES_MAX: usize = 256;
 const CHECKS: [&str; 4] = ["http", "tcp", "grpc", "exec"];
 
-/// One probe of a container; `key` is its name there.
+/// Parses the probe under `key`.
 pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -> Option<Probe> {
     let section = match key {
         "ready" => &keys::READY,
@@ -23,7 +23,7 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
     let found: Vec<&str> = CHECKS.into_iter().filter(|c| probe.get(c).is_some()).collect();
     if found.len() != 1 {
         let message = format!(
-            "{name} wants one of `http = \":80/path\"`, `tcp = \":80\"`, `grpc = \":80\"` or `exec = [\"/check\"]`"
+            "{name} expects one of `http = \":80/path\"`, `tcp = \":80\"`, `grpc = \":80\"` or `exec = [\"/check\"]`"
         );
         cx.error(probe.span.clone(), message);
     }
@@ -32,14 +32,13 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         Some(kind) => probe.read(cx, kind, |text| network(kind, text)),
         None => None,
     };
-    let default = |ready: u64, start: u64| if key == "start" { start } else { ready };
+    let default = |ready: u32, start: u32| if key == "start" { start } else { ready };
     let every_ms = duration(cx, &probe, "every", 100, DAY_MS);
-    // Who waits for a new primary waits for this.
+    // `primary` runs more often, because a failover waits for it.
     let every_ms = every_ms.unwrap_or(if key == "ready" || key == "live" { 2_000 } else { 1_000 });
     let timeout_ms = duration(cx, &probe, "timeout", 10, 600_000).unwrap_or(1_000);
-    // In range by the bounds given.
-    let fail = probe.integer(cx, "fail", 1, 1000).unwrap_or_else(|| default(3, 60)) as u32;
-    let pass = probe.integer(cx, "pass", 1, 1000).unwrap_or(1) as u32;
+    let fail = probe.number(cx, "fail", 1, 1000).unwrap_or_else(|| default(3, 60));
+    let pass = probe.number(cx, "pass", 1, 1000).unwrap_or(1);
     let start_grace_ms = duration(cx, &probe, "start_grace", 0, DAY_MS).unwrap_or(0);
     if key != "ready"
         && pass != 1
@@ -53,7 +52,7 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
 
 fn exec(cx: &mut Cx<'_>, probe: &Table<'_, '_>) -> Option<Check> {
     let argv = argv(cx, probe, "exec")?;
-    // Compose puts the way to run it first.
+    // A Compose `test` starts with one of these words.
     if let Some(word @ ("CMD" | "CMD-SHELL" | "NONE")) = argv.first().map(String::as_str) {
         let help = match (word, &argv[1..]) {
             ("NONE", _) | (_, []) => "leave the probe out where there is none".to_owned(),
@@ -75,10 +74,10 @@ fn exec(cx: &mut Cx<'_>, probe: &Table<'_, '_>) -> Option<Check> {
 
 pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
     if !text.starts_with(':')
-        && let Some(meant) = meant(text)
+        && let Some(suggestion) = suggestion(text)
     {
         return Err(format!(
-            "`{text}` does not begin with a port; write `{meant}`: the container itself is asked"
+            "`{text}` does not begin with a port; write `{suggestion}`: a probe always connects to its own container"
         ));
     }
     let (port, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
@@ -104,11 +103,11 @@ pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
 
 fn port(text: &str) -> Result<u16, String> {
     let port = text.strip_prefix(':').and_then(|p| p.parse().ok()).filter(|p| *p > 0);
-    port.ok_or_else(|| format!("`{text}` is no port; write `:80`"))
+    port.ok_or_else(|| format!("`{text}` is not a valid port; write `:80`"))
 }
 
-/// What a port without its colon, an address or a URL of the container itself was meant as.
-fn meant(text: &str) -> Option<String> {
+/// Turns a bare port, an address or a URL into the `:PORT/PATH` that was probably meant.
+fn suggestion(text: &str) -> Option<String> {
     let bare = text.split_once("://").map_or(text, |(_, rest)| rest);
     let (host, path) = bare.split_at(bare.find('/').unwrap_or(bare.len()));
     let port = host.rsplit_once(':').map_or(host, |(_, port)| port);
@@ -121,7 +120,7 @@ fn meant(text: &str) -> Option<String> {
     }
 }
 
-/// An init container runs to its end: nobody asks it anything.
+/// Refuses probes on an init container, which only runs to completion.
 pub(super) fn fits_role(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &Container) {
     if container.role != Role::Init {
         return;
@@ -130,7 +129,7 @@ pub(super) fn fits_role(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &Cont
         if let Some(value) = table.get(key) {
             cx.error(
                 value.span(),
-                format!("an init container has no `{key}`: it has done its part when it ends"),
+                format!("an init container has no `{key}`: it only runs to completion"),
             );
         }
     }

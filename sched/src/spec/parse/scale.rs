@@ -2,9 +2,9 @@
 
 use toml::Spanned;
 
-use super::super::fields::{Cx, Table};
-use super::super::{Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, keys, units};
 use super::{DAY_MS, duration, probe, required};
+use crate::spec::fields::{Cx, Table};
+use crate::spec::{Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, keys, units};
 
 /// The target of a `[scale]` that names none.
 const CPU_PERCENT_DEFAULT: u32 = 70;

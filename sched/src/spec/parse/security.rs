@@ -1,14 +1,14 @@
-//! What a container may do: user, capabilities, system calls.
+//! A container's user, groups, capabilities, sysctls and seccomp filter.
 
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::super::Profile;
-use super::super::fields::{Cx, Table};
 use super::name;
+use crate::spec::Profile;
+use crate::spec::fields::{Cx, Table};
 
-/// The capabilities that a spec may give a container, without `CAP_`: all of them act inside the pod's own user
-/// namespace only.
+/// The capabilities that a spec may give a container, without `CAP_`: all of them act inside the
+/// pod's own user namespace only.
 const CAPS: [&str; 15] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -27,11 +27,12 @@ const CAPS: [&str; 15] = [
     "SYS_PTRACE",
 ];
 
-/// Those that the kernel looks for on the machine itself, so that in a pod's user namespace they have no effect; and what has.
+/// Capabilities that the kernel checks in the initial user namespace, so they have no effect in a
+/// pod; each with its alternative.
 const CAPS_WITHOUT_EFFECT: [(&str, &str); 7] = [
     ("AUDIT_WRITE", "leave it out: programs that write to the audit log go on without"),
     ("IPC_LOCK", "rlimits = { memlock = \"unlimited\" }"),
-    ("IPC_OWNER", "leave it out: who owns the memory gives others access to it"),
+    ("IPC_OWNER", "leave it out: the owner of the memory can give others access"),
     ("LEASE", "leave it out: an owner may lease its own files"),
     ("LINUX_IMMUTABLE", "read_only = true, or `read_only` of a mount"),
     ("MKNOD", "devices = [\"NAME\"], by the names under which nodes grant them"),
@@ -41,7 +42,7 @@ const CAPS_WITHOUT_EFFECT: [(&str, &str); 7] = [
     ),
 ];
 
-/// Those that no container gets: they reach the machine, or the kernel as a whole.
+/// Capabilities that no container gets: they affect the whole machine.
 const CAPS_NEVER: [&str; 19] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
@@ -69,7 +70,7 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
     for at in table.strings(cx, "caps")? {
         let upper = at.value.to_uppercase();
         let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
-        // What was accepted once keeps running as it was.
+        // A stored spec keeps running as it was.
         let without_effect = CAPS_WITHOUT_EFFECT.iter().find(|(name, _)| *name == bare);
         let stored = cx.stored && (CAPS_NEVER.contains(&bare) || without_effect.is_some());
         if CAPS.contains(&bare) || stored {
@@ -89,7 +90,7 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
             cx.error_help(at.span, message, format!("there are {}", CAPS.join(", ")));
             continue;
         }
-        let message = format!("`{}` is no capability", at.value);
+        let message = format!("`{}` is not a valid capability", at.value);
         match near_cap(bare) {
             Some(near) => cx.error_help(at.span, message, format!("did you mean `{near}`?")),
             None => cx.error(at.span, message),
@@ -105,7 +106,7 @@ fn near_cap(bare: &str) -> Option<String> {
         CAPS.iter().chain(&CAPS_NEVER).chain(CAPS_WITHOUT_EFFECT.iter().map(|(name, _)| name));
     let lower: Vec<String> = all.map(|c| c.to_lowercase()).collect();
     let refs: Vec<&str> = lower.iter().map(String::as_str).collect();
-    super::super::diag::nearest(bare, &refs).map(str::to_uppercase)
+    crate::spec::diag::nearest(bare, &refs).map(str::to_uppercase)
 }
 
 pub(super) fn user(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
@@ -114,7 +115,7 @@ pub(super) fn user(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
         if is_word(user) && is_word(group) {
             Ok(text.to_owned())
         } else {
-            Err(format!("`{text}` is no user; write `1000`, `www` or `1000:1000`"))
+            Err(format!("`{text}` is not a valid user; write `1000`, `www` or `1000:1000`"))
         }
     })
 }
@@ -127,7 +128,7 @@ fn is_word(text: &str) -> bool {
 pub(super) fn groups(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
     let groups = table.strings(cx, "groups").unwrap_or_default();
     for group in groups.iter().filter(|group| !is_word(&group.value)) {
-        let message = format!("`{}` is no group; write `video` or `44`", group.value);
+        let message = format!("`{}` is not a valid group; write `video` or `44`", group.value);
         cx.error(group.span.clone(), message);
     }
     groups.into_iter().map(|group| group.value).collect()
@@ -149,7 +150,7 @@ pub(super) fn sysctl(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) 
         DeValue::String(text) if text.len() <= 256 && !text.trim().is_empty() => text.to_string(),
         DeValue::Integer(number) if number.radix() == 10 => number.as_str().replace('_', ""),
         _ => {
-            let message = format!("the sysctl `{name}` wants a number or a string");
+            let message = format!("the sysctl `{name}` expects a number or a string");
             let help = "names stand in quotes: sysctls = { \"net.core.somaxconn\" = 4096 }";
             cx.error_help(value.span(), message, help);
             return None;

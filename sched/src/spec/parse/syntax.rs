@@ -1,10 +1,10 @@
-//! Mistakes in the grammar of TOML, named as people make them.
+//! TOML syntax errors, explained by their likely cause.
 
 use toml::de::Error;
 
-use super::super::fields::Cx;
+use crate::spec::fields::Cx;
 
-/// Reports what the TOML parser refuses: one mistake a line where the cause is known.
+/// Reports the parser's errors, one per line where the cause is known.
 pub(super) fn report(cx: &mut Cx<'_>, errors: &[Error]) {
     let mut explained = Vec::new();
     for e in errors {
@@ -26,14 +26,14 @@ pub(super) fn report(cx: &mut Cx<'_>, errors: &[Error]) {
     }
 }
 
-/// What the parser says of a file that is no spec, with the cause where it is known.
+/// Formats a syntax error in any TOML file, with its cause where that is known.
 #[must_use]
 pub fn explained(text: &str, error: &Error) -> String {
-    let said = error.to_string();
+    let message = error.to_string();
     let at = error.span().map_or(0, |span| span.start);
     match cause(text, line(text, at), at, error.message()) {
-        Some(cause) => format!("{}\n{}: {}", said.trim_end(), cause.message, cause.help),
-        None => said,
+        Some(cause) => format!("{}\n{}: {}", message.trim_end(), cause.message, cause.help),
+        None => message,
     }
 }
 
@@ -43,14 +43,14 @@ struct Cause {
     help: String,
 }
 
-/// First and last byte offset of the line around one.
+/// The start and end offsets of the line that contains `at`.
 fn line(text: &str, at: usize) -> (usize, usize) {
     let at = text.floor_char_boundary(at);
     let start = text[..at].rfind('\n').map_or(0, |i| i + 1);
     (start, text[at..].find('\n').map_or(text.len(), |i| at + i))
 }
 
-fn cause(text: &str, (start, end): (usize, usize), at: usize, said: &str) -> Option<Cause> {
+fn cause(text: &str, (start, end): (usize, usize), at: usize, error: &str) -> Option<Cause> {
     let line = &text[start..end];
     if let Some((offset, found, instead)) = foreign_character(line) {
         let span = start + offset..start + offset + found.len_utf8();
@@ -65,7 +65,7 @@ fn cause(text: &str, (start, end): (usize, usize), at: usize, said: &str) -> Opt
     }
     let at = text.floor_char_boundary(at).clamp(start, end);
     let next = text[at..end].trim_start().chars().next();
-    if said.starts_with("unexpected key or value") && matches!(next, Some(';' | ',')) {
+    if error.starts_with("unexpected key or value") && matches!(next, Some(';' | ',')) {
         let message = "a line of TOML ends without `;` or `,`".to_owned();
         return Some(Cause { span: at..at + 1, message, help: "delete it".to_owned() });
     }
@@ -73,24 +73,24 @@ fn cause(text: &str, (start, end): (usize, usize), at: usize, said: &str) -> Opt
         let message = "this line is Markdown around the file".to_owned();
         return Some(Cause { span: start..end, message, help: "delete it".to_owned() });
     }
-    if said.starts_with("key with no value") || said.starts_with("invalid unquoted key") {
+    if error.starts_with("key with no value") || error.starts_with("invalid unquoted key") {
         let (key, value) = line.split_once(':').filter(|(key, _)| !key.contains(['=', '"']))?;
         let help = format!("{} = {}", key.trim(), in_quotes(value.trim()));
         let message = "`=` stands between a key and its value, not `:`".to_owned();
         return Some(Cause { span: start + key.len()..start + key.len() + 1, message, help });
     }
-    if said.starts_with("carriage return") {
+    if error.starts_with("carriage return") {
         let help = "save the file with the line ends of Unix or Windows";
         let message = "a line ends with a carriage return alone".to_owned();
         return Some(Cause { span: at..at, message, help: help.to_owned() });
     }
-    if said.starts_with("missing escaped value") {
+    if error.starts_with("missing escaped value") {
         let help = "write `\\\\` for it, or put the text in single quotes, where it is itself";
         let message = "a backslash begins an escape in double quotes".to_owned();
         return Some(Cause { span: at..at, message, help: help.to_owned() });
     }
     let unquoted = ["invalid float", "invalid boolean", "string values", "unexpected leading zero"];
-    if unquoted.iter().any(|begin| said.starts_with(begin)) {
+    if unquoted.iter().any(|begin| error.starts_with(begin)) {
         bare_text(text, start, end, at)
     } else {
         None
@@ -131,8 +131,8 @@ fn in_quotes(text: &str) -> String {
     }
 }
 
-/// What word processors, web pages and chats put in place of ASCII, outside of quotes; a quotation mark also where
-/// it was to end a text.
+/// Finds a non-ASCII look-alike from a word processor, web page or chat: outside of quotes, or a
+/// quotation mark that was meant to close a string.
 fn foreign_character(line: &str) -> Option<(usize, char, &'static str)> {
     let mut quote = None;
     let mut inside = None;

@@ -1,16 +1,16 @@
-//! What people bring from other tools, from memory and from chats: it is taken as meant, or told what to write.
+//! Input in the style of other tools is either accepted as meant or refused with a hint.
 
-use super::super::defaults::LEVEL;
-use super::super::{Allow, Spec};
+use crate::spec::defaults::LEVEL;
+use crate::spec::{Allow, Spec};
 
 const BASE: &str = "app = \"a\"\n[[container]]\nname = \"c\"\nimage = \"i:1\"\n";
 
 #[track_caller]
 fn refused(text: &str, message: &str, help: &str) {
     let found = Spec::parse(text, "a.toml").expect_err(text);
-    let said = found[0].to_string();
+    let shown = found[0].to_string();
     assert!(
-        found.len() == 1 && said.contains(message) && said.contains(help),
+        found.len() == 1 && shown.contains(message) && shown.contains(help),
         "{text}\n{found:#?}"
     );
 }
@@ -23,9 +23,9 @@ fn with(lines: &str) -> Spec {
     spec
 }
 
-/// Refused now, and still read where an earlier version took it.
+/// The lines are refused in a file, but still read from a submission.
 #[track_caller]
-fn refused_anew(lines: &str, message: &str, help: &str) {
+fn refused_in_files_only(lines: &str, message: &str, help: &str) {
     refused(&format!("{BASE}{lines}"), message, help);
     let text = format!("{BASE}{lines}");
     let stored = Spec::read_stored(&text);
@@ -36,15 +36,27 @@ fn refused_anew(lines: &str, message: &str, help: &str) {
 #[test]
 fn lines_below_a_header_are_not_swallowed_as_variables() {
     let help = "move the line above [container.env]";
-    refused_anew(
+    refused_in_files_only(
         "[container.env]\nA = \"1\"\nmemory = \"1Gi\"",
         "`memory` stands below [container.env]",
         help,
     );
-    refused_anew("[container.env]\nrestart = \"never\"", "the `restart` of [[container]]", help);
-    refused_anew("[container.env]\nreplicas = 3", "the `replicas` of the spec", "above all tables");
-    refused_anew("[container.ports]\nhttp = 80\npids = 300", "`pids` stands below", "\"pids\"");
-    refused_anew(
+    refused_in_files_only(
+        "[container.env]\nrestart = \"never\"",
+        "the `restart` of [[container]]",
+        help,
+    );
+    refused_in_files_only(
+        "[container.env]\nreplicas = 3",
+        "the `replicas` of the spec",
+        "above all tables",
+    );
+    refused_in_files_only(
+        "[container.ports]\nhttp = 80\npids = 300",
+        "`pids` stands below",
+        "\"pids\"",
+    );
+    refused_in_files_only(
         "[labels]\ntier = \"x\"\ndrain = \"5s\"",
         "`drain` stands below [labels]",
         "above all",
@@ -55,7 +67,7 @@ fn lines_below_a_header_are_not_swallowed_as_variables() {
 }
 
 #[test]
-fn keys_in_the_wrong_table_are_told_where_they_belong() {
+fn misplaced_keys_get_a_hint_to_their_table() {
     refused(&format!("{BASE}replicas = 3"), "unknown key `replicas`", "above all tables");
     refused(
         &format!("memory = \"1Gi\"\n{BASE}"),
@@ -78,8 +90,8 @@ fn conditions_that_no_app_can_meet_are_refused() {
         ("0.0.0.0", "0.0.0.0/0"),
         ("10.0.0", "192.0.2.0/24"),
     ] {
-        refused_anew(&format!("[allow]\nfrom = [\"{entry}\"]"), "", help);
-        refused_anew(&format!("[allow]\nto = [\"{entry}\"]"), "", help);
+        refused_in_files_only(&format!("[allow]\nfrom = [\"{entry}\"]"), "", help);
+        refused_in_files_only(&format!("[allow]\nto = [\"{entry}\"]"), "", help);
         let rules = format!("from = [\"{entry}\"]");
         assert!(Allow::parse(&rules).is_err() && Allow::read(&rules).is_ok(), "{entry}");
     }
@@ -109,17 +121,17 @@ fn conditions_that_no_node_can_meet_are_refused() {
     for (entry, help) in
         [("n1.example.com", "node == n1.example.com"), ("10.0.0.1", "node == n1"), ("all", "leave")]
     {
-        refused_anew(&format!("[[publish]]\nport = 80\nnodes = [\"{entry}\"]"), "", help);
-        refused_anew(&format!("[place]\nrequire = [\"{entry}\"]"), "", help);
+        refused_in_files_only(&format!("[[publish]]\nport = 80\nnodes = [\"{entry}\"]"), "", help);
+        refused_in_files_only(&format!("[place]\nrequire = [\"{entry}\"]"), "", help);
     }
     with("[place]\nrequire = [\"gpu\", \"topology.example.com/zone\"]");
 }
 
 #[test]
 fn numbers_in_variables_stay_as_written() {
-    refused_anew("env = { MODE = 0o644 }", "decimal number 420", "MODE = \"0644\"");
-    refused_anew("env = { MASK = 0xff }", "decimal number 255", "MASK = \"0xff\"");
-    refused(&format!("{BASE}env = {{ VERSION = 1.10 }}"), "wants a string", "VERSION = \"1.10\"");
+    refused_in_files_only("env = { MODE = 0o644 }", "decimal number 420", "MODE = \"0644\"");
+    refused_in_files_only("env = { MASK = 0xff }", "decimal number 255", "MASK = \"0xff\"");
+    refused(&format!("{BASE}env = {{ VERSION = 1.10 }}"), "expects a string", "VERSION = \"1.10\"");
     let digits = "115792089237316195423570985008687907853269984665640564039457584007913129639935";
     let env = &with(&format!("env = {{ WEI = {digits}, N = 1_000 }}")).containers[0].env;
     assert_eq!((&*env["WEI"], &*env["N"]), (digits, "1000"));
@@ -162,7 +174,7 @@ fn text_without_quotes_is_named() {
 }
 
 #[test]
-fn values_of_other_tools_are_told_in_this_form() {
+fn values_of_other_tools_get_a_rewritten_hint() {
     for (line, help) in [
         ("tmpfs = \"/tmp\"", "tmpfs = [{ path = \"/tmp\" }]"),
         ("tmpfs = [\"/run\"]", "tmpfs = [{ path = \"/run\" }]"),
@@ -192,7 +204,7 @@ fn values_of_other_tools_are_told_in_this_form() {
 
 /// As Docker, Compose and Kubernetes write them.
 #[test]
-fn numbers_sizes_times_and_truths_are_taken_in_each_spelling_that_means_one_thing() {
+fn unambiguous_spellings_of_numbers_sizes_durations_and_booleans_parse() {
     for (spellings, key) in [
         (
             &["\"512Mi\"", "\"512m\"", "\"0.5g\"", "\"512 MiB\"", "536870912", "\"536870912\""][..],
@@ -216,21 +228,25 @@ fn numbers_sizes_times_and_truths_are_taken_in_each_spelling_that_means_one_thin
 #[test]
 fn names_in_arguments_are_checked_and_templates_of_programs_stay() {
     for key in ["args", "command"] {
-        refused_anew(
+        refused_in_files_only(
             &format!("{key} = [\"a\", \"{{{{ pod.address }}}}\"]"),
             "`{{ pod.address }}` is not known",
             "pod.ip",
         );
         with(&format!("{key} = [\"a\", \"{{{{ pod.ip }}}}\", \"{{{{ .Names }}}}\", \"{{{{\"]"));
     }
-    refused_anew("ready = { exec = [\"a\", \"{{ node.ip }}\"] }", "is not known", "pod.ip");
+    refused_in_files_only(
+        "ready = { exec = [\"a\", \"{{ node.ip }}\"] }",
+        "is not known",
+        "pod.ip",
+    );
     let copy = "[[volume]]\nname = \"d\"\nkind = \"local\"\nsize = \"1Gi\"\ncopy = { every = \"1d\", run = ";
-    refused_anew(
+    refused_in_files_only(
         &format!("{copy}[\"a\", \"{{{{ pod.ip }}}}\"] }}"),
         "not in `run`",
         "$QUELEA_POD_IP",
     );
-    refused_anew(
+    refused_in_files_only(
         &format!("{copy}[\"pg_dumpall -f x\"] }}"),
         "no program is called",
         "\"pg_dumpall\", \"-f\"",
@@ -248,9 +264,9 @@ fn command_lines_in_place_of_programs_are_refused() {
         ("[\"curl -f\", \"localhost\"]", "exec = [\"curl\", \"-f\", \"localhost\"]"),
         ("[\"a || exit 1\"]", "exec = [\"sh\", \"-c\", \"a || exit 1\"]"),
     ] {
-        refused_anew(&format!("ready = {{ exec = {probe} }}"), "", help);
+        refused_in_files_only(&format!("ready = {{ exec = {probe} }}"), "", help);
     }
-    refused_anew(
+    refused_in_files_only(
         "command = [\"nginx -g\"]",
         "no program is called",
         "command = [\"nginx\", \"-g\"]",
@@ -259,11 +275,12 @@ fn command_lines_in_place_of_programs_are_refused() {
 }
 
 #[test]
-fn specs_as_large_as_people_have_them_are_read_where_all_nodes_can() {
-    // Jitsi's Compose file has 174 variables, GitLab's one long one; secrets of Compose files have underscores.
+fn large_specs_parse_from_level_1() {
+    // Jitsi's Compose file has 174 variables, GitLab's one long one; secrets of Compose files have
+    // underscores.
     let many: String = (0..512).map(|n| format!("V{n} = \"{n}\"\n")).collect();
     let long = format!("args = [\"{}\"]", "x".repeat(60_000));
-    for (lines, said) in [
+    for (lines, message) in [
         (format!("[container.env]\n{many}"), "512 entries, 128 are allowed"),
         (long, "the spec has 60"),
         (format!("env = {{ A = \"{}\" }}", "x".repeat(5_000)), "at most 4096 bytes"),
@@ -272,7 +289,7 @@ fn specs_as_large_as_people_have_them_are_read_where_all_nodes_can() {
         with(&lines);
         let text = format!("{BASE}{lines}");
         let refused = Spec::read_submitted(&text, 0).unwrap_err()[0].to_string();
-        assert!(refused.contains(said) && refused.contains("earlier build"), "{refused}");
+        assert!(refused.contains(message) && refused.contains("earlier build"), "{refused}");
     }
     refused(&format!("{BASE}[container.env]\n{many}MORE = 1"), "513 entries, 512 are allowed", "");
     refused(&format!("{BASE}configs = [{{ name = \"../x\" }}]"), "`../x` is no name", "");
@@ -288,7 +305,7 @@ fn an_empty_command_leaves_the_arguments_alone() {
 }
 
 #[test]
-fn an_init_that_is_asked_for_stays() {
+fn explicit_init_is_kept() {
     let init = |line: &str| {
         let spec = with(line);
         (spec.containers[0].init, spec.containers[0].init_stays)
@@ -324,7 +341,7 @@ fn a_host_name_is_published_with_its_certificate() {
         ("a..com", "shop.example.com"),
     ] {
         let line = format!("[[publish]]\nhost = \"{host}\"\nto = 80\ntls = \"internal\"");
-        refused(&format!("{BASE}{line}"), "is no host name", help);
+        refused(&format!("{BASE}{line}"), "is not a valid host name", help);
     }
     for (lines, message, help) in [
         ("host = \"a.de\"\nto = 80\nclient_ca = \"ca.pem\"", "config:NAME", ""),

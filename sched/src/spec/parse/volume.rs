@@ -1,17 +1,17 @@
 //! `[[volume]]`.
 
-use super::super::fields::{Cx, Table};
-use super::super::{Copies, VOLUMES_MAX, Volume, VolumeKind, keys, template};
 use super::{
-    DAY_MS, VOLUME_MAX, VOLUME_MIN, duration, name, no_command_line, path, required, size, strings,
+    DAY_MS, VOLUME_MAX, VOLUME_MIN, duration, name, path, refuse_command_line, required, size,
+    strings,
 };
+use crate::spec::fields::{Cx, Table};
+use crate::spec::{Copies, VOLUMES_MAX, Volume, VolumeKind, keys, template};
 
-/// The longest time that deleted files are kept, and between two copies.
+/// The bound of `retain` and `every`.
 const YEAR_MS: u64 = 365 * DAY_MS;
-/// Copies kept of one volume, where nothing is said.
+/// The default of `keep`.
 const KEEP: u32 = 3;
-const KEEP_MAX: u64 = 100;
-/// Copies begin no sooner after each other.
+const KEEP_MAX: u32 = 100;
 const EVERY_MIN_MS: u64 = 10_000;
 
 pub(super) fn volumes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Volume> {
@@ -32,7 +32,7 @@ pub(super) fn volumes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Volume> {
     list
 }
 
-/// A volume as far as it is understood: whoever mounts it is not told that it is missing.
+/// Returns the volume even if it has errors, so that its mounts are not also reported as unknown.
 fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     let named = required(cx, table, "name");
     let kinds =
@@ -59,7 +59,8 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         0
     } else {
         if table.get("size").is_none() && table.get("kind").is_none() {
-            // Other tools keep the files of a volume of which nothing is said. A default that loses them would be found out too late.
+            // Other tools keep a volume's files by default. A silent default that loses them would
+            // be noticed too late.
             let message = "[[volume]] says neither `kind` nor `size`";
             let help = "kind = \"local\" keeps its files on the node's disk, kind = \"empty\" holds them in memory until the pod ends";
             cx.error_help(table.span.clone(), message, help);
@@ -69,13 +70,13 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     let path = table.read(cx, "path", path);
     let class = table.read(cx, "class", |text| match name(text) {
         true => Ok(text.to_owned()),
-        false => Err(format!("`{text}` is no class of disks: a-z, 0-9, -")),
+        false => Err(format!("`{text}` is not a valid class of disks: a-z, 0-9, -")),
     });
     let retain_ms = duration(cx, table, "retain", 0, YEAR_MS);
     let copy = table.table(cx, "copy", &keys::COPY).and_then(|copy| copies(cx, &copy));
     let named = named?;
     if !name(&named.value) {
-        cx.error(named.span, format!("`{}` is no volume name: a-z, 0-9, -", named.value));
+        cx.error(named.span, format!("`{}` is not a valid volume name: a-z, 0-9, -", named.value));
         return None;
     }
     let name = named.value;
@@ -95,7 +96,7 @@ fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
         false => Err(format!("`{text}` is neither a node nor an absolute path")),
     });
     let run = strings(cx, table, "run").unwrap_or_default();
-    no_command_line(cx, table, "run", &run);
+    refuse_command_line(cx, table, "run", &run);
     if run.iter().any(|word| template::fill(word, |_| Some(String::new())) != *word)
         && let Some(value) = table.get("run")
     {
@@ -103,15 +104,14 @@ fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
         let help = "a shell reads the container's variables: run = [\"sh\", \"-c\", \"dump $QUELEA_POD_IP\"]";
         cx.refuse(value.span(), message, help);
     }
-    // In range: KEEP_MAX fits.
-    let keep = table.integer(cx, "keep", 1, KEEP_MAX).map_or(KEEP, |n| n as u32);
+    let keep = table.number(cx, "keep", 1, KEEP_MAX).unwrap_or(KEEP);
     Some(Copies { every_ms: every_ms?, to, run, keep })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{Diagnostic, Spec};
     use super::VolumeKind;
+    use crate::spec::{Diagnostic, Spec};
 
     fn read(volume: &str) -> Result<Spec, Vec<Diagnostic>> {
         let text = format!(
@@ -130,20 +130,20 @@ mod tests {
                 && !read("kind = \"local\"\nfill = false").unwrap().volumes[0].fill
         );
         assert_eq!(read("kind = \"empty\"").unwrap().volumes[0].kind, VolumeKind::Empty);
-        // With a size it is what it has always been.
+        // Stored specs rely on `size` alone meaning `empty`.
         assert_eq!(read("size = \"1Gi\"").unwrap().volumes[0].kind, VolumeKind::Empty);
     }
 
     #[test]
-    fn mistake_in_a_volume_is_told_once() {
-        for (volume, said) in [
+    fn volume_error_is_reported_once() {
+        for (volume, message) in [
             ("", "neither `kind` nor `size`"),
-            ("kind = \"local\"\nsize = 5", "wants a size in quotes"),
+            ("kind = \"local\"\nsize = 5", "expects a size in quotes"),
             ("kind = \"host\"", "`path` is missing"),
         ] {
             let mistakes = read(volume).unwrap_err();
             assert_eq!(mistakes.len(), 1, "{volume}: {mistakes:?}");
-            assert!(mistakes[0].to_string().contains(said), "{}", mistakes[0]);
+            assert!(mistakes[0].to_string().contains(message), "{}", mistakes[0]);
         }
     }
 }

@@ -1,18 +1,18 @@
 //! `[[publish]]` with `host`.
 
-use super::super::super::fields::{At, Cx, Table};
-use super::super::super::network::{HOSTS_MAX, Tls, Web};
+use crate::spec::fields::{At, Cx, Table};
+use crate::spec::network::{HOSTS_MAX, Tls, Web};
 
-/// Keys that say more about a host name, and nothing about a port.
-const OF_HOSTS: [&str; 5] = ["path", "tls", "redirect", "client_ca", "max_body"];
-/// Keys that say more about a port, and nothing about a host name.
-const OF_PORTS: [&str; 4] = ["port", "end_port", "protocol", "address"];
+/// Keys that need `host`.
+const HOST_KEYS: [&str; 5] = ["path", "tls", "redirect", "client_ca", "max_body"];
+/// Keys that exclude `host`.
+const PORT_KEYS: [&str; 4] = ["port", "end_port", "protocol", "address"];
 const PATH_BYTES_MAX: usize = 1024;
 
 /// `None`: the entry has no `host`.
 pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     let Some(value) = table.get("host") else {
-        for key in OF_HOSTS {
+        for key in HOST_KEYS {
             if let Some(value) = table.get(key) {
                 let help = "add host = \"shop.example.com\"";
                 cx.error_help(value.span(), format!("`{key}` needs a `host` beside it"), help);
@@ -20,7 +20,7 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
         }
         return None;
     };
-    for key in OF_PORTS {
+    for key in PORT_KEYS {
         if let Some(value) = table.get(key) {
             let help = "`to` is the port that its containers listen on";
             let message = format!("`{key}`: a host name is answered at the ports 443 and 80");
@@ -36,7 +36,7 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
         None => table.strings(cx, "host").unwrap_or_default(),
     };
     if names.is_empty() || names.len() > HOSTS_MAX {
-        cx.error(value.span(), format!("`host` wants 1 to {HOSTS_MAX} names"));
+        cx.error(value.span(), format!("`host` expects 1 to {HOSTS_MAX} names"));
     }
     let mut hosts = Vec::new();
     for at in names {
@@ -59,7 +59,7 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     }
     let client_ca = table.read(cx, "client_ca", |text| match text.strip_prefix("config:") {
         _ if tls == Tls::None => Err("without `tls` clients show no certificate".into()),
-        Some(name) if records_name(name) => Ok(name.to_owned()),
+        Some(name) if is_secret_name(name) => Ok(name.to_owned()),
         _ => Err("write \"config:NAME\", and `quelea config set NAME --from-file ca.pem`".into()),
     });
     let body_bytes_max = table.read(cx, "max_body", crate::spec::units::size);
@@ -71,7 +71,7 @@ fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
     const HELP: &str = "`acme`: by Let's Encrypt or another CA; `internal`: by the flock's own authority; `secret:NAME`: yours; `none`: HTTP alone";
     let Some(at) = table.string(cx, "tls") else { return Tls::Auto };
     match at.value.split_once(':') {
-        Some(("secret", name)) if records_name(name) => Tls::Secret(name.to_owned()),
+        Some(("secret", name)) if is_secret_name(name) => Tls::Secret(name.to_owned()),
         None if at.value == "internal" => Tls::Internal,
         None if at.value == "acme" => Tls::Acme,
         None if at.value == "none" => Tls::None,
@@ -82,16 +82,16 @@ fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
     }
 }
 
-/// Whether a secret may be called so, as in a container's `secrets`.
-fn records_name(name: &str) -> bool {
+/// Whether a secret or config object may have this name.
+fn is_secret_name(name: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     !name.is_empty() && name.len() <= 63 && name.chars().all(known)
 }
 
-/// A host name in lower case, or what is wrong with it and what to write.
+/// Returns the host name in lower case, or a message and a hint.
 fn host(text: &str) -> Result<String, (String, String)> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-    let refused = |help: &str| Err((format!("`{text}` is no host name"), help.to_owned()));
+    let refused = |help: &str| Err((format!("`{text}` is not a valid host name"), help.to_owned()));
     if let Some((_, rest)) = name.split_once("://") {
         let name = rest.split(['/', ':']).next().unwrap_or_default();
         return refused(&format!("write the name alone: host = {name:?}"));
@@ -130,7 +130,7 @@ fn host(text: &str) -> Result<String, (String, String)> {
     Ok(name)
 }
 
-/// Without a slash at its end: `/api` is meant for itself and all below.
+/// Parses a path prefix and drops a trailing slash.
 fn path(text: &str) -> Result<String, String> {
     let known = |c: char| c.is_ascii_graphic() && !"?#%\\*".contains(c);
     let parts = text.strip_prefix('/').ok_or_else(|| format!("write it as \"/{text}\""))?;

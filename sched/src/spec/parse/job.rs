@@ -1,20 +1,20 @@
-//! Apps whose pods end: `completions`, `schedule` and what belongs to it.
+//! Jobs and cron apps: `completions`, `before`, `schedule` and related keys.
 
-use super::super::fields::{Cx, Table};
-use super::super::schedule::{UTC, pattern};
-use super::super::{Kind, Overlap, REPLICAS_MAX, Schedule};
 use super::{DAY_MS, duration};
+use crate::spec::fields::{Cx, Table};
+use crate::spec::schedule::{UTC, pattern};
+use crate::spec::{Kind, Overlap, REPLICAS_MAX, Schedule};
 
-/// Apps that one waits for.
+/// Entries of `before`.
 const BEFORE_MAX: usize = 32;
-/// `catch_up` where a spec has none.
+/// The default of `catch_up`.
 const CATCH_UP_MS: u64 = 3_600_000;
 
 fn name(kind: Kind) -> &'static str {
     if kind == Kind::Cron { "cron app" } else { kind.as_str() }
 }
 
-/// Slots wanted: `replicas` of a service, `completions` of a job.
+/// The number of slots: `replicas` of a service, `completions` of a job.
 pub(super) fn replicas(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> u32 {
     let own = match kind {
         Kind::Service => "replicas",
@@ -38,12 +38,11 @@ pub(super) fn replicas(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> u32 
             cx.error_help(value.span(), message, help);
         }
     }
-    let min = u64::from(kind == Kind::Job);
-    // In range: REPLICAS_MAX fits.
-    top.integer(cx, own, min, u64::from(REPLICAS_MAX)).unwrap_or(1) as u32
+    let min = u32::from(kind == Kind::Job);
+    top.number(cx, own, min, REPLICAS_MAX).unwrap_or(1)
 }
 
-/// Apps that have to be ready, and jobs that have to be done, before a new version begins.
+/// The apps that must be ready, and jobs that must be complete, before a new version begins.
 pub(super) fn before(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Vec<String> {
     let named = top.strings(cx, "before").unwrap_or_default();
     if kind == Kind::Cron
@@ -67,14 +66,13 @@ pub(super) fn before(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Vec<St
     apps
 }
 
-/// When a cron app runs.
 pub(super) fn schedule(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Option<Schedule> {
     let words = [("skip", Overlap::Skip), ("queue", Overlap::Queue), ("replace", Overlap::Replace)];
     let text = top.read(cx, "schedule", |text| pattern(text).map(|_| text.to_owned()));
     let zone = top.read(cx, "zone", |text| {
         let fine = |c: char| c.is_ascii_alphanumeric() || "+-_/".contains(c);
         let name = !text.is_empty() && text.len() <= 64 && text.chars().all(fine);
-        let error = || format!("`{text}` is no time zone; write one like `Europe/Berlin`");
+        let error = || format!("`{text}` is not a valid time zone; write one like `Europe/Berlin`");
         name.then(|| text.to_owned()).ok_or_else(error)
     });
     let overlap = top.word(cx, "overlap", &words, &[]);

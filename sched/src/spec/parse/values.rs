@@ -1,12 +1,16 @@
-//! `secrets` and `configs`: what a container is given that its image does not hold.
+//! `secrets` and `configs` of a container.
 
-use super::super::bounds::{Bounds, is_value_name};
-use super::super::fields::{Cx, Table};
-use super::super::{ValueMount, keys};
 use super::container::{signal, too_many};
 use super::{name, path, required};
+use crate::spec::bounds::{Bounds, is_value_name};
+use crate::spec::fields::{Cx, Table};
+use crate::spec::{ValueMount, keys};
 
-pub(super) fn given(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -> Vec<ValueMount> {
+pub(super) fn value_mounts(
+    cx: &mut Cx<'_>,
+    table: &Table<'_, '_>,
+    key: &'static str,
+) -> Vec<ValueMount> {
     let section = if key == "secrets" { &keys::SECRETS } else { &keys::CONFIGS };
     let tables = table.tables(cx, key, section).unwrap_or_default();
     too_many(cx, key, &tables);
@@ -14,9 +18,9 @@ pub(super) fn given(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
     for at in &tables {
         let mode = at.read(cx, "mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-            mode.ok_or_else(|| format!("`{text}` is no mode; write `0400` or `0444`"))
+            mode.ok_or_else(|| format!("`{text}` is not a valid mode; write `0400` or `0444`"))
         });
-        let given = ValueMount {
+        let mount = ValueMount {
             name: match required(cx, at, "name") {
                 Some(named) if name(&named.value) => named.value,
                 Some(named) if cx.level > 0 && is_value_name(&named.value) => named.value,
@@ -37,10 +41,10 @@ pub(super) fn given(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
             owner: at.read(cx, "owner", owner).unwrap_or_default(),
             reload: at.read(cx, "reload", signal),
         };
-        if list.iter().any(|other| other.name == given.name && other.path == given.path) {
-            cx.error(at.span.clone(), format!("`{key}` names `{}` twice", given.name));
+        if list.iter().any(|other| other.name == mount.name && other.path == mount.path) {
+            cx.error(at.span.clone(), format!("`{key}` names `{}` twice", mount.name));
         }
-        list.push(given);
+        list.push(mount);
     }
     list
 }
@@ -50,10 +54,12 @@ fn variable(text: &str) -> Result<String, String> {
     fine.then(|| text.to_owned()).ok_or_else(|| format!("`{text}` is no name of a variable"))
 }
 
-/// The files are made before the container's own names of users are known.
+/// Only numbers pass: the files are created before the image's user names are known.
 fn owner(text: &str) -> Result<(u32, u32), String> {
     let (user, group) = text.split_once(':').unwrap_or((text, "0"));
     let id = |text: &str| text.parse::<u32>().ok().filter(|id| *id < 65_536);
     let both = id(user).zip(id(group));
-    both.ok_or_else(|| format!("`{text}` is no owner; write the numbers: `999` or `999:999`"))
+    both.ok_or_else(|| {
+        format!("`{text}` is not a valid owner; write the numbers: `999` or `999:999`")
+    })
 }

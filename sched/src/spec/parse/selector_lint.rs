@@ -1,14 +1,15 @@
-//! Conditions that read well and can never hold: whoever wrote them meant something else.
+//! Finds selectors that parse but can never match, and suggests what was meant.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::super::expr::Op;
-use super::super::fields::{At, Cx};
-use super::super::{Expr, PeerSelector};
 use super::name;
+use crate::spec::expr::Op;
+use crate::spec::fields::{At, Cx};
+use crate::spec::{Expr, PeerSelector};
 
-/// Endings by which a bare word is the name of a host. Labels such as `com.example.team` begin with theirs.
+/// Top-level domains that mark a bare word as a host name. A label such as `com.example.team`
+/// starts with one instead.
 const DOMAINS: [&str; 34] = [
     "com",
     "org",
@@ -48,18 +49,18 @@ const DOMAINS: [&str; 34] = [
 const ALL: [&str; 7] = ["all", "any", "anyone", "anybody", "everyone", "everybody", "everything"];
 const NONE: [&str; 3] = ["none", "nobody", "nothing"];
 
-/// What was meant, and the entry to write.
-type Meant = (String, String);
+/// A message, and the entry to write instead.
+type Finding = (String, String);
 
 /// Checks an entry of [allow] or of `apps` in [service]; `own` are the labels of the spec itself.
 pub(super) fn apps(
     cx: &mut Cx<'_>,
     at: &At<String>,
-    named: &PeerSelector,
+    selector: &PeerSelector,
     own: &BTreeMap<String, String>,
 ) {
-    let meant = match named {
-        PeerSelector::On(who, _) => return apps(cx, at, who, own),
+    let finding = match selector {
+        PeerSelector::On(peer, _) => return apps(cx, at, peer, own),
         PeerSelector::Range(address, 32) if address.is_unspecified() => Some((
             "`0.0.0.0` is one address, and nobody has it".to_owned(),
             "0.0.0.0/0 is everybody outside of the flock".to_owned(),
@@ -74,7 +75,7 @@ pub(super) fn apps(
             _ => None,
         }),
     };
-    if let Some((message, help)) = meant {
+    if let Some((message, help)) = finding {
         cx.refuse(at.span.clone(), message, help);
     }
 }
@@ -85,20 +86,20 @@ pub(super) fn nodes(cx: &mut Cx<'_>, at: &At<String>, expr: &Expr) {
         return;
     }
     let key = &expr.key;
-    let meant = if ALL.contains(&&**key) {
+    let finding = if ALL.contains(&&**key) {
         Some("leave the entry out: without conditions all nodes are meant".to_owned())
     } else if key.parse::<Ipv4Addr>().is_ok() {
         Some("name nodes by their labels: `node == n1`".to_owned())
     } else {
         is_host(key).then(|| format!("a node is named by `node == {key}`"))
     };
-    if let Some(help) = meant {
+    if let Some(help) = finding {
         cx.refuse(at.span.clone(), format!("`{key}` would be a label that nodes have"), help);
     }
 }
 
-/// A word that is no label of apps, whatever these are.
-fn word(key: &str) -> Option<Meant> {
+/// Recognises a bare word that cannot have been meant as an app's label.
+fn word(key: &str) -> Option<Finding> {
     let label = format!("`{key}` would be a label that apps have");
     if ALL.contains(&key) {
         let help = "leave the list out for everybody; `namespace` is each app, 0.0.0.0/0 the world outside";
@@ -111,7 +112,10 @@ fn word(key: &str) -> Option<Meant> {
         && let (Ok(first), Ok(last)) = (first.parse(), last.parse())
     {
         let ranges = ranges(first, last).join("\", \"");
-        return Some((format!("`{key}` is no range of addresses"), format!("write \"{ranges}\"")));
+        return Some((
+            format!("`{key}` is not a valid range of addresses"),
+            format!("write \"{ranges}\""),
+        ));
     }
     if key.chars().all(|c| c.is_ascii_digit() || "./-".contains(c)) {
         let message = format!("`{key}` is neither an address nor a range of them");
@@ -131,15 +135,15 @@ fn is_host(key: &str) -> bool {
     key == "localhost" || !label && end(key.rsplit_once('.'), true)
 }
 
-/// `shop/web`, as the spec's own `app` has it. Labels with a prefix have a domain there: `example.com/tier`.
-fn app_of_namespace(key: &str) -> Option<Meant> {
+/// Recognises `shop/web`. The prefix of a real label is a domain: `example.com/tier`.
+fn app_of_namespace(key: &str) -> Option<Finding> {
     let (namespace, app) = key.split_once('/').filter(|(n, a)| name(n) && name(a))?;
     let message = format!("`{key}` would be a label that apps have");
     Some((message, format!("the app is `app == {app} and namespace == {namespace}`")))
 }
 
-/// A value that no app's name or namespace can be.
-fn identity(key: &str, value: &str) -> Option<Meant> {
+/// Recognises a value that is not a valid app or namespace name.
+fn identity(key: &str, value: &str) -> Option<Finding> {
     if name(value) {
         return None;
     }
@@ -166,7 +170,7 @@ fn ranges(first: Ipv4Addr, last: Ipv4Addr) -> Vec<String> {
     let mut list = Vec::new();
     while at <= last {
         let room = (last - at + 1).ilog2();
-        // The zeros at its end bound a range's size; 0.0.0.0 may begin all.
+        // Trailing zeros bound the size of a range; 0.0.0.0 can start one of any size.
         let bits = at.trailing_zeros().min(room).min(32);
         // In range: `at` is no more than `last`.
         list.push(format!("{}/{}", Ipv4Addr::from(at as u32), 32 - bits));

@@ -1,0 +1,396 @@
+//! The keys of `[[container]]` and of its tables.
+
+use super::{Key, Place, Section, key};
+
+/// `[[container]]`.
+pub const CONTAINER: Section = Section {
+    name: "[[container]]",
+    what: "One program of the pod. Containers of a pod share its network address and its volumes.",
+    place: Place::Container,
+    keys: &[
+        key("name", "a-z, 0-9 and -, unique in the pod. Required.", "name = \"web\""),
+        key(
+            "image",
+            "An image of the flock, else of a registry: `nginx:1` or `ghcr.io/org/app:v2`, as in other tools. `@sha256:DIGEST` pins it. Required unless `exec` is given.",
+            "image = \"nginx:1\"",
+        ),
+        key(
+            "exec",
+            "Instead of an image: a program of the host that the node's owner permits, and its arguments.",
+            "exec = [\"/usr/bin/rsync\", \"--daemon\"]",
+        ),
+        key(
+            "role",
+            "`main`: the pod's workload. `init`: runs to completion before the next container starts. `sidecar`: starts before the main containers and stops after them. Default: `main`.",
+            "role = \"main\"",
+        ),
+        key(
+            "command",
+            "Instead of the image's entrypoint and its default arguments. A shell has to be named: [\"sh\", \"-c\", \"...\"]. Empty: `args` are the whole command.",
+            "command = [\"nginx\", \"-g\", \"daemon off;\"]",
+        ),
+        key(
+            "args",
+            "Instead of the image's default arguments. `{{ pod.ip }}` and the other names of `env` are replaced, as in `command` and probes; all other braces stay.",
+            "args = [\"--verbose\"]",
+        ),
+        key(
+            "env",
+            "Environment variables; they override the image's. `{{ pod.ip }}` is replaced, as are pod.name, pod.slot, node.name, node.row, node.rack, node.power, app.name, app.namespace, app.generation; `{{{{` is a literal `{{`. Below a header [container.env], quote a variable that has the name of a spec key: `\"memory\" = \"1G\"`.",
+            "env = { LISTEN = \"{{ pod.ip }}:80\", DEBUG = 1 }",
+        ),
+        key(
+            "user",
+            "`USER[:GROUP]`, names of the image or numbers. Default: the image's.",
+            "user = \"1000:1000\"",
+        ),
+        key(
+            "groups",
+            "Supplementary groups beside the user's own: names of the image, or numbers.",
+            "groups = [\"video\", \"109\"]",
+        ),
+        key(
+            "workdir",
+            "Where the program starts, absolute; made if it is missing. Default: the image's.",
+            "workdir = \"/srv\"",
+        ),
+        key(
+            "init",
+            "Run a small init as PID 1. It reaps orphans and forwards signals, also to the children of a shell without `exec` once the shell has exited. false: the program is PID 1. Default: true, except for programs that have to be PID 1.",
+            "init = false",
+        ),
+        key(
+            "stdin",
+            "What `quelea attach` writes to: `none`, a `pipe`, or a `terminal`. Default: `none`.",
+            "stdin = \"terminal\"",
+        ),
+        key(
+            "restart",
+            "Restart policy: `always`, `on-failure` (a non-zero exit code), `never`. A pod that ends for good leaves its slot completed or failed until the app is changed or restarted; if its node is lost before it ends, it runs again elsewhere. Default: `always`.",
+            "restart = \"on-failure\"",
+        ),
+        key("backoff", "The delay before a restart: see backoff.", "backoff = { first = \"1s\" }"),
+        key(
+            "stop",
+            "The stop signal and grace period: see stop.",
+            "stop = { signal = \"QUIT\", grace = \"30s\" }",
+        ),
+        key("ports", "Names of ports that it listens on.", "ports = { http = 80 }"),
+        key(
+            "ready",
+            "Readiness probe: see ready. It connects to the pod's address, as clients do, so a server that listens only on 127.0.0.1 is not ready.",
+            "ready = { http = \":80/healthz\" }",
+        ),
+        key(
+            "ready_after",
+            "How long a container without `ready` and `start` must run before it counts as ready, so that one that crashes at once replaces nothing. Default: 1s.",
+            "ready_after = \"10s\"",
+        ),
+        key(
+            "live",
+            "Liveness probe: a container that fails it is restarted. See ready for the keys.",
+            "live = { tcp = \":80\", fail = 5 }",
+        ),
+        key(
+            "start",
+            "Startup probe: `ready` and `live` wait until it has passed. See ready for the keys.",
+            "start = { tcp = \":80\", every = \"5s\" }",
+        ),
+        key(
+            "primary",
+            "A probe that passes on the primary replica, for `role` in [service]. It runs every second, and a failure stops nothing. See ready for the keys.",
+            "primary = { http = \":8008/primary\" }",
+        ),
+        key(
+            "cpu",
+            "CPU request: used for placement, and as its share when CPUs are scarce. 0.001 to 1024. Default: 0.1.",
+            "cpu = 0.5",
+        ),
+        key("cpu_max", "CPU limit, even on an idle node. Default: no limit.", "cpu_max = 2"),
+        key(
+            "memory",
+            "Memory limit, from 1Mi; the container is killed beyond it. Default: no limit; it is placed by its actual use, and killed first when its node runs out of memory.",
+            "memory = \"256Mi\"",
+        ),
+        key(
+            "memory_high",
+            "Memory use above which the kernel throttles it and reclaims memory.",
+            "memory_high = \"100Mi\"",
+        ),
+        key("pids", "Processes and threads at most. Default: 1024.", "pids = 200"),
+        key(
+            "disk",
+            "Bytes that it may write beside its image and volumes. Default: the node's.",
+            "disk = \"1Gi\"",
+        ),
+        key("io", "Disk bandwidth: see io.", "io = { read = \"50Mi\" }"),
+        key("cpuset", "CPUs that it may run on, as the kernel lists them.", "cpuset = \"0-3,8\""),
+        key(
+            "hugepages",
+            "Bytes of huge pages by their size, 2Mi or 1Gi.",
+            "hugepages = { \"2Mi\" = \"64Mi\" }",
+        ),
+        key(
+            "rlimits",
+            "Limits of its processes by the names of prlimit(1): a number, `SOFT:HARD`, or `unlimited`. Default: 1,048,576 open files (`nofile`), 8Mi of stack and of locked memory, no core files; the same on all nodes.",
+            "rlimits = { nofile = \"1024:65536\", core = 0 }",
+        ),
+        key(
+            "read_only",
+            "Its root file system cannot be written. Volumes, tmpfs and the image's own volumes can. Default: false.",
+            "read_only = true",
+        ),
+        key("tmpfs", "Directories held in memory: see tmpfs.", "tmpfs = [{ path = \"/tmp\" }]"),
+        key("mounts", "Where it sees volumes of the pod: see mounts.", "mounts = []"),
+        key(
+            "secrets",
+            "The secrets to mount: see secrets.",
+            "secrets = [{ name = \"db-password\" }]",
+        ),
+        key(
+            "configs",
+            "The config objects to mount: see secrets for the keys.",
+            "configs = [{ name = \"nginx\", path = \"/etc/nginx/nginx.conf\" }]",
+        ),
+        key(
+            "devices",
+            "Devices, by the names under which nodes grant them, or counted: `VENDOR/CLASS=N` asks for N devices of a CDI kind (default 1; N is a count, not an index), each of which one pod has at a time. A pod has at most 64 counted devices of 4 kinds; a container with `exec` has none.",
+            "devices = [\"kvm\", \"nvidia.com/gpu=1\"]",
+        ),
+        key(
+            "profile",
+            "`strict`: eight capabilities. `compat`: SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) as well, as some images expect. Default: `strict`.",
+            "profile = \"compat\"",
+        ),
+        key(
+            "caps",
+            "The capabilities that it has, instead of the profile's.",
+            "caps = [\"NET_BIND_SERVICE\"]",
+        ),
+        key(
+            "seccomp",
+            "The filter of system calls: `default`, `compat`, `i386` (the default, also for 32-bit x86 programs), or one that nodes have under this name. Default: the profile's.",
+            "seccomp = \"compat\"",
+        ),
+        key("log", "Log retention: see log.", "log = { size = \"16Mi\" }"),
+    ],
+    later: &["files"],
+};
+
+/// `backoff` of a container.
+pub const BACKOFF: Section = Section {
+    name: "`backoff`",
+    what: "The delay before a container is restarted. It doubles with each restart.",
+    place: Place::Container,
+    keys: &[
+        key("first", "The first wait. Default: 200ms.", "backoff = { first = \"1s\" }"),
+        key("max", "The longest wait. Default: 30s.", "backoff = { max = \"5m\" }"),
+        key(
+            "reset",
+            "After a run of this length the delay starts over at `first`. Default: 1m.",
+            "backoff = { reset = \"10m\" }",
+        ),
+    ],
+    later: &[],
+};
+
+/// `stop` of a container.
+pub const STOP: Section = Section {
+    name: "`stop`",
+    what: "How a container is stopped.",
+    place: Place::Container,
+    keys: &[
+        key(
+            "signal",
+            "A signal by its name or number, `RTMIN+3` too. Default: the image's, else TERM.",
+            "stop = { signal = \"QUIT\" }",
+        ),
+        key(
+            "grace",
+            "The container is killed if it still runs after this time. Default: 10s.",
+            "stop = { grace = \"1m\" }",
+        ),
+    ],
+    later: &[],
+};
+
+const PROBE: &[Key] = &[
+    key(
+        "http",
+        "GET `:PORT/PATH`; a status from 200 to 399 is good.",
+        "ready = { http = \":8080/healthz\" }",
+    ),
+    key("tcp", "`:PORT`; a connection is enough.", "ready = { tcp = \":5432\" }"),
+    key("grpc", "`:PORT` or `:PORT/SERVICE`, by grpc.health.v1.", "ready = { grpc = \":50051\" }"),
+    key(
+        "exec",
+        "A program in the container; its exit code 0 is good.",
+        "ready = { exec = [\"pg_isready\", \"-q\"] }",
+    ),
+    key(
+        "every",
+        "Time between two checks, from 100ms. Default: 2s; for `start` and `primary` 1s.",
+        "ready = { tcp = \":80\", every = \"5s\" }",
+    ),
+    key(
+        "timeout",
+        "No answer after this is a failure. Default: 1s.",
+        "ready = { tcp = \":80\", timeout = \"3s\" }",
+    ),
+    key(
+        "fail",
+        "Consecutive failures before the probe counts as failed. Default: 3; for `start` 60.",
+        "ready = { tcp = \":80\", fail = 5 }",
+    ),
+    key(
+        "pass",
+        "Consecutive successes before a failed probe passes again; for `ready` only. Default: 1.",
+        "ready = { tcp = \":80\", pass = 2 }",
+    ),
+    key(
+        "start_grace",
+        "Failures this soon after the start do not count. Default: 0.",
+        "ready = { tcp = \":80\", start_grace = \"30s\" }",
+    ),
+];
+
+/// `ready` of a container.
+pub const READY: Section = Section {
+    name: "`ready`",
+    what: "A probe: one of http, tcp, grpc or exec. `live`, `start` and `primary` have the same keys.",
+    place: Place::Container,
+    keys: PROBE,
+    later: &[],
+};
+/// `live` of a container.
+pub const LIVE: Section = Section { name: "`live`", ..READY };
+/// `start` of a container.
+pub const START: Section = Section { name: "`start`", ..READY };
+/// `primary` of a container.
+pub const PRIMARY: Section = Section { name: "`primary`", ..READY };
+
+/// `io` of a container.
+pub const IO: Section = Section {
+    name: "`io`",
+    what: "Disk bandwidth of a container on the disk that holds its files.",
+    place: Place::Container,
+    keys: &[
+        key("read", "Bytes a second.", "io = { read = \"50Mi\" }"),
+        key("write", "Bytes a second.", "io = { write = \"20Mi\" }"),
+        key("read_ops", "Reads a second.", "io = { read_ops = 500 }"),
+        key("write_ops", "Writes a second.", "io = { write_ops = 500 }"),
+        key(
+            "weight",
+            "Its share among containers, 1 to 10000. Default: 100.",
+            "io = { weight = 50 }",
+        ),
+    ],
+    later: &[],
+};
+
+/// `tmpfs` of a container.
+pub const TMPFS: Section = Section {
+    name: "`tmpfs`",
+    what: "A directory that is empty at each start and held in memory, which counts as the container's.",
+    place: Place::Container,
+    keys: &[
+        key("path", "Where, absolute. Required.", "tmpfs = [{ path = \"/run\" }]"),
+        key(
+            "size",
+            "Bytes that it may hold. Default: 64Mi.",
+            "tmpfs = [{ path = \"/tmp\", size = \"1Gi\" }]",
+        ),
+        key(
+            "mode",
+            "Its mode. Default: 1777.",
+            "tmpfs = [{ path = \"/run/app\", mode = \"0750\" }]",
+        ),
+    ],
+    later: &[],
+};
+
+/// `mounts` of a container.
+pub const MOUNTS: Section = Section {
+    name: "`mounts`",
+    what: "A volume of the pod, in a container.",
+    place: Place::Container,
+    keys: &[
+        key(
+            "volume",
+            "The name of a [[volume]]. Required.",
+            "mounts = [{ volume = \"data\", path = \"/data\" }]",
+        ),
+        key(
+            "path",
+            "Where, absolute. Required.",
+            "mounts = [{ volume = \"data\", path = \"/var/lib/postgresql/data\" }]",
+        ),
+        key(
+            "read_only",
+            "This container cannot write to it. Default: false.",
+            "mounts = [{ volume = \"data\", path = \"/data\", read_only = true }]",
+        ),
+    ],
+    later: &[],
+};
+
+const GIVEN: &[Key] = &[
+    key(
+        "name",
+        "Its name in the app's namespace. Required.",
+        "secrets = [{ name = \"db-password\" }]",
+    ),
+    key(
+        "path",
+        "A file of its own, which keeps the version that the container started with. Without it: /run/secrets/NAME (or /run/configs/NAME), which is updated at once.",
+        "secrets = [{ name = \"tls-key\", path = \"/etc/ssl/key.pem\" }]",
+    ),
+    key(
+        "env",
+        "An environment variable that holds it as well.",
+        "secrets = [{ name = \"db-password\", env = \"PGPASSWORD\" }]",
+    ),
+    key(
+        "mode",
+        "Mode of the file. Default: 0444.",
+        "secrets = [{ name = \"tls-key\", mode = \"0400\" }]",
+    ),
+    key(
+        "owner",
+        "`UID` or `UID:GID`, numbers. Default: 0:0.",
+        "secrets = [{ name = \"tls-key\", owner = \"101:101\" }]",
+    ),
+    key(
+        "reload",
+        "The signal that tells the container of a new version.",
+        "secrets = [{ name = \"tls-key\", reload = \"HUP\" }]",
+    ),
+];
+
+/// `secrets` of a container.
+pub const SECRETS: Section = Section {
+    name: "`secrets`",
+    what: "A value that `quelea secret set` sealed, or for `configs` one of `quelea config set`.",
+    place: Place::Container,
+    keys: GIVEN,
+    later: &[],
+};
+/// `configs` of a container.
+pub const CONFIGS: Section = Section { name: "`configs`", ..SECRETS };
+
+/// `log` of a container.
+pub const LOG: Section = Section {
+    name: "`log`",
+    what: "How much of a container's output is kept.",
+    place: Place::Container,
+    keys: &[
+        key("size", "Bytes of one file, 64Ki to 1Gi. Default: 4Mi.", "log = { size = \"16Mi\" }"),
+        key("files", "Files kept. Default: 3.", "log = { files = 10 }"),
+        key(
+            "rate",
+            "Bytes a second that are kept; the rest is dropped and counted. Default: the program waits for the disk.",
+            "log = { rate = \"1Mi\" }",
+        ),
+    ],
+    later: &[],
+};
