@@ -1,4 +1,5 @@
-//! Services as apps: what they share, wait for and are called.
+//! Translates a Compose project: groups services into pods, and adds aliases and project-wide
+//! notes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 use sched::Spec;
 
 use crate::depends::Parts;
-use crate::load::{Project, says};
+use crate::load::{Project, is_true};
 use crate::mounts::{Mount, Reader};
 use crate::note::{Notes, Weight};
 use crate::routes::Routes;
@@ -18,7 +19,7 @@ use crate::{App, Build, Conversion, Error, Files, Request, ValueObject};
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
 
-/// A name as apps, containers and volumes may have it.
+/// Turns a text into a valid app, container or volume name.
 pub(crate) fn name(text: &str) -> String {
     let letter = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_lowercase() || c.is_ascii_digit() => c,
@@ -29,13 +30,13 @@ pub(crate) fn name(text: &str) -> String {
     name.trim_matches('-').to_owned()
 }
 
-/// What is known while services are translated.
+/// The state of one project's translation.
 pub(crate) struct Cx<'a> {
     pub(crate) files: &'a dyn Files,
     pub(crate) project: &'a Project,
     pub(crate) notes: Notes,
     pub(crate) mounts: BTreeMap<String, Vec<Mount>>,
-    /// Of the job that is written now.
+    /// The retries of the job that is being translated.
     pub(crate) retries: Option<u64>,
     parts: Parts,
     pub(crate) routes: Routes,
@@ -86,9 +87,9 @@ pub(crate) fn translate(
         }
     }
     apps.extend(cx.aliases(&apps)?);
-    cx.twice(&apps)?;
+    cx.check_unique_names(&apps)?;
     cx.declared_networks()?;
-    cx.whole_file();
+    cx.project_notes();
     let Cx { notes, values, builds, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
     if !refused.is_empty() {
@@ -98,20 +99,20 @@ pub(crate) fn translate(
 }
 
 pub(crate) fn refusal(refused: &[crate::Note]) -> Error {
-    let said: Vec<String> = refused.iter().map(|note| format!("{}: {note}", note.at)).collect();
+    let lines: Vec<String> = refused.iter().map(|note| format!("{}: {note}", note.at)).collect();
     let mut words: Vec<&str> = refused.iter().filter_map(|note| note.force).collect();
     words.sort_unstable();
     words.dedup();
     let force: Vec<String> = words.iter().map(|word| format!("--force {word}")).collect();
-    let message = format!("it would not mean the same here:\n{}", said.join("\n"));
+    let message = format!("it would not mean the same here:\n{}", lines.join("\n"));
     Error::new(message).help(format!("change the file, or take it as it is: {}", force.join(" ")))
 }
 
-/// A document that is a valid spec. What is wrong with it is the file's mistake, or ours.
+/// Validates a document as a spec and returns it as an app.
 pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
     let text = document.text();
     if let Err(mistakes) = Spec::parse(&text, &key.name) {
-        let said: Vec<String> = mistakes
+        let lines: Vec<String> = mistakes
             .iter()
             .map(|mistake| {
                 let help =
@@ -119,7 +120,7 @@ pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
                 format!("{}{help}: {}", mistake.message, mistake.source.trim())
             })
             .collect();
-        let message = format!("the service `{}` cannot run here: {}", key.name, said.join("; "));
+        let message = format!("the service `{}` cannot run here: {}", key.name, lines.join("; "));
         return Err(Error::at(&key.at, message));
     }
     let app = document.top.get("app");
@@ -131,7 +132,7 @@ pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
 }
 
 impl Cx<'_> {
-    /// A key without which nothing is lost.
+    /// Records a key that can be dropped without loss.
     pub(crate) fn needless(&mut self, key: &str) {
         self.needless.insert(key.to_owned());
     }
@@ -141,13 +142,15 @@ impl Cx<'_> {
     }
 
     pub(crate) fn text(&self, path: &Path, at: &At) -> Result<String, Error> {
-        let said = |e: String| Error::at(at, format!("cannot read {}: {e}", path.display()));
-        let bytes =
-            self.files.read(path, crate::yaml::FILE_BYTES_MAX).map_err(|e| said(e.to_string()))?;
-        String::from_utf8(bytes).map_err(|_| said("it is no text".into()))
+        let message = |e: String| Error::at(at, format!("cannot read {}: {e}", path.display()));
+        let bytes = self
+            .files
+            .read(path, crate::yaml::FILE_BYTES_MAX)
+            .map_err(|e| message(e.to_string()))?;
+        String::from_utf8(bytes).map_err(|_| message("it is not text".into()))
     }
 
-    /// A service and all that run in its pod, as a spec.
+    /// Translates a service and the others in its pod into one spec.
     fn pod(&mut self, key: &Key) -> Result<App, Error> {
         let project = self.project;
         let mut document = Document::default();
@@ -168,7 +171,7 @@ impl Cx<'_> {
             let container = service::container(self, &mut scope)?;
             document.containers.push(container);
         }
-        self.together(key, &mut document);
+        self.add_local_hosts(key, &mut document);
         if let Some(retries) = self.retries.take() {
             document.top.set("retries", retries);
         }
@@ -179,21 +182,21 @@ impl Cx<'_> {
         checked(key, &document)
     }
 
-    /// Services that are one pod because of a volume find each other by their names all the same.
-    fn together(&mut self, key: &Key, document: &mut Document) {
+    /// Services that share a pod because of a volume still find each other by name.
+    fn add_local_hosts(&mut self, key: &Key, document: &mut Document) {
         let Some(volume) = self.parts.shared.get(&key.name) else { return };
         let members = self.parts.members(&key.name);
-        // What prepares another's files has ended by then.
+        // Init containers have exited by then.
         let members: Vec<String> =
             members.filter(|member| !self.parts.of[*member].is_init).cloned().collect();
         if members.len() < 2 {
             return;
         }
-        let said = format!(
+        let message = format!(
             "{} share the volume {volume}, so they are the containers of one pod: they move together, and only one of them can listen on a port",
             members.join(", ")
         );
-        self.notes.add(Weight::Differs, "volumes", "", &key.at, said);
+        self.notes.add(Weight::Differs, "volumes", "", &key.at, message);
         let mut hosts = match document.top.get("hosts") {
             Some(Toml::Table(hosts)) => hosts.clone(),
             _ => Table::default(),
@@ -206,12 +209,12 @@ impl Cx<'_> {
         document.top.set("hosts", hosts);
     }
 
-    /// Whether a service gives its pod the name.
+    /// Whether the pod is named after this service.
     pub(crate) fn is_lead(&self, service: &str) -> bool {
         self.parts.of.get(service).is_some_and(|part| part.pod == service)
     }
 
-    /// Further names of services, each an address that leads to the same pods.
+    /// Aliases of services, each as an app that points to the same pods.
     fn aliases(&mut self, apps: &[App]) -> Result<Vec<App>, Error> {
         let mut found: BTreeMap<String, (String, Key)> = BTreeMap::new();
         for (key, node) in self.project.services() {
@@ -268,8 +271,8 @@ impl Cx<'_> {
         found.into_iter().map(alias).collect()
     }
 
-    /// Two services may have one name here.
-    fn twice(&self, apps: &[App]) -> Result<(), Error> {
+    /// Refuses two services whose names become equal.
+    fn check_unique_names(&self, apps: &[App]) -> Result<(), Error> {
         let mut known: BTreeMap<&str, &App> = BTreeMap::new();
         for app in apps {
             if let Some(other) = known.insert(&app.name, app) {
@@ -299,56 +302,56 @@ impl Cx<'_> {
         Ok(())
     }
 
-    /// What is said of the file as a whole.
-    fn whole_file(&mut self) {
+    /// Adds the notes on the whole project.
+    fn project_notes(&mut self) {
         let at = At::default();
         for (volume, services) in std::mem::take(&mut self.parts.apart) {
-            let said = format!(
+            let message = format!(
                 "{} services share files, {volume} among them, which is more than a pod has containers and volumes: each would have a volume of its own",
                 services.len()
             );
             let at = self.project.services().iter().find(|(key, _)| services.contains(&key.name));
             let at = at.map_or(At::default(), |(key, _)| key.at.clone());
-            self.notes.change("separate-volumes", "volumes", "", &at, said);
+            self.notes.change("separate-volumes", "volumes", "", &at, message);
         }
         let networks = self.project.section("networks");
-        if let Some((key, _)) = networks.iter().find(|(_, node)| says(node, "internal")) {
-            let said = format!(
+        if let Some((key, _)) = networks.iter().find(|(_, node)| is_true(node, "internal")) {
+            let message = format!(
                 "every app reaches the others and the world, also in `{}`: [allow] closes one",
                 key.name
             );
-            self.notes.add(Weight::Differs, "networks: internal", "", &key.at, said);
+            self.notes.add(Weight::Differs, "networks: internal", "", &key.at, message);
         } else if networks.len() > 1 {
-            let said = "every app reaches every other: [allow] closes one";
-            self.notes.add(Weight::Differs, "networks", "", &networks[0].0.at, said);
+            let message = "every app reaches every other: [allow] closes one";
+            self.notes.add(Weight::Differs, "networks", "", &networks[0].0.at, message);
         }
         for (key, network) in networks {
             let driver = network.get("driver").and_then(Node::scalar).unwrap_or_default();
             if matches!(driver.as_str(), "macvlan" | "ipvlan" | "host") {
-                let said = "pods have addresses of the flock, none in the machine's own network: [[publish]] opens their ports there";
+                let message = "pods have addresses of the flock, none in the machine's own network: [[publish]] opens their ports there";
                 self.notes.add(
                     Weight::Lacking,
                     &format!("networks: {driver}"),
                     &key.name,
                     &key.at,
-                    said,
+                    message,
                 );
             }
         }
         let unset = self.project.vars.unset.borrow();
         if !unset.is_empty() {
             let names: Vec<&str> = unset.iter().map(String::as_str).collect();
-            let said = format!(
+            let message = format!(
                 "{} {} not set, and empty",
                 names.join(", "),
                 if names.len() == 1 { "is" } else { "are" }
             );
-            self.notes.add(Weight::Lacking, "variables", "", &at, said);
+            self.notes.add(Weight::Lacking, "variables", "", &at, message);
         }
-        if let Some(path) = &self.project.passed_over {
+        if let Some(path) = &self.project.ignored_override {
             let file = path.file_name().unwrap_or_default().to_string_lossy();
-            let said = "it lies beside the file and is not read: name it, too, to have it";
-            self.notes.add(Weight::Differs, &file, "", &at, said);
+            let message = "it lies beside the file and is not read: name it, too, to have it";
+            self.notes.add(Weight::Differs, &file, "", &at, message);
         }
         if !self.needless.is_empty() {
             let keys: Vec<&str> = self.needless.iter().map(String::as_str).collect();
@@ -361,11 +364,11 @@ impl Cx<'_> {
         let named = node.get("image").and_then(Node::scalar).filter(|image| !image.is_empty());
         let Some(build) = node.get("build").filter(|build| !build.is_null()) else {
             return named.ok_or_else(|| {
-                let said = Error::at(
+                let error = Error::at(
                     &node.at,
                     format!("the service `{service}` has neither `image` nor `build`"),
                 );
-                said.help("image: nginx:1")
+                error.help("image: nginx:1")
             });
         };
         let image =
@@ -396,13 +399,13 @@ impl Cx<'_> {
                 | "cache_to" | "no_cache" | "pull" | "platforms" | "provenance" | "sbom" => {}
                 name if name.starts_with("x-") || value.is_null() => {}
                 name => {
-                    let said = "the image is built without it: build it yourself, then `quelea image push`";
+                    let message = "the image is built without it: build it yourself, then `quelea image push`";
                     self.notes.add(
                         Weight::Lacking,
                         &format!("build.{name}"),
                         service,
                         &key.at,
-                        said,
+                        message,
                     );
                 }
             }
@@ -418,28 +421,29 @@ impl Cx<'_> {
             if let Some(address) =
                 network.get("ipv4_address").or_else(|| network.get("ipv6_address"))
             {
-                let said = "pods get their addresses from the flock: others find them by name";
+                let message = "pods get their addresses from the flock: others find them by name";
                 self.notes.add(
                     Weight::Lacking,
                     "networks: ipv4_address",
                     service,
                     &address.at,
-                    said,
+                    message,
                 );
             }
             if self
                 .project
                 .section("networks")
                 .iter()
-                .any(|(k, node)| k.name == key.name && says(node, "external"))
+                .any(|(k, node)| k.name == key.name && is_true(node, "external"))
             {
-                let said = "apps of other files are reached by name and namespace: proxy.NAMESPACE";
-                self.notes.add(Weight::Differs, "networks: external", service, &key.at, said);
+                let message =
+                    "apps of other files are reached by name and namespace: proxy.NAMESPACE";
+                self.notes.add(Weight::Differs, "networks: external", service, &key.at, message);
             }
         }
     }
 
-    /// A volume of the pod that is written now.
+    /// A `[[volume]]` table for a named volume.
     pub(crate) fn volume(&self, volume: &str, no_copy: bool) -> Table {
         let mut table = Table::default().with("name", volume).with("kind", "local");
         if no_copy {
@@ -449,7 +453,7 @@ impl Cx<'_> {
     }
 }
 
-/// Whether a text has a word in it, as host names are written in values.
+/// Whether a text contains `word` as a host name.
 fn mentions(text: &str, word: &str) -> bool {
     let part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     !word.is_empty()
@@ -489,7 +493,7 @@ pub(crate) fn sysctl(
     }
 }
 
-/// Why a capability is not given, as the reader of specs says it.
+/// The spec parser's reason for refusing a capability.
 fn refused_cap(cap: &str) -> Option<String> {
     let text =
         format!("app = \"a\"\n[[container]]\nname = \"a\"\nimage = \"a\"\ncaps = [{:?}]\n", cap);
@@ -502,7 +506,7 @@ fn refused_cap(cap: &str) -> Option<String> {
     })
 }
 
-/// The capabilities of a container, from those that all have: `add` and `drop` as Docker and Kubernetes have them.
+/// Applies the `add` and `drop` lists of Docker or Kubernetes to the default capabilities.
 pub(crate) fn caps(
     notes: &mut Notes,
     service: &str,
@@ -523,20 +527,20 @@ pub(crate) fn caps(
         all.iter().filter(|cap| !dropped(cap)).map(|cap| (*cap).to_owned()).collect();
     for (cap, at) in add {
         if cap == "ALL" {
-            let said = "no container gets all: name those that it needs";
-            notes.add(Weight::Lacking, "capabilities: ALL", service, &at, said);
+            let message = "no container gets all: name those that it needs";
+            notes.add(Weight::Lacking, "capabilities: ALL", service, &at, message);
             table.set("profile", "compat");
             return;
         }
         match refused_cap(&cap) {
             None if !caps.contains(&cap) => caps.push(cap),
             None => {}
-            Some(said) => {
-                let weight = match said.contains("no effect") {
+            Some(message) => {
+                let weight = match message.contains("no effect") {
                     true => Weight::Needless,
                     false => Weight::Lacking,
                 };
-                notes.add(weight, &format!("capabilities: {cap}"), service, &at, said);
+                notes.add(weight, &format!("capabilities: {cap}"), service, &at, message);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The short forms of a service's keys, written out, and paths made absolute: only then can services be merged.
+//! Expands the short forms of a service's keys and makes paths absolute, so that services can be
+//! merged.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -6,7 +7,7 @@ use crate::words;
 use crate::yaml::{At, Key, Merge, Node, Value};
 use crate::{Error, ports};
 
-/// A path as it is from a folder, without dots. `~` is the user's home.
+/// Resolves a path against a folder and removes dots. `~` is the user's home.
 pub(crate) fn absolute(dir: &Path, path: &str, home: &str) -> PathBuf {
     let path = match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
@@ -23,7 +24,7 @@ pub(crate) fn absolute(dir: &Path, path: &str, home: &str) -> PathBuf {
     whole
 }
 
-/// Where paths of a file begin.
+/// The base for a file's relative paths.
 pub(crate) struct Base<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) home: &'a str,
@@ -43,7 +44,7 @@ fn map(at: &At, entries: Vec<(&str, Node)>) -> Node {
     Node::new(at, Value::Map(entries.into_iter().map(key).collect()))
 }
 
-/// `["A=b", "C"]` as a map. Without a sign between, the value is nothing.
+/// `["A=b", "C"]` as a map. An entry without a separator gets the value `none`.
 fn pairs(node: &mut Node, signs: &[char], none: &Value) -> Result<(), Error> {
     let Value::List(list) = &node.value else { return Ok(()) };
     let mut whole = Node { value: Value::Map(Vec::new()), ..node.clone() };
@@ -93,7 +94,7 @@ fn each(node: &mut Node, change: impl Fn(&mut Node) -> Result<(), Error>) -> Res
     }
 }
 
-/// Writes out the short forms of a service.
+/// Expands the short forms of a service.
 pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let Value::Map(entries) = &mut service.value else { return Ok(()) };
     for (key, node) in entries {
@@ -112,7 +113,8 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
             "networks" => names(node, |at| Node::new(at, Value::Null))?,
             "command" | "entrypoint" => {
                 if let Some(text) = node.scalar() {
-                    let words = words::split(&text).map_err(|said| Error::at(&node.at, said))?;
+                    let words =
+                        words::split(&text).map_err(|message| Error::at(&node.at, message))?;
                     let words = words.into_iter().map(|word| Node::text(&node.at, word)).collect();
                     node.value = Value::List(words);
                 }
@@ -173,7 +175,7 @@ fn build(node: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// `SOURCE:TARGET:OPTIONS` written out.
+/// Expands `SOURCE:TARGET:OPTIONS`.
 fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let at = item.at.clone();
     let Some(text) = item.scalar() else {
@@ -187,8 +189,8 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let (first, second) = (parts.next().unwrap_or_default(), parts.next());
     let (options, more) = (parts.next().unwrap_or_default(), parts.next());
     if more.is_some() || first.is_empty() || second == Some("") {
-        let said = Error::at(&at, format!("`{text}` is no volume"));
-        return Err(said.help(match first.is_empty() {
+        let error = Error::at(&at, format!("`{text}` is no volume"));
+        return Err(error.help(match first.is_empty() {
             true => "nothing stands before the colon: is a variable in it not set?",
             false => "volumes are written SOURCE:TARGET or SOURCE:TARGET:ro",
         }));

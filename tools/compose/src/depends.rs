@@ -1,4 +1,4 @@
-//! Which services are one pod, which are jobs, and in what order all begin.
+//! Decides which services share a pod, which are jobs, and their start order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,16 @@ use crate::mounts::{From, Mount};
 use crate::yaml::{Key, Node};
 use sched::spec::{CONTAINERS_MAX, VOLUMES_MAX};
 
-/// A service's part.
+/// The role of one service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Part {
-    /// The service whose pod it is in; itself mostly.
+    /// The service that names its pod; usually itself.
     pub(crate) pod: String,
-    /// It ends, and others wait for that.
+    /// Other services wait for it to complete.
     pub(crate) is_job: bool,
-    /// It runs in another's pod, before that one's own container.
+    /// It runs as an init container in another service's pod.
     pub(crate) is_init: bool,
-    /// Services that it waits for, and whether for their end.
+    /// Its dependencies, and whether each must complete.
     pub(crate) waits: BTreeMap<String, bool>,
 }
 
@@ -66,7 +66,7 @@ impl Parts {
         Ok(parts)
     }
 
-    /// Services with one volume are one pod: its files are on one node, and only its containers have them.
+    /// Services that share a volume become one pod: only a pod's own containers can mount it.
     fn share(&mut self, services: &[(Key, Node)], mounts: &Mounts) {
         let alone: BTreeMap<String, String> =
             self.of.iter().map(|(name, part)| (name.clone(), part.pod.clone())).collect();
@@ -84,7 +84,7 @@ impl Parts {
                 }
             }
         }
-        // The one that the world asks gives the pod its name.
+        // The pod is named after the service that publishes ports.
         let pods: BTreeSet<String> = self.shared.keys().cloned().collect();
         for pod in pods {
             let members = || services.iter().filter(|(key, _)| self.of[&key.name].pod == pod);
@@ -118,7 +118,7 @@ impl Parts {
         self.of.iter().filter(move |(_, part)| part.pod == pod).map(|(name, _)| name)
     }
 
-    /// Who waits for whom without end is told.
+    /// Reports a dependency cycle.
     fn acyclic(&self, services: &[(Key, Node)]) -> Result<(), Error> {
         let mut done = BTreeSet::new();
         for (key, service) in services {
@@ -155,7 +155,8 @@ impl Parts {
         false
     }
 
-    /// The pods for which a pod waits. Two that wait for each other, by different services, begin together.
+    /// The pods that a pod waits for. Two pods that wait for each other through different services
+    /// start together.
     pub(crate) fn before(&self, pod: &str) -> BTreeSet<String> {
         self.awaited(pod).into_iter().filter(|other| !self.reaches(other, pod)).collect()
     }
@@ -193,7 +194,7 @@ fn pod(services: &[(Key, Node)], name: &str, service: &Node) -> Result<String, E
         } else if let Some(other) = text.strip_prefix("container:") {
             let named = |node: &Node| node.get("container_name").and_then(Node::scalar);
             let found = services.iter().find(|(_, node)| named(node).as_deref() == Some(other));
-            // One of another file: it is said where the key is read.
+            // A service of another file; the reader of the key notes that.
             if found.is_none() {
                 return Ok(pod);
             }
@@ -218,14 +219,14 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
             if optional {
                 continue;
             }
-            let said = Error::at(
+            let error = Error::at(
                 &other.at,
-                format!("`{}` depends on `{}`, which is no service", key.name, other.name),
+                format!("`{}` depends on `{}`, which is not a service", key.name, other.name),
             );
             return Err(match project.off.get(&other.name) {
-                Some(profiles) => said
+                Some(profiles) => error
                     .help(format!("it belongs to a profile: --profile {}", profiles.join(" or "))),
-                None => said,
+                None => error,
             });
         }
         let condition = how.get("condition").and_then(Node::scalar).unwrap_or_default();
@@ -233,16 +234,18 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
             "service_completed_successfully" => true,
             "" | "service_started" | "service_healthy" => false,
             _ => {
-                let said =
-                    Error::at(&how.at, format!("`{condition}` is no condition of `depends_on`"));
-                return Err(said.help(
+                let error = Error::at(
+                    &how.at,
+                    format!("`{condition}` is not a valid condition of `depends_on`"),
+                );
+                return Err(error.help(
                     "there are service_started, service_healthy and service_completed_successfully",
                 ));
             }
         };
         waits.insert(other.name.clone(), end);
     }
-    // Compose lets links wait, too.
+    // In Compose, a link is a dependency too.
     for link in service.get("links").map(Node::items).unwrap_or_default() {
         let name = link.scalar().unwrap_or_default();
         let name = name.split(':').next().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! `deploy`: how many there are, where, and with what.
+//! `deploy`: replicas, placement, resources and update policy.
 
 use crate::Error;
 use crate::app::Cx;
@@ -38,14 +38,14 @@ pub(crate) fn deploy(
             "restart_policy" => {}
             "update_config" => update(scope, value)?,
             "rollback_config" => {
-                let said = "an update that fails is undone as it was made";
-                cx.notes.add(Weight::Needless, "deploy.rollback_config", service, &key.at, said);
+                let note = "an update that fails is undone as it was made";
+                cx.notes.add(Weight::Needless, "deploy.rollback_config", service, &key.at, note);
             }
             "endpoint_mode" => cx.needless("deploy.endpoint_mode"),
             name if name.starts_with("x-") => {}
             name => {
-                let said = "Compose has no such key in `deploy`: is it mistyped?";
-                cx.notes.change("unknown-keys", &format!("deploy.{name}"), service, &key.at, said);
+                let note = "Compose has no such key in `deploy`: is it mistyped?";
+                cx.notes.change("unknown-keys", &format!("deploy.{name}"), service, &key.at, note);
             }
         }
     }
@@ -74,25 +74,25 @@ fn reservations(
         match key.name.as_str() {
             "cpus" => table.set("cpu", float(value)?),
             "memory" => {
-                let said = "memory is held by its limit; a container without one is placed by what it uses";
+                let note = "memory is held by its limit; a container without one is placed by what it uses";
                 cx.notes.add(
                     Weight::Differs,
                     "deploy.resources.reservations.memory",
                     service,
                     &key.at,
-                    said,
+                    note,
                 );
             }
             // `devices::translate` reads it.
             "devices" => {}
             name => {
-                let said = "see `quelea spec --help devices`";
+                let note = "see `quelea spec --help devices`";
                 cx.notes.add(
                     Weight::Lacking,
                     &format!("deploy.resources.reservations.{name}"),
                     service,
                     &key.at,
-                    said,
+                    note,
                 );
             }
         }
@@ -122,13 +122,13 @@ fn placement(cx: &mut Cx<'_>, scope: &mut Scope<'_>, placement: &Node) {
                 if value.scalar().as_deref() == Some("1") {
                     scope.document.table("place").set("unique", "host");
                 } else {
-                    let said = "only one of them on each node can be asked for: unique = \"host\" in [place]";
+                    let note = "only one of them on each node can be asked for: unique = \"host\" in [place]";
                     cx.notes.add(
                         Weight::Lacking,
                         "deploy.placement.max_replicas_per_node",
                         scope.service,
                         &key.at,
-                        said,
+                        note,
                     );
                 }
             }
@@ -145,7 +145,7 @@ fn label(name: &str) -> &str {
     }
 }
 
-/// `node.labels.disk == ssd` as nodes have their labels here. None where all nodes are meant: there are no managers.
+/// Translates a Swarm constraint. `None` if every node satisfies it: there are no managers.
 fn constraint(text: &str) -> Option<String> {
     let (name, sign, value) = match text.split_once("!=") {
         Some((name, value)) => (name, "!=", value),
@@ -182,7 +182,7 @@ fn update(scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// Labels that other programs read by Docker's socket: what they do, and what does it here.
+/// Labels that other programs read through Docker's socket, each with its alternative.
 const READERS: [(&str, &str); 3] = [
     (
         "com.github.jrcs.letsencrypt",
@@ -195,7 +195,7 @@ const READERS: [(&str, &str); 3] = [
     ("com.centurylinklabs.watchtower", "`quelea run --pull always` brings a newer image"),
 ];
 
-/// Labels are for those who read them.
+/// Notes the labels whose readers do not work here.
 pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
     let mut others = false;
     for (name, node) in value.entries() {
@@ -203,9 +203,9 @@ pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
             && node.scalar().and_then(|text| truth(&text)) == Some(false);
         match READERS.iter().find(|(begin, _)| name.name.starts_with(begin)) {
             Some(_) if is_off => {}
-            Some((begin, said)) => {
+            Some((begin, note)) => {
                 let key = format!("labels: {}", begin.trim_end_matches('.'));
-                cx.notes.add(Weight::Lacking, &key, service, &name.at, *said);
+                cx.notes.add(Weight::Lacking, &key, service, &name.at, *note);
             }
             None => others |= !crate::routes::reads(&name.name),
         }

@@ -1,19 +1,20 @@
-//! Files of variables, `.env` and `env_file`, by the grammar that Docker Compose has for them.
+//! `.env` and `env_file`, in Docker Compose's grammar.
 
 use crate::vars::{Fault, Vars};
 
-/// A variable, and its value. `None`: the name alone stood there, and whoever reads the file says what it is.
+/// A variable and its value. `None`: only the name was given, and the caller supplies the value.
 pub(crate) type Entry = (String, Option<String>);
 
-/// What is wrong, and in which line.
-pub(crate) type Mistake = (usize, String);
+/// A line number and a message.
+pub(crate) type LineError = (usize, String);
 
-/// Reads `KEY=value` lines. Variables in values are those that `vars` has, then `more`, then those above in the file.
+/// Parses `KEY=value` lines. Variables in values resolve from `vars`, then `more`, then earlier
+/// lines.
 pub(crate) fn parse(
     text: &str,
     vars: &Vars,
     more: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<Entry>, Mistake> {
+) -> Result<Vec<Entry>, LineError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut entries: Vec<Entry> = Vec::new();
     let mut rest = text.as_str();
@@ -46,7 +47,7 @@ pub(crate) fn parse(
                         format!("{name} is not set")
                     }
                     Fault::Missing { name, message } => format!("{name} is not set: {message}"),
-                    Fault::Form(form) => format!("`{form}` is no variable; `$$` is a `$`"),
+                    Fault::Form(form) => format!("`{form}` is not a valid variable; `$$` is a `$`"),
                 };
                 (line, message)
             })?,
@@ -77,7 +78,7 @@ fn name(text: &str) -> Result<(Option<String>, &str), String> {
 }
 
 enum Raw {
-    /// With variables in it.
+    /// Subject to interpolation.
     Plain(String),
     Literal(String),
 }
@@ -142,7 +143,7 @@ fn unescaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<Entry>, Mistake> {
+    fn read(text: &str) -> Result<Vec<Entry>, LineError> {
         let vars = Vars { values: [("OUT".into(), "out".into())].into(), ..Vars::default() };
         parse(text, &vars, &|_| None)
     }
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn mistakes_in_env_files_name_their_line() {
-        for (text, line, said) in [
+        for (text, line, part) in [
             ("A=1\nA B=1", 2, "blank"),
             ("- A=1", 1, "blank"),
             ("A@=1", 1, "`@`"),
@@ -198,7 +199,7 @@ mod tests {
             ("A=${X:?set it}", 1, "set it"),
         ] {
             let (at, message) = read(text).unwrap_err();
-            assert!(at == line && message.contains(said), "{text}: {at} {message}");
+            assert!(at == line && message.contains(part), "{text}: {at} {message}");
         }
     }
 }

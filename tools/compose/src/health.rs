@@ -4,17 +4,17 @@ use sched::spec::units::show_duration;
 
 use crate::Error;
 use crate::app::Cx;
-use crate::load::says;
+use crate::load::is_true;
 use crate::note::Weight;
 use crate::service::{milliseconds, number};
 use crate::write::Table;
 use crate::yaml::Node;
 
-/// What Docker has where nothing is said.
+/// Docker's defaults.
 const EVERY_MS: u64 = 30_000;
 const TIMEOUT_MS: u64 = 30_000;
 const RETRIES: u64 = 3;
-/// A check is asked at least so often: traffic waits for the first good answer.
+/// The longest probe period: traffic waits for the first success.
 const EVERY_MAX_MS: u64 = 5_000;
 
 /// A health check as `ready`.
@@ -24,7 +24,7 @@ pub(crate) fn ready(
     node: &Node,
     table: &mut Table,
 ) -> Result<(), Error> {
-    let Some(check) = node.get("healthcheck").filter(|check| !says(check, "disable")) else {
+    let Some(check) = node.get("healthcheck").filter(|check| !is_true(check, "disable")) else {
         return Ok(());
     };
     let test: Vec<String> = check
@@ -41,14 +41,14 @@ pub(crate) fn ready(
             vec!["sh".to_owned(), "-c".to_owned(), rest.join(" ")]
         }
         Some(_) => {
-            let said = Error::at(&check.at, "`test` begins with none of CMD, CMD-SHELL and NONE");
-            return Err(said.help("test: [\"CMD\", \"/check\"]"));
+            let error = Error::at(&check.at, "`test` begins with none of CMD, CMD-SHELL and NONE");
+            return Err(error.help("test: [\"CMD\", \"/check\"]"));
         }
         None => {
-            // `disable: false` says nothing.
+            // `disable: false` alone has no effect.
             if check.entries().iter().any(|(key, _)| key.name != "disable") {
-                let said = "the image's own check does not run: write its `test` here";
-                cx.notes.add(Weight::Differs, "healthcheck", service, &check.at, said);
+                let note = "the image's own check does not run: write its `test` here";
+                cx.notes.add(Weight::Differs, "healthcheck", service, &check.at, note);
             }
             return Ok(());
         }
@@ -56,7 +56,7 @@ pub(crate) fn ready(
     let time = |key: &str, default: u64| check.get(key).map_or(Ok(default), milliseconds);
     let (every, timeout) = (time("interval", EVERY_MS)?, time("timeout", TIMEOUT_MS)?);
     let retries = check.get("retries").map_or(Ok(RETRIES), number)?;
-    // 0 is Docker's word for its own default.
+    // In Docker, 0 selects the default.
     let or = |value: u64, default: u64| if value == 0 { default } else { value };
     let (every, retries) = (or(every, EVERY_MS), or(retries, RETRIES));
     let often = every.min(or(time("start_interval", 0)?, EVERY_MAX_MS)).clamp(100, EVERY_MAX_MS);
@@ -74,34 +74,35 @@ pub(crate) fn ready(
     Ok(())
 }
 
-/// Without a word Docker starts nothing again. A crash is mended here all the same; what has ended well stays so.
+/// By default Docker restarts nothing. Here a crashed program is restarted, a successful one is
+/// not.
 pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut Table) {
     let policy = node.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
     let condition = policy.and_then(|policy| policy.get("condition")?.scalar());
-    let said = node.get("restart").and_then(Node::scalar).or(condition);
-    // Swarm starts again what has ended.
+    let note = node.get("restart").and_then(Node::scalar).or(condition);
+    // Swarm also restarts programs that succeeded.
     let is_swarm = ["placement", "update_config", "labels", "endpoint_mode"]
         .iter()
         .any(|key| node.get("deploy").is_some_and(|deploy| deploy.get(key).is_some()));
-    let is_bounded = said.as_ref().is_some_and(|said| said.contains(':'))
+    let is_bounded = note.as_ref().is_some_and(|note| note.contains(':'))
         || policy.is_some_and(|policy| policy.get("max_attempts").is_some());
-    let said = said.as_deref().map(|said| said.split(':').next().unwrap_or_default());
+    let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
     if is_bounded && !cx.is_job(service) {
         let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);
-        let said = "a program that fails is started again without a bound, later and later";
-        cx.notes.add(Weight::Differs, "restart: on-failure:N", service, at, said);
+        let note = "a program that fails is started again without a bound, later and later";
+        cx.notes.add(Weight::Differs, "restart: on-failure:N", service, at, note);
     }
     if cx.is_job(service) {
         let retries = node.get("restart").and_then(Node::scalar);
         let retries = retries.as_deref().and_then(|text| text.split_once(':')?.1.parse().ok());
-        match (said, retries) {
+        match (note, retries) {
             (_, Some(count)) => cx.retries = Some(count),
             (None | Some("no" | "none" | "false"), _) => cx.retries = Some(0),
             _ => {}
         }
         return;
     }
-    match said {
+    match note {
         Some("always" | "unless-stopped" | "any") => {}
         Some("no" | "none" | "false") => table.set("restart", "never"),
         None if is_swarm => {}

@@ -1,5 +1,5 @@
-//! Kubernetes objects, by the same types and notes as Compose files: workloads become apps, Services their names and open ports, ConfigMaps and
-//! Secrets values. What asks the Kubernetes API is refused by name.
+//! Translates Kubernetes objects: workloads become apps, Services names and published ports,
+//! ConfigMaps and Secrets values. Objects that need the Kubernetes API are refused by name.
 
 mod autoscaler;
 mod container;
@@ -11,7 +11,7 @@ mod service;
 use std::collections::BTreeMap;
 
 use crate::app::{self, checked};
-use crate::load::says;
+use crate::load::is_true;
 use crate::note::{Notes, Weight};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node, Value};
@@ -20,7 +20,7 @@ use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 /// Objects of one translation.
 const OBJECTS_MAX: usize = 2000;
 
-/// Kinds that nothing is lost without.
+/// Kinds that can be dropped without loss.
 const NEEDLESS: [&str; 8] = [
     "Namespace",
     "ServiceAccount",
@@ -31,7 +31,7 @@ const NEEDLESS: [&str; 8] = [
     "LimitRange",
     "ResourceQuota",
 ];
-/// Kinds that cannot be left out in silence: the word that does it all the same, and what their part is here.
+/// Kinds that must not be dropped silently, each with its `--force` value and its note.
 const OTHERS: [(&str, &str, &str); 11] = [
     ("Role", "kubernetes-api", API),
     ("ClusterRole", "kubernetes-api", API),
@@ -52,7 +52,7 @@ const OTHERS: [(&str, &str, &str); 11] = [
 const API: &str = "there is no Kubernetes API to ask: what its rights are for does not work here";
 const ROUTES: &str = "it is not translated: write `host` and `path` in [[publish]]";
 
-/// An object, and what all objects have.
+/// An object with its common metadata.
 pub(crate) struct Object<'a> {
     kind: String,
     name: String,
@@ -97,7 +97,7 @@ pub(crate) fn is_object(document: &Node) -> bool {
     document.get("apiVersion").is_some() && document.get("kind").is_some()
 }
 
-/// `List` is its items.
+/// Flattens `List` objects.
 fn flat<'a>(node: &'a Node, found: &mut Vec<&'a Node>) {
     let kind = node.get("kind").and_then(Node::scalar).unwrap_or_default();
     match node.get("items") {
@@ -173,7 +173,7 @@ impl<'a> Cx<'a> {
         }
     }
 
-    /// Notes what others refer to, and names the kinds that are no apps.
+    /// Indexes the objects that others refer to, and notes the kinds that are not translated.
     fn gather(&mut self, objects: &[Object<'a>]) {
         for object in objects {
             let Object { kind, name, namespace, node } = object;
@@ -192,8 +192,8 @@ impl<'a> Cx<'a> {
             if NEEDLESS.contains(&kind.as_str()) {
                 self.needless(kind);
             }
-            if let Some((_, force, said)) = OTHERS.iter().find(|(other, ..)| other == kind) {
-                self.notes.change(force, kind, name, &node.at, *said);
+            if let Some((_, force, note)) = OTHERS.iter().find(|(other, ..)| other == kind) {
+                self.notes.change(force, kind, name, &node.at, *note);
             }
         }
     }
@@ -239,8 +239,8 @@ impl<'a> Cx<'a> {
             }
             kind => {
                 if !NEEDLESS.contains(&kind) && !OTHERS.iter().any(|(other, ..)| *other == kind) {
-                    let said = "nothing here does what such an object does";
-                    self.notes.change("kinds", kind, &object.name, &object.node.at, said);
+                    let note = "nothing here does what such an object does";
+                    self.notes.change("kinds", kind, &object.name, &object.node.at, note);
                 }
                 return Ok(None);
             }
@@ -271,13 +271,13 @@ impl<'a> Cx<'a> {
             }
         }
         if strategy.get("type").and_then(Node::scalar).as_deref() == Some("OnDelete") {
-            let said = "pods are replaced as soon as the spec changes; `quelea pause` holds that";
+            let note = "pods are replaced as soon as the spec changes; `quelea pause` holds that";
             self.notes.add(
                 Weight::Differs,
                 "updateStrategy: OnDelete",
                 &object.name,
                 &strategy.at,
-                said,
+                note,
             );
         }
     }
@@ -320,14 +320,14 @@ impl<'a> Cx<'a> {
             Some("Replace") => document.top.set("overlap", "replace"),
             Some("Forbid") => {}
             _ => {
-                let said =
+                let note =
                     "a run that is due while the one before it goes on is left out: `overlap`";
-                self.notes.add(Weight::Differs, "concurrencyPolicy", &object.name, &spec.at, said);
+                self.notes.add(Weight::Differs, "concurrencyPolicy", &object.name, &spec.at, note);
             }
         }
-        if says(spec, "suspend") {
-            let said = "it runs as soon as it is submitted: `quelea stop` suspends it";
-            self.notes.change("suspended", "suspend", &object.name, &spec.at, said);
+        if is_true(spec, "suspend") {
+            let note = "it runs as soon as it is submitted: `quelea stop` suspends it";
+            self.notes.change("suspended", "suspend", &object.name, &spec.at, note);
         }
         Ok(())
     }
@@ -353,7 +353,7 @@ impl<'a> Cx<'a> {
         entries.map(|(key, _)| key.name.clone()).collect()
     }
 
-    /// A key of a ConfigMap or a Secret as a value of its own; its name.
+    /// Turns one key of a ConfigMap or Secret into a value object and returns its name.
     fn given(&mut self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<String> {
         let bytes = self.value(is_secret, namespace, map, key)?;
         let name = values::value_name(&format!("{map}.{key}"));
@@ -381,7 +381,7 @@ fn storage(spec: &Node) -> Option<String> {
 
 /// RFC 4648, with or without line breaks.
 fn base64(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut bits, mut held) = (Vec::new(), 0_u32, 0);
+    let (mut bytes, mut bits, mut pending_bits) = (Vec::new(), 0_u32, 0);
     for c in text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=') {
         let six = match c {
             b'A'..=b'Z' => c - b'A',
@@ -391,11 +391,11 @@ fn base64(text: &str) -> Option<Vec<u8>> {
             b'/' => 63,
             _ => return None,
         };
-        (bits, held) = (bits << 6 | u32::from(six), held + 6);
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held) as u8);
-            bits &= (1 << held) - 1;
+        (bits, pending_bits) = (bits << 6 | u32::from(six), pending_bits + 6);
+        if pending_bits >= 8 {
+            pending_bits -= 8;
+            bytes.push((bits >> pending_bits) as u8);
+            bits &= (1 << pending_bits) - 1;
         }
     }
     Some(bytes)
@@ -407,7 +407,7 @@ fn texts(node: Option<&Node>) -> BTreeMap<String, String> {
     entries.iter().filter_map(|(key, value)| Some((key.name.clone(), value.scalar()?))).collect()
 }
 
-/// Names of the cluster's own domain: apps are found without it.
+/// Strips the cluster domain: apps resolve without it.
 fn local(text: &str) -> String {
     text.replace(".svc.cluster.local", "").replace(".svc:", ":").replace(".svc/", "/")
 }

@@ -1,10 +1,12 @@
 //! Compose files and Kubernetes objects, translated to specs.
 //!
-//! [`convert`] reads Compose files as `docker compose config` does, and writes one spec for each service. It sees files through [`Files`] alone, and
-//! touches neither the network nor a clock. Each key without a counterpart becomes one [`Note`]: nothing is left out in silence.
+//! [`convert`] reads Compose files as `docker compose config` does, and writes one spec for each
+//! service. It reads files only through [`Files`], and uses neither the network nor a clock. Each
+//! key without an equivalent becomes a [`Note`], so nothing is dropped silently.
 //!
-//! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written out), `merge`, `load` (includes, `extends`,
-//! profiles) → `app` (a service as a spec) → `write` (TOML as a person would write it). Objects of Kubernetes go from `yaml` to `kube` and `write`.
+//! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written
+//! out), `merge`, `load` (includes, `extends`, profiles) → `app` (a service as a spec) → `write`
+//! (TOML as a person would write it). Objects of Kubernetes go from `yaml` to `kube` and `write`.
 
 mod app;
 mod canonical;
@@ -36,10 +38,10 @@ use std::path::{Path, PathBuf};
 pub use note::{Note, Weight};
 pub use yaml::At;
 
-/// What is said where braces of a template stand in place of values.
+/// The hint for unexpanded template braces.
 pub(crate) const TEMPLATE: &str = "`{{ }}` belongs to a template: run what fills it in first, as `helm template`, and give its output";
 
-/// What is asked of the disk.
+/// The file system operations that a conversion needs.
 pub trait Files {
     /// The bytes of a file, at most `most` of them.
     ///
@@ -47,7 +49,7 @@ pub trait Files {
     /// It cannot be read.
     fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>>;
 
-    /// What a path is; nothing where there is none.
+    /// The type of a path, or `None` if it does not exist.
     fn look(&self, path: &Path) -> Option<Entry>;
 
     /// The names in a directory.
@@ -69,24 +71,24 @@ pub enum Entry {
     Other,
 }
 
-/// What is to be translated.
+/// The input of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Absolute paths. Later ones are laid over earlier ones.
+    /// Absolute paths. Later files override earlier ones.
     pub files: Vec<PathBuf>,
-    /// The project's name, which the apps have as their namespace. Default: as Docker Compose finds it.
+    /// The project's name, which becomes the apps' namespace. Default: as in Docker Compose.
     pub project: Option<String>,
-    /// Profiles that are switched on.
+    /// Enabled profiles.
     pub profiles: Vec<String>,
     /// Instead of `.env`, absolute.
     pub env_files: Vec<PathBuf>,
     /// The caller's own variables.
     pub vars: BTreeMap<String, String>,
-    /// What may be done although it changes a meaning: see [`Note::force`].
+    /// The changes of meaning that the user accepts: see [`Note::force`].
     pub force: BTreeSet<String>,
 }
 
-/// The translation.
+/// The result of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Conversion {
     pub namespace: String,
@@ -101,7 +103,7 @@ pub struct Conversion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct App {
     pub name: String,
-    /// The service that it was, and where.
+    /// The position of the service in its file.
     pub at: At,
     pub text: String,
 }
@@ -113,7 +115,6 @@ pub struct ValueObject {
     pub namespace: String,
     pub name: String,
     pub bytes: Vec<u8>,
-    /// The file or the variable that it was in.
     pub source: Source,
 }
 
@@ -131,7 +132,7 @@ impl fmt::Debug for ValueObject {
     }
 }
 
-/// An image that the file has built.
+/// An image that has to be built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Build {
     pub image: String,
@@ -140,12 +141,12 @@ pub struct Build {
     pub args: Vec<String>,
 }
 
-/// Why there is no translation.
+/// Why a conversion failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     pub at: Option<At>,
     pub message: String,
-    /// The way out.
+    /// How to fix it.
     pub help: Option<String>,
 }
 
@@ -189,7 +190,8 @@ pub fn is_foreign(text: &str) -> bool {
 /// Translates Compose files, or objects of Kubernetes.
 ///
 /// # Errors
-/// They are none, or have a mistake; or the meaning would change, and [`Request::force`] does not name it.
+/// The files are invalid, or their meaning would change in a way that [`Request::force`] does not
+/// accept.
 pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
     if let Some(documents) = load::objects(files, request)? {
         return kube::translate(request, &documents);

@@ -1,4 +1,4 @@
-//! Files, their includes and the services that extend others, as one project.
+//! Loads files, includes and `extends` into one project.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,9 +11,9 @@ use crate::vars::{Fault, Vars};
 use crate::yaml::{self, At, Key, Node, Value};
 use crate::{Error, Files, Request, kube, shape};
 
-/// Files read for one project: includes and what services extend.
+/// Files of one project, including those included or extended.
 const FILES_MAX: usize = 200;
-/// What Docker Compose reads by itself in a folder.
+/// The override files that Docker Compose reads by default.
 const OVERRIDES: [&str; 4] = [
     "compose.override.yaml",
     "compose.override.yml",
@@ -21,16 +21,16 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// All that the files say, in long forms.
+/// The merged files, with short forms expanded.
 pub(crate) struct Project {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
     pub(crate) root: Node,
     pub(crate) vars: Vars,
-    /// Services that no profile switches on.
+    /// Services disabled by their profiles.
     pub(crate) off: BTreeMap<String, Vec<String>>,
     /// A file beside the first one that Docker Compose would have read as well.
-    pub(crate) passed_over: Option<PathBuf>,
+    pub(crate) ignored_override: Option<PathBuf>,
 }
 
 impl Project {
@@ -49,7 +49,7 @@ struct Loader<'a> {
     read: usize,
 }
 
-/// Where a file's paths begin, and what its variables are.
+/// A file's base path and variables.
 struct Scope<'a> {
     dir: &'a Path,
     vars: &'a Vars,
@@ -62,19 +62,19 @@ pub(crate) fn load(files: &dyn Files, request: &Request) -> Result<Project, Erro
     let mut loader = Loader { files, home, read: 0 };
     let mut vars = loader.variables(&dir, &request.env_files, request.vars.clone())?;
     let name = loader.project_name(request, &vars, &dir)?;
-    // Files may ask for it.
+    // Files may interpolate it.
     vars.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
     let scope = Scope { dir: &dir, vars: &vars };
     let mut root = loader.whole(&request.files, &scope, &mut Vec::new())?;
     drop_resets(&mut root);
     let off = profiles(request, &mut root, &vars);
-    let passed_over = (request.files.len() == 1)
+    let ignored_override = (request.files.len() == 1)
         .then(|| {
             OVERRIDES.iter().map(|name| dir.join(name)).find(|path| files.look(path).is_some())
         })
         .flatten()
         .filter(|path| path != first);
-    Ok(Project { name, dir, root, vars, off, passed_over })
+    Ok(Project { name, dir, root, vars, off, ignored_override })
 }
 
 /// The documents of all files, if they are objects of Kubernetes.
@@ -96,7 +96,7 @@ pub(crate) fn objects(files: &dyn Files, request: &Request) -> Result<Option<Vec
     Ok(documents.iter().all(kube::is_object).then_some(documents).filter(|all| !all.is_empty()))
 }
 
-/// Takes out services whose profiles are not switched on.
+/// Removes services whose profiles are not enabled.
 fn profiles(request: &Request, root: &mut Node, vars: &Vars) -> BTreeMap<String, Vec<String>> {
     let more = vars.values.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
     let on: BTreeSet<&str> =
@@ -120,7 +120,7 @@ fn profiles(request: &Request, root: &mut Node, vars: &Vars) -> BTreeMap<String,
 }
 
 impl Loader<'_> {
-    /// As Docker Compose finds it: by an option, a variable, the file, or the folder.
+    /// As in Docker Compose: from an option, a variable, the file, or the folder.
     fn project_name(
         &mut self,
         request: &Request,
@@ -143,10 +143,10 @@ impl Loader<'_> {
         let name = name.or_else(of_dir).unwrap_or_default();
         let fine = crate::app::name(&name);
         if fine.is_empty() {
-            let said = Error::new(format!(
+            let error = Error::new(format!(
                 "`{name}` cannot name a project: letters and digits are needed"
             ));
-            return Err(said.help("name it: `--project shop`, or `name: shop` in the file"));
+            return Err(error.help("name it: `--project shop`, or `name: shop` in the file"));
         }
         Ok(fine)
     }
@@ -191,12 +191,12 @@ impl Loader<'_> {
         for (name, value) in values {
             vars.values.entry(name).or_insert(value);
         }
-        // What values of `.env` asked for in vain is empty by then.
+        // Unset variables in `.env` itself are not reported.
         vars.unset.borrow_mut().clear();
         Ok(vars)
     }
 
-    /// Several files, laid over each other.
+    /// Merges several files.
     fn whole(
         &mut self,
         files: &[PathBuf],
@@ -271,7 +271,7 @@ impl Loader<'_> {
         Ok(documents)
     }
 
-    /// A document whose services have what they extend.
+    /// Resolves `extends` in a document.
     fn extended(
         &mut self,
         mut document: Node,
@@ -371,12 +371,12 @@ impl Loader<'_> {
     }
 }
 
-pub(crate) fn in_env_file(path: &Path, (line, message): dotenv::Mistake) -> Error {
+pub(crate) fn in_env_file(path: &Path, (line, message): dotenv::LineError) -> Error {
     let at = At { file: path.display().to_string().into(), line, column: 1 };
     Error::at(&at, message)
 }
 
-/// Included services stand beside the file's own; none may have two meanings.
+/// Adds included services beside the file's own, and refuses conflicting definitions.
 fn add_included(whole: &mut Node, included: Node) -> Result<(), Error> {
     let Value::Map(sections) = included.value else { return Ok(()) };
     for (section, node) in sections {
@@ -410,7 +410,7 @@ fn add_included(whole: &mut Node, included: Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether two values are the same, wherever they stand.
+/// Whether two values are equal, ignoring their positions.
 fn same(one: &Node, other: &Node) -> bool {
     match (&one.value, &other.value) {
         (Value::Map(a), Value::Map(b)) => {
@@ -424,16 +424,17 @@ fn same(one: &Node, other: &Node) -> bool {
     }
 }
 
-/// What is no Compose file is named.
+/// Refuses a document that is not a Compose file.
 fn check(document: &Node) -> Result<(), Error> {
     if !matches!(document.value, Value::Map(_)) {
-        let said = Error::at(&document.at, format!("this is {}, no Compose file", document.kind()));
-        return Err(said.help("a Compose file has its containers below `services:`"));
+        let error =
+            Error::at(&document.at, format!("this is {}, no Compose file", document.kind()));
+        return Err(error.help("a Compose file has its containers below `services:`"));
     }
     Ok(())
 }
 
-/// Fills in variables, in values and not in names.
+/// Interpolates variables in values, but not in keys.
 fn fill(node: &mut Node, vars: &Vars) -> Result<(), Error> {
     match &mut node.value {
         Value::Map(map) => map.iter_mut().try_for_each(|(_, node)| fill(node, vars)),
@@ -451,16 +452,17 @@ fn unfilled(at: &At, fault: Fault) -> Error {
     match fault {
         Fault::Missing { name, message } => {
             let message = if message.is_empty() { String::new() } else { format!(": {message}") };
-            let said = Error::at(at, format!("the variable {name} is needed and not set{message}"));
-            said.help(format!("write {name}=… into .env beside the file, or set it for this command: {name}=… quelea run …"))
+            let error =
+                Error::at(at, format!("the variable {name} is needed and not set{message}"));
+            error.help(format!("write {name}=… into .env beside the file, or set it for this command: {name}=… quelea run …"))
         }
         Fault::Form(form) => {
-            Error::at(at, format!("`{form}` is no variable")).help("`$$` stands for a `$`")
+            Error::at(at, format!("`{form}` is not a valid variable")).help("`$$` stands for a `$`")
         }
     }
 }
 
-/// Whether a key says yes.
-pub(crate) fn says(node: &Node, key: &str) -> bool {
+/// Whether a key is set to true.
+pub(crate) fn is_true(node: &Node, key: &str) -> bool {
     node.get(key).and_then(Node::scalar).and_then(|text| truth(&text)).unwrap_or(false)
 }

@@ -1,11 +1,11 @@
-//! Several files, and services that extend others, as one.
+//! Merges override files and `extends`.
 
 use crate::yaml::{Key, Merge, Node, Value};
 
 /// Keys of a service whose later value replaces the earlier one whole.
 const REPLACED: [&str; 2] = ["command", "entrypoint"];
 
-/// Lays `over` on `base`. Both are in the long form that `canonical` makes.
+/// Merges `over` into `base`. Both are in the long form of `canonical`.
 pub(crate) fn merge(base: &mut Node, over: Node, path: &[&str]) {
     if over.merge == Merge::Override {
         *base = Node { merge: Merge::Deep, ..over };
@@ -67,7 +67,7 @@ fn put(base: &mut Node, key: Key, node: Node, path: &[&str]) {
     }
 }
 
-/// What tells an entry of a list from others: a volume's path, a port with all that belongs to it.
+/// The merge key of a list entry: a volume's path, or a port with all its fields.
 fn identity(node: &Node, list: &str) -> String {
     let parts: &[&str] = match list {
         "volumes" => &["target"],
@@ -84,7 +84,7 @@ fn identity(node: &Node, list: &str) -> String {
     }
 }
 
-/// Takes out what was to be reset and was nowhere else.
+/// Removes `!reset` values that had nothing to reset.
 pub(crate) fn drop_resets(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {

@@ -1,9 +1,9 @@
-//! `volumes` of services: where the files come from here.
+//! Translates a service's `volumes` into local volumes, host directories or config objects.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::load::{Project, says};
+use crate::load::{Project, is_true};
 use crate::note::{Notes, Weight};
 use crate::yaml::{At, Node};
 use crate::{Entry, Error, Files, app};
@@ -15,12 +15,12 @@ pub(crate) fn is_kernel_path(target: &str) -> bool {
     ["/proc", "/sys"].iter().any(|top| Path::new(target).starts_with(top))
 }
 
-/// A folder of at most so many small files becomes config objects, one each.
+/// A folder with at most this many small files becomes one config object per file.
 const FOLDER_FILES_MAX: usize = 16;
 const FOLDER_BYTES_MAX: u64 = 256 << 10;
 /// Bytes of a config object.
 pub(crate) const VALUE_BYTES_MAX: u64 = 1 << 20;
-/// Folders of the machine itself, of which a copy is no use.
+/// System folders, which it is useless to copy.
 const SYSTEM: [&str; 10] = [
     "/proc",
     "/sys",
@@ -33,7 +33,7 @@ const SYSTEM: [&str; 10] = [
     "/var/log",
     "/media",
 ];
-/// Endings of files. A path that is missing and has one was meant as a file.
+/// File extensions. A missing path with one of these was meant as a file.
 const ENDINGS: [&str; 28] = [
     "conf",
     "cnf",
@@ -78,11 +78,11 @@ pub(crate) struct Mount {
 
 #[derive(Clone, Debug)]
 pub(crate) enum From {
-    /// Files that outlive the pod, by a name that is one for the project.
+    /// A local volume, by its project-wide name.
     Volume(String),
     /// A directory of the node.
     Host(PathBuf),
-    /// Files that are given as values: below `target`.
+    /// Files mounted as secrets or config objects, each with its path in the container.
     Files(Vec<(PathBuf, String)>),
     Tmpfs {
         bytes: Option<String>,
@@ -93,7 +93,7 @@ pub(crate) enum From {
 pub(crate) struct Reader<'a> {
     pub(crate) files: &'a dyn Files,
     pub(crate) project: &'a Project,
-    /// Volumes that folders became.
+    /// The volumes created for folders.
     pub(crate) folders: BTreeMap<PathBuf, String>,
 }
 
@@ -121,8 +121,8 @@ impl Reader<'_> {
         let text = |key: &str| item.get(key).and_then(Node::scalar);
         let at = item.at.clone();
         let Some(target) = text("target").filter(|target| target.starts_with('/')) else {
-            let said = Error::at(&at, "a volume has no absolute `target`");
-            return Err(said.help("volumes are written SOURCE:/TARGET"));
+            let error = Error::at(&at, "a volume has no absolute `target`");
+            return Err(error.help("volumes are written SOURCE:/TARGET"));
         };
         let target = match target.trim_end_matches('/') {
             "" => "/".to_owned(),
@@ -131,18 +131,19 @@ impl Reader<'_> {
         let source = text("source").unwrap_or_default();
         let inner = item.get("volume");
         if let Some(subpath) = inner.and_then(|inner| inner.get("subpath")) {
-            let said = "a part of a volume cannot be mounted alone: the whole one is";
-            notes.add(Weight::Lacking, "volumes: subpath", service, &subpath.at, said);
+            let note = "a part of a volume cannot be mounted alone: the whole one is";
+            notes.add(Weight::Lacking, "volumes: subpath", service, &subpath.at, note);
         }
         if let Some(way) = item.get("bind").and_then(|bind| bind.get("propagation")) {
-            let said = "what is mounted later on the node does not show in the container";
-            notes.add(Weight::Lacking, "volumes: propagation", service, &way.at, said);
+            let note = "what is mounted later on the node does not show in the container";
+            notes.add(Weight::Lacking, "volumes: propagation", service, &way.at, note);
         }
         let is_volume = text("type").is_none_or(|kind| kind == "volume");
         let volumes = self.project.section("volumes");
         if is_volume && !source.is_empty() && !volumes.iter().any(|(key, _)| key.name == source) {
-            let said = Error::at(&at, format!("the volume `{source}` is not declared in the file"));
-            return Err(said.help(format!(
+            let error =
+                Error::at(&at, format!("the volume `{source}` is not declared in the file"));
+            return Err(error.help(format!(
                 "write it below `volumes:` of the whole file; a folder beside it is ./{source}"
             )));
         }
@@ -152,18 +153,23 @@ impl Reader<'_> {
                 let of = |key: &str| tmpfs.and_then(|tmpfs| tmpfs.get(key)?.scalar());
                 Some(From::Tmpfs { bytes: of("size"), mode: of("mode") })
             }
-            Some("bind") => {
-                self.bind(service, &at, Path::new(&source), &target, says(item, "read_only"), notes)
-            }
+            Some("bind") => self.bind(
+                service,
+                &at,
+                Path::new(&source),
+                &target,
+                is_true(item, "read_only"),
+                notes,
+            ),
             Some("volume") | None => Some(self.volume(service, &at, &source, &target, notes)),
             Some(kind) => {
-                let said = format!("volumes of the type {kind} do not exist here");
-                notes.add(Weight::Lacking, "volumes", service, &at, said);
+                let note = format!("volumes of the type {kind} do not exist here");
+                notes.add(Weight::Lacking, "volumes", service, &at, note);
                 None
             }
         };
-        let no_copy = inner.is_some_and(|inner| says(inner, "nocopy"));
-        let read_only = says(item, "read_only");
+        let no_copy = inner.is_some_and(|inner| is_true(inner, "nocopy"));
+        let read_only = is_true(item, "read_only");
         Ok(from.map(|from| Mount { at, target, read_only, from, no_copy }))
     }
 
@@ -176,7 +182,7 @@ impl Reader<'_> {
         notes: &mut Notes,
     ) -> From {
         if source.is_empty() {
-            // One without a name belongs to its service alone.
+            // An anonymous volume belongs to its service alone.
             return From::Volume(app::name(&format!(
                 "{service}-{}",
                 target.trim_start_matches('/').replace('/', "-")
@@ -184,10 +190,10 @@ impl Reader<'_> {
         }
         let declared = self.project.section("volumes").iter().find(|(key, _)| key.name == source);
         let declared = declared.map(|(_, node)| node);
-        if declared.is_some_and(|node| says(node, "external")) {
-            let said =
+        if declared.is_some_and(|node| is_true(node, "external")) {
+            let note =
                 "it exists outside of the file, and its files do not come along: it begins empty";
-            notes.change("external", "volumes: external", source, at, said);
+            notes.change("external", "volumes: external", source, at, note);
         }
         let options = declared.and_then(|node| node.get("driver_opts"));
         let option =
@@ -195,25 +201,25 @@ impl Reader<'_> {
         match option("type").as_str() {
             "tmpfs" => return From::Tmpfs { bytes: None, mode: None },
             kind @ ("nfs" | "nfs4" | "cifs") => {
-                let said = format!(
+                let note = format!(
                     "{source} is the {kind} share {}: mount it on the nodes, then name its folder by kind = \"host\"; as it is, the volume is a new one of the node",
                     option("device")
                 );
-                notes.change("shares", "volumes: driver_opts", "", at, said);
+                notes.change("shares", "volumes: driver_opts", "", at, note);
             }
             "none" if !option("device").is_empty() => return From::Host(option("device").into()),
             _ => {}
         }
         let driver = declared.and_then(|node| node.get("driver")).and_then(Node::scalar);
         if let Some(driver) = driver.filter(|driver| driver != "local") {
-            let said =
+            let note =
                 format!("{source} is a volume of the node's disk, not of the driver {driver}");
-            notes.change("shares", "volumes: driver", "", at, said);
+            notes.change("shares", "volumes: driver", "", at, note);
         }
         From::Volume(app::name(source))
     }
 
-    /// A path of the machine on which the file was written.
+    /// Translates a bind mount of a path on the operator's machine.
     fn bind(
         &mut self,
         service: &str,
@@ -227,8 +233,8 @@ impl Reader<'_> {
         let last =
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if last.ends_with(".sock") && (last.starts_with("docker") || last.starts_with("podman")) {
-            let said = "there is no Docker to speak with: what finds or manages containers by its socket does not work here";
-            notes.add(Weight::Lacking, "volumes: docker.sock", service, at, said);
+            let note = "there is no Docker to speak with: what finds or manages containers by its socket does not work here";
+            notes.add(Weight::Lacking, "volumes: docker.sock", service, at, note);
             return None;
         }
         if is_kernel_path(target) {
@@ -236,17 +242,17 @@ impl Reader<'_> {
             return None;
         }
         if ["/etc/localtime", "/etc/timezone"].iter().any(|path| source == Path::new(path)) {
-            let said =
+            let note =
                 "containers have the time zone of their image, UTC mostly: set TZ in `environment`";
             let weight =
                 if target == "/etc/localtime" { Weight::Differs } else { Weight::Needless };
-            notes.add(weight, "volumes: /etc/localtime", service, at, said);
+            notes.add(weight, "volumes: /etc/localtime", service, at, note);
             return None;
         }
         if source == Path::new("/") {
-            let said =
+            let note =
                 "a node's whole disk is given to no container: mount the folders that it needs";
-            notes.add(Weight::Lacking, "volumes: /", service, at, said);
+            notes.add(Weight::Lacking, "volumes: /", service, at, note);
             return None;
         }
         if SYSTEM.iter().any(|path| source.starts_with(path)) {
@@ -257,11 +263,11 @@ impl Reader<'_> {
                 Some(From::Files(vec![(source.to_owned(), target.to_owned())]))
             }
             Some(Entry::File { .. }) => {
-                let said = format!(
+                let note = format!(
                     "{shown} has more than {} bytes: put it into the image",
                     VALUE_BYTES_MAX
                 );
-                notes.change("large-files", "volumes", service, at, said);
+                notes.change("large-files", "volumes", service, at, note);
                 None
             }
             Some(Entry::Directory) => match self.small_files(source, target) {
@@ -276,15 +282,15 @@ impl Reader<'_> {
                 _ => Some(self.host(at, source, notes)),
             },
             Some(Entry::Other) => {
-                let said =
+                let note =
                     format!("{shown} is a socket or a device: see `quelea spec --help devices`");
-                notes.add(Weight::Lacking, "volumes", service, at, said);
+                notes.add(Weight::Lacking, "volumes", service, at, note);
                 None
             }
             None if is_file_name(&last) || is_file_name(target) => {
-                let said =
+                let note =
                     "it is not there, and Docker would make an empty folder of it: it is left out";
-                notes.change("missing-files", "volumes", &shown, at, said);
+                notes.change("missing-files", "volumes", &shown, at, note);
                 None
             }
             None => Some(self.folder(source)),
@@ -292,19 +298,19 @@ impl Reader<'_> {
     }
 
     fn host(&self, at: &At, source: &Path, notes: &mut Notes) -> From {
-        let said = "a folder of a node, which has to grant it in its node.toml: [grants] host_paths = [...]";
-        notes.add(Weight::Lacking, "volumes", &source.display().to_string(), at, said);
+        let note = "a folder of a node, which has to grant it in its node.toml: [grants] host_paths = [...]";
+        notes.add(Weight::Lacking, "volumes", &source.display().to_string(), at, note);
         From::Host(source.to_owned())
     }
 
-    /// An empty folder, or none yet: a volume with its name.
+    /// An empty or missing folder becomes a volume with its name.
     fn folder(&mut self, source: &Path) -> From {
         if let Some(name) = self.folders.get(source) {
             return From::Volume(name.clone());
         }
         let shown = self.shown(source);
         let parts: Vec<&str> = shown.trim_start_matches(['.', '/']).split('/').collect();
-        // Two folders may end alike.
+        // Two folders may have the same last component.
         let named =
             (1..=parts.len()).map(|count| app::name(&parts[parts.len() - count..].join("-")));
         let declared = |name: &String| {

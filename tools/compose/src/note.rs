@@ -1,4 +1,5 @@
-//! What a key means here that has no counterpart: each said once, for all services that have it.
+//! Notes on keys without an exact equivalent. Each is given once, for all services that have the
+//! key.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,7 +9,7 @@ use crate::yaml::At;
 /// How much a note matters. The first matters most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
-    /// The apps would mean something else: nothing is translated until [`Note::force`] is named.
+    /// The meaning would change: the conversion fails unless [`Note::force`] is accepted.
     Change,
     /// Something has to be done by hand before it works.
     Lacking,
@@ -18,23 +19,23 @@ pub enum Weight {
     Needless,
 }
 
-/// What is said of a key.
+/// A note on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     pub weight: Weight,
     pub key: String,
-    /// The services that have it; or the files, volumes and variables that it is about. Empty for what concerns the whole.
+    /// The services, files, volumes or variables that it concerns; empty for the whole project.
     pub of: Vec<String>,
     pub text: String,
-    /// The word by which it is done all the same.
+    /// The `--force` value that accepts it.
     pub force: Option<&'static str>,
-    /// Where the first one is.
+    /// The position of the first occurrence.
     pub at: At,
 }
 
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// More than these are counted.
+        /// Further names are only counted.
         const SHOWN: usize = 6;
         write!(f, "{}", self.key)?;
         if !self.of.is_empty() {
@@ -89,7 +90,7 @@ impl Notes {
         }
     }
 
-    /// All, and which of them are not permitted.
+    /// Returns all notes, and those that `force` does not accept.
     pub(crate) fn finish(mut self, force: &BTreeSet<String>) -> (Vec<Note>, Vec<Note>) {
         self.0.sort_by_key(|note| note.weight);
         let refused = |note: &&Note| {

@@ -3,15 +3,15 @@
 use crate::Error;
 use crate::yaml::{At, Key, Node, Value};
 
-/// Writes out the short form of each entry. Ranges stay ranges.
+/// Expands the short form of each entry. Ranges stay ranges.
 pub(crate) fn canonical(list: &mut Node) -> Result<(), Error> {
     let Value::List(items) = &mut list.value else { return Ok(()) };
     for item in items {
         let Some(text) = item.scalar() else { continue };
         let at = item.at.clone();
         let parts = split(&text).ok_or_else(|| {
-            let said = Error::at(&at, format!("`{text}` is no port"));
-            said.help("ports are written 8080:80, 127.0.0.1:8080:80, 8000-8010:80-90 or 53:53/udp")
+            let error = Error::at(&at, format!("`{text}` is not a valid port"));
+            error.help("ports are written 8080:80, 127.0.0.1:8080:80, 8000-8010:80-90 or 53:53/udp")
         })?;
         *item = long(&at, &parts);
     }

@@ -1,4 +1,5 @@
-//! Host names for the ingress, from Uncloud's `x-ports` and the labels of proxies that watch Docker.
+//! Host names for the ingress, from Uncloud's `x-ports` and the labels of proxies that watch
+//! Docker.
 //!
 //! A route that the ingress cannot serve alike (authentication, rewrites) stays unpublished.
 
@@ -57,7 +58,7 @@ pub(crate) struct Routes {
     proxies: Vec<String>,
 }
 
-/// Whether a label is this module's to translate or to name.
+/// Whether this module translates or reports the label.
 pub(crate) fn reads(label: &str) -> bool {
     label.starts_with("traefik.") || label.starts_with("caddy")
 }

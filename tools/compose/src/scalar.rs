@@ -1,6 +1,8 @@
-//! Values without quotes, as Docker Compose hands them to programs: it reads them as numbers, dates and truth values, and writes them anew.
+//! Plain YAML scalars as programs get them from Docker Compose, which parses numbers, dates and
+//! booleans and formats them again.
 
-/// The text that a program gets for a plain scalar: `0644` is `420`, `1.10` is `1.1`, and `no` stays `no`.
+/// The text that a program gets for a plain scalar: `0644` is `420`, `1.10` is `1.1`, and `no`
+/// stays `no`.
 pub(crate) fn written(text: &str) -> String {
     match text {
         "true" | "True" | "TRUE" => return "true".into(),
@@ -32,7 +34,8 @@ fn integer(text: &str) -> Option<String> {
     Some(format!("{sign}{number}"))
 }
 
-/// As Go prints a float: the shortest digits, with an exponent from 21 digits on or where there are more than the digits themselves.
+/// As Go prints a float: the shortest digits, with an exponent from 21 digits on or where there are
+/// more than the digits themselves.
 fn float(text: &str) -> Option<String> {
     let bare = text.replace('_', "");
     let begins = bare.trim_start_matches(['-', '+']);
@@ -68,7 +71,7 @@ fn date(text: &str) -> Option<String> {
         .then(|| format!("{date} {time} +0000 UTC"))
 }
 
-/// A truth value, as Compose takes it where one is wanted.
+/// A boolean, in the spellings that Compose accepts.
 pub(crate) fn truth(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" | "1" => Some(true),

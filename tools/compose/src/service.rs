@@ -1,11 +1,11 @@
-//! The keys of a service, each as what does the same in a spec.
+//! Translates the keys of one Compose service.
 
 use std::path::PathBuf;
 
 use sched::spec::units;
 
 use crate::app::{Cx, caps, name, sysctl};
-use crate::load::says;
+use crate::load::is_true;
 use crate::mounts::{From, Mount};
 use crate::note::Weight;
 use crate::scalar::truth;
@@ -13,7 +13,7 @@ use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
 use crate::{Error, deploy, devices, dotenv, health, ports};
 
-/// Keys without which nothing is lost, or that stand elsewhere in the spec.
+/// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
 const NEEDLESS: [&str; 19] = [
     "annotations",
     "attach",
@@ -35,10 +35,10 @@ const NEEDLESS: [&str; 19] = [
     "userns_mode",
     "uts",
 ];
-/// Keys that others read: `depends`, `mounts`, `load`.
+/// Keys that `depends`, `mounts` and `load` read.
 const ELSEWHERE: [&str; 8] =
     ["build", "depends_on", "env_file", "environment", "image", "links", "profiles", "volumes"];
-/// Keys that Compose knows and nothing here can do, and what to do instead.
+/// Compose keys without an equivalent, each with its alternative.
 const LACKING: [(&str, &str); 15] = [
     ("cpu_rt_period", "real-time shares of the CPU are given to no container"),
     ("cpu_rt_runtime", "real-time shares of the CPU are given to no container"),
@@ -52,21 +52,21 @@ const LACKING: [(&str, &str); 15] = [
     ("pre_stop", "let the program do it on its stop signal"),
     ("privileged", "no container is: name what it needs in `cap_add` and `devices`"),
     ("provider", "only containers run here"),
-    ("runtime", "all containers have the same"),
-    ("use_api_socket", "there is no Docker to speak with"),
+    ("runtime", "there is only one runtime"),
+    ("use_api_socket", "there is no Docker daemon"),
     ("volumes_from", "name the other's volumes in `volumes`"),
 ];
 
-/// What belongs to a service as it is translated.
+/// The service that is being translated.
 pub(crate) struct Scope<'a> {
     pub(crate) service: &'a str,
     pub(crate) node: &'a Node,
     pub(crate) document: &'a mut Document,
-    /// An init container: it is given no ports and no checks.
+    /// Init containers get no ports and no probes.
     pub(crate) is_init: bool,
 }
 
-/// A service as a container of the document; what is the pod's goes there.
+/// Translates a service into a container; pod-wide keys go into the document.
 pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Container, Error> {
     let mut container = Container::default();
     let (service, node) = (scope.service, scope.node);
@@ -75,7 +75,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     if scope.is_init {
         container.table.set("role", "init");
     }
-    // In the order in which one thinks of them.
+    // These come first, for a readable spec.
     for key in ["entrypoint", "command", "user", "working_dir"] {
         if let Some(node) = node.get(key) {
             program(&mut container.table, key, node);
@@ -95,7 +95,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     Ok(container)
 }
 
-/// Pods, as the service wants them that gives the pod its name.
+/// Sets the replica count. Only the service that names the pod decides it.
 pub(crate) fn replicas(cx: &mut Cx<'_>, scope: &mut Scope<'_>, key: &Key, count: u64) {
     if cx.is_lead(scope.service) {
         let word = if cx.is_job(scope.service) { "completions" } else { "replicas" };
@@ -103,8 +103,8 @@ pub(crate) fn replicas(cx: &mut Cx<'_>, scope: &mut Scope<'_>, key: &Key, count:
             scope.document.top.set(word, count);
         }
     } else if count != 1 {
-        let said = "there are as many as of the service whose pod it is in";
-        cx.notes.add(Weight::Differs, &key.name, scope.service, &key.at, said);
+        let note = "there are as many as of the service whose pod it is in";
+        cx.notes.add(Weight::Differs, &key.name, scope.service, &key.at, note);
     }
 }
 
@@ -221,23 +221,23 @@ fn other(
         }
         "group_add" => table.set("groups", strings(value)),
         "hostname" => {
-            let said = "programs see the name of their replica, as web-0";
-            cx.notes.add(Weight::Differs, name, service, &key.at, said);
+            let note = "programs see the name of their replica, as web-0";
+            cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         "mem_reservation" => {
-            let said =
+            let note =
                 "memory is held by its limit; a container without one is placed by what it uses";
-            cx.notes.add(Weight::Differs, name, service, &key.at, said);
+            cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         "dns" | "dns_search" | "dns_opt" => {
-            let said = "names are asked of the node's own resolvers";
-            cx.notes.add(Weight::Differs, name, service, &key.at, said);
+            let note = "the node's own resolvers are used";
+            cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         _ => match LACKING.iter().find(|(other, _)| *other == name) {
-            Some((_, said)) => cx.notes.add(Weight::Lacking, name, service, &key.at, *said),
+            Some((_, note)) => cx.notes.add(Weight::Lacking, name, service, &key.at, *note),
             None => {
-                let said = "Compose has no such key, and neither has Quelea: is it mistyped?";
-                cx.notes.change("unknown-keys", name, service, &key.at, said);
+                let note = "Compose has no such key, and neither has Quelea: is it mistyped?";
+                cx.notes.change("unknown-keys", name, service, &key.at, note);
             }
         },
     }
@@ -254,14 +254,15 @@ fn stop(table: &mut Table, key: &str, value: &str) {
 
 pub(crate) fn number(node: &Node) -> Result<u64, Error> {
     let text = node.scalar().unwrap_or_default();
-    text.parse().map_err(|_| Error::at(&node.at, format!("`{text}` is no number")))
+    text.parse().map_err(|_| Error::at(&node.at, format!("`{text}` is not a valid number")))
 }
 
 pub(crate) fn float(node: &Node) -> Result<Toml, Error> {
     let text = node.scalar().unwrap_or_default();
     let number: Option<f64> =
         text.parse().ok().filter(|number: &f64| number.is_finite() && *number >= 0.0);
-    let number = number.ok_or_else(|| Error::at(&node.at, format!("`{text}` is no number")))?;
+    let number =
+        number.ok_or_else(|| Error::at(&node.at, format!("`{text}` is not a valid number")))?;
     Ok(if number.fract() == 0.0 { Toml::Number(number as u64) } else { Toml::Float(number) })
 }
 
@@ -269,8 +270,8 @@ pub(crate) fn float(node: &Node) -> Result<Toml, Error> {
 pub(crate) fn size(node: &Node) -> Result<String, Error> {
     let text = node.scalar().unwrap_or_default();
     let wrong = || {
-        let said = Error::at(&node.at, format!("`{text}` is no size"));
-        said.help("sizes are written 512m, 1.5g or 64kb")
+        let error = Error::at(&node.at, format!("`{text}` is not a valid size"));
+        error.help("sizes are written 512m, 1.5g or 64kb")
     };
     let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (digits, unit) = text.split_at(unit_at);
@@ -296,7 +297,7 @@ fn shown_size(bytes: u64) -> String {
 
 pub(crate) fn milliseconds(node: &Node) -> Result<u64, Error> {
     let text = node.scalar().unwrap_or_default();
-    units::duration_ms(&text).map_err(|said| Error::at(&node.at, said))
+    units::duration_ms(&text).map_err(|note| Error::at(&node.at, note))
 }
 
 pub(crate) fn duration(node: &Node) -> Result<String, Error> {
@@ -342,24 +343,24 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
         let Some((to, to_end)) = ports::range(&text("target")) else { continue };
         let published = text("published");
         let Some((port, end)) = ports::range(&published) else {
-            let said = "a port without one of the machine is open to other apps alone: `quelea port-forward` brings it to you";
-            cx.notes.add(Weight::Differs, "ports", service, &item.at, said);
+            let note = "a port without one of the machine is open to other apps alone: `quelea port-forward` brings it to you";
+            cx.notes.add(Weight::Differs, "ports", service, &item.at, note);
             continue;
         };
         if cx.routes.replaces(service, port) {
-            let said =
+            let note =
                 "the ingress has taken this proxy's place at ports 80 and 443: remove the service";
-            cx.notes.add(Weight::Differs, "ports: 80, 443", service, &item.at, said);
+            cx.notes.add(Weight::Differs, "ports: 80, 443", service, &item.at, note);
             continue;
         }
         let protocol = text("protocol").to_ascii_lowercase();
         if !matches!(protocol.as_str(), "" | "tcp" | "udp") {
-            let said = "only TCP and UDP ports are published";
-            cx.notes.add(Weight::Lacking, &format!("ports: {protocol}"), service, &item.at, said);
+            let note = "only TCP and UDP ports are published";
+            cx.notes.add(Weight::Lacking, &format!("ports: {protocol}"), service, &item.at, note);
             continue;
         }
         let mut table = Table::default().with("port", u64::from(port));
-        // Of several for one Docker takes any that is free.
+        // For a range that maps to one port, Docker picks any free one; we take the first.
         let is_range = end > port && to_end > to;
         if is_range {
             table.set("end_port", u64::from(end));
@@ -374,10 +375,10 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             "" | "0.0.0.0" | "::" => {}
             "::1" | "localhost" => table.set("address", "127.0.0.1"),
             address if address.contains(':') => {
-                let said = format!(
+                let note = format!(
                     "ports open at IPv4 addresses alone, not at {address}: it would be open at all of them"
                 );
-                cx.notes.change("ports", "ports", service, &item.at, said);
+                cx.notes.change("ports", "ports", service, &item.at, note);
             }
             address => table.set("address", address),
         }
@@ -390,16 +391,16 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
 fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
     match value.scalar().unwrap_or_default().as_str() {
         "host" => {
-            let said = "each pod has an address of its own: name in `ports` what the machine is to open; what looks at the machine's own network sees the pod's";
-            cx.notes.add(Weight::Lacking, "network_mode: host", service, &value.at, said);
+            let note = "each pod has an address of its own: name in `ports` what the machine is to open; what looks at the machine's own network sees the pod's";
+            cx.notes.add(Weight::Lacking, "network_mode: host", service, &value.at, note);
         }
         "none" => {
-            let said = "the pod has a network: close it by [allow] with from = [] and to = []";
-            cx.notes.add(Weight::Differs, "network_mode: none", service, &value.at, said);
+            let note = "the pod has a network: close it by [allow] with from = [] and to = []";
+            cx.notes.add(Weight::Differs, "network_mode: none", service, &value.at, note);
         }
         text if text.starts_with("container:") && cx.is_lead(service) => {
-            let said = "only services of one file can share a network: network_mode: service:NAME";
-            cx.notes.add(Weight::Lacking, "network_mode: container", service, &value.at, said);
+            let note = "only services of one file can share a network: network_mode: service:NAME";
+            cx.notes.add(Weight::Lacking, "network_mode: container", service, &value.at, note);
         }
         _ => {}
     }
@@ -421,16 +422,16 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
             }
             "seccomp:unconfined" => {
                 table.set("profile", "compat");
-                let said =
+                let note =
                     "there is always a filter of system calls: profile = \"compat\" has the widest";
-                cx.notes.add(Weight::Differs, "security_opt: seccomp", service, &item.at, said);
+                cx.notes.add(Weight::Differs, "security_opt: seccomp", service, &item.at, note);
             }
             _ if text.starts_with("label:") || text.starts_with("apparmor:") => {
                 cx.needless("security_opt: label, apparmor");
             }
             _ => {
-                let said = "name a filter that nodes have by `seccomp`";
-                cx.notes.add(Weight::Lacking, "security_opt", service, &item.at, said);
+                let note = "name a filter that nodes have by `seccomp`";
+                cx.notes.add(Weight::Lacking, "security_opt", service, &item.at, note);
             }
         }
     }
@@ -439,9 +440,9 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
 fn logging(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
     let driver = value.get("driver").and_then(Node::scalar).unwrap_or_default();
     if !matches!(driver.as_str(), "" | "json-file" | "local" | "journald") {
-        let said =
+        let note =
             format!("logs stay on the node, not with `{driver}`: `quelea logs -f` hands them on");
-        cx.notes.add(Weight::Differs, "logging", service, &value.at, said);
+        cx.notes.add(Weight::Differs, "logging", service, &value.at, note);
         return;
     }
     let option = |key: &str| value.get("options").and_then(|options| options.get(key));
@@ -461,11 +462,11 @@ fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) 
     for (key, address) in value.entries() {
         let address = address.scalar().unwrap_or_default();
         if address == "host-gateway" {
-            let said = format!(
+            let note = format!(
                 "{} is the machine itself, which a pod reaches by the machine's own name or address",
                 key.name
             );
-            cx.notes.add(Weight::Lacking, "extra_hosts", service, &key.at, said);
+            cx.notes.add(Weight::Lacking, "extra_hosts", service, &key.at, note);
             continue;
         }
         let address = address.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -496,14 +497,14 @@ fn blkio(cx: &mut Cx<'_>, value: &Node, table: &mut Table) -> Result<(), Error> 
 
 fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &mut Document) {
     if text == "host" {
-        let said = "a pod sees its own processes alone";
-        cx.notes.add(Weight::Lacking, &format!("{}: host", key.name), service, &key.at, said);
+        let note = "a pod sees its own processes alone";
+        cx.notes.add(Weight::Lacking, &format!("{}: host", key.name), service, &key.at, note);
     } else if text.contains(':') && key.name == "pid" {
         document.top.set("share_pid", true);
     }
 }
 
-/// What the file's variables and `env_file` give a program, in this order.
+/// The environment: `env_file` first, overridden by `environment`.
 fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
     let mut table = Table::default();
     let own = node.get("environment").map(Node::entries).unwrap_or_default();
@@ -512,9 +513,9 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
     for item in node.get("env_file").map(Node::items).unwrap_or_default() {
         let path = PathBuf::from(item.get("path").and_then(Node::scalar).unwrap_or_default());
         if cx.files.look(&path).is_none() {
-            if item.get("required").is_none() || says(item, "required") {
-                let said = Error::at(&item.at, format!("there is no file {}", path.display()));
-                return Err(said.help(
+            if item.get("required").is_none() || is_true(item, "required") {
+                let error = Error::at(&item.at, format!("there is no file {}", path.display()));
+                return Err(error.help(
                     "make it, from the example beside it if there is one; an empty one will do",
                 ));
             }
@@ -537,8 +538,8 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
             Some(value) => table.set(&key.name, templated(&value)),
             None => {
                 table.0.retain(|(name, _)| *name != key.name);
-                let said = "no value in the shell and in .env: programs do not get them";
-                cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, said);
+                let note = "no value in the shell and in .env: programs do not get them";
+                cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
             }
         }
     }
@@ -557,7 +558,7 @@ fn raw(text: &str) -> Vec<dotenv::Entry> {
         .collect()
 }
 
-/// Swarm's names of nodes and tasks as those of specs; other braces are the program's own.
+/// Translates Swarm's node and task templates, and escapes all other braces.
 fn templated(value: &str) -> String {
     if !value.contains("{{") {
         return value.to_owned();

@@ -1,4 +1,4 @@
-//! Which kind of value each key wants. A list in place of a map would else be read as nothing.
+//! Checks the type of each key. A list in place of a map would otherwise be read as empty.
 
 use crate::Error;
 use crate::yaml::{Key, Merge, Node, Value};
@@ -26,7 +26,7 @@ const WORDS: [&str; 17] = [
     "tmpfs",
     "volumes_from",
 ];
-/// Lists whose entries are maps by now.
+/// Lists whose entries are maps after `canonical`.
 const TABLES: [&str; 5] = ["configs", "env_file", "ports", "secrets", "volumes"];
 const MAPS: [&str; 16] = [
     "annotations",
@@ -77,7 +77,7 @@ const TEXTS: [&str; 27] = [
 ];
 
 fn wrong(key: &Key, wanted: &str, node: &Node) -> Error {
-    Error::at(&node.at, format!("`{}` wants {wanted}, and this is {}", key.name, node.kind()))
+    Error::at(&node.at, format!("`{}` expects {wanted}, and this is {}", key.name, node.kind()))
 }
 
 /// Checks a whole document, whose services are in their long form.
@@ -88,8 +88,8 @@ pub(crate) fn check(document: &Node) -> Result<(), Error> {
             continue;
         }
         if !TOP.contains(&name) {
-            let said = Error::at(&key.at, format!("Compose has no section `{name}`"));
-            return Err(said.help("what is a service stands below `services:`, further in"));
+            let error = Error::at(&key.at, format!("Compose has no section `{name}`"));
+            return Err(error.help("what is a service stands below `services:`, further in"));
         }
         let is_section =
             matches!(name, "configs" | "networks" | "secrets" | "services" | "volumes");

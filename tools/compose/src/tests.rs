@@ -1,4 +1,5 @@
-//! Small files with the keys and traps of real ones. Values are what `docker compose config` makes of them.
+//! Small files with the keys and traps of real ones. Values are what `docker compose config` makes
+//! of them.
 
 mod routes;
 mod scheduling;
@@ -82,7 +83,7 @@ impl Conversion {
         self.spec(app).containers.remove(0)
     }
 
-    fn said(&self) -> String {
+    fn notes_text(&self) -> String {
         self.notes.iter().map(|note| format!("{note}\n")).collect()
     }
 }
@@ -148,7 +149,7 @@ POSTGRES_PASSWORD = "secret"
     ];
     assert_eq!(texts, expected);
     assert_eq!(done.values[0].bytes, b"events {}\n");
-    assert!(done.notes.is_empty(), "{}", done.said());
+    assert!(done.notes.is_empty(), "{}", done.notes_text());
 }
 
 #[test]
@@ -200,7 +201,7 @@ services:
 }
 
 #[test]
-fn files_are_laid_over_each_other() {
+fn overrides_includes_and_extends_merge() {
     let files = Memory::new(&[
         (
             "compose.yaml",
@@ -268,11 +269,11 @@ networks: { n: }
     assert_eq!(done.spec("vpn").containers.len(), 2);
     let aliases: Vec<&str> = done.apps[3..].iter().map(|app| app.name.as_str()).collect();
     assert_eq!(aliases, ["app", "www"], "others ask for these names");
-    assert!(done.said().contains("app, web share the volume html"), "{}", done.said());
+    assert!(done.notes_text().contains("app, web share the volume html"), "{}", done.notes_text());
 }
 
 #[test]
-fn more_services_than_a_pod_has_containers_do_not_share_in_silence() {
+fn too_many_services_on_one_volume_need_force() {
     let services: String =
         (0..17).map(|n| format!("  s{n}: {{ image: i, volumes: [\"data:/data\"] }}\n")).collect();
     let text = format!("{services}volumes: {{ data: }}\n");
@@ -284,7 +285,7 @@ fn more_services_than_a_pod_has_containers_do_not_share_in_silence() {
 }
 
 #[test]
-fn what_has_to_end_first_is_a_job() {
+fn completed_dependency_becomes_a_job() {
     let done = of(
         "  web: { image: w, depends_on: { migrate: { condition: service_completed_successfully }, db: {} } }
   migrate: { image: w, command: migrate, depends_on: [db] }
@@ -298,7 +299,7 @@ fn what_has_to_end_first_is_a_job() {
 }
 
 #[test]
-fn folders_and_files_beside_the_file_come_along() {
+fn local_files_become_values_and_volumes() {
     let files = [
         (
             "compose.yaml",
@@ -348,12 +349,16 @@ configs: { motd: { content: "hi ${SET}" } }
         "what nobody else may read is sealed"
     );
     assert!(done.values.iter().any(|value| value.name == "motd" && value.bytes == b"hi v"));
-    assert!(done.said().contains("(/shop/full): a folder of a node"), "{}", done.said());
+    assert!(
+        done.notes_text().contains("(/shop/full): a folder of a node"),
+        "{}",
+        done.notes_text()
+    );
 }
 
 #[test]
-fn a_change_of_meaning_needs_a_word() {
-    for (services, word, said) in [
+fn a_change_of_meaning_needs_force() {
+    for (services, word, message) in [
         ("  a: { image: i, ports: [\"[fd00::1]:80:80\"] }\n", "ports", "open at all of them"),
         (
             "  a: { image: i, volumes: [\"./a.conf:/etc/a.conf\"] }\n",
@@ -368,7 +373,7 @@ fn a_change_of_meaning_needs_a_word() {
         ),
     ] {
         let error = refused(services);
-        assert!(error.contains(said) && error.ends_with(&format!("--force {word}")), "{error}");
+        assert!(error.contains(message) && error.ends_with(&format!("--force {word}")), "{error}");
         let files = Memory::new(&[("compose.yaml", &format!("services:\n{services}"))]);
         let request = Request { force: [word.to_owned()].into(), ..request(&["compose.yaml"]) };
         let done = convert(&files, &request).unwrap_or_else(|error| panic!("{error}"));
@@ -377,7 +382,7 @@ fn a_change_of_meaning_needs_a_word() {
 }
 
 #[test]
-fn each_key_is_named_once_and_the_weightiest_first() {
+fn notes_are_merged_and_sorted_by_weight() {
     let service = |name: &str| {
         format!(
             "  {name}: {{ image: i, privileged: true, annotations: {{ a: b }}, dns: 1.1.1.1, volumes: [\"/var/run/docker.sock:/s\"], \
@@ -385,37 +390,41 @@ fn each_key_is_named_once_and_the_weightiest_first() {
         )
     };
     let done = of(&["a", "b", "c", "d", "e", "f", "g"].map(service).concat());
-    let said = done.said();
-    assert_eq!(said.lines().count(), 5, "{said}");
+    let message = done.notes_text();
+    assert_eq!(message.lines().count(), 5, "{message}");
     assert!(
-        said.starts_with("volumes: docker.sock (a, b, c, d, e, f and 1 more): there is no Docker"),
-        "{said}"
+        message
+            .starts_with("volumes: docker.sock (a, b, c, d, e, f and 1 more): there is no Docker"),
+        "{message}"
     );
-    assert!(said.ends_with("annotations, labels: not needed here\n"), "{said}");
+    assert!(message.ends_with("annotations, labels: not needed here\n"), "{message}");
 }
 
 #[test]
-fn bad_files_are_told_where_and_what_to_do() {
+fn errors_have_a_position_and_a_hint() {
     for (services, parts) in [
         (
             "  a: { image: i, depends_on: [b] }\n  b: { image: i, depends_on: [a] }\n",
             &["circle: a → b → a", ":2:"][..],
         ),
-        ("  a: { image: i, depends_on: [c] }\n", &["`c`, which is no service"]),
+        ("  a: { image: i, depends_on: [c] }\n", &["`c`, which is not a service"]),
         ("  a:\n    image: ${TAG:?choose one}\n", &["compose.yaml:3:12", "TAG", "choose one"]),
-        ("  a:\n    image: i\n   b: c\n", &["compose.yaml:4:", "no YAML"]),
+        ("  a:\n    image: i\n   b: c\n", &["compose.yaml:4:", "not YAML"]),
         ("  a:\n    image: i\n    image: j\n", &["compose.yaml:4:5", "twice"]),
         ("  a:\n\timage: i\n", &["compose.yaml:3:", "tabs"]),
         ("  a:\n    image: {{ .Values.image }}\n", &["helm template"]),
-        ("  a: { image: i, ports: [\"80:x\"] }\n", &["`80:x` is no port"]),
-        ("  a: { image: i, mem_limit: lots }\n", &["`lots` is no size"]),
+        ("  a: { image: i, ports: [\"80:x\"] }\n", &["`80:x` is not a valid port"]),
+        ("  a: { image: i, mem_limit: lots }\n", &["`lots` is not a valid size"]),
         ("  a: { command: x }\n", &["neither `image` nor `build`"]),
         ("  a: { image: i, env_file: none.env }\n", &["no file /shop/none.env"]),
         ("  a: text\n", &["not a map"]),
-        ("  a: { image: i, volumes: { x: /x } }\n", &["`volumes` wants a list, and this is a map"]),
+        (
+            "  a: { image: i, volumes: { x: /x } }\n",
+            &["`volumes` expects a list, and this is a map"],
+        ),
         ("  a: { image: i, labels: [{ a: b }] }\n", &["a text is wanted here"]),
-        ("  a: { image: i, environment: A=b }\n", &["`environment` wants a map"]),
-        ("  a: { image: [i] }\n", &["`image` wants one value"]),
+        ("  a: { image: i, environment: A=b }\n", &["`environment` expects a map"]),
+        ("  a: { image: [i] }\n", &["`image` expects one value"]),
         ("  a: { image: i, volumes: [\"data:/data\"] }\n", &["`data` is not declared", "./data"]),
         ("  a: { image: i, networks: [back] }\n", &["`back` is not declared"]),
         ("  a: { image: i }\nrestart: always\n", &["no section `restart`"]),
@@ -444,19 +453,19 @@ fn anchors_and_sizes_are_bounded() {
     }
     let deep = format!("a: {}{}", "[".repeat(100), "]".repeat(100));
     let large = format!("# {}\nservices: {{ a: {{ image: i }} }}", "x".repeat(10 << 20));
-    for (text, said) in [
+    for (text, message) in [
         (bomb, "more than 200000 values"),
         (deep, "inside of each other"),
         (large, "at most 2097152 are read"),
     ] {
         let files = Memory::new(&[("compose.yaml", &text)]);
         let error = convert(&files, &request(&["compose.yaml"])).unwrap_err().to_string();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(message), "{error}");
     }
 }
 
 #[test]
-fn a_bracket_left_of_its_key_is_taken_and_scripts_stay_whole() {
+fn outdented_bracket_parses_and_scripts_stay_intact() {
     let done = of(
         "  a:\n    image: i\n    command: [\n      x,\n    ]\n    entrypoint:\n      - sh\n      - -c\n      - |\n        # note\n        f() {\n        }\n",
     );
@@ -538,7 +547,7 @@ items:
     assert!(done.values.iter().any(|value| value.is_secret && value.bytes == b"hunter2"));
     assert_eq!(done.spec("front").serve.apps.len(), 1, "another name of the same pods");
     assert_eq!(done.spec("clean").kind, sched::spec::Kind::Cron);
-    assert!(done.said().contains("web:8080, not web:80"), "{}", done.said());
+    assert!(done.notes_text().contains("web:8080, not web:80"), "{}", done.notes_text());
 
     let role =
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole\nmetadata: { name: reader }\n";
@@ -558,7 +567,7 @@ fn groups_and_namespaced_sysctls_are_kept() {
     );
     assert_eq!(done.container("a").groups, ["video", "109"]);
     assert_eq!(done.spec("a").sysctls, [("net.core.somaxconn".into(), "9".into())].into());
-    assert!(done.said().contains("sysctls: vm.swappiness"), "{}", done.said());
+    assert!(done.notes_text().contains("sysctls: vm.swappiness"), "{}", done.notes_text());
 }
 
 #[test]
@@ -566,5 +575,5 @@ fn zero_is_no_limit_and_sctp_is_not_tcp() {
     let done = of("  a: { image: a, mem_limit: 0, cpus: 0, ports: ['9:9/sctp'] }");
     let container = done.container("a");
     assert_eq!((container.memory_bytes, container.cpu_max_milli), (None, None));
-    assert!(done.spec("a").publish.is_empty() && done.said().contains("ports: sctp"));
+    assert!(done.spec("a").publish.is_empty() && done.notes_text().contains("ports: sctp"));
 }

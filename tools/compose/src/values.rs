@@ -1,9 +1,9 @@
-//! Files, secrets and configs as values that the flock keeps.
+//! Turns files, `secrets` and `configs` into the flock's secrets and config objects.
 
 use std::path::{Path, PathBuf};
 
 use crate::app::Cx;
-use crate::load::says;
+use crate::load::is_true;
 use crate::mounts::VALUE_BYTES_MAX;
 use crate::note::Weight;
 use crate::write::Table;
@@ -11,7 +11,7 @@ use crate::yaml::{At, Node, Value};
 use crate::{Entry, Error, Source, ValueObject};
 
 impl Cx<'_> {
-    /// A file of the machine as a value, mounted at a path.
+    /// Mounts a local file as a secret or config object.
     pub(crate) fn file(
         &mut self,
         service: &str,
@@ -21,7 +21,7 @@ impl Cx<'_> {
         table: &mut Table,
     ) {
         let Some(Entry::File { mode, .. }) = self.files.look(path) else { return };
-        // What others may not read on the machine is sealed here.
+        // A file that only its owner may read becomes a secret.
         let is_secret = mode & 0o044 == 0;
         let value = match self.named.get(path) {
             Some(value) => value.clone(),
@@ -60,7 +60,7 @@ impl Cx<'_> {
         table.push(if is_secret { "secrets" } else { "configs" }, given);
     }
 
-    /// A name for a file that no other value has: with its folder, if need be.
+    /// An unused name for a file, with its folder if needed.
     fn free_name(&self, path: &Path) -> String {
         let parts: Vec<String> = path
             .components()
@@ -77,7 +77,7 @@ impl Cx<'_> {
         named.into_iter().find(free).unwrap_or_else(|| format!("file-{}", self.values.len() + 1))
     }
 
-    /// `secrets` and `configs` of a service, which the file declares below.
+    /// Translates a service's `secrets` or `configs`, which the file declares at its top level.
     pub(crate) fn given(
         &mut self,
         service: &str,
@@ -91,11 +91,13 @@ impl Cx<'_> {
             let source = text("source").unwrap_or_default();
             let declared = self.project.section(section).iter().find(|(key, _)| key.name == source);
             let Some((_, declared)) = declared else {
-                let said = Error::at(
+                let error = Error::at(
                     &item.at,
                     format!("`{source}` is not declared in `{section}` of the file"),
                 );
-                return Err(said.help(format!("{section}: {{ {source}: {{ file: ./{source} }} }}")));
+                return Err(
+                    error.help(format!("{section}: {{ {source}: {{ file: ./{source} }} }}"))
+                );
             };
             let name = self.declared(service, is_secret, &source, declared)?;
             let mut given = Table::default().with("name", name.clone());
@@ -123,7 +125,7 @@ impl Cx<'_> {
         Ok(())
     }
 
-    /// The value of a declared secret or config; its name.
+    /// Loads a declared secret or config and returns its name.
     fn declared(
         &mut self,
         service: &str,
@@ -133,15 +135,15 @@ impl Cx<'_> {
     ) -> Result<String, Error> {
         let text = |key: &str| node.get(key).and_then(Node::scalar);
         let value = value_name(
-            &text("name").filter(|_| says(node, "external")).unwrap_or_else(|| name.to_owned()),
+            &text("name").filter(|_| is_true(node, "external")).unwrap_or_else(|| name.to_owned()),
         );
-        if says(node, "external") {
+        if is_true(node, "external") {
             let word = if is_secret { "secret" } else { "config" };
-            let said = format!(
+            let note = format!(
                 "`{value}` has to be there: quelea {word} set {}/{value}",
                 self.project.name
             );
-            self.notes.add(Weight::Lacking, &format!("{word}s: external"), service, &node.at, said);
+            self.notes.add(Weight::Lacking, &format!("{word}s: external"), service, &node.at, note);
             return Ok(value);
         }
         if self.values.iter().any(|other| other.name == value && other.is_secret == is_secret) {
@@ -150,8 +152,8 @@ impl Cx<'_> {
         let (bytes, source) = if let Some(path) = text("file") {
             let path = PathBuf::from(path);
             let bytes = self.files.read(&path, VALUE_BYTES_MAX as usize).map_err(|e| {
-                let said = Error::at(&node.at, format!("cannot read {}: {e}", path.display()));
-                said.help("make the file; it stays on this machine, and the flock gets its value")
+                let error = Error::at(&node.at, format!("cannot read {}: {e}", path.display()));
+                error.help("make the file; it stays on this machine, and the flock gets its value")
             })?;
             (bytes, Source::File(path))
         } else if let Some(variable) = text("environment") {
@@ -176,7 +178,7 @@ impl Cx<'_> {
     }
 }
 
-/// An octal mode: YAML has made a number of one without quotes.
+/// An octal mode; YAML has turned an unquoted one into a number.
 fn mode_text(node: &Node) -> String {
     match &node.value {
         Value::Plain(text) => match text.strip_prefix('0').or_else(|| text.strip_prefix("0o")) {
@@ -187,7 +189,7 @@ fn mode_text(node: &Node) -> String {
     }
 }
 
-/// A name as secrets and config objects may have it.
+/// Turns a text into a valid secret or config name.
 pub(crate) fn value_name(text: &str) -> String {
     let fine =
         |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') { c } else { '-' };

@@ -1,12 +1,12 @@
-//! Variables in texts: `$X`, `${X:-default}`, `${X:?message}` and the others, inside of each other too.
+//! Interpolation: `$X`, `${X:-default}`, `${X:?message}` and the other forms, also nested.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Defaults inside of defaults.
+/// The deepest nesting of defaults.
 const DEPTH_MAX: usize = 16;
 
-/// Values of variables, and which were asked for in vain.
+/// The variables, and the names that were looked up but unset.
 #[derive(Debug, Default)]
 pub(crate) struct Vars {
     pub(crate) values: BTreeMap<String, String>,
@@ -30,7 +30,7 @@ impl Vars {
         fill(text, &|name| self.values.get(name).cloned(), &self.unset, 0)
     }
 
-    /// The same, where others know more names.
+    /// As [`fill`](Self::fill), with a further lookup.
     pub(crate) fn fill_with(
         &self,
         text: &str,
@@ -117,7 +117,7 @@ fn fill(
     Ok(done)
 }
 
-/// `way` is all behind the name: `:-default`, `?message`.
+/// `way` is the text after the name: `:-default`, `?message`.
 fn one(
     name: &str,
     way: &str,

@@ -1,6 +1,7 @@
 //! A command line as its words, without a shell: `command: nginx -g 'daemon off;'`.
 
-/// Splits as Docker Compose does: quotes and backslashes count, and `;`, `&`, `|`, `<` and `>` end the line.
+/// Splits as Docker Compose does: quotes and backslashes count, and `;`, `&`, `|`, `<` and `>` end
+/// the line.
 ///
 /// # Errors
 /// A quote is never closed.
@@ -30,7 +31,7 @@ pub(crate) fn split(text: &str) -> Result<Vec<String>, String> {
                 quote = Some(c);
                 word.get_or_insert_default();
             }
-            // Commands in commands stay as they are.
+            // Command substitutions are kept verbatim.
             ('`', None) => {
                 quote = Some(c);
                 word.get_or_insert_default().push(c);

@@ -1,4 +1,4 @@
-//! Specs as TOML that a person would write: in the order in which one thinks of them, short things in one line.
+//! Writes specs as readable TOML: keys in a natural order, short values on one line.
 
 use std::fmt::Write as _;
 
@@ -76,7 +76,7 @@ impl Table {
         self.0.iter().find(|(k, _)| k == key).map(|(_, value)| value)
     }
 
-    /// Puts a value, in place of the one of this name.
+    /// Sets a key, replacing any old value.
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Toml>) {
         let value = value.into();
         match self.0.iter_mut().find(|(k, _)| k == key) {
@@ -150,7 +150,7 @@ impl Document {
 
 fn entries(out: &mut String, table: &Table, is_env: bool) {
     for (key, value) in &table.0 {
-        // A variable in small letters could be taken for a key of the spec.
+        // A lower-case variable could be mistaken for a spec key.
         let quote = is_env && !key.contains(|c: char| c.is_ascii_uppercase());
         let key = if quote { basic(key) } else { quoted_key(key) };
         let _ = writeln!(out, "{key} = {}", line(value, key.len()));
@@ -190,7 +190,7 @@ fn shown(value: &Toml) -> String {
     }
 }
 
-/// A string by the signs that need the fewest escapes.
+/// Quotes a string in the style that needs the fewest escapes.
 pub(crate) fn string(text: &str) -> String {
     let plain = |c: char| !c.is_control() || c == '\t';
     if text.contains('\n') && text.chars().all(|c| plain(c) || c == '\n') {

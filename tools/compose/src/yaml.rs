@@ -1,4 +1,4 @@
-//! YAML as a tree whose nodes know their places. Aliases are copied, within bounds.
+//! YAML as a tree whose nodes know their positions. Aliases are copied, within bounds.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,11 +13,11 @@ use crate::Error;
 pub(crate) const FILE_BYTES_MAX: usize = 2 << 20;
 /// Nodes of one file, copies by aliases included: ten lines of anchors could make billions.
 const NODES_MAX: usize = 200_000;
-/// Brackets that are moved further in, and how far.
+/// How many misplaced closing brackets are re-indented, and by how much.
 const CLOSERS_MAX: usize = 100;
 const CLOSER_INDENT: &str =
     "                                                                                ";
-/// Lists and maps inside of each other.
+/// The deepest nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
 
 /// Where something was written.
@@ -60,7 +60,7 @@ pub(crate) struct Key {
     pub(crate) at: At,
 }
 
-/// What a file says of the value that an earlier file has in this place.
+/// How a value merges with the one that an earlier file has in its place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Merge {
     #[default]
@@ -135,7 +135,7 @@ impl Node {
         Some(map.remove(at).1)
     }
 
-    /// Puts a value, in place of the one of this name.
+    /// Sets a key, replacing any old value.
     pub(crate) fn set(&mut self, key: &str, node: Node) {
         if let Some(old) = self.get_mut(key) {
             *old = node;
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    /// What kind of value it is, for people.
+    /// The type's name, for messages.
     pub(crate) fn kind(&self) -> &'static str {
         match self.value {
             Value::Null => "nothing",
@@ -185,7 +185,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
                 text = Cow::Owned(indented(&text, line));
                 builder = Builder { file: builder.file, ..Builder::default() };
             }
-            Err(Fault::Mistake(error)) => return Err(error),
+            Err(Fault::LineError(error)) => return Err(error),
             Ok(()) => return Ok(builder.done),
         }
     }
@@ -195,18 +195,19 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
 }
 
 enum Fault {
-    Mistake(Error),
-    /// A bracket that stands no further in than its key. Docker Compose takes it, YAML does not.
+    LineError(Error),
+    /// A closing bracket that is not indented beyond its key. Docker Compose accepts it, YAML does
+    /// not.
     Closer(usize),
 }
 
 impl From<Error> for Fault {
     fn from(error: Error) -> Self {
-        Self::Mistake(error)
+        Self::LineError(error)
     }
 }
 
-/// The text with one line, counted from 1, further in.
+/// The text with one line (counted from 1) indented.
 fn indented(text: &str, line: usize) -> String {
     let lines = text.split_inclusive('\n').enumerate();
     lines.flat_map(|(at, text)| [if at + 1 == line { CLOSER_INDENT } else { "" }, text]).collect()
@@ -251,14 +252,14 @@ impl Builder {
         let at = self.place(error.marker());
         let line = text.lines().nth(at.line - 1).unwrap_or_default();
         let before = text.lines().nth(at.line.saturating_sub(2)).unwrap_or_default();
-        let said = Error::at(&at, format!("this is no YAML: {}", error.info()));
+        let error = Error::at(&at, format!("this is not YAML: {}", error.info()));
         if line.contains("{{") || before.contains("{{") {
-            return said.help(crate::TEMPLATE);
+            return error.help(crate::TEMPLATE);
         }
         if line.starts_with('\t') || line.trim_start_matches(' ').starts_with('\t') {
-            return said.help("YAML is indented by blanks, not by tabs");
+            return error.help("YAML is indented by blanks, not by tabs");
         }
-        said
+        error
     }
 
     fn event(&mut self, event: Event<'_>, mark: &Marker) -> Result<(), Error> {
@@ -341,8 +342,8 @@ impl Builder {
                     Value::Plain(text) | Value::Text(text) => text.clone(),
                     Value::Null => "null".to_owned(),
                     _ => {
-                        let said = Error::at(&node.at, format!("{} is no key", node.kind()));
-                        return Err(said.help(crate::TEMPLATE));
+                        let error = Error::at(&node.at, format!("{} is no key", node.kind()));
+                        return Err(error.help(crate::TEMPLATE));
                     }
                 };
                 open.key = Some(Key { name, at: node.at });
@@ -372,7 +373,7 @@ fn size(node: &Node) -> usize {
     inner + 1
 }
 
-/// What `<<` brings in stands behind what the map says itself.
+/// Resolves `<<`; a map's own keys win.
 fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
     if !map.iter().any(|(key, _)| key.name == "<<") {
         return Ok(map);
@@ -388,7 +389,7 @@ fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
             let Value::Map(entries) = other.value else {
                 return Err(Error::at(
                     &other.at,
-                    format!("`<<` wants a map, and this is {}", other.kind()),
+                    format!("`<<` expects a map, and this is {}", other.kind()),
                 ));
             };
             for (key, node) in entries {

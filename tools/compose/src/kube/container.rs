@@ -7,7 +7,7 @@ use sched::spec::units;
 use super::pod::Source;
 use super::{Cx, Object, inline, local, texts};
 use crate::app::{self, caps};
-use crate::load::says;
+use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::Node;
@@ -67,7 +67,7 @@ pub(super) fn container(
             | "restartPolicy" => {}
             _ if super::is_null(&value.value) => {}
             "ports" => {
-                // Two containers of a pod may say the same port, of which one can have it.
+                // Two containers may declare the same port, but only one may have it in a spec.
                 let taken = |name: &String, port: u64| {
                     let of = |container: &Container| match container.table.get("ports") {
                         Some(Toml::Table(ports)) => {
@@ -91,15 +91,17 @@ pub(super) fn container(
             "startupProbe" => probe(cx, pod, "start", value, &named, table),
             "resources" => resources(cx, pod, value, table),
             "workingDir" => table.set("workdir", value.scalar().unwrap_or_default()),
-            "tty" if says(node, "tty") => table.set("stdin", "terminal"),
-            "stdin" if says(node, "stdin") && !says(node, "tty") => table.set("stdin", "pipe"),
+            "tty" if is_true(node, "tty") => table.set("stdin", "terminal"),
+            "stdin" if is_true(node, "stdin") && !is_true(node, "tty") => {
+                table.set("stdin", "pipe")
+            }
             "tty" | "stdin" => {}
             "securityContext" => {}
             "lifecycle" => lifecycle(cx, pod, value),
             _ if NEEDLESS.contains(&name) => cx.needless(name),
             _ => {
-                let said = "nothing here does the same";
-                cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, said);
+                let note = "nothing here does the same";
+                cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
             }
         }
     }
@@ -111,7 +113,7 @@ pub(super) fn container(
     Ok(container)
 }
 
-/// Ports by their names. Without one they need none.
+/// The named ports. Unnamed ones need no entry.
 fn named_ports(node: &Node) -> BTreeMap<String, u16> {
     let list = node.get("ports").map(Node::items).unwrap_or_default();
     let port = |item: &Node| {
@@ -157,8 +159,8 @@ fn probe(
     {
         let path = http.get("path").and_then(Node::scalar).unwrap_or_else(|| "/".into());
         if http.get("scheme").and_then(Node::scalar).as_deref() == Some("HTTPS") {
-            let said = "checks speak no TLS: that the port is open is enough";
-            cx.notes.add(Weight::Differs, "httpGet: HTTPS", &pod.object.name, &http.at, said);
+            let note = "checks speak no TLS: that the port is open is enough";
+            cx.notes.add(Weight::Differs, "httpGet: HTTPS", &pod.object.name, &http.at, note);
             probe.set("tcp", format!(":{port}"));
         } else {
             probe.set("http", format!(":{port}{path}"));
@@ -220,10 +222,10 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
             continue;
         }
         let short = app::name(name.rsplit('/').next().unwrap_or_default());
-        let said = format!(
+        let note = format!(
             "nodes have to grant it in node.toml: [grants] devices = {{ {short} = [\"/dev/…\"] }}"
         );
-        cx.notes.add(Weight::Lacking, name, &pod.object.name, &node.at, said);
+        cx.notes.add(Weight::Lacking, name, &pod.object.name, &node.at, note);
         table.push("devices", short);
     }
 }
@@ -240,15 +242,15 @@ fn lifecycle(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node) {
             || words.iter().filter_map(Node::scalar).any(|word| word.contains("sleep"))
     };
     if node.entries().len() == 1 && stop.is_some_and(sleeps) {
-        // A replica that leaves gets no new connections before it is told to stop.
+        // A leaving replica already gets no new connections before its stop signal.
         cx.needless("preStop: sleep");
         return;
     }
-    let said = "let the program do it itself, as it starts and on its stop signal";
-    cx.notes.add(Weight::Lacking, "lifecycle", &pod.object.name, &node.at, said);
+    let note = "let the program do it itself, as it starts and on its stop signal";
+    cx.notes.add(Weight::Lacking, "lifecycle", &pod.object.name, &node.at, note);
 }
 
-/// A container's own word counts before that of its pod.
+/// A container's security context overrides its pod's.
 fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     let (own, all) = (node.get("securityContext"), pod.spec.get("securityContext"));
     let text = |key: &str| {
@@ -260,20 +262,20 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         (Some(user), None) => table.set("user", user),
         _ => {}
     }
-    if own.is_some_and(|own| says(own, "readOnlyRootFilesystem")) {
+    if own.is_some_and(|own| is_true(own, "readOnlyRootFilesystem")) {
         table.set("read_only", true);
     }
-    if own.is_some_and(|own| says(own, "privileged")) {
-        let said = "no container is: name what it needs in `caps` and `devices`";
-        cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, said);
+    if own.is_some_and(|own| is_true(own, "privileged")) {
+        let note = "no container is: name what it needs in `caps` and `devices`";
+        cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, note);
     }
     let groups = all.and_then(|all| all.get("supplementalGroups")).map(Node::items);
     for group in groups.unwrap_or_default().iter().filter_map(Node::scalar).chain(text("fsGroup")) {
         table.push("groups", group);
     }
     if let Some(group) = all.and_then(|all| all.get("fsGroup")) {
-        let said = "a volume belongs to whom the image says, not to a group of the pod";
-        cx.notes.add(Weight::Differs, "fsGroup", &pod.object.name, &group.at, said);
+        let note = "a volume has the owner that the image gives it, not to a group of the pod";
+        cx.notes.add(Weight::Differs, "fsGroup", &pod.object.name, &group.at, note);
     }
     if let Some(capabilities) = own.and_then(|own| own.get("capabilities")) {
         caps(
@@ -296,8 +298,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
             };
             let keys = cx.keys(is_secret, namespace, &map);
             if keys.is_empty() {
-                let said = "it is in none of the files, and what it holds is missing";
-                cx.notes.change("missing-files", kind, &map, &from.at, said);
+                let note = "it is in none of the files, and what it holds is missing";
+                cx.notes.change("missing-files", kind, &map, &from.at, note);
             }
             for key in keys {
                 let name = format!("{prefix}{key}");
@@ -320,8 +322,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
                 "status.podIP" | "status.podIPs" => "{{ pod.ip }}",
                 "spec.nodeName" => "{{ node.name }}",
                 _ => {
-                    let said = format!("{path} is not known to a pod");
-                    cx.notes.add(Weight::Lacking, "fieldRef", &pod.object.name, &item.at, said);
+                    let note = format!("{path} is not known to a pod");
+                    cx.notes.add(Weight::Lacking, "fieldRef", &pod.object.name, &item.at, note);
                     continue;
                 }
             };
@@ -335,8 +337,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
         {
             variable(cx, pod, &name, (true, &map, &key), &mut env, table);
         } else {
-            let said = "write the value itself";
-            cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &item.at, said);
+            let note = "write the value itself";
+            cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &item.at, note);
         }
     }
     env
@@ -362,13 +364,13 @@ fn variable(
     let given = cx.given(is_secret, namespace, map, key).unwrap_or_else(|| {
         let word = if is_secret { "secret" } else { "config" };
         let given = values::value_name(&format!("{map}.{key}"));
-        let said = format!("`{given}` has to be there: quelea {word} set {namespace}/{given}");
+        let note = format!("`{given}` has to be there: quelea {word} set {namespace}/{given}");
         cx.notes.add(
             Weight::Lacking,
             &format!("{word}s"),
             &pod.object.name,
             &pod.object.node.at,
-            said,
+            note,
         );
         given
     });
@@ -376,7 +378,7 @@ fn variable(
     table.push(if is_secret { "secrets" } else { "configs" }, entry);
 }
 
-/// `$(NAME)` of variables that stand above.
+/// Expands `$(NAME)` for earlier variables.
 fn expanded(text: &str, env: &Table) -> String {
     let mut text = text.to_owned();
     for (name, value) in &env.0 {
@@ -433,7 +435,7 @@ fn mounts(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table, docume
                     document.volumes.push(volume);
                 }
                 let mut entry = inline(&[("volume", name), ("path", path.as_str().into())]);
-                if says(mount, "readOnly") {
+                if is_true(mount, "readOnly") {
                     entry.set("read_only", true);
                 }
                 table.push("mounts", entry);

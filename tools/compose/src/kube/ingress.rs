@@ -92,9 +92,9 @@ fn routes(
             });
             let backend = service.and_then(|service| {
                 let [app] = service::selected(service, apps)[..] else { return None };
-                let is_meant =
+                let is_backend_port =
                     |item: &&Node| text(item, &["port"]) == port || text(item, &["name"]) == port;
-                let item = service.spec().items_at("ports").iter().find(is_meant)?;
+                let item = service.spec().items_at("ports").iter().find(is_backend_port)?;
                 Some((app, service::target_port(item, &apps[app].1)?))
             });
             let (app, port) = backend

@@ -6,7 +6,7 @@ use sched::spec::PRIORITY_MAX;
 
 use super::{Cx, Object, texts};
 use crate::app;
-use crate::load::says;
+use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
@@ -226,7 +226,7 @@ impl Workload<'_> {
         let mut classes = self.objects.iter().filter(|object| object.kind == "PriorityClass");
         let class = match &name {
             Some(name) => classes.find(|class| class.name == *name),
-            None => classes.find(|class| says(class.node, "globalDefault")),
+            None => classes.find(|class| is_true(class.node, "globalDefault")),
         };
         let value = self.pod.text_at("priority").or_else(|| class?.node.text_at("value"));
         let mut note = |weight, key, text: String| {

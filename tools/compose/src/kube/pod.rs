@@ -1,10 +1,10 @@
-//! A pod template: its containers, its volumes and where it runs.
+//! A pod template: its containers, volumes and pod-wide keys.
 
 use std::collections::BTreeMap;
 
 use super::{Cx, Object, inline, placement, storage};
 use crate::app;
-use crate::load::says;
+use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
@@ -24,7 +24,7 @@ pub(super) enum Source {
     Nothing,
 }
 
-/// Keys of a pod without which nothing is lost.
+/// Pod keys that can be dropped without loss.
 const NEEDLESS: [&str; 14] = [
     "automountServiceAccountToken",
     "dnsPolicy",
@@ -89,19 +89,19 @@ pub(super) fn pod(
             }
             "hostAliases" => hosts(value, document),
             "hostNetwork" | "hostPID" | "hostIPC" => {
-                if says(spec, name) {
-                    let said = "a pod has a network and processes of its own: it does not see the machine's";
-                    cx.notes.add(Weight::Lacking, name, &object.name, &key.at, said);
+                if is_true(spec, name) {
+                    let note = "a pod has a network and processes of its own: it does not see the machine's";
+                    cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
                 }
             }
             _ if NEEDLESS.contains(&name) => cx.needless(name),
             _ => {
-                let said = "nothing here does the same";
-                cx.notes.add(Weight::Lacking, name, &object.name, &key.at, said);
+                let note = "nothing here does the same";
+                cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
             }
         }
     }
-    if says(spec, "shareProcessNamespace") {
+    if is_true(spec, "shareProcessNamespace") {
         document.top.set("share_pid", true);
     }
     Ok(())
@@ -140,9 +140,9 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
             let keys = cx.keys(is_secret, &object.namespace, &map);
             items = keys.into_iter().map(|key| (key.clone(), key)).collect();
         }
-        if items.is_empty() && !says(value, "optional") {
-            let said = "it is in none of the files, and what it holds is missing";
-            cx.notes.change("missing-files", kind, &map, &node.at, said);
+        if items.is_empty() && !is_true(value, "optional") {
+            let note = "it is in none of the files, and what it holds is missing";
+            cx.notes.change("missing-files", kind, &map, &node.at, note);
         }
         let mode = value.get("defaultMode").and_then(mode);
         return Source::Values { is_secret, map, items, mode };
@@ -159,10 +159,10 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
         return Source::Volume(table);
     }
     if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
-        let said = format!(
+        let note = format!(
             "{path} is a folder of a node, which has to grant it in its node.toml: [grants] host_paths = [\"{path}\"]"
         );
-        cx.notes.add(Weight::Lacking, "hostPath", &object.name, &node.at, said);
+        cx.notes.add(Weight::Lacking, "hostPath", &object.name, &node.at, note);
         let name = app::name(name);
         return Source::Volume(inline(&[
             ("name", name.into()),
@@ -172,17 +172,17 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
     }
     let kind = node.entries().iter().find(|(key, _)| key.name != "name");
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());
-    let said = match kind {
+    let note = match kind {
         "projected" | "downwardAPI" | "hostPath" => {
             "it is left out: give the program what it needs by `env`"
         }
         _ => "it is a volume of the node's disk instead, which begins empty",
     };
     if matches!(kind, "projected" | "downwardAPI" | "hostPath") {
-        cx.notes.add(Weight::Lacking, &format!("volumes: {kind}"), &object.name, &node.at, said);
+        cx.notes.add(Weight::Lacking, &format!("volumes: {kind}"), &object.name, &node.at, note);
         return Source::Nothing;
     }
-    cx.notes.change("shares", &format!("volumes: {kind}"), &object.name, &node.at, said);
+    cx.notes.change("shares", &format!("volumes: {kind}"), &object.name, &node.at, note);
     Source::Volume(local(name, None))
 }
 

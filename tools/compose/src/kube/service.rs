@@ -1,4 +1,4 @@
-//! Services: further names of apps, and ports that nodes open.
+//! Services, as aliases of apps and published ports.
 
 use super::{Cx, Object, inline, texts};
 use crate::app::{self, checked};
@@ -7,7 +7,7 @@ use crate::write::{Document, Toml};
 use crate::yaml::{Key, Node};
 use crate::{App, Error, ports};
 
-/// What Services say, written into the documents of their apps; those that need one of their own.
+/// Writes Services into their apps' documents, and returns those that need an app of their own.
 pub(super) fn services(
     cx: &mut Cx<'_>,
     objects: &[Object<'_>],
@@ -15,18 +15,18 @@ pub(super) fn services(
 ) -> Result<Vec<App>, Error> {
     let mut names = Vec::new();
     for service in objects.iter().filter(|object| object.kind == "Service") {
-        let meant = selected(service, apps);
-        if meant.is_empty() {
-            let said = "it names no pods of these files: see `quelea spec --help external`";
-            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, said);
+        let targets = selected(service, apps);
+        if targets.is_empty() {
+            let note = "it names no pods of these files: see `quelea spec --help external`";
+            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
             continue;
         }
         let name = app::name(&service.name);
-        let own = meant.iter().find(|at| app::name(&apps[**at].0.name) == name);
-        for at in &meant {
+        let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
+        for at in &targets {
             publish(cx, service, &mut apps[*at].1);
         }
-        if own.is_some() && meant.len() == 1 {
+        if own.is_some() && targets.len() == 1 {
             continue;
         }
         if own.is_some()
@@ -34,13 +34,13 @@ pub(super) fn services(
                 object.namespace == service.namespace && app::name(&object.name) == name
             })
         {
-            let said = "an app has its name, which leads to that one alone";
-            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, said);
+            let note = "an app has its name, which leads to that one alone";
+            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
             continue;
         }
         let mut document = Document::default();
         document.top.set("app", format!("{}/{name}", service.namespace));
-        for at in meant {
+        for at in targets {
             document
                 .table("service")
                 .push("apps", format!("app == {}", app::name(&apps[at].0.name)));
@@ -56,13 +56,13 @@ pub(super) fn services(
 /// Indices of the apps that a Service selects.
 pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -> Vec<usize> {
     let selector = texts(service.spec().get("selector"));
-    let is_meant = |object: &Object<'_>| {
+    let is_selected = |object: &Object<'_>| {
         let labels = object.pod_labels();
         !selector.is_empty()
             && object.namespace == service.namespace
             && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
     };
-    (0..apps.len()).filter(|at| is_meant(apps[*at].0)).collect()
+    (0..apps.len()).filter(|at| is_selected(apps[*at].0)).collect()
 }
 
 /// The containers' port behind one of a Service's ports.
@@ -80,10 +80,10 @@ fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
         let to = target_port(item, document).unwrap_or(port);
         if to != port {
             let name = &service.name;
-            let said = format!(
+            let note = format!(
                 "apps are asked at the ports of their programs: {name}:{to}, not {name}:{port}"
             );
-            cx.notes.add(Weight::Lacking, "Service: targetPort", name, &item.at, said);
+            cx.notes.add(Weight::Lacking, "Service: targetPort", name, &item.at, note);
         }
         let open = match kind.as_str() {
             "LoadBalancer" => port,

@@ -110,7 +110,7 @@ impl Router<'_> {
             match (key.split_once(".loadbalancer.").map_or("", |(_, option)| option), value.trim())
             {
                 ("server.port", value) => {
-                    port = value.parse().map_err(|_| format!("`{value}` is no port"))?
+                    port = value.parse().map_err(|_| format!("`{value}` is not a valid port"))?
                 }
                 ("server.scheme", "http" | "h2c") | ("passhostheader", "true") => {}
                 _ => return Err(format!("the ingress has no `{key}`")),

@@ -48,7 +48,7 @@ fn proxy_labels_become_routes_and_the_proxy_yields_its_ports() {
     ];
     for (labels, expected) in cases {
         let done = labelled(labels, "443:443");
-        assert_eq!(published(&done, "web"), expected, "{}", done.said());
+        assert_eq!(published(&done, "web"), expected, "{}", done.notes_text());
         assert!(published(&done, "proxy").is_empty());
     }
     assert_eq!(
@@ -80,9 +80,9 @@ fn guarded_routes_stay_unpublished() {
     for (labels, port, cause) in cases {
         let done = labelled(labels, port);
         assert!(
-            published(&done, "web").is_empty() && done.said().contains(cause),
+            published(&done, "web").is_empty() && done.notes_text().contains(cause),
             "{}",
-            done.said()
+            done.notes_text()
         );
         assert_eq!(published(&done, "proxy").len(), 1);
     }

@@ -32,7 +32,7 @@ fn every_way_to_ask_for_a_gpu_becomes_a_count() {
     ] {
         let done = of(&format!("  a: {{ image: i, {keys} }}"));
         assert_eq!(done.container("a").devices, devices, "{keys}");
-        assert!(done.said().contains(note), "{keys}: {}", done.said());
+        assert!(done.notes_text().contains(note), "{keys}: {}", done.notes_text());
     }
     assert!(refused("  a: { image: i, gpus: [{ count: many }] }").contains("`many`"));
 }
@@ -104,7 +104,7 @@ fn kubernetes_placement_becomes_place() {
     assert_eq!(place.tolerate, ["dedicated=db", "nvidia.com/gpu"]);
     assert_eq!(["web", "cache", "db"].map(|app| done.spec(app).place.priority), [500, -5, 0]);
     for part in ["selects no pods", "label `rack`", "1000000 becomes 500", "`other` is in none"] {
-        assert!(done.said().contains(part), "{part}: {}", done.said());
+        assert!(done.notes_text().contains(part), "{part}: {}", done.notes_text());
     }
 }
 
@@ -123,7 +123,7 @@ spec:
 {lines}"
         );
         let done = converted(&[("all.yaml", &(deployment("web", pod) + &autoscaler))]);
-        (done.spec("web"), done.said())
+        (done.spec("web"), done.notes_text())
     };
     let (spec, _) = translate("", "");
     let scale = spec.scale.unwrap();
