@@ -1,4 +1,4 @@
-//! What an app's record says: the body of `s/<namespace>/<app>`.
+//! Decodes an app's record, `s/<namespace>/<app>`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use sched::spec::{EpochOverride, Expr};
 #[derive(Clone, Debug)]
 pub struct App {
     pub submission: Submission,
-    /// With every image pinned: another image is another template, so it rolls out.
+    /// Its images are pinned by digest, so a new image changes the template and rolls out.
     pub spec: Arc<Spec>,
     pub images: BTreeMap<String, ImageRecord>,
-    /// What its update may be undone to, and the images of that. One that this build cannot read is as good as none.
+    /// The rollback target and its images; `None` too if this build cannot read it.
     pub fallback: Option<(Arc<Spec>, BTreeMap<String, ImageRecord>)>,
 }
 
-/// How a container names its image once the submission has said what the reference means.
+/// An image reference pinned to the digest in the submission.
 #[must_use]
 pub fn pinned(reference: &str, digest: &str) -> String {
     let name = imagefs::reference(reference).unwrap_or_else(|_| reference.to_owned());
@@ -30,18 +30,18 @@ pub fn pinned(reference: &str, digest: &str) -> String {
 /// Reads what an operator submitted for an app.
 ///
 /// # Errors
-/// The first thing in it that this version does not understand, for people.
+/// A message about the first part that this build cannot read.
 pub fn read(namespace: &str, app: &str, body: &[u8]) -> Result<App, String> {
     let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
-    let (submission, spec, images) = understand(namespace, app, submission)?;
+    let (submission, spec, images) = decode(namespace, app, submission)?;
     let fallback = submission.fallback().ok().flatten().and_then(|old| {
-        let (_, spec, images) = understand(namespace, app, old).ok()?;
+        let (_, spec, images) = decode(namespace, app, old).ok()?;
         Some((Arc::new(spec), images))
     });
     Ok(App { submission, spec: Arc::new(spec), images, fallback })
 }
 
-fn understand(
+fn decode(
     namespace: &str,
     app: &str,
     submission: Submission,
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn an_app_keeps_the_defaults_of_the_day_when_it_was_submitted() {
+    fn an_app_keeps_the_defaults_of_its_submission() {
         let memory = |submission: &Submission| {
             let app = read("shop", "web", &submission.to_body().unwrap()).unwrap();
             let of = |spec: &Spec| spec.containers[0].memory_bytes;
@@ -147,7 +147,7 @@ mod tests {
         let (fallback, images) = app.fallback.unwrap();
         assert_ne!(fallback.template(), app.spec.template());
         assert!(images.contains_key("nginx:1"));
-        // What a later build could be undone to.
+        // A fallback that only a later build can read.
         let odd = Submission { fallback: vec![1, 2, 3], ..submission("nginx:2") };
         assert!(read("shop", "web", &odd.encode()).unwrap().fallback.is_none());
     }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_what_its_key_says_is_refused_with_the_reason() {
+    fn a_body_that_contradicts_its_key_is_refused() {
         let good = submission("nginx:1");
         assert!(read("shop", "db", &good.encode()).unwrap_err().contains("for shop/web, not"));
         let unpinned = Submission { images: BTreeMap::new(), ..good.clone() };

@@ -1,42 +1,42 @@
-//! The images of a node: which it says that it has, of which it gets a second copy, and which it lets go. Pure.
+//! A node's images, without IO: which it announces, which it replicates, and which it collects.
 //!
 //! ```text
 //!  a name `t/…` ─▶ one live node has it? ─▶ the one chosen by all gets the second copy
 //!  a look at the store ─▶ needed by a pod, a spec, or as one of the flock's last copies? ─no─▶ gone by age or for want of room
 //! ```
 //!
-//! Invariant: of a named image two copies stay, whichever nodes look at the same time. All come to the same answer from what they
-//! know anyway; no message is sent.
+//! Invariant: two copies of a named image stay, even if all nodes collect at once. Each node
+//! reaches the same answer from the replicated records; no message is needed.
 
 mod choose;
-mod held;
+mod inventory;
 mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use held::Held;
+use inventory::Inventory;
 use sched::NodeRecord;
 use sched::image_set::ImageSet;
 
 pub use choose::{Bounds, Cause, Hold, LocalImage as Found};
 pub use superseded::superseded;
 
-/// Copies of a named image that the flock keeps though nobody needs it: there may be no registry to get it back from.
+/// Copies kept of an unused named image: there may be no registry to restore it from.
 pub const COPIES: usize = 2;
-/// An image that lost its name to a newer one stays at least this long: a submission that means it may be under way.
+/// An image whose name moved to a newer one stays this long: a submission may be about to use it.
 const RENAMED_MS: u64 = 600_000;
-/// Between two looks for second copies, in microseconds.
-const EVERY_US: u64 = 2_000_000;
-/// Names looked at each time; the others come next.
+/// The interval between scans for missing second copies.
+const SCAN_EVERY_US: u64 = 2_000_000;
+/// Names per scan; the next scan continues after them.
 const NAMES_MAX: usize = 64;
-/// A copy that was begun is not begun again for this long, in microseconds.
-const PATIENCE_US: u64 = 60_000_000;
+/// A started copy is not started again for this long.
+const COPY_RETRY_US: u64 = 60_000_000;
 
 /// The flock as a node sees it.
 pub struct Flock<'a> {
     pub me: &'a str,
-    /// What each node says of itself.
+    /// The node records.
     pub nodes: &'a BTreeMap<String, NodeRecord>,
     pub is_live: &'a dyn Fn(&str) -> bool,
 }
@@ -46,21 +46,22 @@ impl Flock<'_> {
         self.nodes.iter().filter(|(name, _)| (self.is_live)(name))
     }
 
-    /// Whether this node is one of the first live holders by name: then never do all let go.
+    /// Whether this node is among the first live holders by name, which keep their copies.
     fn keeps_a_copy(&self, digest: &str) -> bool {
         let holds = |record: &NodeRecord| record.has_image(digest);
         let before = self.live().filter(|(name, record)| name.as_str() < self.me && holds(record));
         before.take(COPIES).count() < COPIES
     }
 
-    /// Whether one live node alone holds an image, and this one is to be the other; or none, and this one is to ask its registry.
+    /// Whether this node should fetch the image: as its second holder, or from its registry if no
+    /// node has it.
     fn is_second(&self, digest: &str, has_registry: bool) -> bool {
         let mut holders = self.live().filter(|(_, record)| record.has_image(digest));
         let holder = match (holders.next(), holders.next()) {
             (holder, None) => holder,
             _ => return false,
         };
-        // What nobody holds is to be had from a registry alone.
+        // An image without holders can come only from a registry.
         if holder.is_none() && !has_registry {
             return false;
         }
@@ -76,59 +77,64 @@ impl Flock<'_> {
     }
 }
 
-/// What a node knows of images, and of its own copies.
+/// The flock's image names and this node's copies.
 #[derive(Debug, Default)]
 pub struct Images {
-    /// The manifest digest that each name of the flock means.
+    /// The manifest digest behind each image name.
     names: BTreeMap<String, String>,
-    /// Those that each name means on machines of other platforms.
+    /// Each name's digests for other platforms.
     others: BTreeMap<String, BTreeSet<String>>,
-    held: Held,
-    /// Named images that newer ones of their repository have followed, each with its place in line: see [`superseded()`].
+    inventory: Inventory,
+    /// Superseded images, each with its position in the collection order: see [`superseded()`].
     superseded: BTreeMap<String, usize>,
-    /// Copies here whose last name an operator took away: they go at the next look.
+    /// Local images whose last name an operator removed; the next collection deletes them.
     disowned: BTreeSet<String>,
-    /// Copies here that the store has no name for, and since when, in milliseconds since 1970.
+    /// Local images without a name in the store, each with the Unix time since when.
     nameless_ms: BTreeMap<String, u64>,
-    /// When the next look for second copies is due.
+    /// When the next scan is due.
     due_us: u64,
-    /// The name looked at last.
+    /// The name at which the last scan stopped.
     last: String,
     begun_us: BTreeMap<String, u64>,
 }
 
 impl Images {
-    /// The manifest digest that each name of the flock means.
+    /// The manifest digest behind each image name.
     #[must_use]
     pub fn names(&self) -> &BTreeMap<String, String> {
         &self.names
     }
 
-    /// A name means another image now, or none; what it meant before.
+    /// Points a name to a digest, or removes it. Returns the previous digest.
     pub fn name(&mut self, name: &str, digest: Option<&str>) -> Option<String> {
         let old = match digest {
             Some(digest) => self.names.insert(name.to_owned(), digest.to_owned()),
             None => self.names.remove(name),
         };
-        self.held.rename(name, old.as_deref(), digest);
+        self.inventory.rename(name, old.as_deref(), digest);
         if digest.is_none() {
-            let nameless = |old: &&String| self.held.contains(old) && !self.held.is_named(old);
+            let nameless =
+                |old: &&String| self.inventory.contains(old) && !self.inventory.is_named(old);
             self.disowned.extend(old.iter().find(nameless).cloned());
         }
         old
     }
 
-    /// What a name means on machines of other platforms, once [`Images::name`] has said the first; what it meant there before.
+    /// Sets a name's digests for other platforms, after [`Images::name`]. Returns the previous
+    /// ones.
     pub fn name_others(&mut self, name: &str, others: BTreeSet<String>) -> BTreeSet<String> {
         let first = self.names.get(name).cloned();
         let mut old = self.others.remove(name).unwrap_or_default();
         for new in others.difference(&old) {
-            self.held.rename(name, None, Some(new));
+            self.inventory.rename(name, None, Some(new));
         }
         old.retain(|digest| !others.contains(digest) && Some(digest) != first.as_ref());
         for digest in &old {
-            self.held.rename(name, Some(digest), None);
-            if first.is_none() && self.held.contains(digest) && !self.held.is_named(digest) {
+            self.inventory.rename(name, Some(digest), None);
+            if first.is_none()
+                && self.inventory.contains(digest)
+                && !self.inventory.is_named(digest)
+            {
                 self.disowned.insert(digest.clone());
             }
         }
@@ -138,44 +144,45 @@ impl Images {
         old
     }
 
-    /// Of these images even the last copies may go; the oldest first.
+    /// Sets the images whose last copies may be collected, oldest first.
     pub fn supersede(&mut self, digests: Vec<String>) {
-        self.held.supersede(&digests);
+        self.inventory.supersede(&digests);
         self.superseded =
             digests.into_iter().enumerate().map(|(at, digest)| (digest, at)).collect();
     }
 
-    /// How many images go for want of room before this one; none: it stays.
+    /// The image's position in the collection order; `None` if it must stay.
     #[must_use]
     pub fn place_in_line(&self, digest: &str) -> Option<usize> {
         self.superseded.get(digest).copied()
     }
 
-    /// Whether a name means this image.
+    /// Whether any name points to this image.
     #[must_use]
     pub fn is_named(&self, digest: &str) -> bool {
-        self.held.is_named(digest)
+        self.inventory.is_named(digest)
     }
 
-    /// An image is complete here.
+    /// Adds an image that is complete on this node.
     pub fn insert(&mut self, digest: &str) {
-        self.held.insert(digest);
+        self.inventory.insert(digest);
     }
 
-    /// Apps need `new` now, and `old` no more: of more images than fit the flock is told of these first. True: it may be told of others now.
+    /// Replaces the needed images `old` by `new`. Needed images are announced first when not all
+    /// fit. Returns whether the announcement may have changed.
     pub fn need(&mut self, old: &BTreeSet<String>, new: &BTreeSet<String>) -> bool {
-        new.difference(old).for_each(|digest| self.held.need(digest));
-        old.difference(new).for_each(|digest| self.held.release(digest));
-        self.held.is_cut() && old != new
+        new.difference(old).for_each(|digest| self.inventory.need(digest));
+        old.difference(new).for_each(|digest| self.inventory.release(digest));
+        self.inventory.is_cut() && old != new
     }
 
     /// Whether all of an image is here.
     #[must_use]
     pub fn contains(&self, digest: &str) -> bool {
-        self.held.contains(digest)
+        self.inventory.contains(digest)
     }
 
-    /// Whether a copy here goes because an operator took its last name away.
+    /// Whether a local image is to be deleted because an operator removed its last name.
     #[must_use]
     pub fn is_disowned(&self, digest: &str) -> bool {
         self.disowned.contains(digest)
@@ -183,19 +190,19 @@ impl Images {
 
     /// Digests of all images here.
     pub fn here(&self) -> impl Iterator<Item = &String> {
-        self.held.iter()
+        self.inventory.iter()
     }
 
-    /// What the node's record says of them: [`NodeRecord::images`].
+    /// The value of [`NodeRecord::images`].
     #[must_use]
     pub fn hashes(&self) -> Vec<u64> {
-        self.held.hashes()
+        self.inventory.hashes()
     }
 
-    /// The images that these have no room for: [`NodeRecord::more_images`].
+    /// The images that do not fit into [`hashes`](Self::hashes): [`NodeRecord::more_images`].
     #[must_use]
     pub fn more(&self) -> ImageSet {
-        self.held.more()
+        self.inventory.more()
     }
 
     /// When [`Images::seconds`] has something to do.
@@ -214,29 +221,29 @@ impl Images {
         if now_us < self.due_us {
             return Vec::new();
         }
-        self.due_us = now_us + EVERY_US;
-        self.begun_us.retain(|_, begun_us| now_us < *begun_us + PATIENCE_US);
+        self.due_us = now_us + SCAN_EVERY_US;
+        self.begun_us.retain(|_, begun_us| now_us < *begun_us + COPY_RETRY_US);
         let after = (Bound::Excluded(self.last.clone()), Bound::Unbounded);
         let next = || self.names.range::<String, _>(after.clone()).take(NAMES_MAX);
         let mut wanted = Vec::new();
         for digest in next().flat_map(|(name, digest)| {
             std::iter::once(digest).chain(self.others.get(name).into_iter().flatten())
         }) {
-            // What may go needs no other copy.
+            // A superseded image needs no second copy.
             let begun = self.begun_us.contains_key(digest) || self.superseded.contains_key(digest);
             if !begun && !wanted.contains(digest) && flock.is_second(digest, has_registry(digest)) {
                 wanted.push(digest.clone());
             }
         }
-        // After the last name the first comes again.
+        // Wraps around after the last name.
         let last = next().nth(NAMES_MAX - 1).map(|(name, _)| name.clone());
         self.last = last.unwrap_or_default();
         self.begun_us.extend(wanted.iter().map(|digest| (digest.clone(), now_us)));
         wanted
     }
 
-    /// Chooses what goes of the images that are in this node's store under a name, and of those that lost theirs; from now on they are not
-    /// here any more. `is_used`: a pod here or a spec of the flock names it.
+    /// Chooses the images to collect, among those with a name in the store and those that lost
+    /// theirs, and stops announcing them. `is_used`: a local pod or any spec names the image.
     pub fn let_go(
         &mut self,
         now_ms: u64,
@@ -272,20 +279,20 @@ impl Images {
             let hold = match hold(self, &digest) {
                 hold @ (Hold::Needed | Hold::Superseded) => hold,
                 _ if now_ms.saturating_sub(used_ms) < RENAMED_MS => Hold::Needed,
-                // Its store has forgotten its use with its name.
+                // The store dropped its time of last use with its name.
                 _ => Hold::Removed,
             };
             found.push(Found { layers: layers(&digest), digest, used_ms, hold });
         }
         let gone = choose::choose(now_ms, &found, bounds);
         for digest in gone.keys() {
-            self.held.remove(digest);
+            self.inventory.remove(digest);
             self.nameless_ms.remove(digest);
         }
         gone
     }
 
-    /// What was let go is gone from the disk, too.
+    /// Records that a collected image is gone from the disk.
     pub fn forget(&mut self, digest: &str) {
         self.disowned.remove(digest);
     }
@@ -297,7 +304,7 @@ mod tests {
 
     const BOUNDS: Bounds = Bounds { unused_ms: u64::MAX, bytes_max: u64::MAX, lacks_bytes: 0 };
 
-    /// A flock of images alone: each node says what it has at once.
+    /// A flock with only images, whose node records propagate at once.
     struct World {
         images: BTreeMap<String, Images>,
         nodes: BTreeMap<String, NodeRecord>,
@@ -339,7 +346,7 @@ mod tests {
             holds.map(|(name, _)| name.as_str()).collect()
         }
 
-        /// Who gets a second copy of what now.
+        /// The second copies that are due: (node, digest).
         fn seconds(&mut self, now_us: u64) -> Vec<(String, String)> {
             let mut all = Vec::new();
             for (me, images) in &mut self.images {
@@ -351,7 +358,7 @@ mod tests {
             all
         }
 
-        /// All look through their images at the same time, and lack any room.
+        /// All nodes collect at once, with full disks.
         fn collect(&mut self, used: &[&str]) {
             self.look(1, Bounds { lacks_bytes: u64::MAX, ..BOUNDS }, used, 100);
         }
@@ -384,17 +391,17 @@ mod tests {
         let image = digest(1);
         world.name("web:1", Some(&image));
         world.arrive("n0", &image);
-        let [(node, copied)] = world.seconds(EVERY_US).try_into().unwrap();
+        let [(node, copied)] = world.seconds(SCAN_EVERY_US).try_into().unwrap();
         assert_eq!(copied, image);
         assert!(!["n0", "n1"].contains(&node.as_str()), "{node} is in its rack");
-        assert_eq!(world.seconds(2 * EVERY_US), [], "it is on its way");
-        let again = world.seconds(2 * EVERY_US + PATIENCE_US);
+        assert_eq!(world.seconds(2 * SCAN_EVERY_US), [], "it is on its way");
+        let again = world.seconds(2 * SCAN_EVERY_US + COPY_RETRY_US);
         assert_eq!(again, [(node.clone(), image.clone())], "it never came");
         world.arrive(&node, &image);
-        assert_eq!(world.seconds(4 * PATIENCE_US), []);
+        assert_eq!(world.seconds(4 * COPY_RETRY_US), []);
         // A holder is lost: another one takes its place.
         world.dead.insert(node.clone());
-        let next = world.seconds(5 * PATIENCE_US);
+        let next = world.seconds(5 * COPY_RETRY_US);
         assert!(next.len() == 1 && next[0].0 != node, "{next:?}");
     }
 
@@ -463,7 +470,8 @@ mod tests {
         name(&mut world, Some(&amd64), &[&arm64]);
         world.arrive("n0", &amd64);
         world.arrive("n0", &arm64);
-        let mut copied: Vec<String> = world.seconds(EVERY_US).into_iter().map(|(_, d)| d).collect();
+        let mut copied: Vec<String> =
+            world.seconds(SCAN_EVERY_US).into_iter().map(|(_, d)| d).collect();
         copied.sort();
         assert_eq!(copied, [amd64.clone(), arm64.clone()]);
         world.collect(&[]);
@@ -486,8 +494,8 @@ mod tests {
         }
         world.name("z:1", Some(&image));
         world.arrive("n0", &image);
-        let mut turns = (1..10).filter(|turn| !world.seconds(turn * EVERY_US).is_empty());
+        let mut turns = (1..10).filter(|turn| !world.seconds(turn * SCAN_EVERY_US).is_empty());
         assert_eq!(turns.next(), Some(4), "64 at a time");
-        assert_eq!(world.images["n0"].next_deadline(), Some(4 * EVERY_US + EVERY_US));
+        assert_eq!(world.images["n0"].next_deadline(), Some(4 * SCAN_EVERY_US + SCAN_EVERY_US));
     }
 }

@@ -1,5 +1,5 @@
-//! One node without IO: what carries the outputs of gossip and of the scheduler to where they are inputs, and what each record of the
-//! map means to them.
+//! One node without IO: routes the outputs of gossip, the scheduler and address management to each
+//! other's inputs, and interprets the records of the map.
 //!
 //! ```text
 //!  datagrams, disk ◀── gossip ── events ──▶ gossip_event ──▶ sched ──▶ sched_output ──▶ start and stop pods
@@ -7,8 +7,9 @@
 //!                        └──────────── records, messages, probes ──────────┘
 //! ```
 //!
-//! There is no other wiring: the agent is a [`Shell`] around it on a machine (`agent::node`), the simulator one on virtual time
-//! (`tools/sim`). A shell holds the two cores and does what they want of the world; it decides nothing about either.
+//! This is the only wiring. The agent is a [`Shell`] around it on a real machine (`agent::node`),
+//! the simulator one on virtual time (`tools/sim`). A shell owns the cores and does their IO; it
+//! decides nothing.
 
 pub mod addresses;
 mod app;
@@ -25,59 +26,60 @@ use shutdown::Shutdown;
 
 pub use app::{App, pinned, read};
 
-/// A stall this long is taken for an absence in which others may have replaced this node's pods, in microseconds. Longer
-/// than a busy machine stalls; a node that was held dead for less is told so by the others.
+/// After a stall this long, other nodes may have replaced this node's pods. A merely busy machine
+/// stalls for less; a node that was declared dead sooner learns that from its peers.
 pub const AWAY_US: u64 = 3_000_000;
 
-/// What is around the two cores.
+/// The IO and the state around the cores.
 pub trait Shell {
     fn gossip(&self) -> &Gossip;
-    /// Steps the gossip core. Its events come to [`gossip_event`], one after the other and not before this call is over.
+    /// Steps the gossip core. Its events go to [`gossip_event`] in order, after this call has
+    /// returned.
     fn tell_gossip(&mut self, input: gossip::Input<'_>);
     /// Steps the scheduler. Its outputs come to [`sched_output`] in the same way.
     fn tell_sched(&mut self, input: sched::Input<'_>);
-    /// Gossip has said this; the scheduler hears of it next.
+    /// Observes a gossip event before the scheduler gets it.
     fn heard(&mut self, event: &Event);
-    /// A record that is no app has a new version, or is deleted.
+    /// A record other than an app has changed or was deleted.
     fn record(&mut self, record: &Record);
-    /// An app has a new version; `None`: it is deleted. Or why what was submitted is not acted on.
+    /// An app has a new version, was deleted (`None`), or cannot be read (`Err`).
     fn app(&mut self, record: &Record, app: Result<Option<App>, String>);
-    /// A record is void, or nobody remembers it. Unlike a deletion that ends nothing that runs.
+    /// A record became void or expired. Unlike a deletion, this stops no pod.
     fn dropped(&mut self, key: &str);
     /// The scheduler wants this pod to run here.
     fn start(&mut self, claim: sched::Claim);
-    /// It wants it to end.
+    /// The scheduler wants this pod to stop.
     fn stop(&mut self, claim: String, grace_ms: u64);
-    /// What it tells people.
+    /// A scheduler event for operators.
     fn decided(&mut self, event: sched::Event);
-    /// Steps what claims pod addresses. Its outputs come to [`ipam_output`] in the same way.
+    /// Steps address management. Its outputs go to [`ipam_output`] in the same way.
     fn tell_ipam(&mut self, input: ipam::Input<'_>);
-    /// This node has addresses for pods now, or other ones.
+    /// This node's pod addresses were assigned or have changed.
     fn addresses(&mut self, output: ipam::Output);
     fn now_us(&self) -> u64;
-    /// Where this node is on its way to its end.
+    /// The shutdown state machine.
     fn shutdown(&mut self) -> &mut Shutdown;
     /// How many pods are here, in whatever state, and how many of them another node may take over.
     fn pods(&self) -> (usize, usize);
-    /// Every pod here ends, after so long at most.
+    /// Stops all local pods, with at most this grace period.
     fn stop_all(&mut self, grace_ms: u64);
-    /// Says in the map what this node is now.
+    /// Publishes the node record.
     fn publish(&mut self);
-    /// Nothing is left to do here.
+    /// The shutdown is complete.
     fn over(&mut self, purpose: shutdown::Purpose);
     /// Pings the tiebreaker addresses; a reply is [`sched::Input::TiebreakerReplied`].
     fn probe_tiebreaker(&mut self) {}
-    /// Whether this node runs pods; one in maintenance was never missed.
+    /// Whether this node runs pods; `false` in maintenance.
     fn serves(&self) -> bool {
         true
     }
 }
 
-/// Carries on what gossip said.
+/// Routes a gossip event.
 pub fn gossip_event(shell: &mut impl Shell, event: Event) {
     shell.heard(&event);
     match event {
-        // A peer has told what is claimed.
+        // A peer has sent the existing prefix claims.
         Event::Joined { .. } if shell.serves() => shell.tell_ipam(ipam::Input::Synced),
         Event::Member(member) => {
             let state = member_state(member.state);
@@ -96,7 +98,7 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
         Event::HeldDead => away(shell),
         Event::Left => shutdown_step(shell, shutdown::Input::Left),
         Event::Stalled { stall_us } if stall_us >= AWAY_US => away(shell),
-        // Who wrote the record is told, and writes it again.
+        // The scheduler is told, so that it writes the record again.
         Event::Refused(error) => {
             if let Some(key) = own_record(&error) {
                 shell.tell_sched(sched::Input::Unwritten { key, reason: &error.to_string() });
@@ -125,7 +127,7 @@ pub fn own_record(error: &gossip::Error) -> Option<&str> {
     own.then_some(key)
 }
 
-/// Carries on what the scheduler wants.
+/// Routes a scheduler output.
 pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
     use sched::Output;
 
@@ -140,7 +142,7 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
         }
         Output::Probe { name } => shell.tell_gossip(gossip::Input::Probe { name: &name }),
         Output::ProbeTiebreaker => shell.probe_tiebreaker(),
-        // Nobody would stop it.
+        // A pod started this late in a shutdown would never be stopped.
         Output::Start(_) if shell.shutdown().is_closed() => {}
         Output::Start(claim) => shell.start(claim),
         Output::Stop { claim, grace_ms } => shell.stop(claim, grace_ms),
@@ -148,7 +150,7 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
     }
 }
 
-/// Carries on how this node ends.
+/// Steps the shutdown and routes its actions.
 pub fn shutdown_step(shell: &mut impl Shell, input: shutdown::Input) {
     use shutdown::Action;
 
@@ -162,7 +164,7 @@ pub fn shutdown_step(shell: &mut impl Shell, input: shutdown::Input) {
                 watch_shutdown(shell);
             }
             Action::Stop { grace_ms } => shell.stop_all(grace_ms),
-            // Said before the goodbye that may follow at once.
+            // Published first, because the leave may follow at once.
             Action::Stay => shell.publish(),
             Action::Leave => shell.tell_gossip(gossip::Input::Leave),
             Action::Over(purpose) => shell.over(purpose),
@@ -170,7 +172,7 @@ pub fn shutdown_step(shell: &mut impl Shell, input: shutdown::Input) {
     }
 }
 
-/// What is left here decides how a node that ends goes on: to be called at each turn until then.
+/// Reports the remaining pods to the shutdown. Call it on every turn.
 pub fn watch_shutdown(shell: &mut impl Shell) {
     if shell.shutdown().serves() {
         return;
@@ -182,7 +184,7 @@ pub fn watch_shutdown(shell: &mut impl Shell) {
     shutdown_step(shell, shutdown::Input::Seen { pods, movable, others });
 }
 
-/// Carries on what the claims to pod addresses come to.
+/// Routes an output of address management.
 pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
     match output {
         ipam::Output::Put { key, body } => {
@@ -192,8 +194,8 @@ pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
     }
 }
 
-/// Tells the scheduler what is remembered from before this start: records, deletions, members. What the node has and which of its pods live
-/// follows; then [`sched::Input::Recovered`].
+/// Replays the persisted records, tombstones and members into the scheduler. The caller then
+/// reports the node's capacity and surviving pods, and sends [`sched::Input::Recovered`].
 pub fn remember(shell: &mut impl Shell) {
     // Chunks are found from the records that they belong to.
     let is_chunk = |record: &&Record| chunks::parse(&record.key).is_some();
@@ -210,7 +212,7 @@ pub fn remember(shell: &mut impl Shell) {
             spec(shell, (namespace, app), record.rev, None);
         }
     }
-    // The roster counts for what is a majority, also before its members answer.
+    // Known members count toward the majority even before they answer.
     let me = shell.gossip().me().name.clone();
     let roster = shell.gossip().members().filter(|member| member.name != me);
     let roster: Vec<gossip::Member> = roster.cloned().collect();
@@ -220,7 +222,8 @@ pub fn remember(shell: &mut impl Shell) {
     }
 }
 
-/// Gives the flock the key records that came with this node's credentials: nobody believes it before.
+/// Submits the key records from this node's credentials. Peers reject its records until they have
+/// them.
 pub fn introduce(shell: &mut impl Shell, keys: impl IntoIterator<Item = Record>) {
     for record in keys {
         let known = shell.gossip().version(&record.key);
@@ -230,7 +233,7 @@ pub fn introduce(shell: &mut impl Shell, keys: impl IntoIterator<Item = Record>)
     }
 }
 
-/// A record of the map with all of its body.
+/// A record with its chunks joined.
 #[must_use]
 pub fn whole(gossip: &Gossip, record: &Record) -> Option<Record> {
     chunks::whole(record, |key| gossip.record(key)).map(std::borrow::Cow::into_owned)
@@ -306,7 +309,6 @@ fn spec(
     });
 }
 
-/// In the words of the scheduler.
 fn member_state(state: State) -> MemberState {
     match state {
         State::Alive => MemberState::Alive,

@@ -1,4 +1,5 @@
-//! How a node ends: pods moved away where others have room, the rest stopped, the flock told, then PID 1. Pure.
+//! The shutdown state machine: move pods to other nodes, stop the rest, leave the flock, notify PID
+//! 1.
 //!
 //! ```text
 //!            Drain                 none left, or late        none left, or the deadline
@@ -7,18 +8,19 @@
 //!     └───────────────────────────────────────────────────────────────────────┘      ─▶ Over(Quit)
 //! ```
 //!
-//! Invariants: nothing leads back to Serving; every state but Serving and Over has a deadline; a wish to quit never stops a pod.
+//! Invariants: no transition leads back to Serving; every state but Serving and Over has a
+//! deadline; `Quit` never stops a pod.
 
-/// How long the flock has to hear of a node's last records before it says goodbye, in microseconds: two rumour rounds.
-pub const TELL_US: u64 = 500_000;
-/// How long a goodbye may take, in microseconds.
+/// Time for the node's last records to spread before it leaves: two gossip rounds.
+pub const ANNOUNCE_US: u64 = 500_000;
+/// The timeout of leaving the flock.
 pub const LEAVE_US_MAX: u64 = 1_500_000;
-/// Kept back from a drain for what comes after the last pod, in milliseconds.
+/// The part of a drain's time reserved for the steps after the last pod.
 const AFTER_MS: u64 = 2_000;
-/// How long pods may take to run elsewhere before the rest is stopped, in milliseconds.
+/// How long pods may take to start elsewhere before the rest is stopped.
 const MOVE_MS: u64 = 15_000;
 
-/// How long a drain may take where nobody else says it: pods whose longest grace is this have all of it.
+/// The default drain timeout, given the longest grace period of a pod.
 #[must_use]
 pub fn drain_ms(grace_ms: u64) -> u64 {
     MOVE_MS + grace_ms + AFTER_MS
@@ -26,9 +28,9 @@ pub fn drain_ms(grace_ms: u64) -> u64 {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// The machine ends: PID 1 is told that no pod runs.
+    /// The machine shuts down; PID 1 is notified once no pod runs.
     Power,
-    /// This agent ends; its pods run on and the next agent finds them.
+    /// Only the agent exits; its pods keep running for the next one.
     Quit,
 }
 
@@ -41,33 +43,33 @@ pub enum Input {
         /// The longest grace of a pod here, in milliseconds.
         grace_ms: u64,
     },
-    /// This agent is to end.
+    /// The agent is asked to exit.
     Quit,
     Seen {
         /// Pods here, in whatever state.
         pods: usize,
-        /// Those that another node may take over: a daemon's pods belong here.
+        /// Pods that another node can take over, which excludes daemons.
         movable: usize,
         others: usize,
     },
-    /// Gossip has said goodbye.
+    /// Gossip has left the flock.
     Left,
 }
 
-/// What has to be done.
+/// An action for the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Take nothing new, and have what is here moved away.
+    /// Admit no pods, and drain the node.
     Move,
     /// Stop every pod; start none any more.
     Stop {
-        /// Until they are killed, at most.
+        /// The longest grace period.
         grace_ms: u64,
     },
     /// Tell the flock that the pods stay while the agent is away.
     Stay,
     Leave,
-    /// Nothing is left to do here.
+    /// The shutdown is complete.
     Over(Purpose),
 }
 
@@ -81,7 +83,7 @@ enum State {
     Over,
 }
 
-/// The end of one node. Time is monotonic microseconds.
+/// The shutdown of one node. Times are monotonic microseconds.
 #[derive(Debug)]
 pub struct Shutdown {
     state: State,
@@ -95,27 +97,27 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// Whether the node does what it is there for.
+    /// Whether no shutdown has begun.
     pub fn serves(&self) -> bool {
         self.state == State::Serving
     }
 
-    /// Whether it starts no pod any more, whatever it is told.
+    /// Whether it refuses to start any pod.
     pub fn is_closed(&self) -> bool {
         !matches!(self.state, State::Serving | State::Moving { .. })
     }
 
-    /// Whether what is here is to run elsewhere.
+    /// Whether its pods are being drained.
     pub fn moves_away(&self) -> bool {
         !self.serves() && self.purpose == Purpose::Power
     }
 
-    /// Whether what runs here goes on without this agent.
+    /// Whether its pods keep running without this agent.
     pub fn stays(&self) -> bool {
         !self.serves() && self.purpose == Purpose::Quit
     }
 
-    /// When to look again: [`Input::Seen`] at the latest.
+    /// The latest time for the next [`Input::Seen`].
     pub fn next_deadline(&self) -> Option<u64> {
         match self.state {
             State::Serving | State::Over => None,
@@ -125,13 +127,14 @@ impl Shutdown {
         }
     }
 
-    /// Takes one input and appends what has to be done.
+    /// Handles one input and appends the resulting actions.
     pub fn step(&mut self, now_us: u64, input: Input, out: &mut Vec<Action>) {
         match (input, self.state) {
             (Input::Drain { within_ms, grace_ms }, State::Serving) => {
                 self.purpose = Purpose::Power;
                 let end_us = now_us + within_ms * 1000;
-                // What cannot be moved has its grace, but moving gets half of a short time.
+                // Pods that cannot move get their grace period, but moving gets at least half of a
+                // short timeout.
                 let move_ms = MOVE_MS.min(within_ms / 2);
                 let kept_ms = (grace_ms + AFTER_MS).min(within_ms - move_ms);
                 self.state = State::Moving { stop_us: end_us - kept_ms * 1000, end_us };
@@ -169,7 +172,7 @@ impl Shutdown {
     }
 
     fn tell(&mut self, now_us: u64) {
-        self.state = State::Telling { until_us: now_us + TELL_US };
+        self.state = State::Telling { until_us: now_us + ANNOUNCE_US };
     }
 
     fn over(&mut self, out: &mut Vec<Action>) {
@@ -206,7 +209,7 @@ mod tests {
         assert_eq!(seen(&mut shutdown, 18 * S, 1), [Action::Stop { grace_ms: 11_000 }]);
         assert!(shutdown.is_closed());
         assert_eq!(seen(&mut shutdown, 20 * S, 0), []);
-        assert_eq!(seen(&mut shutdown, 20 * S + TELL_US, 0), [Action::Leave]);
+        assert_eq!(seen(&mut shutdown, 20 * S + ANNOUNCE_US, 0), [Action::Leave]);
         assert_eq!(step(&mut shutdown, 21 * S, Input::Left), [Action::Over(Purpose::Power)]);
         assert_eq!(shutdown.next_deadline(), None);
         assert_eq!(step(&mut shutdown, 22 * S, Input::Quit), []);
@@ -218,7 +221,7 @@ mod tests {
         step(&mut shutdown, 0, DRAIN);
         let alone = Input::Seen { pods: 1, movable: 1, others: 0 };
         assert_eq!(step(&mut shutdown, 1, alone), [Action::Stop { grace_ms: 28_999 }]);
-        // A pod that does not end keeps the machine no longer than it was told.
+        // A pod that ignores its stop does not extend the deadline.
         assert_eq!(shutdown.next_deadline(), Some(30 * S));
         assert_eq!(seen(&mut shutdown, 30 * S, 1), []);
         assert_eq!(seen(&mut shutdown, 31 * S, 1), [Action::Leave]);
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_here_is_not_waited_for() {
+    fn unmovable_pods_are_not_waited_for() {
         let mut shutdown = Shutdown::default();
         step(&mut shutdown, 0, DRAIN);
         let one_of_two = Input::Seen { pods: 2, movable: 1, others: 2 };
@@ -241,7 +244,7 @@ mod tests {
         assert_eq!(step(&mut shutdown, 0, Input::Quit), [Action::Stay]);
         assert!(shutdown.stays() && shutdown.is_closed());
         assert_eq!(step(&mut shutdown, 1, DRAIN), [], "too late: the next agent is told");
-        assert_eq!(seen(&mut shutdown, TELL_US, 5), [Action::Leave]);
+        assert_eq!(seen(&mut shutdown, ANNOUNCE_US, 5), [Action::Leave]);
         assert_eq!(step(&mut shutdown, S, Input::Left), [Action::Over(Purpose::Quit)]);
     }
 
@@ -250,7 +253,7 @@ mod tests {
         let mut shutdown = Shutdown::default();
         step(&mut shutdown, 0, Input::Drain { within_ms: 4_000, grace_ms: 60_000 });
         assert_eq!(shutdown.next_deadline(), Some(2 * S));
-        // Where the time follows from the grace, no pod has less than that.
+        // With the default timeout, every pod gets its full grace period.
         let long = Input::Drain { within_ms: drain_ms(300_000), grace_ms: 300_000 };
         let mut shutdown = Shutdown::default();
         step(&mut shutdown, 0, long);

@@ -1,4 +1,4 @@
-//! What the simulator is told: each number within what makes sense, each mistake named.
+//! The simulator's command line, with range checks.
 
 use std::ops::RangeInclusive;
 
@@ -28,18 +28,19 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --json          print one JSON line at the end
   --verbose       print what happens (use with --seeds 1)";
 
-/// Nodes of a flock that schedules. One node alone has nobody to gossip with, and starts nothing that was not set up so.
+/// Nodes of a flock with scheduling. A single node has no gossip peer, and starts nothing unless it
+/// bootstraps.
 const NODES: RangeInclusive<usize> = 2..=2_000;
 /// Nodes of a flock that only gossips.
 const NODES_GOSSIP: RangeInclusive<usize> = 2..=gossip::MEMBERS_MAX;
-/// A virtual year of safety.
+/// The longest fault phase: one virtual year.
 const SECONDS: RangeInclusive<u64> = 1..=365 * 24 * 3600;
 const PACE: RangeInclusive<u64> = 1..=1_000_000;
-/// A day between faults of the whole flock.
+/// The longest mean time between flock-wide faults: one day.
 const WIDE: RangeInclusive<u64> = 1..=24 * 3600;
 const THREADS: RangeInclusive<usize> = 1..=1_024;
 
-/// What was asked for.
+/// The parsed command line.
 #[derive(Debug)]
 pub(crate) struct Args {
     pub(crate) seeds: Option<u64>,
@@ -57,10 +58,10 @@ pub(crate) struct Args {
     pub(crate) options: Options,
 }
 
-/// Reads them; `None`: help was asked for.
+/// Parses the arguments; `None` for `--help`.
 ///
 /// # Errors
-/// The option, what was given, and what it takes.
+/// The option, its value and the accepted values.
 pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::Error> {
     use lexopt::prelude::*;
 
@@ -134,7 +135,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
 }
 
 impl Args {
-    /// What fits each option and not the others.
+    /// Refuses options that are valid alone but not together.
     fn check(&self, scheduling: &[String]) -> Result<(), String> {
         let (min, max) = (self.options.nodes_min, self.options.nodes_max);
         if min > max {
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_name() {
+    fn invalid_options_are_refused_by_name() {
         for (line, says) in [
             ("--bogus", "invalid option '--bogus'"),
             ("extra", "unexpected argument \"extra\""),

@@ -1,4 +1,4 @@
-//! The invariants.
+//! The invariant checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use sched::{ClaimRecord, ClaimState, NodeRecord, Spec};
 use crate::kernel::Kernel;
 use crate::node::Node;
 
-/// What a machine runs is within what it has, unique hosts are, and no device is shared.
+/// Checks that a machine's pods fit its capacity, respect `unique = "host"` and share no device.
 ///
 /// # Errors
-/// What is wrong.
+/// The violation.
 pub fn machine(name: &str, record: &NodeRecord, kernel: &Kernel) -> Result<(), String> {
     let (cpu, memory, pods) = kernel.used();
     if cpu > record.cpu_milli || memory > record.memory_bytes || pods > record.pods as usize {
@@ -34,10 +34,10 @@ pub fn machine(name: &str, record: &NodeRecord, kernel: &Kernel) -> Result<(), S
     Ok(())
 }
 
-/// A key that a node's scheduler wrote is its to write.
+/// Checks that a node's scheduler wrote only its own keys.
 ///
 /// # Errors
-/// What is wrong.
+/// The violation.
 pub fn writer(name: &str, key: &str, delete: bool) -> Result<(), String> {
     match Key::parse(key).map(|key| key.writer()) {
         Some(Writer::Node(owner)) if owner == name => Ok(()),
@@ -52,10 +52,10 @@ pub struct NodeSnapshot<'a> {
     pub kernel: &'a Kernel,
 }
 
-/// The flock is whole: what remains to be done, if anything.
+/// Checks that the flock has converged.
 ///
 /// # Errors
-/// The first thing that is not as it should be.
+/// The first deviation.
 pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Result<(), String> {
     let Some(first) = flock.first() else { return Ok(()) };
     let (view, root) = (first.node.gossip.view(), first.node.gossip.root());
@@ -84,7 +84,7 @@ pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Resul
         let whole = whole.ok_or_else(|| format!("{} lacks a chunk", record.key))?;
         let app = whole.body.as_deref().map(|body| wiring::read(namespace, name, body));
         let app = app.transpose()?.filter(|app| !app.submission.stopped);
-        // What its update was undone to, where one failed.
+        // The version that a failed update was rolled back to.
         let undone = |seen: &NodeSnapshot<'_>| {
             seen.node.sched.status(namespace, name).is_some_and(|status| status.undone)
         };
@@ -151,7 +151,7 @@ fn pods(flock: &[NodeSnapshot<'_>], app: &str, spec: Option<&Spec>) -> Result<()
         match spec.kind {
             Kind::Service => want.extend((0..spec.replicas).map(|n| format!("{app}.{n}"))),
             Kind::Daemon => want.extend(flock.iter().map(|s| format!("{app}.{}", s.name))),
-            // What ends by itself is not submitted here; `agent/wiring/tests/flock/work.rs` has it.
+            // The simulator submits no jobs; `agent/wiring/tests/flock/work.rs` covers them.
             Kind::Job | Kind::Cron => return Err(format!("{app} is neither service nor daemon")),
         }
     }
@@ -167,7 +167,7 @@ fn pods(flock: &[NodeSnapshot<'_>], app: &str, spec: Option<&Spec>) -> Result<()
         }
     }
     match want.first() {
-        // Each further pod would break a rule that its operator has set: pending is right.
+        // Any further pod would violate a placement constraint, so pending is correct.
         Some(_) if spec.is_some_and(|spec| want.len() == without_place(flock, spec)) => Ok(()),
         Some(missing) => {
             let why = flock.first().map(|s| s.node.sched.why("sim", app).to_string());
@@ -177,8 +177,8 @@ fn pods(flock: &[NodeSnapshot<'_>], app: &str, spec: Option<&Spec>) -> Result<()
     }
 }
 
-/// Replicas for which a hard spread with one pod a node leaves no room: once nodes are forgotten, racks differ in size, and none may have
-/// more than `max_skew` pods above what the smallest can take.
+/// The replicas that a hard spread with one pod per node cannot place. After nodes are forgotten,
+/// racks differ in size, and none may exceed the smallest one's capacity by more than `max_skew`.
 fn without_place(flock: &[NodeSnapshot<'_>], spec: &Spec) -> usize {
     let Some(spread) = spec.place.spread.iter().find(|spread| spread.hard) else { return 0 };
     if !spec.place.unique_host {

@@ -1,28 +1,29 @@
-//! A machine's oscillator: the one thing behind its monotonic and its wall clock, and it may run fast or slow.
+//! A machine's oscillator. It drives both the monotonic and the wall clock, and may run fast or
+//! slow.
 
-/// Parts in a million: what a rate is told in.
+/// Rates are in parts per million.
 const MILLION: i128 = 1_000_000;
 
-/// What a machine takes for the time since the start of the run.
+/// A machine's local time since the start of the run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// True time at the last change of the rate, microseconds.
     since_us: u64,
-    /// What it showed then, microseconds.
+    /// The local time at that moment.
     shown_us: u64,
     ppm: i64,
-    /// Its rate when nothing is wrong with it: how well it was made.
+    /// Its rate error without an injected fault.
     rated_ppm: i64,
 }
 
 impl Clock {
-    /// A clock that is right now and gains so many parts in a million from here on (more than -1,000,000).
+    /// A clock that is correct now and gains `rated_ppm` (more than -1,000,000).
     #[must_use]
     pub fn new(rated_ppm: i64) -> Clock {
         Clock { ppm: rated_ppm, rated_ppm, ..Clock::default() }
     }
 
-    /// What it shows at a true time, microseconds. Never less than before.
+    /// The local time at a true time. It never decreases.
     #[must_use]
     pub fn at(&self, true_us: u64) -> u64 {
         let passed_us = true_us.saturating_sub(self.since_us);
@@ -30,11 +31,11 @@ impl Clock {
             return self.shown_us + passed_us;
         }
         let gained_us = (i128::from(passed_us) * i128::from(self.ppm)).div_euclid(MILLION);
-        // Less than what has passed, whatever the rate.
+        // The gain is smaller than the elapsed time at any rate.
         (self.shown_us + passed_us).saturating_add_signed(gained_us as i64)
     }
 
-    /// The first true time at which it shows this, microseconds; a time in the past for what it has shown already.
+    /// The first true time at which the clock shows `shown_us`; in the past if it already has.
     #[must_use]
     pub fn when(&self, shown_us: u64) -> u64 {
         let wait_us = shown_us.saturating_sub(self.shown_us);
@@ -52,7 +53,8 @@ impl Clock {
         self.ppm = ppm;
     }
 
-    /// Runs as it was made to. What it has gained or lost stays. Whether it did not.
+    /// Returns to the rated drift and keeps the accumulated offset. Returns whether the rate
+    /// changed.
     pub fn steady(&mut self, true_us: u64) -> bool {
         let drifted = self.ppm != self.rated_ppm;
         self.drift(true_us, self.rated_ppm);

@@ -1,4 +1,4 @@
-//! A machine's disk: what a node was told is durable stays, and what was not may be lost or torn.
+//! A machine's disk: synced entries survive a power cut, others may be lost or torn.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use records::chunks;
 
-/// What a disk writes whole or not at all.
+/// The unit of an atomic write.
 const SECTOR_BYTES: usize = 512;
 
-/// What a torn write took.
+/// The damage done by a torn write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornWrite {
-    /// Entries of which less than all was on the disk, and those behind them.
+    /// The first incomplete entry and all after it.
     pub lost: usize,
-    /// Some bytes of the first of them were.
+    /// Part of the first lost entry reached the disk.
     pub partial: bool,
 }
 
-/// The log of one node: what is durable, and what a power cut may still take.
+/// One node's log: its durable entries and its unsynced ones.
 #[derive(Debug, Default)]
 pub struct Disk {
     /// Boot counter.
@@ -32,11 +32,11 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Appends; a record written at this node is durable at once, with all before it, unless the disk is slow. Whether
-    /// this is the first that waits for a sync.
+    /// Appends an entry. Unless the disk is slow, a locally written record is durable at once, with
+    /// all before it. Returns whether this is the first entry that waits for a sync.
     pub fn append(&mut self, what: Persist, wall_ms: u64, slow: bool) -> bool {
         let own = matches!(what, Persist::Record { local: true, .. }) && !slow;
-        // A node waits for its generation before it says a word.
+        // A node sends nothing before its generation is durable.
         let local = own || matches!(what, Persist::Generation(_));
         self.pending.push(what);
         if local {
@@ -45,7 +45,7 @@ impl Disk {
         self.pending.len() == 1
     }
 
-    /// Hands a write to the disk of which nobody will hear that it has ended.
+    /// Starts a write whose completion is never reported.
     pub fn begin(&mut self, what: Persist) {
         self.pending.push(what);
     }
@@ -58,8 +58,8 @@ impl Disk {
         self.saved_ms = wall_ms;
     }
 
-    /// The power fails: some of the end is lost, with the record that was being written (the log's reader drops all from
-    /// the first damaged one on). How many records.
+    /// A power cut loses a suffix of the unsynced entries, because the log's reader stops at the
+    /// first damaged one. Returns how many.
     pub fn power_cut(&mut self, rng: &mut Xoshiro256PlusPlus) -> usize {
         let keep = rng.random_range(0..=self.pending.len());
         let lost = self.pending.len() - keep;
@@ -70,11 +70,11 @@ impl Disk {
         lost
     }
 
-    /// The power fails in the middle of a write: of the bytes behind what is durable the disk holds some. What the log's own
-    /// reader makes of them is what the next boot finds.
+    /// A power cut in the middle of a write: only some unsynced bytes reach the disk. The real log
+    /// reader then decides what the next boot finds.
     ///
     /// # Errors
-    /// The reader lost something durable, or found what was never whole on the disk.
+    /// The reader lost a durable entry, or returned one that was never complete on the disk.
     pub fn tear(&mut self, name: &str, rng: &mut Xoshiro256PlusPlus) -> Result<TornWrite, String> {
         let tail = std::mem::take(&mut self.pending);
         let image = LogImage::new(name, &self.restored(), &tail);
@@ -82,7 +82,7 @@ impl Disk {
         self.recover(name, tail, &image, &left)
     }
 
-    /// Takes over what the log's reader finds in the bytes that are left of a log.
+    /// Replaces the state with what the log reader recovers from the remaining bytes.
     ///
     /// # Errors
     /// As [`Disk::tear`].
@@ -118,7 +118,8 @@ impl Disk {
         *self = Disk::default();
     }
 
-    /// The revision of a spec, or of its deletion, that is durable here with all of its chunks; 0 for none.
+    /// The revision of a spec, or of its deletion, that is durable here with all of its chunks; 0
+    /// for none.
     #[must_use]
     pub fn spec(&self, key: &str) -> u64 {
         let record = self.records.get(key);
@@ -126,7 +127,7 @@ impl Disk {
         whole.map_or(0, |record| record.rev)
     }
 
-    /// What a boot finds.
+    /// The state that a boot reads.
     #[must_use]
     pub fn restored(&self) -> PersistedState {
         PersistedState {
@@ -156,7 +157,7 @@ impl Disk {
     }
 }
 
-/// What a power cut leaves of a log whose end was being written.
+/// The bytes that a power cut leaves of a log whose end was being written.
 fn damaged(image: &LogImage, rng: &mut Xoshiro256PlusPlus) -> Vec<u8> {
     let durable = image.ends.first().copied().unwrap_or_default();
     let at = rng.random_range(durable..image.bytes.len());

@@ -8,7 +8,7 @@ use crate::options::Fault;
 use crate::world::{Ev, Heal, S, World};
 
 impl World {
-    /// Injects one fault that this seed knows.
+    /// Injects one of the fault kinds that this seed drew.
     pub(crate) fn fault(&mut self) {
         let fault = self.drawn.faults[self.rng.random_range(0..self.drawn.faults.len())];
         let node = self.rng.random_range(0..self.machines.len());
@@ -74,7 +74,7 @@ impl World {
                 self.machines[node].clock.drift(self.now, ppm);
                 let after = self.between(5_000, 60_000);
                 self.queue.push(self.now + after, Ev::ClockSteady { node });
-                // What it waits for is nearer or farther now.
+                // Its next deadline has moved in true time.
                 self.plan_wake(node);
             }
             Fault::TornWrite => {
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// A time between so many milliseconds, in microseconds.
+    /// A random time in the given range of milliseconds, as microseconds.
     fn between(&mut self, min_ms: u64, max_ms: u64) -> u64 {
         self.rng.random_range(min_ms..=max_ms) * 1000
     }
@@ -147,7 +147,7 @@ impl World {
         self.queue.push(self.now + after, Ev::Heal(Heal::Cut(from, to)));
     }
 
-    /// FoundationDB's: each node's links close at a time of its own and open at another.
+    /// FoundationDB's swizzle-clog: each node's links are clogged and unclogged at their own times.
     fn swizzle(&mut self) {
         self.marks.hit("fault swizzle clog");
         for node in 0..self.machines.len() {
@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// A node is told to end.
+    /// Orders a node to shut down.
     pub(crate) fn end(&mut self, node: usize, how: shutdown::Input, mark: &'static str) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let m = &mut self.machines[node];
@@ -237,7 +237,8 @@ impl World {
         self.queue.push(self.now + after, Ev::PodExit { node, boot, claim, start });
     }
 
-    /// A node dies, and an operator forgets it. Few do: the flock keeps more than half of its first size.
+    /// Kills a node for good; an operator forgets it. The flock always keeps more than half of its
+    /// initial size.
     fn die_for_good(&mut self, node: usize) {
         let gone = self.machines.iter().filter(|m| m.gone).count();
         let few = (gone + 1) * 4 <= self.machines.len();

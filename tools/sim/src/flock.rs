@@ -1,11 +1,11 @@
-//! Gossip alone: the knowledge cores of a large flock on virtual time, with faults and without scheduling.
+//! Gossip only: a large flock on virtual time, with faults and without scheduling.
 //!
-//! Up to [`WHOLE_MAX`] nodes each one is the real core with its own member table. Beyond that a hundred million table
-//! entries would be needed, so all maps share one table in which everybody lives ([`gossip::rig::MapFlock`]): records and
-//! their spreading are the real thing, membership is not simulated.
+//! Up to [`WHOLE_MAX`] nodes, each is the real core with its own member table. Beyond that the
+//! tables would need a hundred million entries, so all maps share one table in which every member
+//! is alive ([`gossip::rig::MapFlock`]): replication is real, membership is not simulated.
 //!
-//! Invariants: a member's (generation, incarnation) never goes back at an observer; a record that most nodes held is never
-//! lost; after the heal all views and all maps become equal.
+//! Invariants: a member's (generation, incarnation) never goes back at an observer; a record that
+//! most nodes held is never lost; after the heal all views and all maps become equal.
 
 mod faults;
 mod healing;
@@ -43,12 +43,12 @@ const PUT_EVERY_US: u64 = 2 * S;
 const ACK_US: u64 = 3 * S;
 /// The flock must agree so long after the heal.
 const LIVENESS_US: u64 = 60 * S;
-/// Datagrams that wait for a paused node; more are dropped, as a socket buffer does.
+/// Datagrams queued for a paused node; further ones are dropped, as by a socket buffer.
 const INBOX_MAX: usize = 512;
 /// Wall clock at the start of every run.
 const WALL_MS: u64 = 1_800_000_000_000;
 
-/// What is asked for.
+/// The parameters of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Options {
     pub seed: u64,
@@ -63,7 +63,7 @@ pub struct Options {
     pub verbose: bool,
 }
 
-/// What a run came to, as `--json` prints it.
+/// The result of a run, as `--json` prints it.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// Always `sim_gossip`.
@@ -83,20 +83,20 @@ pub struct Report {
     /// Events handled; 0 where they are not counted.
     pub events: u64,
     pub faults: u64,
-    /// Of those, how many were of the whole flock.
+    /// The flock-wide ones among the faults.
     pub wide_faults: u64,
     pub puts: u64,
-    /// Of those, how many most nodes held soon after.
+    /// The writes that reached most nodes in time.
     pub acked: u64,
-    /// From the heal (or a write, without membership) until all agree, milliseconds; the longest.
+    /// The longest time from the heal (or from a write, without membership) until all nodes agree.
     pub agreed_ms: u64,
     /// Invariants that did not hold; empty is good.
     pub violations: Vec<String>,
     /// Equal for equal seeds.
     pub trace: String,
-    /// Seconds on the wall.
+    /// Wall-clock seconds.
     pub wall_s: f64,
-    /// Seconds of the processors, of the whole process so far.
+    /// CPU seconds of the whole process so far.
     pub cpu_s: f64,
     pub marks: BTreeMap<&'static str, u64>,
 }
@@ -146,9 +146,9 @@ struct Slot {
     inbox: Vec<(usize, Vec<u8>)>,
     /// In true time, as everything in the queue.
     wake_at: Option<u64>,
-    /// What it takes for the time.
+    /// Its local clock.
     clock: Clock,
-    /// How far its calendar is off, milliseconds.
+    /// The offset of its wall clock.
     wall_offset_ms: i64,
     /// The newest (generation, incarnation) seen of each member.
     seen: Vec<(u64, u64)>,
@@ -161,10 +161,10 @@ struct Flock {
     queue: Queue<Ev>,
     slots: Vec<Slot>,
     net: Net,
-    /// Of the newest partition, and of the newest burst: an older one's end is none.
+    /// Tokens of the newest partition and burst; the end event of an older one is ignored.
     side_token: u64,
     burst_token: u64,
-    /// Kinds of faults of the whole flock whose turn is still to come.
+    /// Flock-wide fault kinds not yet injected in this round.
     deck: Vec<Wide>,
     written: u64,
     acked: BTreeMap<usize, u64>,
@@ -288,7 +288,7 @@ impl Flock {
                     if due.is_some_and(|at| at <= slot.clock.at(self.now)) {
                         self.step(node, Input::Timer);
                     } else {
-                        // What it was planned for has been cancelled.
+                        // The deadline that this wake-up was for has been cancelled.
                         self.plan(node);
                     }
                 }
@@ -324,7 +324,7 @@ impl Flock {
         }
     }
 
-    /// The end of a frame is its tag: it stands for all of it.
+    /// The authentication tag at a frame's end stands in for the whole frame.
     fn note(&mut self, to: u64, bytes: &[u8]) {
         let tag = bytes.last_chunk().map_or(bytes.len() as u64, |tag| u64::from_le_bytes(*tag));
         let hash = (tag ^ to).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ self.now;

@@ -1,4 +1,4 @@
-//! What a machine is below its agent: the pods that run.
+//! The simulated kernel: the pods that run on a machine.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ pub struct Pod {
     pub claim: sched::Claim,
     pub addr: PodAddr,
     pub running: bool,
-    /// It ends again and again.
+    /// It is in a crash loop.
     pub falls: bool,
     /// It has been told to stop.
     pub stopping: bool,
-    /// This start of it, so that late events of an earlier one are known as such.
+    /// Numbers this start, so that late events of an earlier one are recognised.
     pub start: u64,
 }
 
@@ -31,7 +31,7 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Starts a pod; the number of this start, `None` when it is there already.
+    /// Starts a pod and returns the number of this start, or `None` if it already runs.
     pub fn start(&mut self, claim: sched::Claim, addr: PodAddr) -> Option<u64> {
         if self.pods.contains_key(&claim.id) {
             return None;
@@ -44,7 +44,7 @@ impl Kernel {
         Some(self.starts)
     }
 
-    /// CPU and memory of all that is here.
+    /// The CPU, memory and number of all pods.
     #[must_use]
     pub fn used(&self) -> (u64, u64, usize) {
         let cpu = self.pods.values().map(|p| p.claim.spec.cpu_milli()).sum();
@@ -52,7 +52,7 @@ impl Kernel {
         (cpu, memory, self.pods.len())
     }
 
-    /// What a new agent finds: every pod with the record it was started with.
+    /// The pods that a new agent finds, each with the record that it was started with.
     #[must_use]
     pub fn survivors(&self) -> Vec<Survivor> {
         let observed = |p: &Pod| {
@@ -75,7 +75,7 @@ impl Kernel {
     }
 }
 
-/// What is seen of a pod that ends again and again.
+/// The observation of a pod in a crash loop.
 pub fn fallen() -> PodObservation {
     let reason = "it is a bad version".to_owned();
     PodObservation::Exited { code: Some(1), signal: None, oom: false, restarts: 3, reason }

@@ -1,5 +1,5 @@
-//! The keys of a simulated flock. Who may write what is decided by the code that ships; only the signatures are cheaper: a proof is a
-//! hash that names its signer, as long on the wire as a real one.
+//! The keys of a simulated flock. The shipped code decides who may write what; only signatures are
+//! cheaper: a hash that names its signer, as long on the wire as a real signature.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use sched::hash::stable;
 /// The operator of every simulated flock.
 pub const OPERATOR: &str = "operator";
 
-/// Nobody in a simulation guesses another's key: it is made of the name.
+/// A key is derived from the name: no simulated node guesses another's.
 fn public(of: &str) -> [u8; 32] {
     let mut key = [0; 32];
     for (part, slot) in key.chunks_exact_mut(8).enumerate() {
@@ -25,7 +25,7 @@ fn prove(public: &[u8; 32], statement: &[u8]) -> [u8; PROOF_BYTES] {
     proof
 }
 
-/// Whom a node believes, and what it signs with.
+/// A node's keyring and signer.
 #[must_use]
 pub fn trust(node: &str) -> Arc<Keyring> {
     let mine = public(node);
@@ -43,7 +43,7 @@ pub fn sign(record: Record) -> Record {
     record.signed(Some(Proof::new(proof)))
 }
 
-/// A key record, or the end of a key.
+/// A key record, or its revocation.
 #[must_use]
 pub fn certify(key: Key<'_>, rev: u64, valid: bool) -> Record {
     let (Key::NodeKey(name) | Key::OperatorKey(name)) = key else {
@@ -54,7 +54,7 @@ pub fn certify(key: Key<'_>, rev: u64, valid: bool) -> Record {
     sign(Record::new(&key.to_string(), rev, rev, AUTHORITY.into(), 0, body))
 }
 
-/// What a node's credentials bring: its own key record and the operator's.
+/// The key records in a node's credentials: its own and the operator's.
 #[must_use]
 pub fn credentials(node: &str) -> [Record; 2] {
     [certify(Key::OperatorKey(OPERATOR), 1, true), certify(Key::NodeKey(node), 1, true)]

@@ -1,7 +1,9 @@
 //! The seeded simulator: whole flocks on virtual time in one process.
 //!
-//! A [`world::World`] holds N nodes, each the real cores in the agent's own wiring ([`node`], [`wiring`]), over a simulated kernel that runs pods, a disk, and a network ([`net`]). One seed draws
-//! everything: size, faults, what operators submit, every delay. Equal seeds give equal traces.
+//! A [`world::World`] holds N nodes, each the real cores in the agent's own wiring ([`node`],
+//! [`wiring`]), over a simulated kernel that runs pods, a disk, and a network ([`net`]). One seed
+//! draws everything: size, faults, what operators submit, every delay. Equal seeds give equal
+//! traces.
 //!
 //! ```text
 //!  safety phase: faults and operators act        liveness phase: all healed        rest
@@ -10,20 +12,24 @@
 //!
 //! Invariants ([`check`]):
 //! - what runs on a node never exceeds what it has; `unique = "host"` holds;
-//! - `n/<node>` and `a/<node>/…` are written and deleted by that node alone; nothing of them is left once it is forgotten;
+//! - `n/<node>` and `a/<node>/…` are written and deleted by that node alone; nothing of them is
+//!   left once it is forgotten;
 //! - a side with at most half of the roster starts no service pod;
 //! - no two pods have one address; a machine that ends in order leaves no pod behind;
 //! - of an image with a name two copies stay, however full disks are;
-//! - an update that was undone is not begun again, and one that has settled is not undone, also after a power cut of all nodes;
+//! - an update that was undone is not begun again, and one that has settled is not undone, also
+//!   after a power cut of all nodes;
 //! - no step of a key rotation leaves a node that does not hear another;
 //! - a member's (generation, incarnation) never goes back at an observer;
 //! - a spec that most nodes held is never lost;
-//! - what a disk said is durable is read back after a torn write, and nothing that was not whole on it;
-//! - after the heal: one member view, one map, every slot exactly one ready pod of the newest template and
-//!   one claim, every daemon on every node that it wants, nothing else; and then no start.
+//! - what a disk said is durable is read back after a torn write, and nothing that was not whole on
+//!   it;
+//! - after the heal: one member view, one map, every slot exactly one ready pod of the newest
+//!   template and one claim, every daemon on every node that it wants, nothing else; and then no
+//!   start.
 //!
-//! A set of runs in which a fault or a reaction named in [`marks::REQUIRED`] never happened has failed: it
-//! did not test what it says.
+//! A set of runs fails if a fault or reaction in [`marks::REQUIRED`] never occurred, because it
+//! then tested less than it claims.
 
 pub mod check;
 pub mod clock;
@@ -45,7 +51,7 @@ pub mod year;
 pub use options::Options;
 pub use report::{Report, Summary};
 
-/// A seed that once found a bug, and what it was drawn with.
+/// A seed that once found a bug, and the options of its draw.
 #[derive(Clone, Copy, Debug)]
 pub struct Regression {
     pub seed: u64,
@@ -64,9 +70,10 @@ const fn drawn(seed: u64, kinds: usize) -> Regression {
     Regression { seed, kinds }
 }
 
-/// Run for ever, with `--nodes 3..24 --seconds 90`. The n-th fault of a seed is drawn from the seed and n alone
-/// ([`world`]), so that neither another kind of fault nor another datagram changes it. Those of 14 kinds were found before that was
-/// so: their flocks, kinds and rates are those of then, their schedules are not.
+/// These always run, with `--nodes 3..24 --seconds 90`. A seed's n-th fault depends only on the
+/// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
+/// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
+/// are not.
 pub const REGRESSIONS: [Regression; 31] = [
     drawn(8, 14),
     drawn(22, 14),
@@ -83,34 +90,37 @@ pub const REGRESSIONS: [Regression; 31] = [
     // Records of a forgotten node stayed for 30 s after the heal.
     drawn(5113, 16),
     drawn(99, 16),
-    // A Stop that was lost was repeated after the drain that it was sent for.
+    // A lost Stop was repeated after its drain had ended.
     drawn(5133, 16),
-    // An emptied disk was not told of the absent by who remembered them, and their records were deleted.
+    // Peers did not tell a wiped node of absent members, and it deleted their records.
     drawn(20038, 16),
     drawn(20294, 16),
     drawn(20327, 16),
-    // Who had forgotten a member forgot that when it was told of a later incarnation.
+    // A node that had forgotten a member revived it on news of a later incarnation.
     drawn(20274, 16),
     // Records of a forgotten node stayed.
     drawn(5196, 16),
-    // An undone update was begun again by a coordinator that had not heard of its end, and some nodes went one way, some the other.
+    // A coordinator that missed a rollback restarted the update, and the nodes diverged.
     drawn(5169, 23),
-    // A new coordinator had not heard that an update had settled, and undid it.
+    // A new coordinator missed that an update had settled, and rolled it back.
     drawn(9000366, 23),
-    // A machine that was set up anew in the middle of a key rotation used a key that others had dropped, or kept it.
+    // A machine reinstalled during a key rotation used, or kept, a key that others had dropped.
     drawn(9000357, 23),
     drawn(20000587, 23),
     drawn(20001132, 23),
     // Two machines that had lost their disks and knew of nobody else.
     drawn(20000566, 23),
-    // An emptied disk was told of records and not of who had written them, and they were deleted.
+    // A wiped node learned of records but not of their writers, and deleted them.
     drawn(61000692, 24),
-    // A claim that was written again after an old deletion had won over it was taken for gone, and its node was never answered.
+    // A claim rewritten after losing to an old tombstone was treated as gone, and its node got no
+    // answer.
     drawn(72000933, 24),
     drawn(72001145, 24),
-    // A node alone remembered that an update had settled, and the coordinator that undid it was not told.
+    // Only one node knew that an update had settled, and did not tell the coordinator that rolled
+    // it back.
     drawn(98000153, 24),
-    // After a power cut both halves of a partition had forgotten a recent leave, and each was a majority.
+    // After a power cut both halves of a partition had forgotten a recent leave, and each was a
+    // majority.
     drawn(412254020, 24),
 ];
 

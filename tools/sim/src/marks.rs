@@ -1,4 +1,4 @@
-//! Coverage marks: what a set of runs must have met at least once.
+//! Coverage marks: events that a set of runs must reach at least once.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ impl Marks {
         REQUIRED.into_iter().filter(|name| !self.0.contains_key(name)).collect()
     }
 
-    /// Those of gossip alone that never happened, after so many faults of a few nodes, and when the faults of the whole flock
-    /// have all had their turn.
+    /// The missing marks of gossip-only runs, given the number of small faults and whether every
+    /// flock-wide kind has been injected.
     #[must_use]
     pub fn missing_gossip(&self, few: u64, wide: bool) -> Vec<&'static str> {
         let few = REQUIRED_GOSSIP.into_iter().filter(|_| few >= GOSSIP_FAULTS_MIN);
@@ -32,7 +32,7 @@ impl Marks {
     }
 }
 
-/// Without any of these a set of at least [`SEEDS_MIN`] runs has failed.
+/// A set of at least [`SEEDS_MIN`] runs fails if one of these is missing.
 pub const REQUIRED: [&str; 56] = [
     "fault agent quit",
     "fault agent restart",
@@ -95,7 +95,8 @@ pub const REQUIRED: [&str; 56] = [
 /// Runs from which the marks are required.
 pub const SEEDS_MIN: u64 = 50;
 
-/// Without any of these a set of runs of gossip alone with at least [`GOSSIP_FAULTS_MIN`] faults of a few nodes has failed.
+/// A set of gossip-only runs with at least [`GOSSIP_FAULTS_MIN`] small faults fails if one of these
+/// is missing.
 pub const REQUIRED_GOSSIP: [&str; 9] = [
     "fault clock drift",
     "fault clock jump",
@@ -108,7 +109,7 @@ pub const REQUIRED_GOSSIP: [&str; 9] = [
     "net loss",
 ];
 
-/// The same for one in which each kind of fault of the whole flock has had its turn.
+/// Required once every flock-wide fault kind has been injected.
 pub const REQUIRED_GOSSIP_WIDE: [&str; 6] = [
     "fault delay burst",
     "fault loss burst",
@@ -118,5 +119,6 @@ pub const REQUIRED_GOSSIP_WIDE: [&str; 6] = [
     "fault partition",
 ];
 
-/// Faults of a few nodes from which gossip alone must have met its marks: one of seven kinds is then missed once in 10^9 sets.
+/// From this many small faults on, the gossip marks are required: one of seven kinds is then missed
+/// once in 10^9 sets.
 pub const GOSSIP_FAULTS_MIN: u64 = 150;

@@ -1,4 +1,4 @@
-//! The network: who hears whom, after what delay, and what is lost, doubled or damaged on the way.
+//! The simulated network: reachability, delay, loss, duplication and corruption.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +17,17 @@ pub struct Net {
     pub side: Vec<u8>,
     /// Directions that are cut: (from, to).
     pub cut: BTreeSet<(usize, usize)>,
-    /// Nodes whose links are clogged: what they send and what is sent to them waits. Empty: none ever.
+    /// Nodes whose links are clogged: what they send and what is sent to them waits. Empty: none
+    /// ever.
     pub clogged: Vec<bool>,
     /// What waits behind clogged links: (from, to, bytes).
     pub held: Vec<(usize, usize, Vec<u8>)>,
     pub loss: u32,
     pub duplicate: u32,
     pub corrupt: u32,
-    /// One way, at most, microseconds.
+    /// The largest one-way latency.
     pub latency_us: u64,
-    /// Added at random to every datagram: they overtake each other, microseconds.
+    /// Random extra delay per datagram, which reorders them.
     pub jitter_us: u64,
     /// Datagrams lost, doubled and damaged so far.
     pub done: [u64; 3],
@@ -43,7 +44,8 @@ impl Net {
         self.clogged.get(node) == Some(&true)
     }
 
-    /// Opens a node's links; what has waited for it and for nobody else: (from, to, bytes).
+    /// Unclogs a node's links and returns the datagrams that no other clog holds: (from, to,
+    /// bytes).
     pub fn unclog(&mut self, node: usize) -> Vec<(usize, usize, Vec<u8>)> {
         if let Some(clogged) = self.clogged.get_mut(node) {
             *clogged = false;
@@ -94,7 +96,7 @@ impl Net {
         arrive(delay(rng), bytes);
     }
 
-    /// What it did, for the coverage marks.
+    /// The coverage marks of its faults.
     #[must_use]
     pub fn marks(&self) -> Marks {
         let mut marks = Marks::default();

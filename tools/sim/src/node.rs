@@ -1,4 +1,5 @@
-//! One node on virtual time: a shell around the wiring that ships ([`wiring`]). What its cores want of the world is an [`Effect`].
+//! One node on virtual time: a shell around the shipped [`wiring`]. Its IO is a list of
+//! [`Effect`]s.
 
 mod images;
 pub mod later;
@@ -21,7 +22,7 @@ use wiring::shutdown::{self, Purpose, Shutdown};
 
 use crate::keys;
 
-/// What the world has to do for a node.
+/// An action that the world performs for a node.
 #[derive(Debug)]
 pub enum Effect {
     Send {
@@ -34,16 +35,16 @@ pub enum Effect {
     Start(Box<sched::Claim>, PodAddr),
     /// The node has this prefix for its pods, also after a restart.
     Prefix(Prefix4),
-    /// Its prefix is another node's: no pod keeps its address.
+    /// Another node won its prefix: no pod keeps its address.
     PrefixLost,
-    /// The node has ended as it was told to.
+    /// The node has finished an orderly shutdown.
     Over(Purpose),
     /// Get an image from another node.
     Fetch(String),
-    /// An image here was given up.
+    /// A local image was collected.
     LetGo {
         digest: String,
-        /// Whether a name of the flock means it.
+        /// Whether an image name of the flock points to it.
         named: bool,
     },
     Stop {
@@ -65,14 +66,14 @@ pub enum Effect {
 /// A node whose seeds have not answered by then claims its prefix on its own, as an agent does.
 const ALONE_US: u64 = 5_000_000;
 
-/// Something that a node's code does wrong, to see that the checks find it.
+/// A deliberate bug, to show that the checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// It does not hear which prefixes others have.
+    /// It ignores the prefixes of other nodes.
     Addresses,
-    /// It does not see its pods when its machine ends.
+    /// It overlooks its pods at shutdown.
     Shutdown,
-    /// It leaves each copy of an image to others.
+    /// It expects other nodes to keep the copies of each image.
     Images,
     /// It uses a new gossip key as soon as it accepts it.
     Rotation,
@@ -82,7 +83,7 @@ pub enum InjectedBug {
     Devices,
 }
 
-/// Where all pods have their addresses: so few that nodes claim the same ones.
+/// The pod address range; small enough that nodes collide on prefixes.
 fn range() -> Range4 {
     Range4::new("10.64.0.0/16".parse().expect("a prefix")).expect("a range")
 }
@@ -90,7 +91,7 @@ fn range() -> Range4 {
 /// Outputs carried between the cores in one turn; more would be a loop between them.
 const TURN_MAX: usize = 200_000;
 
-/// A later build sends a message of a new kind with one of so many that this one knows.
+/// A later build adds a message of a new kind to one of this many messages.
 const LATER_EVERY: u64 = 50;
 
 enum Todo {
@@ -109,7 +110,7 @@ pub struct Survivor {
     pub observed: PodObservation,
 }
 
-/// What a node starts from.
+/// The state that a node boots with.
 pub struct Boot {
     pub identity: Identity,
     pub gossip: gossip::Config,
@@ -119,9 +120,9 @@ pub struct Boot {
     pub record: NodeRecord,
     /// Its counted devices: names by kind.
     pub devices: BTreeMap<String, Vec<String>>,
-    /// What it had for its pods before.
+    /// Its pod prefix before the restart.
     pub prefix: Option<Prefix4>,
-    /// Told to drain before.
+    /// It was draining before the restart.
     pub drain: bool,
     /// Images on its disk, in a run that has any.
     pub images: Option<Vec<String>>,
@@ -138,28 +139,28 @@ pub struct Node {
     addresses: Option<PodAddresses>,
     /// The address of each pod here, and whether it belongs to this node alone.
     leased: BTreeMap<String, (PodAddr, bool)>,
-    /// What it has, once it has addresses for pods.
+    /// Its node record, published once it has pod addresses.
     record: NodeRecord,
     library: Option<images::Library>,
-    /// A node that nobody answers claims its prefix by then.
+    /// The time at which a node without peers claims its prefix.
     alone_us: Option<u64>,
     shutdown: Shutdown,
     broken: Option<InjectedBug>,
     rng: Xoshiro256PlusPlus,
-    /// Somebody has stolen it.
+    /// It is stolen and sends false records and messages.
     lies: bool,
     /// It has a later build.
     later: bool,
     /// Messages that its scheduler has sent.
     sent: u64,
     todo: VecDeque<Todo>,
-    /// Empty lists that keep their room.
+    /// Reused output buffers.
     known: Vec<gossip::Output>,
     decided: Vec<sched::Output>,
 }
 
 impl Node {
-    /// Starts an agent and feeds its cores what is known from before.
+    /// Starts an agent and restores its cores from the persisted state.
     pub fn boot(boot: Boot, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) -> Node {
         let name = boot.identity.name.clone();
         let config = gossip::Config {
@@ -227,9 +228,9 @@ impl Node {
         if node.later {
             let (key, body) = (&*later::key(&name), b"later".to_vec());
             let input = gossip::Input::Put { key, body, expect: Expect::Any };
-            node.know(now_us, wall_ms, input, effects);
+            node.step_gossip(now_us, wall_ms, input, effects);
         }
-        node.know(now_us, wall_ms, gossip::Input::Timer, effects);
+        node.step_gossip(now_us, wall_ms, gossip::Input::Timer, effects);
         node.pump(now_us, wall_ms, effects);
         node
     }
@@ -242,15 +243,15 @@ impl Node {
         bytes: &[u8],
         effects: &mut Vec<Effect>,
     ) {
-        self.know(now_us, wall_ms, gossip::Input::Datagram { from, bytes }, effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::Datagram { from, bytes }, effects);
         self.pump(now_us, wall_ms, effects);
     }
 
     pub fn timer(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
-        self.know(now_us, wall_ms, gossip::Input::Timer, effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::Timer, effects);
         self.pump(now_us, wall_ms, effects);
         if self.sched.next_deadline().is_some_and(|at| at <= now_us) {
-            self.decide(now_us, wall_ms, sched::Input::Timer);
+            self.step_sched(now_us, wall_ms, sched::Input::Timer);
         }
         let mut turn = Turn { node: self, now_us, wall_ms, effects };
         if turn.node.ipam.next_deadline().is_some_and(|at| at <= now_us) {
@@ -273,7 +274,7 @@ impl Node {
         cores.into_iter().chain(others).chain([images]).flatten().min()
     }
 
-    /// What became of a pod.
+    /// Reports a pod observation.
     pub fn pod(
         &mut self,
         now_us: u64,
@@ -290,25 +291,25 @@ impl Node {
         {
             addresses.release(now_us, addr);
         }
-        self.decide(now_us, wall_ms, sched::Input::Pod { claim, observed });
+        self.step_sched(now_us, wall_ms, sched::Input::Pod { claim, observed });
         wiring::watch_shutdown(&mut Turn { node: self, now_us, wall_ms, effects });
         self.pump(now_us, wall_ms, effects);
     }
 
     /// The gateway has answered a ping.
     pub fn tiebreaker_replied(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
-        self.decide(now_us, wall_ms, sched::Input::TiebreakerReplied);
+        self.step_sched(now_us, wall_ms, sched::Input::TiebreakerReplied);
         self.pump(now_us, wall_ms, effects);
     }
 
     /// An operator drains this node, or ends that.
     pub fn drain(&mut self, now_us: u64, wall_ms: u64, on: bool, effects: &mut Vec<Effect>) {
         let on = on || self.shutdown.moves_away();
-        self.decide(now_us, wall_ms, sched::Input::Drain(on));
+        self.step_sched(now_us, wall_ms, sched::Input::Drain(on));
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// Its machine is to end, or it alone; [`Effect::Over`] follows.
+    /// Shuts down the machine or only the agent; [`Effect::Over`] follows.
     pub fn end(
         &mut self,
         now_us: u64,
@@ -320,7 +321,7 @@ impl Node {
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// Whether it is on its way to its end.
+    /// Whether it is shutting down.
     #[must_use]
     pub fn ends(&self) -> bool {
         !self.shutdown.serves()
@@ -329,11 +330,11 @@ impl Node {
     /// An operator forgets a dead node.
     pub fn forget(&mut self, now_us: u64, wall_ms: u64, name: &str, effects: &mut Vec<Effect>) {
         let ended = keys::certify(Key::NodeKey(name), wall_ms, false);
-        self.know(now_us, wall_ms, gossip::Input::HandIn(ended), effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(ended), effects);
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// Somebody hands in a signed record.
+    /// Submits a signed record to this node.
     pub fn hand_in(
         &mut self,
         now_us: u64,
@@ -341,11 +342,11 @@ impl Node {
         record: gossip::Record,
         effects: &mut Vec<Effect>,
     ) {
-        self.know(now_us, wall_ms, gossip::Input::HandIn(record), effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(record), effects);
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// An operator submits a spec here; the generation it got.
+    /// Submits a spec as the operator and returns its generation.
     pub fn submit(
         &mut self,
         now_us: u64,
@@ -369,17 +370,17 @@ impl Node {
         for (key, chunk) in chunks {
             let chunk = Some(chunk.into());
             let record = gossip::Record::new(&key, rev, wall_ms, writer.clone(), 0, chunk);
-            self.know(now_us, wall_ms, gossip::Input::HandIn(keys::sign(record)), effects);
+            self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(keys::sign(record)), effects);
         }
         let body = body.map(Into::into);
         let record = gossip::Record::new(&key, rev, wall_ms, writer, prev, body);
         let input = gossip::Input::HandIn(keys::sign(record));
-        self.know(now_us, wall_ms, input, effects);
+        self.step_gossip(now_us, wall_ms, input, effects);
         self.pump(now_us, wall_ms, effects);
         rev
     }
 
-    fn know(
+    fn step_gossip(
         &mut self,
         now_us: u64,
         wall_ms: u64,
@@ -389,7 +390,7 @@ impl Node {
         self.gossip.step(now_us, wall_ms, input, &mut self.rng, &mut self.known);
         for output in self.known.drain(..) {
             match output {
-                // Most are datagrams; with nothing to do before it one goes at once.
+                // Most outputs are datagrams; with an empty queue they are sent at once.
                 gossip::Output::Send { to, bytes } if self.todo.is_empty() => {
                     effects.push(Effect::Send { to, bytes });
                 }
@@ -398,7 +399,7 @@ impl Node {
         }
     }
 
-    fn decide(&mut self, now_us: u64, wall_ms: u64, input: sched::Input<'_>) {
+    fn step_sched(&mut self, now_us: u64, wall_ms: u64, input: sched::Input<'_>) {
         self.sched.step(now_us, wall_ms, input, &mut self.rng, &mut self.decided);
         self.todo.extend(self.decided.drain(..).map(|output| Todo::Sched(Box::new(output))));
     }
@@ -433,7 +434,7 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Without addresses no pod can run here.
+    /// Publishes the node record, but only with pod addresses: no pod could run without.
     fn say(&mut self) {
         let mut record = self.node.record.clone();
         record.stays = self.node.shutdown.stays();
@@ -470,13 +471,13 @@ impl Shell for Turn<'_> {
                 if node.later && node.sent % LATER_EVERY == 1 {
                     let payload = later::MESSAGE.to_vec();
                     let input = gossip::Input::Unicast { to, payload, relayed: false };
-                    node.know(*now_us, *wall_ms, input, effects);
+                    node.step_gossip(*now_us, *wall_ms, input, effects);
                 }
                 input
             }
             input => input,
         };
-        node.know(*now_us, *wall_ms, input, effects);
+        node.step_gossip(*now_us, *wall_ms, input, effects);
     }
 
     fn tell_sched(&mut self, input: sched::Input<'_>) {
@@ -491,7 +492,7 @@ impl Shell for Turn<'_> {
             }
             input => input,
         };
-        self.node.decide(self.now_us, self.wall_ms, input);
+        self.node.step_sched(self.now_us, self.wall_ms, input);
     }
 
     fn heard(&mut self, event: &gossip::Event) {
@@ -621,13 +622,13 @@ pub struct AppVersion {
     pub stopped: bool,
     pub deleted: bool,
     pub text: String,
-    /// The TOML of what an update may be undone to; empty for nothing.
+    /// The TOML of the rollback target; empty for none.
     pub before: String,
 }
 
-/// Of how many apps one has a spec that takes several records.
+/// One of this many apps has a spec that spans several records.
 const LONG_ONE_OF: u64 = 4;
-/// What is added to such a spec: as much as most people's longest ones.
+/// The padding of such a spec, about the size of long real ones.
 const COMMENT_BYTES: usize = 20_000;
 
 impl AppVersion {

@@ -1,4 +1,4 @@
-//! What operators do: new apps, other sizes, other images, stop, delete.
+//! The simulated operator: creates, scales, updates, stops and deletes apps.
 
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -9,9 +9,9 @@ use crate::node::AppVersion;
 /// Apps alive at once; beyond it operators only change what is there.
 const APPS_MAX: usize = 6;
 
-/// Every so many versions of an app one never gets ready, in runs that have such.
+/// In runs with bad versions, one of this many never becomes ready.
 const BAD_EVERY: u32 = 3;
-/// The image of one that never does.
+/// The image of a version that never becomes ready.
 pub(crate) const BAD: &str = "bad";
 
 /// One app as its operator wants it.
@@ -46,7 +46,7 @@ impl Operator {
         Self { errs, ..Self::default() }
     }
 
-    /// The next thing an operator submits, given how many nodes surely remain.
+    /// The operator's next submission, given the number of nodes that are sure to remain.
     pub fn act(
         &mut self,
         nodes: usize,

@@ -1,10 +1,10 @@
-//! What a seed means.
+//! The options of a run, and the parameters drawn from its seed.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
-/// Everything a run is drawn from. Printed with every failure.
+/// All inputs of a run. Printed with every failure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Options {
     pub seed: u64,
@@ -12,23 +12,23 @@ pub struct Options {
     pub nodes_min: usize,
     /// See `nodes_min`.
     pub nodes_max: usize,
-    /// Kinds of faults that the draw knows: [`KINDS`] today. A seed that found something keeps the number that it was
-    /// drawn with; new kinds come at the end of the list and change nothing for it.
+    /// The number of fault kinds to draw from; [`KINDS`] by default. A regression seed keeps its
+    /// original number. New kinds are appended, so they do not change its draw.
     pub kinds: usize,
     /// How many times rarer than usual faults and operators are.
     pub pace: u64,
     /// Length of the safety phase, virtual seconds.
     pub safety_s: u64,
-    /// The flock must have come together so long after the heal, virtual seconds.
+    /// The flock must converge within this time after the heal.
     pub liveness_s: u64,
-    /// Then nothing may start for so long, virtual seconds.
+    /// After that, nothing may start for this time.
     pub rest_s: u64,
-    /// How long deletions are remembered, milliseconds; as long as a real flock does where nothing is said.
+    /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
     #[serde(skip)]
     pub verbose: bool,
-    /// What every node does wrong, to see that the checks find it.
+    /// A deliberate bug in every node, to show that the checks find it.
     #[serde(skip)]
     pub broken: Option<crate::node::InjectedBug>,
 }
@@ -81,7 +81,7 @@ pub struct SeedParameters {
     pub latency_us: u64,
     /// Of 1000 pod starts, how many fail.
     pub fail: u32,
-    /// Which faults this seed knows: swarm testing, so that not every run is everything at once.
+    /// The fault kinds of this seed. This is swarm testing: not every run has all of them.
     pub faults: Vec<Fault>,
 }
 
@@ -121,28 +121,31 @@ pub enum Fault {
     SwizzleClog,
     /// A disk makes what it is given durable seconds later.
     SlowDisk,
-    /// A machine's clocks run up to 5 % fast or slow for a while. Where this is known, each is up to 500 ppm off anyway.
+    /// A machine's clocks run up to 5 % fast or slow for a while. In runs with this kind, every
+    /// clock is also up to 500 ppm off.
     ClockDrift,
     /// A machine loses power in the middle of its next write.
     TornWrite,
-    /// Somebody has a node's credentials for a while: see [`Node::misbehave`](crate::node::Node::misbehave).
+    /// A node is stolen for a while: see [`Node::misbehave`](crate::node::Node::misbehave).
     Thief,
-    /// A machine is told to end, and comes back: it has its pods moved or stopped first.
+    /// A machine reboots in order, after moving or stopping its pods.
     Reboot,
-    /// An agent is told to end, and another one starts; pods live on.
+    /// An agent restarts in order; its pods keep running.
     AgentQuit,
-    /// A disk has no room left: what nobody needs of its images goes. Where this is known, operators bring images.
+    /// A disk is full, and unneeded images are collected. In runs with this kind, operators import
+    /// images.
     DiskFull,
     /// An operator gives the flock a new gossip key.
     KeyRotation,
-    /// All machines lose power at once. Where this is known, some versions of apps that operators submit never get ready.
+    /// All machines lose power at once. In runs with this kind, some app versions never become
+    /// ready.
     Blackout,
 }
 
 /// Kinds of faults there are.
 pub const KINDS: usize = ALL.len();
 
-/// In the order in which they came: see [`Options::kinds`].
+/// Append only: see [`Options::kinds`].
 const ALL: [Fault; 24] = [
     Fault::Partition,
     Fault::Isolate,

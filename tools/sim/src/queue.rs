@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// What the heap moves: small, whatever the event is.
+/// A heap entry; small, whatever the size of the event.
 #[derive(PartialEq, Eq)]
 struct Entry {
     at: u64,
@@ -18,7 +18,7 @@ impl PartialOrd for Entry {
 }
 
 impl Ord for Entry {
-    // The heap gives its greatest: the earliest has to be that.
+    // Reversed, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }

@@ -1,4 +1,4 @@
-//! What a run, and a set of runs, came to.
+//! The results of a run and of a set of runs.
 
 use serde::Serialize;
 
@@ -7,7 +7,6 @@ use crate::options::{Options, SeedParameters};
 
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What was asked for.
     pub options: Options,
     /// What the seed drew.
     pub drawn: SeedParameters,
@@ -25,11 +24,11 @@ pub struct Report {
     pub starts: u64,
 }
 
-/// A flock should be whole so soon after the heal, milliseconds.
+/// The target for convergence after the heal.
 pub const WHOLE_MS: u64 = 10_000;
 
-/// User and system time of this process, seconds; 0 where it cannot be read. proc_pid_stat(5), fields 14 and 15, in ticks of
-/// 10 ms on every Linux that this runs on.
+/// User and system time of this process, seconds; 0 where it cannot be read. proc_pid_stat(5),
+/// fields 14 and 15, in ticks of 10 ms on every Linux that this runs on.
 pub(crate) fn cpu_s() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name, which may hold anything, ends with the last parenthesis.
@@ -78,9 +77,9 @@ pub struct Summary {
     pub healed_max_seed: u64,
     /// Seeds that took longer than [`WHOLE_MS`], with the time.
     pub healed_slow: Vec<(u64, u64)>,
-    /// Seconds on the wall.
+    /// Wall-clock seconds.
     pub wall_s: f64,
-    /// Seconds of the processors, of the whole process so far.
+    /// CPU seconds of the whole process so far.
     pub cpu_s: f64,
     /// All of the traces in one number.
     pub trace: String,

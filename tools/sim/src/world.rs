@@ -46,18 +46,18 @@ pub(crate) const S: u64 = 1_000_000;
 const WARM_US: u64 = 6 * S;
 /// Wall clock at the start of every run.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// Sources of randomness of their own: see [`World::drawing`].
+/// Separate random streams: see [`World::drawing`].
 const FAULTS: u64 = 1;
 const OPERATIONS: u64 = 2;
 const CLOCKS: u8 = 3;
-/// How far a clock of a machine is off for all of its life, parts in a million.
+/// The largest permanent rate error of a machine's clock.
 const RATED_PPM: i64 = 500;
-/// Datagrams that wait for a paused node; more are dropped, as a socket buffer does.
+/// Datagrams queued for a paused node; further ones are dropped, as by a socket buffer.
 const INBOX_MAX: usize = 2048;
-/// A side knows that it is one after this long without a boot or a resume on it.
+/// A side has detected a partition after this long without a boot or resume on it.
 const KNOWN_US: u64 = 15 * S;
 
-/// What happens at a time.
+/// A scheduled event.
 pub(crate) enum Ev {
     Datagram { to: usize, from: SocketAddr, bytes: Vec<u8> },
     Wake { node: usize },
@@ -117,13 +117,13 @@ pub struct World {
     preemptions: u64,
     calm: bool,
     keys: rotation::Keys,
-    /// What the names of images mean that operators gave.
+    /// The digest behind each image name.
     named: BTreeMap<String, String>,
-    /// When a thief spoke for a machine last.
+    /// When a stolen node last acted.
     stolen_us: u64,
-    /// Every record that came to any node, where somebody wants to say them again.
+    /// Every record that any node received, in runs that replay them.
     heard: Option<Vec<gossip::Record>>,
-    /// An empty list that keeps its room.
+    /// A reused buffer.
     spare: Vec<Effect>,
 }
 
@@ -208,14 +208,14 @@ impl World {
             }
         }
         if !self.violations.is_empty() {
-            // Said already.
+            // Already reported.
         } else if let Err(wrong) = wrong {
             self.violate(format!(
                 "not whole {} s after the heal: {wrong}",
                 self.options.liveness_s
             ));
         } else {
-            // Stops under way count nothing; starts do.
+            // Stops in progress are allowed; starts are not.
             let starts = self.starts;
             self.advance(self.now + self.options.rest_s * S);
             if self.starts != starts {
@@ -340,8 +340,8 @@ impl World {
         }
     }
 
-    /// Does something that draws from a source of its own: the n-th fault and the n-th operation of a seed are the same
-    /// whatever happened to datagrams before. A fix then meets the faults that it was made for.
+    /// Runs `act` with its own random stream, so that a seed's n-th fault and n-th operation do not
+    /// depend on earlier datagrams. A fix is then tested against the faults that it was made for.
     fn drawing(&mut self, stream: u64, n: u64, act: impl FnOnce(&mut Self)) {
         let seed = stable(&[&self.options.seed.to_be_bytes(), &[stream as u8], &n.to_be_bytes()]);
         let own = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -357,7 +357,7 @@ impl World {
     }
 
     pub(super) fn note_datagram(&mut self, to: usize, bytes: &[u8]) {
-        // The end of a frame is its tag: it stands for all of it.
+        // The authentication tag at a frame's end stands in for the whole frame.
         let tag = bytes.last_chunk().map_or(bytes.len() as u64, |tag| u64::from_le_bytes(*tag));
         let hash = (tag ^ to as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ self.now;
         self.trace = self.trace.rotate_left(7).wrapping_mul(0x0000_0100_0000_01b3) ^ hash;
@@ -369,7 +369,7 @@ impl World {
     }
 }
 
-/// The machines' clocks: right, or as good as clocks of machines are in a run that knows of drift.
+/// The machines' clocks: exact, or with realistic rate errors in runs with drift.
 fn clocks(options: &Options, drawn: &SeedParameters) -> Vec<Clock> {
     let seed = stable(&[&options.seed.to_be_bytes(), &[CLOCKS]]);
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);

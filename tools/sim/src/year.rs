@@ -1,5 +1,6 @@
-//! A virtual year of a flock's records, through what three of its nodes do with them: keys, map and scheduling, as they ship. Nobody
-//! probes anybody and nothing is lost on the way, so that a year takes minutes: what is asked is what history leaves behind.
+//! A virtual year of a flock's records, with the shipped keyring, map and scheduler on three nodes.
+//! There are no probes and no loss, so a year takes minutes. It measures what history leaves
+//! behind.
 //!
 //! ```text
 //!  50 nodes: pods end and are replaced, jobs run, machines are replaced, operators update apps
@@ -37,13 +38,13 @@ const REPLICAS: u32 = 12;
 /// Pods that each other node runs at a time.
 const PODS: usize = 20;
 const MINUTE_US: u64 = 60_000_000;
-/// Records by which two looks may differ: pods that are just being replaced.
+/// The tolerated difference between two counts of records, for pods being replaced.
 pub const SLACK: usize = 64;
 const WALL_MS: u64 = 1_800_000_000_000;
 /// How long after the events of a minute the schedulers are given to come to rest.
 const REST_US: u64 = 8_000_000;
 
-/// What is left after a tenth of the time, and at its end.
+/// The state that a node holds at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Footprint {
     /// Records of one node's map, deletions too.
@@ -54,7 +55,7 @@ pub struct Footprint {
     pub claims: usize,
 }
 
-/// What a year came to.
+/// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     pub days: u64,
@@ -68,7 +69,7 @@ pub struct Report {
     pub refused: u64,
     /// After a tenth of the time.
     pub tenth: Footprint,
-    /// The most that was held from then on.
+    /// The maximum after that.
     pub most: Footprint,
     /// Whether the three maps are equal at the end.
     pub equal: bool,
@@ -78,7 +79,7 @@ pub struct Report {
     pub cpu_s: f64,
 }
 
-/// One of the three.
+/// A node that runs the shipped code.
 struct Real {
     name: String,
     gossip: Gossip,
@@ -88,7 +89,7 @@ struct Real {
     out: Vec<Output>,
 }
 
-/// One of the others: it has seats and signs what sits there.
+/// A node that only signs claims for its seats.
 struct Other {
     name: String,
     /// The pod on each seat, and the revision of the seat's record.
@@ -150,12 +151,12 @@ pub fn run(seed: u64, days: u64) -> Report {
         }
         year.rest();
         if minute == days * 144 {
-            tenth = year.held();
+            tenth = year.footprint();
         } else if minute > days * 144 && minute % 360 == 0 {
-            let held = year.held();
-            most.records = most.records.max(held.records);
-            most.bytes = most.bytes.max(held.bytes);
-            most.claims = most.claims.max(held.claims);
+            let footprint = year.footprint();
+            most.records = most.records.max(footprint.records);
+            most.bytes = most.bytes.max(footprint.bytes);
+            most.claims = most.claims.max(footprint.claims);
         }
     }
     let root = year.real[0].gossip.root();
@@ -201,8 +202,8 @@ impl Year {
                 ..NodeRecord::default()
             };
             if node < REAL {
-                year.decide(node, sched::Input::SelfRecord(record));
-                year.decide(node, sched::Input::Recovered);
+                year.step_sched(node, sched::Input::SelfRecord(record));
+                year.step_sched(node, sched::Input::Recovered);
             } else {
                 let body = Some(record.encode().into());
                 let record =
@@ -213,7 +214,7 @@ impl Year {
         for of in 0..REAL {
             for member in (0..NODES).filter(|member| *member != of) {
                 let input = sched::Input::Member { name: &name(member), state: MemberState::Alive };
-                year.decide(of, input);
+                year.step_sched(of, input);
             }
         }
         year.settle();
@@ -229,7 +230,7 @@ impl Year {
         WALL_MS + self.now_us / 1000
     }
 
-    /// An operator submits another version of the app that the three nodes run.
+    /// Submits a new version of the app that the three nodes run.
     fn submit(&mut self) {
         let wall_ms = self.wall_ms();
         let text = format!(
@@ -294,7 +295,7 @@ impl Year {
         self.todo.push_back(Todo::Record(usize::MAX, keys::sign(record)));
     }
 
-    /// A machine is replaced by another of its name: its key ends, and with it all that it said.
+    /// Replaces a machine with one of the same name, which revokes its key and voids its records.
     fn replace_machine(&mut self, other: usize) {
         let wall_ms = self.wall_ms();
         let name = self.others[other].name.clone();
@@ -309,36 +310,36 @@ impl Year {
         self.settle();
     }
 
-    /// Carries everything to where it goes.
+    /// Delivers all queued records and messages.
     fn settle(&mut self) {
         while let Some(todo) = self.todo.pop_front() {
             match todo {
                 Todo::Record(from, record) => {
                     for node in (0..REAL).filter(|node| *node != from) {
                         self.merged += 1;
-                        self.know(node, Input::HandIn(record.clone()));
+                        self.step_gossip(node, Input::HandIn(record.clone()));
                     }
                 }
                 Todo::Message { from, to, bytes } => {
                     if let Some(to) = self.real.iter().position(|real| real.name == to) {
                         let input = sched::Input::Message { from: &name(from), bytes: &bytes };
-                        self.decide(to, input);
+                        self.step_sched(to, input);
                     } else if let Ok(Message::Ping { nonce }) = Message::decode(&bytes)
                         && let Ok(bytes) = (Message::Pong { nonce }).encode()
                     {
-                        // The others are alive, and say so.
-                        self.decide(from, sched::Input::Message { from: &to, bytes: &bytes });
+                        // The other nodes answer pings.
+                        self.step_sched(from, sched::Input::Message { from: &to, bytes: &bytes });
                     }
                 }
                 Todo::Start(node, claim) => {
                     self.real[node].pods.insert(claim.clone());
                     let observed = PodObservation::Running { ip: "100.64.0.2".into(), ready: true };
-                    self.decide(node, sched::Input::Pod { claim: &claim, observed });
+                    self.step_sched(node, sched::Input::Pod { claim: &claim, observed });
                 }
                 Todo::Gone(node, claim) => {
                     self.real[node].pods.remove(&claim);
                     let observed = PodObservation::Gone;
-                    self.decide(node, sched::Input::Pod { claim: &claim, observed });
+                    self.step_sched(node, sched::Input::Pod { claim: &claim, observed });
                 }
             }
         }
@@ -356,10 +357,10 @@ impl Year {
                 break;
             }
             self.now_us = self.now_us.max(at_us);
-            self.decide(node, sched::Input::Timer);
+            self.step_sched(node, sched::Input::Timer);
         }
         for node in 0..REAL {
-            self.know(node, Input::Timer);
+            self.step_gossip(node, Input::Timer);
         }
         self.settle();
     }
@@ -375,7 +376,7 @@ impl Year {
         running == REPLICAS as usize && self.real.iter().all(whole)
     }
 
-    fn know(&mut self, node: usize, input: Input<'_>) {
+    fn step_gossip(&mut self, node: usize, input: Input<'_>) {
         let (now_us, wall_ms) = (self.now_us, self.wall_ms());
         let real = &mut self.real[node];
         let mut out = std::mem::take(&mut real.out);
@@ -384,7 +385,10 @@ impl Year {
             match output {
                 Output::Event(gossip::Event::Changed(record)) => self.changed(node, &record),
                 Output::Event(gossip::Event::Dropped { key }) => {
-                    self.decide(node, sched::Input::Record { key: &key, body: None, writer: "" });
+                    self.step_sched(
+                        node,
+                        sched::Input::Record { key: &key, body: None, writer: "" },
+                    );
                 }
                 Output::Event(gossip::Event::Refused(gossip::Error::Stale { .. })) => {}
                 Output::Event(gossip::Event::Refused(_) | gossip::Event::Quota { .. }) => {
@@ -414,14 +418,14 @@ impl Year {
                     fallback: None,
                     stopped: false,
                 };
-                self.decide(node, input);
+                self.step_sched(node, input);
             }
             Some(Key::NodeKey(_) | Key::OperatorKey(_)) => {}
-            _ => self.decide(node, sched::Input::Record { key, body, writer: &record.writer }),
+            _ => self.step_sched(node, sched::Input::Record { key, body, writer: &record.writer }),
         }
     }
 
-    fn decide(&mut self, node: usize, input: sched::Input<'_>) {
+    fn step_sched(&mut self, node: usize, input: sched::Input<'_>) {
         let (now_us, wall_ms) = (self.now_us, self.wall_ms());
         let real = &mut self.real[node];
         let mut out = Vec::new();
@@ -429,9 +433,11 @@ impl Year {
         for output in out {
             match output {
                 sched::Output::Put { key, body } => {
-                    self.know(node, Input::Put { key: &key, body, expect: Expect::Any });
+                    self.step_gossip(node, Input::Put { key: &key, body, expect: Expect::Any });
                 }
-                sched::Output::Delete { key } => self.know(node, Input::Delete { key: &key }),
+                sched::Output::Delete { key } => {
+                    self.step_gossip(node, Input::Delete { key: &key })
+                }
                 sched::Output::Send { to, bytes } => {
                     self.todo.push_back(Todo::Message { from: node, to, bytes });
                 }
@@ -444,7 +450,7 @@ impl Year {
         }
     }
 
-    fn held(&self) -> Footprint {
+    fn footprint(&self) -> Footprint {
         let real = &self.real[0];
         let records = real.gossip.records();
         Footprint {

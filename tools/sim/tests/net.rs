@@ -1,4 +1,4 @@
-//! Each thing the network does to datagrams, by itself: a fault that does nothing is no fault.
+//! Tests each network fault alone, to show that it has an effect.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ fn calm() -> Net {
     Net { side: vec![0; 3], clogged: vec![false; 3], latency_us: 1_000, ..Net::default() }
 }
 
-/// Sends so many numbered datagrams, one a microsecond: number, when, and the bytes that arrived, as they arrive.
+/// Sends numbered datagrams, one per microsecond, and returns the number, time and bytes of each
+/// arrival in order.
 fn carried(net: &mut Net, from: usize, to: usize) -> Vec<(u32, u64, Vec<u8>)> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut arrived = Vec::new();
@@ -37,7 +38,7 @@ fn copies(arrived: &[(u32, u64, Vec<u8>)]) -> BTreeMap<u32, usize> {
 }
 
 #[test]
-fn a_calm_network_brings_each_once_whole_and_late() {
+fn calm_network_delivers_each_datagram_once() {
     let mut net = calm();
     let arrived = carried(&mut net, 0, 1);
     assert_eq!(copies(&arrived).values().filter(|n| **n == 1).count(), COUNT as usize);
@@ -101,7 +102,7 @@ fn sides_do_not_hear_each_other() {
 }
 
 #[test]
-fn what_is_clogged_waits_until_both_ends_are_open() {
+fn clogged_datagrams_wait_until_both_ends_are_open() {
     let mut net = calm();
     (net.clogged[0], net.clogged[1]) = (true, true);
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {

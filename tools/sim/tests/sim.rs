@@ -55,7 +55,7 @@ fn replicas_of_a_dead_machine_run_elsewhere_within_seconds() {
 }
 
 #[test]
-fn machines_that_are_started_anew_in_turn_leave_an_app_whole() {
+fn rolling_reboots_keep_an_app_available() {
     for seed in 0..3 {
         assert_eq!(sim::world::reboots(seed, 5, 6), Ok(6), "seed {seed}");
     }
@@ -102,7 +102,7 @@ fn a_missing_mark_fails_a_large_set() {
 }
 
 #[test]
-fn a_draw_of_fewer_kinds_is_the_draw_of_then() {
+fn fewer_fault_kinds_reproduce_the_original_draw() {
     let draw = |seed, kinds| SeedParameters::draw(&Options { kinds, ..Options::new(seed) });
     let later = [
         Fault::SwizzleClog,
@@ -120,7 +120,7 @@ fn a_draw_of_fewer_kinds_is_the_draw_of_then() {
         let (then, now) = (draw(seed, kinds), draw(seed, KINDS));
         let later = &later[kinds - 14..];
         assert_eq!(then.nodes, now.nodes);
-        // The first of what is known today are what was known then.
+        // The old kinds are a prefix of the current list.
         assert!(!then.faults.iter().any(|fault| later.contains(fault)));
         let first: Vec<Fault> = now.faults.into_iter().filter(|f| !later.contains(f)).collect();
         assert!(then.faults == first || (first.is_empty() && then.faults == [Fault::Crash]));
@@ -139,7 +139,7 @@ fn addr(last: u8) -> PodAddr {
 }
 
 #[test]
-fn overcommit_and_twins_are_seen() {
+fn overcommit_and_duplicate_pods_are_detected() {
     let record =
         NodeRecord { cpu_milli: 2000, memory_bytes: 1 << 30, pods: 9, ..NodeRecord::default() };
     let mut kernel = Kernel::default();
@@ -155,7 +155,7 @@ fn overcommit_and_twins_are_seen() {
 }
 
 #[test]
-fn a_foreign_write_is_seen() {
+fn a_foreign_write_is_detected() {
     for own in ["a/a/7", "n/a", "p/a", "r/x/y/a"] {
         assert_eq!(check::writer("a", own, false), Ok(()));
     }
@@ -172,7 +172,7 @@ fn put(rev: u64) -> Persist {
     Persist::Record { record, local: false }
 }
 
-/// Revisions so far that are durable, and so far that are on their way.
+/// A disk with revisions up to `durable` synced, and up to `written` unsynced.
 fn disk(durable: u64, written: u64) -> Disk {
     let mut disk = Disk::default();
     (1..=durable).for_each(|rev| disk.begin(put(rev)));
@@ -197,7 +197,7 @@ fn a_torn_write_takes_only_the_end() {
 }
 
 #[test]
-fn a_durable_record_that_a_torn_write_takes_is_seen() {
+fn loss_of_a_durable_record_is_detected() {
     let durable = disk(6, 6).restored();
     let tail = || vec![put(7)];
     let image = LogImage::new("n1", &durable, &tail());
@@ -213,7 +213,7 @@ fn a_durable_record_that_a_torn_write_takes_is_seen() {
     assert!(recover(&other.bytes).is_err());
 }
 
-/// What the simulator is to find, it finds: code that is broken on purpose fails a check.
+/// Each injected bug fails a check.
 #[test]
 fn broken_code_is_found() {
     let found = |options: Options, expected: &str| {

@@ -1,29 +1,30 @@
-//! Which images a node lets go of: those that nobody needs, by their age and by the room that all take.
+//! Image garbage collection: chooses unneeded images by age and total size.
 //!
-//! Invariants: what is needed stays, whatever the bounds say; nothing goes that the bounds allow; a layer of two images counts
-//! once.
+//! Invariants: needed images stay whatever the bounds; nothing within the bounds is collected; a
+//! shared layer counts once.
 
 use std::collections::BTreeMap;
 
-/// How long and how much a node keeps of what nobody needs.
+/// The limits on unneeded images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Since its last use, in milliseconds.
+    /// The longest time since the last use.
     pub unused_ms: u64,
-    /// All images together, in bytes; what is needed may be more.
+    /// The total size; needed images may exceed it.
     pub bytes_max: u64,
-    /// Bytes that the disk lacks.
+    /// Bytes to free to restore the disk's reserve.
     pub lacks_bytes: u64,
 }
 
 /// Whether an image has to stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// A pod here or a spec of the flock names it, or this is one of the flock's last copies of a named image.
+    /// A pod here or a spec of the flock names it, or this is one of the flock's last copies of a
+    /// named image.
     Needed,
     Unneeded,
-    /// One of the last copies of a named image that newer ones of its repository have followed: it goes where its room is wanted, once all
-    /// that is unneeded has.
+    /// One of the last copies of a superseded image. It is collected only for space, after all
+    /// unneeded ones.
     Superseded,
     /// An operator has removed it from the flock.
     Removed,
@@ -33,7 +34,7 @@ pub enum Hold {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalImage {
     pub digest: String,
-    /// When a pod here used it last, or when it came; milliseconds since 1970.
+    /// Unix time of its last use by a local pod, or of its arrival.
     pub used_ms: u64,
     /// Its layers: name and size in bytes.
     pub layers: Vec<(String, u64)>,
@@ -41,16 +42,17 @@ pub struct LocalImage {
     pub hold: Hold,
 }
 
-/// Why an image goes.
+/// Why an image is collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// [`Hold::Removed`].
     Removed,
     /// Longer unused than [`Bounds::unused_ms`].
     Age,
-    /// All images took more than [`Bounds::bytes_max`], and of those that nobody needs it was unused the longest.
+    /// The total exceeded [`Bounds::bytes_max`], and this was the least recently used unneeded
+    /// image.
     Room,
-    /// The disk's reserve was touched, and of those that nobody needs it was unused the longest.
+    /// The disk's reserve was in use, and this was the least recently used unneeded image.
     Reserve,
 }
 
@@ -65,10 +67,14 @@ impl Cause {
     }
 }
 
-/// What goes, and why.
-pub(super) fn choose(now_ms: u64, held: &[LocalImage], bounds: Bounds) -> BTreeMap<String, Cause> {
+/// The images to collect, each with its cause.
+pub(super) fn choose(
+    now_ms: u64,
+    images: &[LocalImage],
+    bounds: Bounds,
+) -> BTreeMap<String, Cause> {
     let mut gone = BTreeMap::new();
-    for image in held {
+    for image in images {
         // A clock that was set back makes nothing old.
         let unused_ms = now_ms.saturating_sub(image.used_ms);
         let cause = match image.hold {
@@ -79,11 +85,11 @@ pub(super) fn choose(now_ms: u64, held: &[LocalImage], bounds: Bounds) -> BTreeM
         gone.insert(image.digest.clone(), cause);
     }
     let may_go = |h: &&LocalImage| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
-    let mut rest: Vec<&LocalImage> = held.iter().filter(may_go).collect();
+    let mut rest: Vec<&LocalImage> = images.iter().filter(may_go).collect();
     rest.sort_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest));
-    let all = size_bytes(held.iter());
+    let all = size_bytes(images.iter());
     for image in rest {
-        let left = size_bytes(held.iter().filter(|h| !gone.contains_key(&h.digest)));
+        let left = size_bytes(images.iter().filter(|h| !gone.contains_key(&h.digest)));
         let cause = if left > bounds.bytes_max {
             Cause::Room
         } else if all - left < bounds.lacks_bytes {
@@ -116,65 +122,65 @@ mod tests {
         LocalImage { digest: digest.into(), used_ms, layers, hold }
     }
 
-    fn gone(now_ms: u64, held: &[LocalImage]) -> Vec<(String, Cause)> {
-        choose(now_ms, held, BOUNDS).into_iter().collect()
+    fn gone(now_ms: u64, images: &[LocalImage]) -> Vec<(String, Cause)> {
+        choose(now_ms, images, BOUNDS).into_iter().collect()
     }
 
     #[test]
-    fn what_is_unneeded_goes_at_its_age_and_not_before() {
-        let held = [
+    fn unneeded_images_are_collected_at_their_age() {
+        let images = [
             image("a", 10, Hold::Unneeded, &[("x", 1)]),
             image("b", 10, Hold::Needed, &[("y", 1)]),
             image("c", 2000, Hold::Removed, &[("z", 1)]),
         ];
-        assert_eq!(gone(1009, &held), [("c".into(), Cause::Removed)]);
+        assert_eq!(gone(1009, &images), [("c".into(), Cause::Removed)]);
         let both = [("a".into(), Cause::Age), ("c".into(), Cause::Removed)];
-        assert_eq!(gone(1010, &held), both);
-        assert_eq!(gone(0, &held).len(), 1, "a clock that was set back");
+        assert_eq!(gone(1010, &images), both);
+        assert_eq!(gone(0, &images).len(), 1, "a clock that was set back");
     }
 
     #[test]
     fn room_is_made_by_the_longest_unused_and_layers_count_once() {
         let base = ("base", 60);
-        let held = [
+        let images = [
             image("old", 1, Hold::Unneeded, &[base, ("o", 30)]),
             image("new", 2, Hold::Unneeded, &[base, ("n", 20)]),
             image("used", 0, Hold::Needed, &[base, ("u", 10)]),
         ];
-        assert_eq!(size_bytes(held.iter()), 120, "the base once");
-        assert_eq!(gone(3, &held), [("old".into(), Cause::Room)]);
+        assert_eq!(size_bytes(images.iter()), 120, "the base once");
+        assert_eq!(gone(3, &images), [("old".into(), Cause::Room)]);
         let fits = Bounds { bytes_max: 120, ..BOUNDS };
-        assert!(choose(3, &held, fits).is_empty());
-        // Even nothing at all is not bought with what is needed.
+        assert!(choose(3, &images, fits).is_empty());
+        // Even a limit of zero collects no needed image.
         let none = Bounds { bytes_max: 0, ..BOUNDS };
-        assert!(!choose(3, &held, none).contains_key("used"));
-        assert_eq!(choose(3, &held, none).len(), 2);
+        assert!(!choose(3, &images, none).contains_key("used"));
+        assert_eq!(choose(3, &images, none).len(), 2);
     }
 
     #[test]
     fn last_copies_of_old_builds_go_for_room_alone_and_after_all_others() {
-        let held = [
+        let images = [
             image("build", 1, Hold::Superseded, &[("b", 30)]),
             image("other", 5, Hold::Unneeded, &[("o", 30)]),
             image("used", 0, Hold::Needed, &[("u", 30)]),
         ];
-        assert!(choose(500, &held, BOUNDS).is_empty());
-        let age = choose(5_000, &held, BOUNDS);
+        assert!(choose(500, &images, BOUNDS).is_empty());
+        let age = choose(5_000, &images, BOUNDS);
         assert_eq!(age.keys().collect::<Vec<_>>(), ["other"], "never by their age");
         let bounds = |bytes_max| Bounds { unused_ms: u64::MAX, bytes_max, lacks_bytes: 0 };
-        assert_eq!(choose(500, &held, bounds(60)).keys().collect::<Vec<_>>(), ["other"]);
-        assert_eq!(choose(500, &held, bounds(30)).keys().collect::<Vec<_>>(), ["build", "other"]);
+        assert_eq!(choose(500, &images, bounds(60)).keys().collect::<Vec<_>>(), ["other"]);
+        assert_eq!(choose(500, &images, bounds(30)).keys().collect::<Vec<_>>(), ["build", "other"]);
     }
 
     #[test]
-    fn what_a_disk_lacks_is_given_back_and_no_more() {
-        let held = [
+    fn only_the_missing_reserve_is_freed() {
+        let images = [
             image("old", 1, Hold::Unneeded, &[("o", 30)]),
             image("new", 2, Hold::Unneeded, &[("n", 20)]),
             image("used", 0, Hold::Needed, &[("u", 10)]),
         ];
         let lacks = |lacks_bytes| {
-            let gone = choose(3, &held, Bounds { lacks_bytes, ..BOUNDS });
+            let gone = choose(3, &images, Bounds { lacks_bytes, ..BOUNDS });
             gone.into_iter().map(|(name, cause)| (name, cause.words())).collect::<Vec<_>>()
         };
         let words = Cause::Reserve.words();
@@ -183,7 +189,7 @@ mod tests {
         assert_eq!(lacks(u64::MAX).len(), 2, "what is needed stays");
     }
 
-    fn held() -> impl Strategy<Value = Vec<LocalImage>> {
+    fn images() -> impl Strategy<Value = Vec<LocalImage>> {
         let hold = prop_oneof![
             Just(Hold::Needed),
             Just(Hold::Unneeded),
@@ -196,7 +202,7 @@ mod tests {
             let named = images.into_iter().enumerate();
             named
                 .map(|(n, (used_ms, hold, layers))| {
-                    // A layer's size goes with its name.
+                    // A layer's name determines its size.
                     let layers = layers.iter().map(|(l, _)| (l.to_string(), u64::from(*l) * 10));
                     LocalImage { digest: n.to_string(), used_ms, layers: layers.collect(), hold }
                 })
@@ -205,13 +211,13 @@ mod tests {
     }
 
     proptest! {
-        /// What is needed stays; what goes for room goes only while there is too much; what stays unneeded is younger than all
-        /// that went for room.
+        /// Needed images stay; images are collected for space only while over the limit, least
+        /// recently used first.
         #[test]
-        fn whatever_there_is(held in held(), now_ms in 0u64..3000) {
-            let gone = choose(now_ms, &held, BOUNDS);
+        fn invariants_hold_for_any_images(images in images(), now_ms in 0u64..3000) {
+            let gone = choose(now_ms, &images, BOUNDS);
             let stays = |h: &&LocalImage| !gone.contains_key(&h.digest);
-            for image in &held {
+            for image in &images {
                 let cause = gone.get(&image.digest);
                 match image.hold {
                     Hold::Needed => prop_assert_eq!(cause, None),
@@ -220,15 +226,15 @@ mod tests {
                 }
             }
             let may_go = |h: &LocalImage| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
-            let unneeded_left = held.iter().filter(stays).any(may_go);
-            if size_bytes(held.iter().filter(stays)) > BOUNDS.bytes_max {
+            let unneeded_left = images.iter().filter(stays).any(may_go);
+            if size_bytes(images.iter().filter(stays)) > BOUNDS.bytes_max {
                 prop_assert!(!unneeded_left);
             }
             let for_room: Vec<&LocalImage> =
-                held.iter().filter(|h| gone.get(&h.digest) == Some(&Cause::Room)).collect();
+                images.iter().filter(|h| gone.get(&h.digest) == Some(&Cause::Room)).collect();
             if let Some(last) = for_room.iter().max_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest)) {
                 // Without the last of them it was still too much.
-                let before = held.iter().filter(|h| stays(h) || h.digest == last.digest);
+                let before = images.iter().filter(|h| stays(h) || h.digest == last.digest);
                 prop_assert!(size_bytes(before) > BOUNDS.bytes_max);
             }
         }

@@ -1,8 +1,9 @@
-//! The images that are complete on this node, under every name by which a spec may ask for one.
+//! The images that are complete on this node, under every name that a spec may use.
 //!
-//! The node's record tells the flock of them by hashes, those of their digests first: others find an image by its digest. What has no room there is
-//! still given to whoever asks, and others ask a node whose record is full. So the images that apps need come first: earlier builds ask nobody for
-//! what they are not told of. Names are counted as they come and go, so that one more costs the same with ten others as with ten thousand.
+//! The node record announces them as hashes, digests first, because peers look images up by digest.
+//! Images that do not fit are still served, and peers also query a node whose record is full.
+//! Images that apps need come first, because earlier builds fetch only what is announced. Names are
+//! reference-counted, so adding one costs the same with ten others as with ten thousand.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +13,21 @@ use sched::record::{IMAGES_MAX, image_hash};
 use crate::pinned;
 
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct Inventory {
     digests: BTreeSet<String>,
-    /// Every name of the flock: the digest that it means, and it.
+    /// Every image name of the flock, as (digest, name).
     names: BTreeSet<(String, String)>,
     /// Hashes of the digests.
     hashes: BTreeSet<u64>,
-    /// Hashes of names with the digest behind them, and how many names have each: earlier builds place pods by these.
+    /// Reference counts of the hashes of `name@digest`; earlier builds place pods by these.
     named: BTreeMap<u64, usize>,
-    /// Hashes of the digests that apps need, here or not, and how many need each.
+    /// Reference counts of the digests that apps need, whether local or not.
     needed: BTreeMap<u64, usize>,
-    /// Hashes of the digests that builds have left behind: they are told last.
+    /// Hashes of superseded digests; they are announced last.
     superseded: BTreeSet<u64>,
 }
 
-impl Held {
+impl Inventory {
     /// Whether all of an image is here.
     pub(super) fn contains(&self, digest: &str) -> bool {
         self.digests.contains(digest)
@@ -37,7 +38,7 @@ impl Held {
         self.digests.iter()
     }
 
-    /// Whether a name means this image.
+    /// Whether any name points to this image.
     pub(super) fn is_named(&self, digest: &str) -> bool {
         self.names_of(digest).next().is_some()
     }
@@ -62,7 +63,7 @@ impl Held {
         }
     }
 
-    /// A name means `new` now, and `old` no more.
+    /// Moves a name from `old` to `new`.
     pub(super) fn rename(&mut self, name: &str, old: Option<&str>, new: Option<&str>) {
         if old == new {
             return;
@@ -91,17 +92,17 @@ impl Held {
         take_one(&mut self.needed, image_hash(digest));
     }
 
-    /// Whether the list of whole hashes has no room for all.
+    /// Whether some images do not fit into the list of full hashes.
     pub(super) fn is_cut(&self) -> bool {
         self.hashes.len() > IMAGES_MAX
     }
 
-    /// These are told last from now on.
+    /// Sets the images that are announced last.
     pub(super) fn supersede(&mut self, digests: &[String]) {
         self.superseded = digests.iter().map(|digest| image_hash(digest)).collect();
     }
 
-    /// Hashes of all digests here, in the order in which the node's record has room for them.
+    /// Hashes of all local digests, in order of priority for the node record.
     fn ranked(&self) -> impl Iterator<Item = u64> {
         let rank = |hash: &u64| match hash {
             _ if self.needed.contains_key(hash) => 0,
@@ -113,7 +114,7 @@ impl Held {
         })
     }
 
-    /// What the node's record says of them, sorted.
+    /// The sorted hashes for the node record.
     pub(super) fn hashes(&self) -> Vec<u64> {
         let mut first: Vec<u64> = self.ranked().take(IMAGES_MAX).collect();
         first.extend(self.named.keys().take(IMAGES_MAX - first.len()));
@@ -122,7 +123,7 @@ impl Held {
         first
     }
 
-    /// The images that these have no room for.
+    /// The images that do not fit into [`hashes`](Self::hashes).
     pub(super) fn more(&self) -> ImageSet {
         ImageSet::new(self.ranked().skip(IMAGES_MAX))
     }
@@ -159,7 +160,7 @@ mod tests {
         format!("sha256:{n:064x}")
     }
 
-    /// What the record has to say, counted anew from all names.
+    /// The expected hashes, recomputed from all names.
     fn naive(names: &BTreeMap<String, String>, here: &BTreeSet<String>) -> Vec<u64> {
         let by_name = names.iter().filter(|(_, digest)| here.contains(*digest));
         let by_name = by_name.map(|(name, digest)| image_hash(&pinned(name, digest)));
@@ -172,7 +173,8 @@ mod tests {
         use rand::{RngExt as _, SeedableRng as _};
 
         let mut rng = rand::rngs::StdRng::seed_from_u64(7);
-        let (mut held, mut names, mut here) = (Held::default(), BTreeMap::new(), BTreeSet::new());
+        let (mut held, mut names, mut here) =
+            (Inventory::default(), BTreeMap::new(), BTreeSet::new());
         for _ in 0..2000 {
             let image = digest(rng.random_range(0..6));
             // Two references of one name: both are pinned as one.
@@ -204,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn a_name_among_ten_thousand_costs_no_look_at_the_others() {
-        let mut held = Held::default();
+    fn adding_a_name_does_not_scan_the_others() {
+        let mut held = Inventory::default();
         held.insert(&digest(1));
         let began = std::time::Instant::now();
         for n in 0..10_000 {
@@ -213,12 +215,12 @@ mod tests {
             held.hashes();
         }
         let took = began.elapsed();
-        // Counted anew each time, this takes minutes.
+        // Recomputing on each change would take minutes.
         assert!(took < std::time::Duration::from_secs(5), "{took:?}");
         assert_eq!(held.hashes().len(), IMAGES_MAX);
     }
 
-    fn told(held: &Held) -> sched::NodeRecord {
+    fn record_of(held: &Inventory) -> sched::NodeRecord {
         let (images, more_images) = (held.hashes(), held.more());
         let record = sched::NodeRecord { images, more_images, ..Default::default() };
         sched::NodeRecord::decode(&record.encode()).unwrap()
@@ -226,13 +228,13 @@ mod tests {
 
     /// As builds leave them in a week, each with a name of its own.
     #[test]
-    fn two_thousand_images_are_all_told() {
-        let mut held = Held::default();
+    fn two_thousand_images_are_all_announced() {
+        let mut held = Inventory::default();
         for n in 0..2_000 {
             held.insert(&digest(n));
             held.rename(&format!("ci:build-{n}"), None, Some(&digest(n)));
         }
-        let record = told(&held);
+        let record = record_of(&held);
         assert!((0..2_000).all(|n| record.has_image(&digest(n))));
         assert!(!record.has_image(&digest(2_000)) && !record.may_have_more_images());
         assert!(
@@ -240,27 +242,27 @@ mod tests {
             "there is room for others"
         );
         (2_000..3_000).for_each(|n| held.insert(&digest(n)));
-        let record = told(&held);
+        let record = record_of(&held);
         assert!(record.may_have_more_images(), "the others are asked for all the same");
     }
 
     /// Earlier builds know the first list alone.
     #[test]
-    fn images_of_apps_are_told_first() {
-        let mut held = Held::default();
+    fn images_of_apps_are_announced_first() {
+        let mut held = Inventory::default();
         (0..3_000).for_each(|n| held.insert(&digest(n)));
-        let told = |held: &Held, n| held.hashes().contains(&image_hash(&digest(n)));
-        let used: Vec<u32> = (0..3_000).filter(|n| !told(&held, *n)).take(400).collect();
+        let record_of = |held: &Inventory, n| held.hashes().contains(&image_hash(&digest(n)));
+        let used: Vec<u32> = (0..3_000).filter(|n| !record_of(&held, *n)).take(400).collect();
         used.iter().for_each(|n| held.need(&digest(*n)));
         held.need(&digest(used[0]));
-        assert!(used.iter().all(|n| told(&held, *n)));
+        assert!(used.iter().all(|n| record_of(&held, *n)));
         assert_eq!(held.hashes().len(), IMAGES_MAX);
         used.iter().for_each(|n| held.release(&digest(*n)));
-        assert!(told(&held, used[0]), "another app needs it");
+        assert!(record_of(&held, used[0]), "another app needs it");
         let old: Vec<String> = (0..3_000).filter(|n| *n != used[1]).map(digest).collect();
         held.supersede(&old);
-        assert!(told(&held, used[1]), "all others are old builds");
+        assert!(record_of(&held, used[1]), "all others are old builds");
         held.supersede(&[]);
-        assert!(!told(&held, used[1]));
+        assert!(!record_of(&held, used[1]));
     }
 }

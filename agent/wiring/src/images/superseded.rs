@@ -1,15 +1,15 @@
-//! Named images that newer ones of their repository have followed, as builds leave them by the hundred: the last copies of these may go
-//! where their room is wanted. Pure.
+//! Finds named images that newer ones of their repository have superseded, as CI builds do by the
+//! hundred. Even their last copies may be collected for space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of each repository so many names stay, the newest ...
+/// The newest names of each repository that are kept.
 const NEWEST: usize = 10;
-/// ... and all that were signed within this time, in milliseconds.
+/// Names signed within this time are kept too.
 const YOUNG_MS: u64 = 86_400_000;
 
-/// The digests that no name needs to be kept for, the oldest first. Of each name go in: itself, the digest that it means, and when it was
-/// signed, in milliseconds since 1970.
+/// The superseded digests, oldest first. The input is each name with its digest and the Unix time
+/// of its signature.
 #[must_use]
 pub fn superseded<'a>(
     now_ms: u64,

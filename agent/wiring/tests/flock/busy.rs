@@ -2,7 +2,8 @@
 
 use crate::harness::{Flock, MS, S, app};
 
-/// It starts a hundred containers itself and gets hardly any CPU meanwhile: that the others did not answer is its own doing.
+/// The coordinator is starved by its own hundred starts, so it must not blame peers for late
+/// answers.
 #[test]
 fn a_coordinator_that_stands_still_starts_no_surplus_pods() {
     let mut f = Flock::new(3, 3);

@@ -1,4 +1,4 @@
-//! Programs that end for good: their slots are filled, and nobody starts them again.
+//! Pods that complete or fail for good keep their slots and are not restarted.
 
 use sched::{ClaimState, NodeRecord, PodObservation};
 
@@ -22,7 +22,7 @@ pub(crate) fn phase(f: &Flock, node: &str, app: &str) -> (u32, String) {
 }
 
 #[test]
-fn what_is_done_is_done_once() {
+fn completed_slots_do_not_run_again() {
     let mut f = Flock::new(3, 3);
     let job = |top: &str, more: &str| app("job", top, &format!("restart = \"never\"\n{more}"));
     f.submit(&job("replicas = 2", ""), false);
@@ -32,7 +32,7 @@ fn what_is_done_is_done_once() {
     assert_eq!((f.starts.len(), phase(&f, "n0", "job")), (2, (2, "completed".into())));
     // It takes no room.
     assert_eq!(f.nodes["n0"].sched.used("n0").0 + f.nodes["n0"].sched.used("n1").0, 0);
-    // Neither a drain nor the death of who did it is a reason to do it again.
+    // Neither a drain nor the death of its node makes it run again.
     let claims = f.nodes["n0"].sched.claims_of("default", "job", None);
     let did: Vec<String> = claims.map(|(_, record)| record.node.clone()).collect();
     f.drain(&did[0], true);
@@ -46,7 +46,7 @@ fn what_is_done_is_done_once() {
     f.boot(&did[0], record, &[]);
     f.run(20 * S);
     assert_eq!(f.starts.len(), 2, "{:?}", f.starts);
-    // More slots, a new version and a new start are.
+    // More slots, a new version and a restart do make it run again.
     f.submit(&job("replicas = 3", ""), false);
     f.run(5 * S);
     let after_more = f.starts.len();
@@ -65,7 +65,7 @@ fn what_is_done_is_done_once() {
 }
 
 #[test]
-fn what_failed_for_good_is_told_and_stays() {
+fn permanent_failure_is_reported_and_kept() {
     let mut f = Flock::new(3, 3);
     f.submit(&app("job", "", "restart = \"on-failure\""), false);
     f.run(S);
@@ -80,9 +80,9 @@ fn what_failed_for_good_is_told_and_stays() {
     assert_eq!(f.keys("a/").len(), 0);
 }
 
-/// Whoever says that a slot of an app that never ends is done is not believed.
+/// A claim of completion is ignored for an app whose pods cannot complete.
 #[test]
-fn only_what_may_end_can_be_done() {
+fn only_apps_that_may_end_can_complete() {
     let mut f = Flock::new(3, 3);
     f.submit(&app("web", "replicas = 3", ""), false);
     f.run(S);

@@ -1,4 +1,5 @@
-//! Which node's files a slot starts from: the newest ones, by their epoch, and by an operator's word; never none because a node is away.
+//! Which node's volume a slot starts from: the newest epoch or the operator's choice, and never an
+//! empty one because a node is away.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ fn home(f: &Flock) -> Option<String> {
     home
 }
 
-/// What a node says that it has of the slot, from now on: the slot's own files, or what is left of those that it moved to another.
+/// Sets what a node announces for the slot: the current files, or the old copy left by a move.
 fn moved(f: &mut Flock, node: &str, epoch: u64, to: &str) {
     f.nodes.get_mut(node).unwrap().record.moved_to = vec![to.to_owned()];
     has(f, node, Some(epoch), true);
@@ -46,7 +47,7 @@ fn choose(f: &mut Flock, epoch: u64, node: &str) {
     f.submit(&Arc::new(spec), false);
 }
 
-/// What the node does that moves files: the pod ends, its slot is held until the files are elsewhere, and goes on there.
+/// During a move the pod stops, its slot is held until the files have arrived, and it starts there.
 #[test]
 fn a_slot_follows_its_files() {
     let mut f = Flock::new(3, 3);
@@ -62,7 +63,8 @@ fn a_slot_follows_its_files() {
     assert!(sched.new_home(("default", "db"), 0, Some("n9")).unwrap_err().contains("no node n9"));
     let starts = f.starts.len();
     let claim = f.nodes[&first].pods.keys().next().unwrap().clone();
-    // The old copy stays listed: whoever has not heard of the new one must not take the slot for new.
+    // The old copy stays listed, so that a node that missed the new one does not treat the slot as
+    // new.
     has(&mut f, &first, Some(1), true);
     f.step(&first, Input::Leave { claim: &claim });
     f.run(5 * S);
@@ -81,7 +83,7 @@ fn a_slot_follows_its_files() {
     );
 }
 
-/// The operator gives files up, and their node comes back: what it runs from them ends, and nothing starts from them.
+/// A node returns with abandoned files: their pod is stopped, and none starts from them.
 #[test]
 fn files_that_an_operator_gave_up_start_nothing() {
     let mut f = Flock::new(3, 3);
@@ -113,7 +115,7 @@ fn files_that_an_operator_gave_up_start_nothing() {
     );
     f.run(20 * S);
     assert_eq!(home(&f), Some(second.clone()));
-    // An operator wants the old ones after all; others are waited for until their node says that it has them.
+    // The operator chooses the old files after all; the slot waits until their node announces them.
     choose(&mut f, 3, &first);
     f.run(5 * S);
     assert_eq!(home(&f), None);
@@ -141,7 +143,8 @@ fn of_two_equal_files_neither_is_chosen_by_chance() {
     assert_eq!(home(&f).as_deref(), Some("n1"));
 }
 
-/// No lease ends a database: without a majority it runs on, and after a power cut it starts again where its files are, a minute later.
+/// No lease ends a database: without a majority it runs on, and after a power cut it starts again
+/// where its files are, a minute later.
 #[test]
 fn a_database_needs_no_majority() {
     let mut f = Flock::new(3, 3);
@@ -168,7 +171,7 @@ fn a_database_needs_no_majority() {
     assert!(f.on("web").is_empty(), "all else waits for a majority");
 }
 
-/// Its spec keeps it on one node as well: that the others are not meant is no reason to say nothing of its files.
+/// `require` also excludes the other nodes, but `why` must still mention the files.
 #[test]
 fn why_names_the_node_with_the_files_before_all_else() {
     let mut f = Flock::new(3, 3);
@@ -182,7 +185,7 @@ fn why_names_the_node_with_the_files_before_all_else() {
     assert!(why.contains(&format!("its files are on {first}")), "{why}");
 }
 
-/// A stolen node says that it has newer files of the slot than anybody. Nobody takes them, and what it said is gone with its key.
+/// A stolen node claims the newest files. No node takes them, and the claim goes with its key.
 #[test]
 fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
     let place = (("default", "db"), 0);
@@ -212,7 +215,7 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
         f.run(S);
         assert!(from(&f, thief).is_err());
 
-        // An operator's next word is higher than all that was claimed, and stands.
+        // The operator's next choice has a higher epoch than any claim, and holds.
         let newest = f.nodes[third].sched.newest_files("default", "db", 0);
         assert!((2..=1 << 20).contains(&newest), "{newest}");
         choose(&mut f, newest + 1, second);
@@ -225,8 +228,8 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
     }
 }
 
-/// Disk is a resource: a slot goes where its volumes have room, and `why` says how much is missing. One that has its files somewhere is
-/// not asked for room again.
+/// Disk is a resource: a slot goes where its volumes have room, and `why` says how much is missing.
+/// One that has its files somewhere is not asked for room again.
 #[test]
 fn volumes_go_where_the_disk_has_room() {
     let mut f = Flock::new(3, 3);
@@ -247,7 +250,7 @@ fn volumes_go_where_the_disk_has_room() {
     room(&mut f, "n1", 1 << 30);
     f.run(20 * S);
     assert_eq!(home(&f).as_deref(), Some("n1"));
-    // What it has been promised is no room for others; it starts there again all the same.
+    // Reserved space is not available to other slots, but the slot itself restarts there.
     room(&mut f, "n1", 0);
     let refused = f.nodes["n1"].sched.new_home(("default", "db"), 0, None).unwrap_err();
     assert!(refused.contains("disk"), "{refused}");
@@ -259,7 +262,7 @@ fn volumes_go_where_the_disk_has_room() {
     assert_eq!(home(&f).as_deref(), Some("n1"));
 }
 
-/// What only one may have on a node, a lock in a directory say, the old pod has until it has ended.
+/// The old pod holds exclusive host resources, such as a lock file, until it has stopped.
 #[test]
 fn update_of_an_app_that_writes_to_its_node_ends_the_old_pod_first() {
     let store = |image: &str, update: &str| {

@@ -1,5 +1,6 @@
-//! A flock on virtual time with perfect delivery: what is sent arrives after 1 ms, a record reaches all
-//! nodes after 50 ms, a death is known to all after 2 s. Pods start in 100 ms. Each node is a shell around the wiring that ships.
+//! A flock on virtual time with perfect delivery: what is sent arrives after 1 ms, a record reaches
+//! all nodes after 50 ms, a death is known to all after 2 s. Pods start in 100 ms. Each node is a
+//! shell around the wiring that ships.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +20,8 @@ pub(crate) const MS: u64 = 1_000;
 pub(crate) const S: u64 = 1_000_000;
 const WALL_MS: u64 = 1_800_000_000_000;
 
-/// Generation, spec, what it may be undone to, stopped.
-type Submitted = (u64, Option<Arc<Spec>>, Option<Arc<Spec>>, bool);
+/// Generation, spec, rollback target, stopped.
+type AppVersion = (u64, Option<Arc<Spec>>, Option<Arc<Spec>>, bool);
 
 #[derive(Clone, Debug)]
 enum Ev {
@@ -47,7 +48,7 @@ fn member(name: &str, state: State) -> Ev {
 
 pub(crate) struct Node {
     pub(crate) sched: Sched,
-    /// Nobody speaks with it: what it would say, the flock delivers.
+    /// Not connected: the harness delivers records and messages itself.
     gossip: Gossip,
     shutdown: Shutdown,
     pub(crate) up: bool,
@@ -63,7 +64,7 @@ pub(crate) struct Flock {
     queue: BTreeMap<(u64, u64), (String, Ev)>,
     next: u64,
     map: BTreeMap<String, (Vec<u8>, String)>,
-    specs: BTreeMap<(String, String), Submitted>,
+    specs: BTreeMap<(String, String), AppVersion>,
     /// Starts emitted so far: `(time, node, pod)`.
     pub(crate) starts: Vec<(u64, String, String)>,
     /// Images of which every start fails.
@@ -74,24 +75,25 @@ pub(crate) struct Flock {
     pub(crate) short_lived: BTreeMap<String, u64>,
     /// Directions in which messages are lost: (from, to). Records still arrive.
     pub(crate) cut: BTreeSet<(String, String)>,
-    /// Nodes that do and say what the test wants.
+    /// Nodes whose records and messages the test controls.
     pub(crate) stolen: BTreeSet<String>,
     /// What stolen nodes were asked: (from, to, message).
     asked: Vec<(String, String, Message)>,
-    /// A node that gets hardly any CPU until then: it looks late at what is due, and reads one thing after the other of what others tell it.
+    /// A node starved of CPU until this time: its timers fire late, and it reads its inputs one by
+    /// one.
     pub(crate) starved: Option<(String, u64)>,
-    /// What has waited there, by its number, and when the last of it is read.
+    /// The inputs queued at that node, and when the last is read.
     waited: BTreeSet<u64>,
     read_us: u64,
-    /// What was told, in order.
+    /// Scheduler events, in order.
     pub(crate) events: Vec<Event>,
     /// Nodes that hold as many records as allowed: new ones are refused.
     pub(crate) full: BTreeSet<String>,
-    /// Members of whom who boots is not told.
+    /// Members that a booting node is not told about.
     pub(crate) unknown: BTreeSet<String>,
     /// Every key that was ever written.
     pub(crate) written: BTreeSet<String>,
-    /// What was lost there.
+    /// The messages lost in those directions.
     pub(crate) lost: Vec<Vec<u8>>,
     /// Lowest number of ready claims of any app seen at the end of a millisecond, when watched.
     pub(crate) watch_ready: Option<(String, u32)>,
@@ -216,14 +218,14 @@ impl Flock {
         }
     }
 
-    /// Stands still; its pods too, but they stay.
+    /// Pauses a node; its pods stay.
     pub(crate) fn pause(&mut self, name: &str) {
         let pods = self.nodes[name].pods.clone();
         self.kill(name);
         self.nodes.get_mut(name).unwrap().pods = pods;
     }
 
-    /// Goes on as if nothing had been; the others see it alive again, and it gets what it missed.
+    /// Resumes a paused node: peers see it alive, and it gets the records that it missed.
     pub(crate) fn resume(&mut self, name: &str) {
         self.nodes.get_mut(name).unwrap().up = true;
         for other in self.up().into_iter().filter(|other| other != name) {
@@ -234,7 +236,7 @@ impl Flock {
         }
     }
 
-    /// An operator ends its key, and with it all that it has written.
+    /// Revokes a node's key, which voids its records.
     pub(crate) fn forget(&mut self, name: &str) {
         for node in self.up() {
             self.step(&node, Input::Member { name, state: MemberState::Forgotten });
@@ -245,7 +247,7 @@ impl Flock {
         }
     }
 
-    /// Its agent says goodbye; what it runs goes on.
+    /// The agent leaves the flock; its pods keep running.
     pub(crate) fn leave(&mut self, name: &str) {
         self.nodes.get_mut(name).unwrap().up = false;
         for other in self.up() {
@@ -375,7 +377,7 @@ impl Flock {
         self.later(100 * MS, name, Ev::Pod { claim: id, observed });
     }
 
-    /// A node's scheduler runs no more; the others take it for alive, and hear what the test lets it say.
+    /// Stops a node's scheduler. Peers consider it alive and get what the test sends in its name.
     pub(crate) fn steal(&mut self, name: &str) {
         self.stolen.insert(name.into());
     }
@@ -388,7 +390,7 @@ impl Flock {
         self.later(MS, to, self::message(from, message.encode().unwrap()));
     }
 
-    /// A stolen node promises whoever asked that all slots are served by it and stay.
+    /// The stolen node answers every request with a promise that it serves all slots.
     pub(crate) fn promise_all(&mut self, thief: &str, slots: u32) {
         for (from, _, message) in std::mem::take(&mut self.asked) {
             if let Message::Leave { claim, round, .. } = message {
@@ -421,7 +423,7 @@ impl Flock {
         self.map.get(key).map(|(body, _)| ClaimRecord::decode(body).unwrap())
     }
 
-    /// The map takes this for the newest version of a claim's record, wherever it comes from.
+    /// Makes this the newest version of a claim's record, whatever its writer.
     pub(crate) fn overwrite(&mut self, key: &str, record: Option<ClaimRecord>, writer: &str) {
         self.write(key, record.map(|r| r.encode()), writer);
     }
@@ -525,7 +527,7 @@ impl Flock {
         }
     }
 
-    /// What must hold at every moment.
+    /// Checks the invariants that hold at every moment.
     fn check(&mut self) {
         for (name, node) in &self.nodes {
             let sum = |f: fn(&Spec) -> u64| node.pods.values().map(|c| f(&c.spec)).sum::<u64>();
@@ -660,7 +662,7 @@ impl Shell for Turn<'_> {
         (pods, pods)
     }
 
-    // Specs come to the scheduler as they are, pods have no addresses, and nobody ends here.
+    // The harness passes specs to the scheduler directly, and has no addresses and no shutdown.
     fn heard(&mut self, _: &gossip::Event) {}
     fn record(&mut self, _: &gossip::Record) {}
     fn app(&mut self, _: &gossip::Record, _: Result<Option<wiring::App>, String>) {}

@@ -1,4 +1,5 @@
-//! Whole flocks on virtual time: placement, death, heal, scale, stop, update, drain, daemons, `why`.
+//! Whole flocks on virtual time: placement, death, heal, scale, stop, update, drain, daemons,
+//! `why`.
 
 #![allow(clippy::unwrap_used)] // All of it is tests, its harness too.
 
@@ -87,7 +88,8 @@ fn one_of_three_starts_nothing() {
     assert!(!f.nodes["n2"].sched.claims().any(|(_, r)| r.node != "n2"));
 }
 
-/// A machine with an empty disk may be told of records before it is told of the member that wrote them.
+/// A machine with an empty disk may be told of records before it is told of the member that wrote
+/// them.
 #[test]
 fn records_of_a_node_that_is_no_member_stay() {
     for emptied in ["n0", "n1"] {
@@ -177,7 +179,8 @@ fn stop_and_delete_leave_nothing() {
     f.whole("hello", 6);
 }
 
-/// Whoever signed the spec is no operator any more: what runs goes on, and nothing of it is started until somebody signs anew.
+/// The signer of the spec was removed: its pods keep running, and none starts until it is signed
+/// again.
 #[test]
 fn a_void_spec_ends_nothing_and_starts_nothing() {
     let mut f = Flock::new(4, 4);
@@ -219,7 +222,7 @@ fn a_slot_with_a_local_volume_stays_with_its_files() {
         f.up().iter().flat_map(claims).collect::<BTreeMap<u32, String>>()
     };
     let first = places(&f);
-    // Its node dies: it waits, and says for whom.
+    // Its node dies: the slot waits, and `why` names the node.
     let home = first[&1].clone();
     f.kill(&home);
     f.run(120 * S);
@@ -631,7 +634,7 @@ fn a_newcomer_that_met_nobody_starts_nothing() {
     assert!(f.why("hello").held.contains("has not met its flock"), "{}", f.why("hello"));
 }
 
-/// A machine that was paused does not know it: its pods are not ready until it has heard what was replaced meanwhile.
+/// A resumed machine's pods are not ready until it knows which were replaced.
 #[test]
 fn a_node_that_was_away_is_fenced_until_it_knows_what_was_replaced() {
     let mut f = Flock::new(3, 3);
@@ -696,7 +699,8 @@ fn a_cordoned_node_keeps_its_pods_and_gets_none() {
     assert_eq!(f.on("hello")["n1"].len(), 4, "{:?}", f.on("hello"));
 }
 
-/// An agent that is restarted in order says goodbye and leaves its pods: nobody takes them over meanwhile.
+/// An agent that is restarted in order says goodbye and leaves its pods: nobody takes them over
+/// meanwhile.
 #[test]
 fn pods_of_an_agent_that_left_without_them_are_not_replaced() {
     let mut f = Flock::new(3, 3);
@@ -727,7 +731,7 @@ fn pods_of_an_agent_that_left_without_them_are_not_replaced() {
     f.whole("hello", 6);
 }
 
-/// What the map holds does not grow with the pods that have ended.
+/// The map does not grow with the pods that have ended.
 #[test]
 fn ten_thousand_pods_in_sequence_use_as_many_keys_as_ran_at_once() {
     let mut f = Flock::new(1, 1);
@@ -761,15 +765,15 @@ fn a_seat_whose_record_was_lost_is_written_again() {
         assert!(again.id == now.id && again.ready && again.seq > now.seq, "{again:?}");
         f.whole("hello", 2);
     }
-    // One of a pod that nobody knows any more goes.
+    // The record of an unknown pod is deleted.
     f.overwrite("a/n0/7", Some(sched::ClaimRecord { seat: 7, ..now }), "n0");
     f.run(S);
     assert!(f.record("a/n0/7").is_none());
     assert_eq!(f.starts.len(), 2);
 }
 
-/// The map refuses a node's claims: its pods run on once, their coordinator knows of them, and everybody can read why the
-/// others do not.
+/// The map refuses a node's claims: its pods run on once, their coordinator knows of them, and
+/// everybody can read why the others do not.
 #[test]
 fn a_refused_record_is_told_and_written_once_there_is_room() {
     let mut f = Flock::new(3, 3);
@@ -819,7 +823,7 @@ fn an_absurd_term_locks_nobody_out() {
     assert_eq!(status.rollout.unwrap().phase, "steady");
 }
 
-/// Who coordinates an app says so in a record of its own, and takes it back when another does.
+/// A coordinator keeps a record per app, and deletes it when another node takes over.
 #[test]
 fn a_node_keeps_records_only_of_apps_that_it_coordinates() {
     let mut f = Flock::new(5, 5);
@@ -843,7 +847,8 @@ fn a_node_keeps_records_only_of_apps_that_it_coordinates() {
     assert_eq!(f.keys(""), ["n/n0", "n/n1", "n/n2", "n/n3", "n/n4"], "nothing is left of them");
 }
 
-/// A node that does not coordinate an app can neither stop nor start pods of it, whoever it calls dead.
+/// A node that does not coordinate an app can neither stop nor start pods of it, whoever it calls
+/// dead.
 #[test]
 fn orders_of_a_node_that_ranks_third_are_dropped() {
     let mut f = Flock::new(5, 5);
@@ -854,7 +859,7 @@ fn orders_of_a_node_that_ranks_third_are_dropped() {
     let claim = f.nodes[&victim].pods.keys().next().unwrap().clone();
     let (namespace, name) = ("default".to_owned(), "hello".to_owned());
     let stop = Message::Stop { namespace, app: name, claim, term: 9 }.encode().unwrap();
-    // It is said that the first two are dead; this node's own probes reach them.
+    // Gossip reports the first two as dead, but this node's own probes reach them.
     for dead in &ranked[..2] {
         f.step(&victim, Input::Member { name: dead, state: MemberState::Dead });
     }
@@ -869,7 +874,8 @@ fn orders_of_a_node_that_ranks_third_are_dropped() {
     assert!(f.events.iter().any(|e| matches!(e, Event::Disobeyed { dropped: 8, .. })));
 }
 
-/// Two that rank before the new coordinator are dead: its orders wait until this node knows that by itself.
+/// Two that rank before the new coordinator are dead: its orders wait until this node knows that by
+/// itself.
 #[test]
 fn the_third_is_obeyed_once_the_first_two_are_dead() {
     let mut f = Flock::new(7, 7);
@@ -885,7 +891,7 @@ fn the_third_is_obeyed_once_the_first_two_are_dead() {
     assert!(last - died <= 4 * S, "replaced after {} ms", (last - died) / MS);
 }
 
-/// Asking the others first costs a round trip for each pod, not seconds.
+/// Collecting promises costs one round trip per pod, not seconds.
 #[test]
 fn updates_and_drains_go_at_the_pace_of_their_pods() {
     for (nodes, replicas, update_ms, drain_ms) in [(3, 6, 1_500, 500), (10, 40, 3_000, 500)] {

@@ -1,4 +1,5 @@
-//! Updates that fail are undone to what was there before, and to nothing older once they have settled.
+//! Failed updates roll back to the previous version; after an update has settled, nothing older
+//! starts.
 
 use sched::msg::{Message, Offer};
 use sched::record::{RolloutRecord, rollout_key};
@@ -150,7 +151,8 @@ fn an_update_in_the_middle_of_another_goes_through() {
     assert_eq!(images(&f), vec!["four:1"; 6]);
 }
 
-/// A stolen node that coordinates the app says that the update failed, and offers the version before it.
+/// A stolen node that coordinates the app says that the update failed, and offers the version
+/// before it.
 #[test]
 fn nothing_older_starts_once_an_update_has_settled_whoever_asks() {
     let mut f = settled(6);
@@ -198,7 +200,8 @@ fn nothing_older_starts_once_an_update_has_settled_whoever_asks() {
     }
 }
 
-/// The coordinator is lost at any moment of an update or of its undoing: another ends it, and nothing is there twice.
+/// The coordinator is lost at any moment of an update or of its undoing: another ends it, and
+/// nothing is there twice.
 #[test]
 fn a_change_is_ended_by_whoever_coordinates_next() {
     for (image, ends_as) in [("good:2", "good:2"), ("bad:1", "i:1")] {
@@ -219,7 +222,8 @@ fn a_change_is_ended_by_whoever_coordinates_next() {
     }
 }
 
-/// The node that ranks first joins when an update has been undone already, or comes again without its disk.
+/// The node that ranks first joins when an update has been undone already, or comes again without
+/// its disk.
 #[test]
 fn a_newcomer_that_coordinates_begins_nothing_that_was_undone() {
     let mut f = settled(6);
@@ -242,7 +246,8 @@ fn a_newcomer_that_coordinates_begins_nothing_that_was_undone() {
     assert!(f.up().iter().all(undone), "for all alike");
 }
 
-/// Who takes over may not have heard that an update was undone. If some nodes followed it and others did not, pods would be replaced for ever.
+/// A new coordinator may have missed the rollback. If only some nodes followed it, pods would be
+/// replaced forever.
 #[test]
 fn an_undone_update_is_begun_again_by_no_coordinator() {
     let mut f = settled(6);
@@ -317,8 +322,8 @@ fn canaries_are_alone_until_they_have_served() {
     assert_eq!(new(&f), 8);
 }
 
-/// While no other node took any, the first new pods of an update were put on one. Its word counts for its share alone, so the old
-/// ones are not let go for them.
+/// The first new pods all went to one node. Its promise counts only for its share, so they do not
+/// release the old pods.
 #[test]
 fn an_update_ends_though_its_first_pods_crowd_on_one_node() {
     let mut f = Flock::new(8, 8);

@@ -1,4 +1,4 @@
-//! A stolen node that has its credentials: it says anything in its own name, as often as it likes.
+//! A stolen node: it sends anything in its own name, as often as it likes.
 
 use sched::msg::{Message, Offer};
 use sched::{ClaimRecord, ClaimState, Input, MemberState};
@@ -7,7 +7,8 @@ use crate::harness::{Flock, MS, S, app};
 
 const APP: &str = "web";
 
-/// Six replicas on seven nodes, for two minutes; then one node is stolen: the first, or the last, in the app's ranking.
+/// Six replicas on seven nodes, for two minutes; then one node is stolen: the first, or the last,
+/// in the app's ranking.
 fn robbed(coordinates: bool, update: &str) -> (Flock, String) {
     let mut f = Flock::new(7, 7);
     f.submit(&app(APP, "replicas = 6", &format!("[update]\n{update}")), false);
@@ -57,7 +58,7 @@ fn claim_all(f: &mut Flock, thief: &str, template: u64, generation: u64) {
     }
 }
 
-/// Its key is taken from the flock: what it had signed is gone, and it is heard no more.
+/// Revokes its key: its records become void and its messages are dropped.
 pub(crate) fn evict(f: &mut Flock, thief: &str) {
     f.nodes.get_mut(thief).unwrap().up = false;
     for key in f.keys("") {
@@ -76,7 +77,7 @@ fn ready(f: &Flock) -> usize {
 }
 
 #[test]
-fn a_stolen_coordinator_cannot_stop_what_has_no_reason_to() {
+fn a_stolen_coordinator_cannot_stop_healthy_pods() {
     let (mut f, thief) = robbed(true, "");
     let (before, starts) = (ready(&f), f.starts.len());
     for round in 0..100 {
@@ -110,7 +111,7 @@ fn claims_of_all_slots_since_1970_stop_nobody() {
 }
 
 #[test]
-fn offers_of_what_nobody_wants_start_nothing() {
+fn offers_of_unwanted_slots_start_nothing() {
     let (mut f, thief) = robbed(true, "");
     let starts = f.starts.len();
     let status = f.nodes[&thief].sched.apps().next().unwrap();
@@ -140,8 +141,9 @@ fn offers_of_what_nobody_wants_start_nothing() {
     f.whole(APP, 6);
 }
 
-/// During an update there is a reason to stop. The thief coordinates it, tells all to stop at once, claims to have the new
-/// pods, and promises that they stay: it stands in for its even share of the slots and no more.
+/// During an update there is a reason to stop. The thief coordinates it, tells all to stop at once,
+/// claims to have the new pods, and promises that they stay: it stands in for its even share of the
+/// slots and no more.
 #[test]
 fn during_an_update_a_thief_stands_in_for_its_share_only() {
     let (mut f, thief) = robbed(true, "max_unavailable = 1\nmax_surge = 0");

@@ -77,7 +77,7 @@ fn runs(f: &Flock) -> BTreeMap<String, usize> {
     runs
 }
 
-/// Time goes by, and what runs ends within seconds.
+/// Advances time; running pods complete within seconds.
 fn work(f: &mut Flock, us: u64) {
     for _ in 0..us / (5 * S) {
         f.run(5 * S);
@@ -85,7 +85,7 @@ fn work(f: &mut Flock, us: u64) {
     }
 }
 
-/// Whoever coordinates, and whenever that one is lost: each minute has its run, and none has two.
+/// Each minute has exactly one run, whenever its coordinator is lost.
 #[test]
 fn each_run_begins_once_whoever_coordinates() {
     let mut f = Flock::new(5, 5);
@@ -149,9 +149,10 @@ fn a_run_that_goes_on_is_not_disturbed() {
     assert_eq!(begun(&f, "skip"), 2);
 }
 
-/// A night without power: of the runs that were due the last begins, if it may be so late, and the schedule goes on.
+/// A night without power: of the runs that were due the last begins, if it may be so late, and the
+/// schedule goes on.
 #[test]
-fn what_was_due_while_all_was_off_is_made_up_for_once() {
+fn only_the_last_missed_run_is_caught_up() {
     let mut f = Flock::new(3, 3);
     for (app_name, catch_up) in [("soon", "10m"), ("late", "12h")] {
         let top = format!("kind = \"cron\"\nschedule = \"20 * * * *\"\ncatch_up = \"{catch_up}\"");
@@ -235,7 +236,7 @@ fn runs_are_spread_over_the_splay() {
     assert!(runs.values().all(|times| *times == 1) && (8..=16).contains(&runs.len()), "{runs:?}");
 }
 
-/// What an app needs is there before it begins, and what has begun goes on without it.
+/// An app waits for its dependencies to start, but keeps running without them.
 #[test]
 fn an_app_waits_until_another_is_ready() {
     let mut f = Flock::new(3, 3);
@@ -276,7 +277,8 @@ fn an_update_waits_for_its_jobs() {
     f.run(15 * S);
     f.whole("web", 2);
 
-    // The next version of both: the job fails, and what serves goes on; also where a pod of it is lost.
+    // The next version of both: the job fails, and what serves goes on; also where a pod of it is
+    // lost.
     let newer = |name: &str, top: &str| {
         let text =
             format!("app = \"{name}\"\n{top}\n[[container]]\nname = \"c\"\nimage = \"i:2\"\n");

@@ -1,7 +1,7 @@
 //! Faults: often of a few nodes, now and then of the whole flock.
 //!
-//! At a thousand nodes a fault of the whole flock is a million things to learn, and with one every few seconds there is no
-//! heal between them: that is one long outage, and only what holds in an outage is tested.
+//! At a thousand nodes, a flock-wide fault causes a million membership updates. With one every few
+//! seconds the flock never heals, and the run would test only one long outage.
 
 use rand::{Rng, RngExt};
 
@@ -12,14 +12,14 @@ use crate::clock::Clock;
 const FEW_EVERY_US: u64 = 8 * S;
 /// Most nodes in one of those.
 const FEW_MAX: usize = 4;
-/// How far a calendar may be off: beyond the life of what is deleted, too.
+/// The largest wall clock jump; longer than tombstones live.
 const JUMP_MS_MAX: i64 = 40 * 24 * 3_600_000;
 /// How much a clock gains or loses at worst, parts in a million.
 const DRIFT_PPM_MAX: i64 = 50_000;
-/// Of so many nodes one is in a mass crash or a mass pause, at most, and two are behind a mass clog.
+/// A mass crash or mass pause hits at most one of this many nodes, a mass clog two.
 const MASS_SHARE: usize = 16;
 
-/// What can happen to a few nodes.
+/// Faults of a few nodes.
 #[derive(Clone, Copy, Debug)]
 enum Few {
     Isolate,
@@ -31,7 +31,7 @@ enum Few {
     ClockDrift,
 }
 
-/// What can happen to the flock.
+/// Flock-wide faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wide {
     Partition,
@@ -52,7 +52,7 @@ impl Flock {
         let kind = FEW[self.rng.random_range(0..FEW.len())];
         let node = self.rng.random_range(0..self.slots.len());
         self.report.faults += 1;
-        self.say(|| format!("{kind:?} n{node}"));
+        self.log(|| format!("{kind:?} n{node}"));
         match kind {
             Few::Isolate => self.isolate(node),
             Few::OneWay => self.one_way(node),
@@ -89,7 +89,7 @@ impl Flock {
         self.queue.push(self.now + after, Ev::Fault);
     }
 
-    /// Each kind has its turn before any has it twice.
+    /// Injects every kind once before any is repeated.
     pub(super) fn wide_fault(&mut self) {
         if self.deck.is_empty() {
             self.deck = WIDE.to_vec();
@@ -98,7 +98,7 @@ impl Flock {
         let kind = self.deck.swap_remove(at);
         self.report.faults += 1;
         self.report.wide_faults += 1;
-        self.say(|| format!("{kind:?}"));
+        self.log(|| format!("{kind:?}"));
         let share = (self.slots.len() / MASS_SHARE).max(1);
         match kind {
             Wide::Partition => self.partition(),
@@ -131,14 +131,14 @@ impl Flock {
         self.plan_wide();
     }
 
-    /// The next one, after half to one and a half times the mean.
+    /// Schedules the next flock-wide fault after 0.5 to 1.5 times the mean.
     pub(super) fn plan_wide(&mut self) {
         let every_us = self.options.wide_s.max(1) * S * self.options.pace.max(1);
         let after = every_us / 2 + self.rng.next_u64() % every_us;
         self.queue.push(self.now + after, Ev::WideFault);
     }
 
-    fn say(&self, what: impl FnOnce() -> String) {
+    fn log(&self, what: impl FnOnce() -> String) {
         if self.options.verbose {
             let cpu_s = crate::report::cpu_s();
             println!("{:>8} ms, {cpu_s:.1} CPU-s: {}", self.now / 1000, what());
@@ -153,7 +153,7 @@ impl Flock {
 
     fn drift(&mut self, node: usize, change: impl FnOnce(&mut Clock, u64)) {
         change(&mut self.slots[node].clock, self.now);
-        // What it waits for is nearer or farther now.
+        // Its next deadline has moved in true time.
         self.slots[node].wake_at = None;
         if !self.slots[node].paused {
             self.plan(node);
@@ -176,10 +176,10 @@ impl Flock {
         self.queue.push(self.now + after, Ev::Whole(self.side_token));
     }
 
-    /// One node alone. A partition puts it on one of its sides.
+    /// Isolates one node. A later partition puts it on one of the sides.
     fn isolate(&mut self, node: usize) {
         self.marks.hit("fault isolate");
-        // Two that are isolated at once do not hear each other either, mostly.
+        // Two isolated nodes usually do not reach each other either.
         self.net.side[node] = self.rng.random_range(2..=u8::MAX);
         let after = self.between(3, 30);
         self.queue.push(self.now + after, Ev::Rejoin(node, self.side_token));
@@ -193,7 +193,7 @@ impl Flock {
         self.queue.push(self.now + after, Ev::Cut(node, other));
     }
 
-    /// Power cuts of machines without a disk; most stay up, so that what was acknowledged is somewhere.
+    /// Cuts the power of diskless machines. Most stay up, so acknowledged records survive.
     fn crash(&mut self, nodes: Vec<usize>) {
         for node in nodes {
             let down = self.slots.iter().filter(|slot| slot.gossip.is_none()).count();

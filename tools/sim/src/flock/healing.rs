@@ -1,4 +1,4 @@
-//! The end: everything is mended, and all have to agree.
+//! The final phase: all faults end, and all nodes must converge.
 
 use gossip::State;
 

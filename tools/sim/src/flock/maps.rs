@@ -1,4 +1,4 @@
-//! More nodes than have room for a member table each: their maps over one table in which everybody lives.
+//! Flocks too large for a member table per node: the maps share one table of live members.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -1,4 +1,4 @@
-//! The nodes: starting, stepping, carrying what they send, and what they must never report.
+//! Boots and steps the nodes, delivers their datagrams, and checks their events.
 
 use gossip::{Event, Gossip, Identity, Input, KeyRing, Output, Profile, SecretKey, State};
 
@@ -96,7 +96,8 @@ impl Flock {
         if !std::mem::take(&mut slot.paused) || slot.gossip.is_none() {
             return;
         }
-        // Timers are late now; what arrived meanwhile comes after them, as a poll loop would see it.
+        // Timers are late now; what arrived meanwhile comes after them, as a poll loop would see
+        // it.
         slot.wake_at = None;
         let inbox = std::mem::take(&mut slot.inbox);
         self.step(node, Input::Timer);

@@ -1,4 +1,4 @@
-//! Records: writing them, and that what most nodes held is never lost.
+//! Writes records and checks that those held by most nodes are never lost.
 
 use gossip::{Expect, Gossip, Input};
 use rand::RngExt;

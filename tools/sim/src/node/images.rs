@@ -1,4 +1,4 @@
-//! The images of a simulated node, as the code that ships decides about them.
+//! A simulated node's images, managed by the shipped code.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) struct Library {
 }
 
 impl Turn<'_> {
-    /// A name of an image, or what a node has, is another now.
+    /// Handles a changed image name or node record.
     pub(super) fn image_record(&mut self, key: &str, body: Option<&[u8]>) {
         let Some(library) = &mut self.node.library else { return };
         match Key::parse(key) {
@@ -44,7 +44,7 @@ impl Turn<'_> {
         self.effects.extend(wanted.unwrap_or_default().into_iter().map(Effect::Fetch));
     }
 
-    /// The disk has no room: all goes that nobody needs.
+    /// The disk is full: collects all unneeded images.
     fn let_images_go(&mut self) {
         let (wall_ms, broken) = (self.wall_ms, self.node.broken == Some(InjectedBug::Images));
         let bounds = Bounds { unused_ms: u64::MAX, bytes_max: u64::MAX, lacks_bytes: u64::MAX };
@@ -57,7 +57,7 @@ impl Turn<'_> {
                 hold: Hold::Unneeded,
             });
             let found = found.collect();
-            // One that takes itself for the last of all leaves each copy to others.
+            // A node that sorts last expects the others to keep every copy.
             let flock = &Flock { me: if broken { "~" } else { flock.me }, ..*flock };
             let gone = own.let_go(wall_ms, found, bounds, flock, |_| false, layers);
             let named = |digest: String| (own.is_named(&digest), digest);
@@ -83,7 +83,7 @@ impl Turn<'_> {
 }
 
 impl Node {
-    /// An image is complete here: an operator brought it, or it came from another node.
+    /// An image has arrived, from an operator or from another node.
     pub fn image_is_here(
         &mut self,
         now_us: u64,

@@ -1,5 +1,5 @@
-//! Nodes of a later build, in one flock with nodes of this one: their records have fields that this build does not know, and they
-//! write kinds of record and send kinds of message that it has never seen.
+//! Nodes of a later build in the same flock: their records have unknown fields, and they write
+//! record kinds and send messages that this build does not know.
 
 /// A field beyond all that this build has: tag 4000, 3 bytes.
 const FIELD: &[u8] = &[0xa0, 0x1f, 3, b'n', b'e', b'w'];
@@ -12,13 +12,13 @@ pub fn is_later(name: &str) -> bool {
     name.bytes().map(u32::from).sum::<u32>().is_multiple_of(3)
 }
 
-/// What the later build writes where this one writes `body`.
+/// Extends `body` as the later build would write it.
 pub fn write(mut body: Vec<u8>) -> Vec<u8> {
     body.extend(FIELD);
     body
 }
 
-/// The later build knows its own field again.
+/// Strips the later build's own field.
 #[must_use]
 pub fn read(body: &[u8]) -> &[u8] {
     body.strip_suffix(FIELD).unwrap_or(body)

@@ -14,7 +14,8 @@ const FIRST_SEAT: u32 = 900;
 const LIES_MAX: usize = 50;
 
 impl Node {
-    /// Tells all pods of others to stop, offers slots that nobody wants, and claims to serve those of others since 1970.
+    /// Tells all other nodes' pods to stop, offers unwanted slots, and claims others' slots since
+    /// 1970.
     pub fn misbehave(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
         self.lies = true;
         let me = self.gossip.me().name.to_string();
@@ -55,12 +56,12 @@ impl Node {
             };
             let (key, body) = (claim_key(&me, seat), lie.encode());
             let put = gossip::Input::Put { key: &key, body, expect: Expect::Any };
-            self.know(now_us, wall_ms, put, effects);
+            self.step_gossip(now_us, wall_ms, put, effects);
         }
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// It has its right owner again, who takes back what it said.
+    /// The node is recovered and withdraws its false records.
     pub fn behave(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
         if !std::mem::take(&mut self.lies) {
             return;
@@ -68,12 +69,12 @@ impl Node {
         let me = self.gossip.me().name.to_string();
         for seat in FIRST_SEAT..FIRST_SEAT + LIES_MAX as u32 {
             let key = claim_key(&me, seat);
-            self.know(now_us, wall_ms, gossip::Input::Delete { key: &key }, effects);
+            self.step_gossip(now_us, wall_ms, gossip::Input::Delete { key: &key }, effects);
         }
         self.pump(now_us, wall_ms, effects);
     }
 
-    /// Whether a record of this node is a lie of its thief, of which its own scheduler knows nothing.
+    /// Whether the thief wrote this record, without the node's scheduler.
     pub(super) fn is_lie(&self, key: &str) -> bool {
         let me = &self.gossip.me().name;
         let seat =
@@ -91,7 +92,7 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) {
         if let Ok(payload) = message.encode() {
-            self.know(
+            self.step_gossip(
                 now_us,
                 wall_ms,
                 gossip::Input::Unicast { to, payload, relayed: false },

@@ -1,17 +1,17 @@
-//! A power cut of the whole flock: what was decided about an update holds, by what lies on the disks.
+//! A power cut of the whole flock: the outcome of an update must survive on the disks.
 
 use super::failover::calm;
 use super::{S, World};
 
-/// Nothing takes so long, microseconds.
+/// The timeout of each step.
 const LONG_US: u64 = 120 * S;
 /// The flock is watched for so long after its machines are back, microseconds.
 const WATCHED_US: u64 = 90 * S;
 
-/// An update fails and is undone, and then all machines lose power: which images ran afterwards.
+/// Rolls back a failed update, cuts all power, and returns the images that ran afterwards.
 ///
 /// # Errors
-/// What did not come about.
+/// The step that timed out.
 pub fn blackout(seed: u64, nodes: usize, replicas: usize) -> Result<Vec<String>, String> {
     after_update(seed, nodes, replicas, "bad:2", |world| {
         let mut all = world.machines.iter().filter_map(|m| m.node.as_ref());
@@ -20,10 +20,11 @@ pub fn blackout(seed: u64, nodes: usize, replicas: usize) -> Result<Vec<String>,
     })
 }
 
-/// The same with an update that has settled. After the power cut none of its pods gets ready for a while.
+/// The same with an update that has settled. After the power cut none of its pods gets ready for a
+/// while.
 ///
 /// # Errors
-/// What did not come about.
+/// The step that timed out.
 pub fn blackout_after_settling(
     seed: u64,
     nodes: usize,

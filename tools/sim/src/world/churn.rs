@@ -1,4 +1,4 @@
-//! Hours of a whole flock in which pods are replaced all the time, with deletions that are soon forgotten: what history leaves in
+//! Hours of constant pod replacement with short-lived tombstones: anything that history leaves in
 //! the map shows as growth.
 
 use serde::Serialize;
@@ -7,9 +7,9 @@ use super::{Ev, S, World};
 use crate::node::AppVersion;
 use crate::options::Options;
 
-/// How long deletions are remembered, milliseconds.
+/// How long tombstones live.
 const TOMBSTONE_MS: u64 = 600_000;
-/// An operator submits another version so often, microseconds: all replicas are replaced.
+/// The interval between updates, each of which replaces all replicas.
 const UPDATE_US: u64 = 120 * S;
 const REPLICAS: usize = 2;
 
@@ -26,7 +26,7 @@ pub struct Churn {
     pub tenth: usize,
     /// The most that one held afterwards.
     pub most: usize,
-    /// What did not hold.
+    /// Invariants that did not hold.
     pub violations: Vec<String>,
     /// Processor time, seconds.
     pub cpu_s: f64,

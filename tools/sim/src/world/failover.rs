@@ -1,4 +1,5 @@
-//! How long a flock without other faults takes to replace what a dead machine ran, and what it has while its machines are started anew.
+//! Measures failover time, and availability during rolling reboots, in a flock without other
+//! faults.
 
 use wiring::shutdown::Input;
 
@@ -8,13 +9,14 @@ use crate::options::Options;
 
 /// Looks at the pods this often, microseconds.
 const STEP_US: u64 = 10_000;
-/// Nothing takes so long, microseconds.
+/// The timeout of each step.
 const LONG_US: u64 = 60 * S;
 
-/// Milliseconds from a power cut until all replicas of an app run elsewhere, for each machine that ran some.
+/// Milliseconds from a power cut until all replicas of an app run elsewhere, for each machine that
+/// ran some.
 ///
 /// # Errors
-/// What did not come about.
+/// The step that timed out.
 pub fn failover(seed: u64, nodes: usize, replicas: usize) -> Result<Vec<u64>, String> {
     (0..nodes).map(|victim| one(seed, nodes, replicas, victim)).collect()
 }
@@ -22,7 +24,7 @@ pub fn failover(seed: u64, nodes: usize, replicas: usize) -> Result<Vec<u64>, St
 /// The fewest ready replicas of an app while each machine in turn is told to end and comes back.
 ///
 /// # Errors
-/// What did not come about.
+/// The step that timed out.
 pub fn reboots(seed: u64, nodes: usize, replicas: usize) -> Result<usize, String> {
     let mut world = calm(seed, nodes, replicas)?;
     let mut fewest = replicas;
@@ -99,7 +101,7 @@ impl World {
         }
     }
 
-    /// An operator submits the one app, made of this image, to be undone to another one.
+    /// Submits the one app with this image, and `before` as its rollback target.
     pub(super) fn submit(&mut self, replicas: usize, image: &str, before: Option<&str>) {
         let text = |image: &str| {
             format!(

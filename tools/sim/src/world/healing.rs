@@ -24,7 +24,7 @@ impl World {
         self.sides_since = None;
     }
 
-    /// What has waited behind a node's links arrives, in no order.
+    /// Delivers the datagrams held behind a node's links, in random order.
     pub(super) fn unclog(&mut self, node: usize) {
         for (from, to, bytes) in self.net.unclog(node) {
             let after = self.rng.next_u64() % (self.net.latency_us + 1);
@@ -33,7 +33,7 @@ impl World {
         }
     }
 
-    /// A clock that drifted runs as it was made to; nobody sets it right.
+    /// Ends a clock's drift without correcting its offset.
     pub(super) fn steady(&mut self, node: usize) {
         let clock = &mut self.machines[node].clock;
         if !clock.steady(self.now) {

@@ -1,4 +1,4 @@
-//! Images that operators bring to a node and name, copies of them, and disks that are full.
+//! Image imports, their second copies, and full disks.
 
 use gossip::Record;
 use imagefs::{Digest, ImageRecord, Says};
@@ -9,7 +9,7 @@ use super::{Ev, World};
 use crate::keys;
 use crate::options::Fault;
 
-/// Names that operators use; each means a newer image now and then.
+/// Image names in use; each is moved to a newer image now and then.
 const NAMES: u32 = 4;
 /// Copies of a named image that no full disk may end.
 const COPIES: usize = 2;
@@ -35,7 +35,7 @@ impl World {
         self.drawn.faults.contains(&Fault::DiskFull)
     }
 
-    /// Machines that have an image, but for some.
+    /// Counts the machines with an image, except those in `but`.
     pub(super) fn holders(&self, digest: &str, but: &[usize]) -> usize {
         let machines = self.machines.iter().enumerate();
         let there = machines.filter(|(at, m)| !m.gone && !but.contains(at));
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// What a node asked for comes from any that has it.
+    /// Completes a fetch from any node that has the image.
     pub(super) fn fetched(&mut self, node: usize, boot: u64, digest: &str) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let gives = |(at, m): (usize, &super::Machine)| {
@@ -106,13 +106,13 @@ impl World {
         self.apply(node, effects);
     }
 
-    /// Gets it later.
+    /// Schedules a fetch.
     pub(super) fn fetch(&mut self, node: usize, digest: String) {
         let (after, boot) = (self.rng.random_range(50_000..3_000_000), self.machines[node].boots);
         self.queue.push(self.now + after, Ev::Fetched { node, boot, digest });
     }
 
-    /// Each image with a name that somebody has is on two machines.
+    /// Checks that each named image that exists is on two machines.
     pub(super) fn images_are_whole(&self) -> Result<(), String> {
         let machines = self.machines.iter().filter(|m| !m.gone);
         let Some(map) = machines.filter_map(|m| Some(&m.node.as_ref()?.gossip)).next() else {

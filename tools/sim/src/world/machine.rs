@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::kernel::Kernel;
 use crate::node::Node;
 
-pub(super) enum Waiting {
+pub(super) enum DeferredInput {
     Datagram(SocketAddr, Vec<u8>),
     Pod(String, PodObservation),
 }
@@ -35,7 +35,7 @@ pub(crate) struct Machine {
     /// Its gateway answers pings.
     pub(super) reaches_gateway: bool,
     pub(crate) drain: bool,
-    /// What its disk says that its pods' addresses are from.
+    /// The pod prefix stored on its disk.
     pub(super) prefix: Option<Prefix4>,
     /// The gossip keys on its disk.
     pub(super) ring: Ring,
@@ -44,14 +44,14 @@ pub(crate) struct Machine {
     /// Boots of the machine: pods of an earlier one are gone.
     pub(crate) boots: u64,
     pub(crate) paused: bool,
-    pub(super) inbox: Vec<Waiting>,
-    /// Its clocks; the wall clock is so much farther off.
+    pub(super) inbox: Vec<DeferredInput>,
+    /// Its oscillator; the wall clock has a further offset.
     pub(crate) clock: Clock,
     pub(crate) wall_offset_ms: i64,
     pub(super) wake_at: Option<u64>,
-    /// What it writes becomes durable late.
+    /// Its writes become durable late.
     pub(crate) disk_slow: bool,
-    /// Its power fails in the middle of its next write: the seed of how.
+    /// If set, its next write is torn; the value seeds the damage.
     pub(crate) tears: Option<u64>,
     /// It will not come back.
     pub(crate) gone: bool,
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// A node has ended as it was told to, and starts again.
+    /// Restarts a node after its orderly shutdown.
     pub(super) fn over(&mut self, node: usize, purpose: Purpose) {
         if purpose == Purpose::Power {
             let left = self.machines[node].kernel.pods.len();
@@ -145,7 +145,7 @@ fn address(i: usize) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, high as u8, low as u8 + 1)), 7946)
 }
 
-/// Which machine is reached there; none of ours for an address of nobody.
+/// The machine at an address; out of range for an unknown one.
 pub(super) fn index(addr: SocketAddr) -> usize {
     let SocketAddr::V4(v4) = addr else { return usize::MAX };
     let [a, b, high, low] = v4.ip().octets();

@@ -1,4 +1,4 @@
-//! Agents: boots, datagrams, timers, and what their outputs do to the world.
+//! Agents: boots, datagrams, timers, and their effects on the world.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use gossip::{Identity, Persist, Profile};
 use rand::Rng;
 use sched::NodeRecord;
 
-use super::machine::{Waiting, index};
+use super::machine::{DeferredInput, index};
 use super::{Ev, INBOX_MAX, S, WALL_MS, World};
 use crate::check;
 use crate::kernel::stop_us;
@@ -15,7 +15,7 @@ use crate::node::{Boot, Effect, Node};
 
 /// A slow disk makes its writes durable so late.
 const SLOW_US: u64 = 8 * S;
-/// A thief says everything so often.
+/// The interval at which a stolen node repeats its lies.
 const THEFT_US: u64 = S / 4;
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
 
     pub(super) fn boot(&mut self, node: usize) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
-        // Who sets up a machine anew names some that are there.
+        // A reinstalled machine is given seeds that exist.
         let there = self.machines.iter().filter(|m| !m.gone);
         let seeds: Vec<SocketAddr> = there.take(3).map(|m| m.addr).collect();
         let has_images = self.has_images();
@@ -81,7 +81,7 @@ impl World {
         let Some(node) = &mut m.node else { return };
         if m.paused {
             if m.inbox.len() < INBOX_MAX {
-                m.inbox.push(Waiting::Datagram(from, bytes));
+                m.inbox.push(DeferredInput::Datagram(from, bytes));
             }
             return;
         }
@@ -109,7 +109,7 @@ impl World {
         m.wake_at = None;
         let Some(n) = &mut m.node else { return };
         if n.next_deadline().is_none_or(|at| at > now) {
-            // What it was planned for has been cancelled, or the clock has become slower.
+            // The deadline was cancelled, or the clock has slowed down.
             return self.plan_wake(node);
         }
         let mut effects = std::mem::take(&mut self.spare);
@@ -125,19 +125,20 @@ impl World {
         m.paused = false;
         m.fresh_us = self.now;
         m.wake_at = Some(self.now);
-        // Timers are late now; what arrived meanwhile comes after them, as a poll loop would see it.
+        // Timers are late now; what arrived meanwhile comes after them, as a poll loop would see
+        // it.
         let inbox = std::mem::take(&mut m.inbox);
         self.wake(node);
         for waiting in inbox {
             match waiting {
-                Waiting::Datagram(from, bytes) => self.datagram(node, from, bytes),
-                Waiting::Pod(claim, observed) => self.tell(node, claim, observed),
+                DeferredInput::Datagram(from, bytes) => self.datagram(node, from, bytes),
+                DeferredInput::Pod(claim, observed) => self.tell(node, claim, observed),
             }
         }
         self.plan_wake(node);
     }
 
-    /// Who has stolen a node speaks, until the time is over or all is healed.
+    /// Lets a stolen node act until `ends` or the heal.
     pub(super) fn steal(&mut self, node: usize, ends: u64) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let over = self.calm || self.now >= ends;
@@ -173,7 +174,7 @@ impl World {
         for effect in effects.drain(..) {
             self.effect(node, effect);
             if self.machines[node].node.is_none() {
-                // It lost power over that: the rest is never done.
+                // That effect cut the power, so the rest never happens.
                 break;
             }
         }

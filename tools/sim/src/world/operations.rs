@@ -1,4 +1,4 @@
-//! Operators: what they submit, drain and forget, and which of it must never be lost.
+//! Operator actions (submit, drain, forget), and which specs must never be lost.
 
 use rand::RngExt;
 use sched::record::spec_key;
@@ -85,7 +85,7 @@ impl World {
             }
             self.apply(node, effects);
         }
-        // Asked again until nobody lists it: a node that was away may bring it back.
+        // Repeated until no node lists it: a node that was away may bring it back.
         let lists = |m: &Machine| m.node.as_ref().is_some_and(|n| n.gossip.member(&name).is_some());
         if !self.calm || self.machines.iter().any(lists) {
             self.queue.push(self.now + 3 * S, Ev::Forget { node: dead });

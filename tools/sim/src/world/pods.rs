@@ -1,10 +1,10 @@
-//! Pods: starts, stops, exits, and what the agent is told of them.
+//! Pod starts, stops and exits, and their reports to the agent.
 
 use netshim::ipam::PodAddr;
 use rand::{Rng, RngExt};
 use sched::PodObservation;
 
-use super::machine::{Machine, Waiting};
+use super::machine::{DeferredInput, Machine};
 use super::{Ev, KNOWN_US, World};
 use crate::check;
 use crate::kernel::{fallen, start_us, stop_us};
@@ -25,8 +25,8 @@ impl World {
         if let Err(wrong) = check::machine(&m.name, &m.record, &m.kernel) {
             self.violate(wrong);
         }
-        // Who coordinates there and was stolen may offer a slot once: see the table in docs/security.md. What it said may be on its
-        // way for a while, or wait for a machine that stands still.
+        // A stolen coordinator may offer a slot once (docs/security.md). Its messages may still be
+        // in flight, or queued for a paused machine.
         let offered = self.stolen_us > 0 && self.now <= self.stolen_us + KNOWN_US;
         if !daemon && !offered && self.in_minority(node) {
             self.violate(format!(
@@ -41,15 +41,15 @@ impl World {
         self.queue.push(at, Ev::PodUp { node, boot, claim: id, start, fail });
     }
 
-    /// The node is on a side that has been the smaller one for long enough to know.
+    /// Whether the node has been in a minority long enough to know it.
     pub(super) fn in_minority(&self, node: usize) -> bool {
         let Some(since) = self.sides_since else { return false };
         let side = self.net.side[node];
         let on_side = |i: &usize| self.net.side[*i] == side;
         let ours: Vec<usize> = (0..self.machines.len()).filter(on_side).collect();
         let fresh = ours.iter().map(|i| self.machines[*i].fresh_us).max().unwrap_or(0);
-        // Machines that lost their disks and have met nobody but each other since cannot be told from a new flock, which has to start:
-        // of the others those count that somebody on this side knows of.
+        // Wiped machines that have met only each other look like a new flock, which must start
+        // pods. So only machines known to some node on this side count.
         let known = |m: &Machine| {
             let mut nodes = ours.iter().filter_map(|i| self.machines[*i].node.as_ref());
             nodes.any(|node| node.gossip.member(&m.name).is_some())
@@ -94,7 +94,7 @@ impl World {
         let m = &mut self.machines[node];
         let Some(n) = &mut m.node else { return };
         if m.paused {
-            m.inbox.push(Waiting::Pod(claim, observed));
+            m.inbox.push(DeferredInput::Pod(claim, observed));
             return;
         }
         let mut effects = Vec::new();
@@ -103,7 +103,7 @@ impl World {
         self.apply(node, effects);
     }
 
-    /// All pods of a node end: their addresses are another node's.
+    /// Ends all pods of a node that lost its prefix.
     pub(super) fn renumber(&mut self, node: usize) {
         let boot = self.machines[node].boots;
         for (claim, pod) in &mut self.machines[node].kernel.pods {
@@ -116,8 +116,8 @@ impl World {
 
     pub(super) fn tell_later(&mut self, node: usize, claim: String) {
         let boot = self.machines[node].boots;
-        // No such pod: its start number is none that exists, so it is told through the same door.
-        self.machines[node].inbox.retain(|w| !matches!(w, Waiting::Pod(c, _) if *c == claim));
+        // An unknown pod is reported the usual way, with a start number that does not exist.
+        self.machines[node].inbox.retain(|w| !matches!(w, DeferredInput::Pod(c, _) if *c == claim));
         let at = self.now + stop_us(&mut self.rng);
         self.queue.push(at, Ev::PodDown { node, boot, claim, start: 0 });
     }

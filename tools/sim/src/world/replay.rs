@@ -1,4 +1,5 @@
-//! Forty days away, and everything old said again: what was deleted stays deleted, what was made anew stays, and all agree.
+//! A node is away for forty days and all old records are replayed: deleted apps stay deleted,
+//! recreated ones stay, and all nodes agree.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +14,19 @@ use crate::options::Options;
 const NODES: usize = 5;
 /// The one that is away.
 const AWAY: usize = NODES - 1;
-/// Longer than deletions are remembered where they are not remembered for ever.
+/// Longer than tombstones that expire live.
 const AWAY_MS: i64 = 40 * 24 * 3600 * 1000;
-/// Peers up for so long are believed by who was away, microseconds.
+/// A returning node trusts peers that have been up for this long.
 const SETTLED_US: u64 = 3_700 * S;
 
-/// What came of it.
+/// The result of the scenario.
 #[derive(Clone, Debug, Serialize)]
 pub struct Replay {
-    /// Records that were said again.
+    /// Records that were replayed.
     pub replayed: usize,
     /// Whether all nodes hold equal maps, with the newest version of everything.
     pub newest_wins: bool,
-    /// What did not hold.
+    /// The violation, if any.
     pub wrong: String,
 }
 
@@ -67,7 +68,8 @@ pub fn replay(seed: u64) -> Replay {
 }
 
 impl World {
-    /// An operator submits a version of an app, or deletes it (version 0), and the flock comes to rest.
+    /// An operator submits a version of an app, or deletes it (version 0), and the flock comes to
+    /// rest.
     fn change(&mut self, app: &str, version: u64) {
         let text = format!(
             "app = \"sim/{app}\"\nreplicas = 3\n[[container]]\nname = \"main\"\nimage = \"img:{version}\"\n"
@@ -84,7 +86,7 @@ impl World {
         self.advance(self.now + 20 * S);
     }
 
-    /// Hands in records again, in any order, at any node.
+    /// Replays records in random order at random nodes.
     fn say_again(&mut self, mut records: Vec<Record>) {
         while !records.is_empty() {
             let record = records.swap_remove(self.rng.random_range(0..records.len()));

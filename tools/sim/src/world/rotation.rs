@@ -8,12 +8,12 @@ use rand::RngExt;
 use super::{Ev, World};
 use crate::node::InjectedBug;
 
-/// What the operator keeps.
+/// The operator's key state.
 pub(super) struct Keys {
-    /// What a machine is given that is set up anew.
+    /// The ring that a reinstalled machine gets.
     pub(super) bundle: Ring,
     pub(super) next: Option<(Ring, Rotation)>,
-    /// The node that is asked.
+    /// The node that the command talks to.
     asked: usize,
 }
 
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// Tells one node the next step. The command fails where one is missing, and is given again later.
+    /// Sends one node the next step. The command fails if a node is missing, and is retried later.
     pub(super) fn rekey_step(&mut self) {
         let Some((next, mut rotation)) = self.keys.next.take() else { return };
         let asked = self.keys.asked;
@@ -49,7 +49,7 @@ impl World {
                 if self.options.verbose {
                     println!("{:>8} keys are not rotated: {reason}", self.now / 1000);
                 }
-                // Who gives it again begins at the first step, which those who did it do not mind.
+                // A retry starts at the first step; the steps are idempotent.
                 rotation = Rotation::new(&next).expect("it has a key");
                 self.keys.asked = self.rng.random_range(0..self.machines.len());
                 self.rng.random_range(500_000..5_000_000)
@@ -90,7 +90,7 @@ impl World {
         Ok(false)
     }
 
-    /// No step leaves a node without those who use another key.
+    /// Checks that all nodes can still decrypt each other's frames.
     fn hear_each_other(&mut self) {
         let there: Vec<_> = self.machines.iter().filter(|m| !m.gone).collect();
         let deaf =

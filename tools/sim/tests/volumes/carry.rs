@@ -1,4 +1,4 @@
-//! What the agent's threads do that move and copy files, step by step; the power may go in each.
+//! The agent's move and copy threads as single steps; the power may fail in any of them.
 
 use std::io;
 use std::path::Path;
@@ -8,19 +8,19 @@ use storage::volumes::mark::{self, Disk as _, Mark, State};
 use storage::volumes::retention::{CopySource, History, LastCopy};
 use storage::volumes::slots::{Copy, View as _, What};
 
-use super::Broken;
+use super::InjectedBug;
 use super::flock::{Ev, Flock, S, name};
 
-/// The next thing to do for files of a node.
+/// The next step of a node's move or copy.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Begin(What),
-    /// The pod has ended: what is left is copied.
+    /// The pod has stopped: copy the remaining changes.
     Pass {
         to: usize,
         epoch: u64,
     },
-    /// All is on the other node's disk: it is that node's from here on.
+    /// The target has all files: transfer ownership.
     HandOver {
         to: usize,
         epoch: u64,
@@ -40,7 +40,7 @@ pub(super) fn text(disk: &Model, path: &Path) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Writes a file, which is on the disk then.
+/// Writes a file durably.
 pub(super) fn write(disk: &Model, path: &Path, text: &str) -> io::Result<()> {
     disk.make_dirs(path.parent().unwrap_or(path))?;
     disk.write(path, text.as_bytes())?;
@@ -126,7 +126,7 @@ impl Flock {
         self.later(after_us, node, Ev::Step { boot, step });
     }
 
-    /// Has another node make room for files, whose history comes along.
+    /// Has the target prepare for the files and their history.
     fn expect(&mut self, node: usize, to: usize, epoch: u64, copy: bool) -> Result<(), String> {
         if !self.has_power(to) {
             return Err(format!("{} does not answer", name(to)));
@@ -182,7 +182,7 @@ impl Flock {
         Ok(())
     }
 
-    /// Tells a node that files are its own; what it has not heard is told again later.
+    /// Tells a node that it owns the files; a lost message is repeated later.
     fn tell(&mut self, node: usize, to: usize, epoch: u64) {
         if !self.has_power(to) {
             return;
@@ -205,10 +205,10 @@ impl Flock {
         }
     }
 
-    /// Files that came from elsewhere are a node's own.
+    /// Makes received files the node's own.
     pub(super) fn taken(&mut self, node: usize, mark: Mark) {
         let history = match self.broken {
-            Some(Broken::Schedule) => History::default(),
+            Some(InjectedBug::Schedule) => History::default(),
             _ => mark.history,
         };
         let owner = self.owner.clone();
@@ -221,7 +221,7 @@ impl Flock {
         let owner = self.owner.clone();
         let ended = self.decide(node, |slots, seen| slots.end_move(&owner, result, seen.now_us()));
         let Some((said, claim)) = ended else { return };
-        self.say(|| format!("{}: {said}", name(node)));
+        self.log(|| format!("{}: {said}", name(node)));
         if let Some(claim) = claim.filter(|claim| !self.machines[node].pods.contains_key(claim)) {
             let observed = sched::PodObservation::Gone;
             self.step(node, sched::Input::Pod { claim: &claim, observed });
@@ -264,7 +264,7 @@ impl Flock {
             by_hand: copy.by_hand,
             bytes: Some(bytes.map_err(failed)?),
         };
-        if self.broken == Some(Broken::Retention) {
+        if self.broken == Some(InjectedBug::Retention) {
             taken.bytes = None;
             let new = mark::read(there, &arriving).map_err(failed)?.unwrap_or_default();
             mark::write(there, &arriving, &Mark { history: History::default(), ..new })

@@ -1,4 +1,4 @@
-//! Nodes with schedulers, files and disks, and what lies between them.
+//! Nodes with schedulers, volumes and disks, and the network between them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Mark, Places};
 use storage::volumes::slots::{self, Due, Files, Moves, Order, Slots, View, What};
 
-use super::{Broken, KEEP, Report, carry};
+use super::{InjectedBug, KEEP, Report, carry};
 
 pub(super) const S: u64 = 1_000_000;
 const MS: u64 = 1_000;
@@ -24,7 +24,7 @@ const NODES: usize = 4;
 /// Operations that a journal has written back beyond the last sync, at most.
 const WRITTEN_MAX: usize = 6;
 
-/// What happens at a time.
+/// A scheduled event.
 pub(super) enum Ev {
     Record { key: String, body: Option<Vec<u8>>, writer: String },
     Message { from: String, bytes: Vec<u8> },
@@ -47,7 +47,7 @@ pub(super) struct Machine {
     pub(super) moves: Moves,
     /// Pods here, and whether they are ready.
     pub(super) pods: BTreeMap<String, (Claim, bool)>,
-    /// What waits for the end of the pod of a slot that moves.
+    /// The step that waits for the moving slot's pod to stop.
     pub(super) still: Option<carry::Step>,
     drains: bool,
 }
@@ -58,7 +58,7 @@ pub(super) struct Flock {
     pub(super) machines: Vec<Machine>,
     pub(super) owner: Owner,
     pub(super) places: Places,
-    pub(super) broken: Option<Broken>,
+    pub(super) broken: Option<InjectedBug>,
     pub(super) report: Report,
     queue: BTreeMap<(u64, u64), (usize, Ev)>,
     next: u64,
@@ -73,15 +73,15 @@ pub(super) fn name(node: usize) -> String {
     format!("n{node}")
 }
 
-/// A node as what decides about its files sees it.
-pub(super) struct Seen<'a> {
+/// The view of a node that the volume state machine gets.
+pub(super) struct NodeView<'a> {
     sched: &'a Sched,
     pods: &'a BTreeMap<String, (Claim, bool)>,
     live: Vec<String>,
     now_us: u64,
 }
 
-impl View for Seen<'_> {
+impl View for NodeView<'_> {
     fn sched(&self) -> &Sched {
         self.sched
     }
@@ -116,7 +116,7 @@ fn spec() -> Spec {
 }
 
 impl Flock {
-    pub(super) fn new(seed: u64, broken: Option<Broken>, verbose: bool) -> Self {
+    pub(super) fn new(seed: u64, broken: Option<InjectedBug>, verbose: bool) -> Self {
         let owner = Owner { namespace: "default".into(), app: "db".into(), slot: 0 };
         let machine = |node: usize| Machine {
             disk: Model::default(),
@@ -154,11 +154,11 @@ impl Flock {
     }
 
     pub(super) fn violate(&mut self, text: String) {
-        self.say(|| format!("violation: {text}"));
+        self.log(|| format!("violation: {text}"));
         self.report.violations.push(format!("at {} s: {text}", self.now / S));
     }
 
-    pub(super) fn say(&self, text: impl FnOnce() -> String) {
+    pub(super) fn log(&self, text: impl FnOnce() -> String) {
         if self.verbose {
             println!("{:>9} {}", self.now / 1000, text());
         }
@@ -185,7 +185,7 @@ impl Flock {
         machine.moves = Moves::default();
         machine.sched = Sched::new(sched::Config::new(&own), now);
         let boot = machine.boots;
-        self.say(|| format!("{own} boots"));
+        self.log(|| format!("{own} boots"));
         self.publish(node);
         self.step(node, sched::Input::Recovered);
         for other in (0..self.machines.len()).filter(|other| *other != node) {
@@ -201,7 +201,7 @@ impl Flock {
 
     /// The power of a node goes, or has gone in the middle of a file operation.
     pub(super) fn power_cut(&mut self, node: usize) {
-        self.say(|| format!("{} loses power", name(node)));
+        self.log(|| format!("{} loses power", name(node)));
         let machine = &mut self.machines[node];
         machine.up = false;
         machine.pods.clear();
@@ -214,7 +214,7 @@ impl Flock {
         self.later(after, node, Ev::Boot);
     }
 
-    /// Whether a node still has power after what was done to its disk.
+    /// Whether a node still has power after its disk operations.
     pub(super) fn has_power(&mut self, node: usize) -> bool {
         if self.machines[node].up && self.machines[node].disk.dead() {
             self.power_cut(node);
@@ -225,16 +225,16 @@ impl Flock {
     pub(super) fn decide<R>(
         &mut self,
         node: usize,
-        act: impl FnOnce(&mut Slots<'_>, &Seen<'_>) -> R,
+        act: impl FnOnce(&mut Slots<'_>, &NodeView<'_>) -> R,
     ) -> R {
         let machines = self.machines.iter().enumerate();
         let live = machines.filter(|(_, machine)| machine.up).map(|(node, _)| name(node)).collect();
         let Machine { files, moves, sched, pods, .. } = &mut self.machines[node];
         let mut slots = Slots { name: &name(node), files, moves };
-        act(&mut slots, &Seen { sched, pods, live, now_us: self.now })
+        act(&mut slots, &NodeView { sched, pods, live, now_us: self.now })
     }
 
-    /// Says what a node has.
+    /// Publishes a node's record.
     pub(super) fn publish(&mut self, node: usize) {
         let files = &self.machines[node].files;
         let (old_copies, moved_to) = slots::old_copies(files);
@@ -277,7 +277,7 @@ impl Flock {
     }
 
     pub(super) fn drain(&mut self, node: usize, on: bool) {
-        self.say(|| format!("{} drains: {on}", name(node)));
+        self.log(|| format!("{} drains: {on}", name(node)));
         self.machines[node].drains = on;
         if self.machines[node].up {
             self.step(node, sched::Input::Drain(on));
@@ -291,14 +291,14 @@ impl Flock {
         match self.decide(node, |slots, seen| slots.order_move(&owner, None, seen)) {
             Ok(to) => self.order(node, Order { owner, what: What::Move { to } }),
             Err(reason) => {
-                self.say(|| format!("no move: {reason}"));
+                self.log(|| format!("no move: {reason}"));
                 self.decide(node, |slots, seen| slots.put_off(&owner, reason, seen.now_us));
             }
         }
     }
 
     fn order(&mut self, node: usize, order: Order) {
-        self.say(|| format!("{}: {:?}", name(node), order.what));
+        self.log(|| format!("{}: {:?}", name(node), order.what));
         let boot = self.machines[node].boots;
         self.later(10 * MS, node, Ev::Step { boot, step: carry::Step::Begin(order.what) });
     }
@@ -321,7 +321,7 @@ impl Flock {
                         }
                     }
                 }
-                Due::Copy(_, Err((_, reason))) => self.say(|| format!("no copy: {reason}")),
+                Due::Copy(_, Err((_, reason))) => self.log(|| format!("no copy: {reason}")),
             }
         }
     }
@@ -357,7 +357,7 @@ impl Flock {
                     self.tell_pod(50 * MS, node, claim, PodObservation::Gone);
                 }
                 sched::Output::ProbeTiebreaker => {}
-                sched::Output::Event(event) => self.say(|| format!("{own}: {event:?}")),
+                sched::Output::Event(event) => self.log(|| format!("{own}: {event:?}")),
             }
         }
     }
@@ -392,7 +392,7 @@ impl Flock {
         if let Ok(None) = begun
             && carry::text(disk, &database).is_none()
         {
-            // Without power it is not there; that is seen below.
+            // A write fails without power; that is detected below.
             let _ = carry::write(disk, &database, "EMPTY");
         }
         if !self.has_power(node) {
@@ -435,7 +435,7 @@ impl Flock {
         }
     }
 
-    /// So long nothing happens that a scheduler would have to look at; then nodes do what is due.
+    /// Skips time without stepping the schedulers, then runs what is due.
     pub(super) fn idle(&mut self, us: u64) {
         self.now += us;
         self.run(20 * S);
@@ -515,7 +515,7 @@ impl Flock {
         }
         if observed == PodObservation::Gone && self.machines[node].moves.pod_ended(claim).is_some()
         {
-            // Its slot is not free before its files are where it goes on.
+            // A moving slot is released only once its files have arrived.
             if let Some(step) = self.machines[node].still.take() {
                 let boot = self.machines[node].boots;
                 self.later(MS, node, Ev::Step { boot, step });

@@ -1,14 +1,17 @@
-//! Files of a slot on virtual time: dumps, accidents, restores, moves and drains, while the power goes at any operation of a disk.
+//! A slot's volume on virtual time: dumps, accidents, restores, moves and drains, with power cuts
+//! at any disk operation.
 //!
-//! Of each node runs what ships: its scheduler, what decides about files ([`storage::volumes::slots`]) and how they change hands on the
-//! disk ([`storage::volumes::mark`]). Gossip has a simulation of its own: here each record reaches all nodes soon.
+//! Each node runs the shipped scheduler, volume state machine ([`storage::volumes::slots`]) and
+//! on-disk handover ([`storage::volumes::mark`]). Gossip has its own simulation; here every record
+//! reaches all nodes quickly.
 //!
 //! ```text
 //!  a database writes and is dumped ─▶ accident ─▶ restore ─▶ six moves and drains ─▶ periods pass ─▶ the next accident
 //! ```
 //!
-//! Of what was copied before an accident nothing is gone after the moves, and one good copy is there however many are made later. What
-//! was restored is changed by its program alone. Files that were moved on do not stay for ever.
+//! Invariants: moves lose no copy from before an accident, and one good copy stays however many
+//! follow. Only the app's program changes restored files. Old copies of moved files are deleted
+//! eventually.
 
 mod carry;
 mod flock;
@@ -18,7 +21,7 @@ use storage::volumes::mark::{self, State};
 
 use flock::{Flock, HOUR_US, MINUTE_US, S, name};
 
-/// What runs each time: some seconds of CPU time.
+/// The default seeds; they take a few CPU seconds.
 const SEEDS: std::ops::Range<u64> = 0..40;
 /// Accidents in a run.
 const ACCIDENTS: u64 = 2;
@@ -29,16 +32,16 @@ const KEEP: usize = 2;
 /// File operations of a move, at most: the power goes before any of them.
 const OPERATIONS: usize = 24;
 
-/// Something that a node's code does wrong, to see that the checks find it.
+/// A deliberate bug, to show that the checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Broken {
+enum InjectedBug {
     /// The time of the last copy stays with the node that made it.
     Schedule,
     /// Copies of all histories count alike.
     Retention,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 struct Report {
     /// Moves that came to their end.
@@ -48,21 +51,21 @@ struct Report {
     copies: u64,
     /// Copies from before an accident that are gone.
     lost: u64,
-    /// PersistedState files that were changed by anything but their program.
+    /// Restored files that anything but their program changed.
     changed: u64,
     violations: Vec<String>,
 }
 
 /// A copy from before an accident.
 #[derive(Clone, Debug)]
-struct Before {
+struct OldCopy {
     node: usize,
     since_ms: u64,
     dump: String,
 }
 
 /// Runs one seed.
-fn run(seed: u64, broken: Option<Broken>, verbose: bool) -> Report {
+fn run(seed: u64, broken: Option<InjectedBug>, verbose: bool) -> Report {
     let mut flock = Flock::new(seed, broken, verbose);
     flock.run(10 * S);
     flock.submit(false, None);
@@ -89,7 +92,7 @@ impl Flock {
         let Some(home) = self.home(MINUTE_US) else {
             return self.violate("it does not run before the accident".into());
         };
-        // Its machine is lost, or what it has written.
+        // The accident loses either the machine or its data.
         let machine = number == 0 && self.rng.random();
         if machine {
             self.machines[home].gone = true;
@@ -118,7 +121,7 @@ impl Flock {
             self.idle(HOUR_US);
         }
         let now = self.copies();
-        let stays = |copy: &Before| now.iter().any(|kept| kept.dump == copy.dump);
+        let stays = |copy: &OldCopy| now.iter().any(|kept| kept.dump == copy.dump);
         if !stays(&newest) {
             self.report.lost += 1;
             self.violate(format!("no good copy from before accident {number} is left: {now:?}"));
@@ -154,7 +157,7 @@ impl Flock {
         }
     }
 
-    fn check(&mut self, before: &[Before], restored_us: u64, restored: &Before) {
+    fn check(&mut self, before: &[OldCopy], restored_us: u64, restored: &OldCopy) {
         let Some(home) = self.home(5 * MINUTE_US) else {
             return self.violate("it does not run any more after a move".into());
         };
@@ -162,7 +165,7 @@ impl Flock {
         self.run(30 * S);
         let now = self.copies();
         for copy in before {
-            let same = |kept: &&Before| kept.node == copy.node && kept.since_ms == copy.since_ms;
+            let same = |kept: &&OldCopy| kept.node == copy.node && kept.since_ms == copy.since_ms;
             if now.iter().find(same).is_none_or(|kept| kept.dump != copy.dump) {
                 self.report.lost += 1;
                 self.violate(format!("{} has lost a copy: {copy:?}", name(copy.node)));
@@ -176,13 +179,13 @@ impl Flock {
     }
 
     /// All copies that nodes have, in order.
-    fn copies(&self) -> Vec<Before> {
+    fn copies(&self) -> Vec<OldCopy> {
         let mut copies = Vec::new();
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, m)| m.up) {
             for (path, mark) in self.places.all_kept(&machine.disk) {
                 let dump = carry::text(&machine.disk, &path.join("dump/all"));
                 if let (State::Copy { .. }, Some(dump)) = (&mark.state, dump) {
-                    copies.push(Before { node, since_ms: mark.since_ms, dump });
+                    copies.push(OldCopy { node, since_ms: mark.since_ms, dump });
                 }
             }
         }
@@ -204,7 +207,7 @@ impl Flock {
     }
 
     /// What `quelea volume restore` does.
-    fn restore(&mut self, copy: &Before) {
+    fn restore(&mut self, copy: &OldCopy) {
         let (node, now_ms) = (copy.node, self.now_ms());
         let owner = self.owner.clone();
         let epoch = match self.decide(node, |slots, seen| slots.moves.restore(&owner, seen)) {
@@ -224,7 +227,7 @@ impl Flock {
     }
 }
 
-/// `VOLUMES_SEEDS=7..8` runs these alone and says what happens; `VOLUMES_SEEDS=1000..1200` runs more.
+/// `VOLUMES_SEEDS=7..8` runs only these seeds, verbosely; `VOLUMES_SEEDS=1000..1200` runs more.
 #[test]
 fn copies_from_before_an_accident_outlive_moves_and_power_cuts() {
     let wanted = std::env::var("VOLUMES_SEEDS").unwrap_or_default();
@@ -249,12 +252,13 @@ fn copies_from_before_an_accident_outlive_moves_and_power_cuts() {
     assert!(count < 10 || sum(|r| r.power_cuts) >= count, "the power goes");
 }
 
-/// What the scenario is to find, it finds.
+/// Each injected bug fails a check.
 #[test]
 fn broken_schedules_and_retention_are_found() {
-    for (broken, expected) in
-        [(Broken::Schedule, "was restored and is"), (Broken::Retention, "no good copy from before")]
-    {
+    for (broken, expected) in [
+        (InjectedBug::Schedule, "was restored and is"),
+        (InjectedBug::Retention, "no good copy from before"),
+    ] {
         let found = |seed| run(seed, Some(broken), false).violations.into_iter().next();
         let found = (0..20).find_map(found).unwrap_or_default();
         assert!(found.contains(expected), "{broken:?}: {found:?}");
