@@ -61,7 +61,7 @@ fn converted(files: &[(&str, &str)]) -> Conversion {
 }
 
 /// One file of services alone.
-fn of(services: &str) -> Conversion {
+pub(crate) fn of(services: &str) -> Conversion {
     converted(&[("compose.yaml", &format!("services:\n{services}"))])
 }
 
@@ -73,13 +73,13 @@ fn refused(services: &str) -> String {
 }
 
 impl Conversion {
-    fn spec(&self, app: &str) -> Spec {
+    pub(crate) fn spec(&self, app: &str) -> Spec {
         let app = self.apps.iter().find(|other| other.name == app);
         let app = app.unwrap_or_else(|| panic!("{:?}", self.apps));
         Spec::parse(&app.text, "").unwrap_or_else(|mistakes| panic!("{}", mistakes[0]))
     }
 
-    fn container(&self, app: &str) -> Container {
+    pub(crate) fn container(&self, app: &str) -> Container {
         self.spec(app).containers.remove(0)
     }
 
