@@ -79,6 +79,7 @@ fn split_container<'a>(
         retries, no_retry, deadline_ms, role, backoff, live, start, primary, cpu_max_milli,
         memory_high_bytes, disk_bytes, io, cpuset, hugepages, rlimits, tmpfs, mounts, secrets,
         configs, devices, profile, seccomp, init, exec, ready_after_ms, stdin, groups, log,
+        oom_score_adj,
         // Stored specs with `init = true` have the hash of the default and must keep it.
         init_stays: _,
     } = container;
@@ -113,6 +114,7 @@ fn split_container<'a>(
         ("stdin", unless_default(stdin)),
         ("groups", unless_default(groups)),
         ("log", unless_default(log)),
+        ("oom_score_adj", unless_default(oom_score_adj)),
     ];
     extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
     BaseContainer {

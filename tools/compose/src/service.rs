@@ -14,7 +14,7 @@ use crate::yaml::{Key, Node};
 use crate::{Error, deploy, devices, dotenv, health, ports};
 
 /// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
-const NEEDLESS: [&str; 19] = [
+const NEEDLESS: [&str; 18] = [
     "annotations",
     "attach",
     "cgroup",
@@ -28,7 +28,6 @@ const NEEDLESS: [&str; 19] = [
     "mac_address",
     "mem_swappiness",
     "memswap_limit",
-    "oom_score_adj",
     "pull_policy",
     "pull_refresh_after",
     "storage_opt",
@@ -199,6 +198,7 @@ fn other(
                 table.set("pids", pids);
             }
         }
+        "oom_score_adj" => oom_score_adj(cx, service, value, table)?,
         "platform" => platform(scope.document, &text),
         "cap_add" | "cap_drop" if table.get("caps").is_none() => {
             let lists = (scope.node.get("cap_add"), scope.node.get("cap_drop"));
@@ -241,6 +241,21 @@ fn other(
             }
         },
     }
+    Ok(())
+}
+
+fn oom_score_adj(
+    cx: &mut Cx<'_>,
+    service: &str,
+    value: &Node,
+    table: &mut Table,
+) -> Result<(), Error> {
+    let is_negative = value.scalar().is_some_and(|text| text.parse().is_ok_and(|n: i64| n < 0));
+    if is_negative {
+        let note = "it becomes 0, the lowest value here: no pod outranks the node's own processes";
+        cx.notes.add(Weight::Differs, "oom_score_adj", service, &value.at, note);
+    }
+    table.set("oom_score_adj", if is_negative { 0 } else { number(value)? });
     Ok(())
 }
 
@@ -621,5 +636,21 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) {
             entry.set("read_only", true);
         }
         table.push("mounts", entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::of;
+
+    #[test]
+    fn oom_score_adj_is_kept_and_replaces_the_pod() {
+        let convert = |keys: &str| of(&format!("  a: {{ image: i, {keys} }}"));
+        let [unset, high, negative] =
+            ["", "oom_score_adj: 500", "oom_score_adj: -500"].map(convert);
+        let values = [&unset, &high, &negative].map(|done| done.container("a").oom_score_adj);
+        assert_eq!(values, [None, Some(500), Some(0)]);
+        assert!(high.notes.is_empty() && negative.notes[0].text.contains("becomes 0"));
+        assert_ne!(unset.spec("a").template(), negative.spec("a").template());
     }
 }

@@ -117,6 +117,11 @@ pub const CONTAINER: Section = Section {
             "Memory use above which the kernel throttles it and reclaims memory.",
             "memory_high = \"100Mi\"",
         ),
+        key(
+            "oom_score_adj",
+            "0 to 1000: when the node runs out of memory, containers with a higher value are killed first. Default: 0 with `memory`, else 1000.",
+            "oom_score_adj = 500",
+        ),
         key("pids", "Processes and threads at most. Default: 1024.", "pids = 200"),
         key(
             "disk",

@@ -140,6 +140,8 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         primary: probe::probe(cx, table, "primary"),
         cpu_max_milli: limits::cpu_max(cx, table, cpu_milli),
         memory_high_bytes: limits::memory_high(cx, table, memory_bytes),
+        // Negative values would put a pod before the node's own processes.
+        oom_score_adj: table.number(cx, "oom_score_adj", 0, 1000),
         disk_bytes: limits::disk(cx, table),
         io: limits::io(cx, table),
         cpuset: limits::cpuset(cx, table),
