@@ -1,5 +1,5 @@
-//! The node's half: admits or refuses what is offered against what it really has, and is the only writer
-//! of `a/<me>/*` and `n/<me>`.
+//! Admission: accepts or refuses offers against the node's real capacity. It is the only writer of
+//! `a/<me>/*` and `n/<me>`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,51 +20,52 @@ mod pods;
 mod relocate;
 mod resources;
 
-/// A Stop is repeated to the agent this long after its grace, milliseconds.
+/// A Stop is repeated to the agent this long after the grace period.
 const STOP_AGAIN_MS: u64 = 10_000;
-/// Grace when the spec is not known (an adopted pod of a deleted app), milliseconds.
+/// The grace period of a pod without a spec (an adopted pod of a deleted app).
 const GRACE_MS: u64 = 10_000;
-/// What the map holds on a seat is told so late at most, microseconds; then it counts as lost and is written again.
+/// Our own write comes back from the map within this time; otherwise it counts as lost and is
+/// repeated.
 pub(crate) const REWRITE_US: u64 = 200_000;
 
-/// Where a claim of this node is, beyond its record.
+/// The local state of a claim, beyond its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Started; the agent works on it.
-    Going,
-    /// Failed here; is started again then.
+    /// Started; the agent is working on it.
+    Active,
+    /// Failed here; restarts at this time.
     RetryAt(u64),
     /// Failed for good; nothing of it runs.
     Failed,
-    /// Told to stop; told again then.
+    /// Told to stop; the Stop is repeated at this time.
     Stopping(u64),
-    /// Ended as its spec has it; nothing of it runs, and nothing is to.
+    /// Ended as its spec allows; it will not run again.
     Over,
 }
 
 #[derive(Debug)]
-pub(crate) struct Mine {
+pub(crate) struct LocalPod {
     pub(crate) record: ClaimRecord,
     spec: Option<Arc<Spec>>,
     phase: Phase,
     tries: u32,
-    /// What its probes say; its record says less while this node is fenced.
+    /// The probes' result. The record hides it while this node is fenced.
     ready: bool,
     /// When this agent began to run it, or found it.
     since_us: u64,
-    /// It is to leave if enough others stay.
+    /// Set while it collects promises in order to stop.
     leave: Option<leave::Leave>,
-    /// Pods for which it promised to stay, and until when.
+    /// The pods that it promised to outlast, each with the expiry time.
     promises: BTreeMap<String, u64>,
-    /// Why the map does not take its record; empty while it does.
+    /// Why the map refuses its record; empty if it does not.
     unseen: String,
-    /// The map holds something else on its seat: when to write it again, if it still does then.
+    /// When to rewrite its record, if the map still has something else on its seat.
     rewrite_at: Option<u64>,
     /// An operator's request to move it holds until then.
     move_until_us: u64,
 }
 
-impl Mine {
+impl LocalPod {
     fn new(now_us: u64, record: ClaimRecord, spec: Option<Arc<Spec>>, phase: Phase) -> Self {
         Self {
             record,
@@ -81,7 +82,7 @@ impl Mine {
         }
     }
 
-    /// Its record as this node and its coordinator are to know it: with what only they can be told.
+    /// Its record for this node and its coordinator, including what the map does not carry.
     pub(crate) fn shown(&self) -> ClaimRecord {
         let mut record = self.record.clone();
         if !self.unseen.is_empty() {
@@ -98,11 +99,11 @@ impl Mine {
 }
 
 #[derive(Debug)]
-struct Parked {
+struct ParkedOffer {
     from: String,
     offer: Offer,
     until: u64,
-    /// What is answered when it has waited in vain.
+    /// The refusal to send if the wait times out.
     reason: Refusal,
 }
 
@@ -112,16 +113,16 @@ pub(crate) struct Admit {
     pub(crate) recovered: bool,
     drain: bool,
     record: Option<NodeRecord>,
-    pub(crate) mine: BTreeMap<String, Mine>,
+    pub(crate) local_pods: BTreeMap<String, LocalPod>,
     answered: VecDeque<(u64, String)>,
-    parked: Vec<Parked>,
+    parked: Vec<ParkedOffer>,
     /// Failures of a daemon here, and when it may start again.
     pub(crate) daemons: BTreeMap<AppKey, (u32, u64)>,
-    /// Claims changed in this step, whose coordinators are to be told.
+    /// Claims changed in this step, to be reported to their coordinators.
     pub(crate) changed: Vec<String>,
     /// Claims gone in this step.
     pub(crate) gone: Vec<ClaimRecord>,
-    /// This node was away: when to look whether it has heard the flock again.
+    /// While fenced: when to check again whether the flock has been heard from.
     fence_at: Option<u64>,
     /// Names of the counted devices, by kind.
     devices: BTreeMap<String, Vec<String>>,
@@ -132,11 +133,11 @@ pub(crate) struct Admit {
 }
 
 impl Admit {
-    /// What is left here.
+    /// The node's free resources.
     pub(crate) fn free(&self) -> Free {
         let Some(r) = &self.record else { return Free::default() };
         let all = Amounts { cpu_milli: r.cpu_milli, memory_bytes: r.memory_bytes, pods: r.pods };
-        let holding = self.mine.values().filter(|m| m.record.holds());
+        let holding = self.local_pods.values().filter(|m| m.record.holds());
         let used = holding.fold(Amounts::default(), |sum, m| sum.plus(Amounts::of(&m.record)));
         let left = all.minus(used);
         Free { cpu_milli: left.cpu_milli, memory_bytes: left.memory_bytes, pods: left.pods }
@@ -183,23 +184,26 @@ impl Admit {
 
     /// Puts the record of a seat once more; false when no pod has it.
     pub(crate) fn rewrite_seat(&mut self, turn: &mut Turn<'_>, seat: u32) -> bool {
-        let Some(mine) = self.mine.values().find(|m| m.record.seat == seat) else { return false };
-        turn.out.push(Output::Put { key: claim_key(turn.me(), seat), body: mine.record.encode() });
+        let Some(local_pod) = self.local_pods.values().find(|m| m.record.seat == seat) else {
+            return false;
+        };
+        turn.out
+            .push(Output::Put { key: claim_key(turn.me(), seat), body: local_pod.record.encode() });
         true
     }
 
-    /// The map does not take the record of a seat, or does again (no reason).
+    /// Records that the map refuses a seat's record; an empty reason clears that.
     pub(crate) fn unseen(&mut self, turn: &mut Turn<'_>, seat: u32, reason: &str) {
-        let holder = self.mine.iter_mut().find(|(_, m)| m.record.seat == seat);
-        if let Some((id, mine)) = holder.filter(|(_, m)| m.unseen != reason) {
-            reason.clone_into(&mut mine.unseen);
-            turn.view.put_claim(mine.shown(), Some(turn.now_us));
+        let holder = self.local_pods.iter_mut().find(|(_, m)| m.record.seat == seat);
+        if let Some((id, local_pod)) = holder.filter(|(_, m)| m.unseen != reason) {
+            reason.clone_into(&mut local_pod.unseen);
+            turn.view.put_claim(local_pod.shown(), Some(turn.now_us));
             self.changed.push(id.clone());
         }
     }
 
-    /// Another's version of this node's record arrived (its own, from before it lost its disk): ours is
-    /// written again.
+    /// A different version of this node's record arrived (from before it lost its disk): rewrites
+    /// ours.
     pub(crate) fn node_record_seen(&mut self, turn: &mut Turn<'_>, body: Option<&[u8]>) {
         if let Some(record) = &self.record
             && body != Some(record.encode().as_slice())
@@ -208,32 +212,34 @@ impl Admit {
         }
     }
 
-    /// A record of a seat of this node arrived. One that no pod has is deleted. One that somebody deleted, or of which an
-    /// older version came back, is written again; after a moment, because what was written last may still be on its way here.
+    /// Handles a record of one of this node's seats. A record without a pod is deleted. A deleted
+    /// or outdated one is rewritten after a delay, because our last write may still be in flight.
     pub(crate) fn claim_record_seen(
         &mut self,
         turn: &mut Turn<'_>,
         seat: u32,
         body: Option<&[u8]>,
     ) {
-        match self.mine.values_mut().find(|m| m.record.seat == seat) {
+        match self.local_pods.values_mut().find(|m| m.record.seat == seat) {
             None if body.is_some() => {
                 let record = body.and_then(|body| ClaimRecord::decode(body).ok());
-                if !record.is_some_and(|record| self.keep_over(turn, seat, record)) {
+                if !record.is_some_and(|record| self.keep_completed(turn, seat, record)) {
                     turn.out.push(Output::Delete { key: claim_key(turn.me(), seat) });
                 }
             }
             None => {}
-            Some(mine) if body == Some(mine.record.encode().as_slice()) => mine.rewrite_at = None,
-            Some(mine) => {
-                mine.rewrite_at.get_or_insert(turn.now_us + REWRITE_US);
+            Some(local_pod) if body == Some(local_pod.record.encode().as_slice()) => {
+                local_pod.rewrite_at = None
+            }
+            Some(local_pod) => {
+                local_pod.rewrite_at.get_or_insert(turn.now_us + REWRITE_US);
             }
         }
     }
 
-    /// The lowest seat without a pod and, while this node does not know yet what it runs, without a record.
+    /// The lowest seat without a pod; during recovery, also without a record.
     fn free_seat(&self, view: &View) -> u32 {
-        let mut taken: BTreeSet<u32> = self.mine.values().map(|m| m.record.seat).collect();
+        let mut taken: BTreeSet<u32> = self.local_pods.values().map(|m| m.record.seat).collect();
         if !self.recovered {
             taken.extend(view.seats_of(&view.me).map(|(seat, _)| seat));
         }
@@ -241,7 +247,7 @@ impl Admit {
         (0..).find(|seat| !taken.contains(seat)).unwrap_or(u32::MAX)
     }
 
-    /// A pod that outlived the agent.
+    /// Adopts a pod that outlived the agent.
     pub(crate) fn adopt(
         &mut self,
         turn: &mut Turn<'_>,
@@ -252,7 +258,8 @@ impl Admit {
         let me = turn.me().to_owned();
         if let Some(known) = turn.view.claim(id).map(|c| &c.record) {
             record.seq = record.seq.max(known.seq);
-            // The agent kept it as it was admitted. It runs on: its age and restarts are those that all have seen.
+            // The agent stored the record as admitted. The pod keeps the age and restart count that
+            // the flock knows.
             if known.state == ClaimState::Running {
                 record.state = known.state;
                 (record.started_ms, record.restarts) = (known.started_ms, known.restarts);
@@ -265,29 +272,29 @@ impl Admit {
         let phase = if record.state == ClaimState::Stopping {
             Phase::Stopping(turn.now_us)
         } else {
-            Phase::Going
+            Phase::Active
         };
-        let mut mine = Mine::new(turn.now_us, record, None, phase);
-        // It may have promised something to a pod elsewhere before this agent started.
-        mine.promises.insert(String::new(), turn.now_us + leave::PROMISE_US);
-        self.mine.insert(id.to_owned(), mine);
+        let mut local_pod = LocalPod::new(turn.now_us, record, None, phase);
+        // It may have promised to stay before this agent started.
+        local_pod.promises.insert(String::new(), turn.now_us + leave::PROMISE_US);
+        self.local_pods.insert(id.to_owned(), local_pod);
         self.publish(turn, id);
         self.observed(turn, id, observed);
     }
 
-    /// A claim of an earlier agent of this node that has ended for good needs no pod to be there: what is done stays done. False:
-    /// it is none, or was dropped here.
-    fn keep_over(&mut self, turn: &Turn<'_>, seat: u32, record: ClaimRecord) -> bool {
+    /// Keeps a completed claim of an earlier agent, which needs no pod. Returns false if the claim
+    /// is not complete or was dropped here.
+    fn keep_completed(&mut self, turn: &Turn<'_>, seat: u32, record: ClaimRecord) -> bool {
         let id = record.id.clone();
         let ours = record.node == turn.me() && record.seat == seat;
         if !ours || !record.state.is_over() || turn.view.dropped(&id) {
             return false;
         }
-        self.mine.insert(id, Mine::new(turn.now_us, record, None, Phase::Over));
+        self.local_pods.insert(id, LocalPod::new(turn.now_us, record, None, Phase::Over));
         true
     }
 
-    /// Claims of this node that were not adopted are gone.
+    /// Ends recovery: claims that were not adopted are removed.
     pub(crate) fn recover(&mut self, turn: &mut Turn<'_>) {
         self.recovered = true;
         let me = turn.me().to_owned();
@@ -295,31 +302,34 @@ impl Admit {
             turn.view.seats_of(&me).filter_map(|(seat, id)| Some((seat, turn.view.claim(id)?)));
         let over: Vec<_> = over.map(|(seat, claim)| (seat, claim.record.clone())).collect();
         for (seat, record) in over {
-            if !self.mine.contains_key(&record.id) {
-                self.keep_over(turn, seat, record);
+            if !self.local_pods.contains_key(&record.id) {
+                self.keep_completed(turn, seat, record);
             }
         }
-        let seats: Vec<(u32, bool)> =
-            turn.view.seats_of(&me).map(|(seat, id)| (seat, self.mine.contains_key(id))).collect();
+        let seats: Vec<(u32, bool)> = turn
+            .view
+            .seats_of(&me)
+            .map(|(seat, id)| (seat, self.local_pods.contains_key(id)))
+            .collect();
         for (seat, _) in seats.into_iter().filter(|(_, here)| !here) {
             turn.out.push(Output::Delete { key: claim_key(&me, seat) });
             self.gone.extend(turn.view.set_seat(turn.now_us, &me, seat, None, true));
         }
     }
 
-    /// A coordinator (or the spec itself) wants a claim stopped.
+    /// Stops a claim, for a coordinator or because of the spec.
     pub(crate) fn stop(&mut self, turn: &mut Turn<'_>, id: &str) {
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        let grace_ms = mine.grace_ms();
-        match mine.phase {
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        let grace_ms = local_pod.grace_ms();
+        match local_pod.phase {
             Phase::Stopping(_) => return,
             // Nothing of it runs.
             Phase::Failed | Phase::RetryAt(_) | Phase::Over => return self.remove(turn, id),
-            Phase::Going => {}
+            Phase::Active => {}
         }
-        mine.phase = Phase::Stopping(turn.now_us + (grace_ms + STOP_AGAIN_MS) * 1000);
-        mine.record.state = ClaimState::Stopping;
-        mine.record.serving = std::mem::take(&mut mine.record.ready);
+        local_pod.phase = Phase::Stopping(turn.now_us + (grace_ms + STOP_AGAIN_MS) * 1000);
+        local_pod.record.state = ClaimState::Stopping;
+        local_pod.record.serving = std::mem::take(&mut local_pod.record.ready);
         self.publish(turn, id);
         turn.out.push(Output::Stop { claim: id.to_owned(), grace_ms });
     }
@@ -327,7 +337,7 @@ impl Admit {
     /// Whether the signed spec has no place for a claim. An autoscaler's count is not signed.
     fn surplus(&self, app: &App, r: &ClaimRecord) -> bool {
         match app.wanted() {
-            // Not known yet says nothing.
+            // A spec that has not arrived yet proves nothing.
             None => app.generation > 0,
             Some(spec) if spec.kind == Kind::Cron => r.daemon || !schedule::is_run(r.slot),
             Some(spec) => {
@@ -336,62 +346,69 @@ impl Admit {
         }
     }
 
-    /// Whether an operator gave up the files with which a claim runs: its slot has others now.
-    fn given_up(&self, app: &App, r: &ClaimRecord) -> bool {
+    /// Whether an operator abandoned the volume files that this claim runs with.
+    fn has_abandoned_files(&self, app: &App, r: &ClaimRecord) -> bool {
         let chosen = app.wanted().and_then(|spec| spec.files.get(&r.slot));
         let data = data_hash(&r.namespace, &r.app, r.slot);
         let have = self.record.as_ref().and_then(|record| record.files(data));
         chosen.is_some_and(|chosen| have.is_some_and(|have| have.epoch < chosen.epoch))
     }
 
-    /// The newest spec itself says what no coordinator is needed for: stopped apps and surplus slots.
+    /// Applies what follows from the spec without a coordinator: stops pods of stopped apps and
+    /// surplus slots.
     pub(crate) fn obey(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &App) {
         let ids: Vec<String> = self
-            .mine
+            .local_pods
             .iter()
             .filter(|(_, m)| key.owns(&m.record))
-            .filter(|(_, m)| self.surplus(app, &m.record) || self.given_up(app, &m.record))
+            .filter(|(_, m)| {
+                self.surplus(app, &m.record) || self.has_abandoned_files(app, &m.record)
+            })
             .map(|(id, _)| id.clone())
             .collect();
         for id in ids {
             self.stop(turn, &id);
         }
-        for mine in self.mine.values_mut().filter(|m| m.spec.is_none() && key.owns(&m.record)) {
+        for local_pod in
+            self.local_pods.values_mut().filter(|m| m.spec.is_none() && key.owns(&m.record))
+        {
             let revisions = app.newest.iter().chain(&app.fallback);
-            let mut own = revisions.filter(|revision| revision.template == mine.record.template);
-            mine.spec = own.next().map(|revision| revision.spec.clone());
+            let mut own =
+                revisions.filter(|revision| revision.template == local_pod.record.template);
+            local_pod.spec = own.next().map(|revision| revision.spec.clone());
         }
     }
 
-    /// The newest revision of an app has settled: what its pods here say of it outlives this agent.
+    /// Records in the local claims that the newest revision has settled, so that this outlives the
+    /// agent.
     pub(crate) fn settled(&mut self, turn: &mut Turn<'_>, key: &AppKey, generation: u64) {
-        let of_app = |m: &Mine| key.owns(&m.record) && m.record.settled != generation;
-        let ids = self.mine.iter().filter(|(_, m)| of_app(m)).map(|(id, _)| id.clone());
+        let of_app = |m: &LocalPod| key.owns(&m.record) && m.record.settled != generation;
+        let ids = self.local_pods.iter().filter(|(_, m)| of_app(m)).map(|(id, _)| id.clone());
         for id in ids.collect::<Vec<_>>() {
-            if let Some(mine) = self.mine.get_mut(&id) {
-                mine.record.settled = generation;
+            if let Some(local_pod) = self.local_pods.get_mut(&id) {
+                local_pod.record.settled = generation;
             }
             self.publish(turn, &id);
         }
     }
 
     fn remove(&mut self, turn: &mut Turn<'_>, id: &str) {
-        let Some(mine) = self.mine.remove(id) else { return };
-        let (me, seat) = (turn.me().to_owned(), mine.record.seat);
+        let Some(local_pod) = self.local_pods.remove(id) else { return };
+        let (me, seat) = (turn.me().to_owned(), local_pod.record.seat);
         turn.view.set_seat(turn.now_us, &me, seat, None, true);
         turn.out.push(Output::Delete { key: claim_key(&me, seat) });
-        self.gone.push(mine.record);
+        self.gone.push(local_pod.record);
     }
 
     fn publish(&mut self, turn: &mut Turn<'_>, id: &str) {
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        mine.record.fenced = self.fence_at.is_some();
-        mine.record.seq += 1;
-        mine.rewrite_at = None;
-        let body = mine.record.encode();
-        let (me, seat) = (turn.me().to_owned(), mine.record.seat);
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        local_pod.record.fenced = self.fence_at.is_some();
+        local_pod.record.seq += 1;
+        local_pod.rewrite_at = None;
+        let body = local_pod.record.encode();
+        let (me, seat) = (turn.me().to_owned(), local_pod.record.seat);
         turn.view.set_seat(turn.now_us, &me, seat, Some(id), true);
-        turn.view.put_claim(mine.shown(), Some(turn.now_us));
+        turn.view.put_claim(local_pod.shown(), Some(turn.now_us));
         turn.out.push(Output::Put { key: claim_key(&me, seat), body });
         self.changed.push(id.to_owned());
     }
@@ -401,56 +418,56 @@ impl Admit {
         self.unpark(turn, None);
         self.review_placement(turn);
         let now_us = turn.now_us;
-        let lost = |m: &Mine| m.rewrite_at.is_some_and(|at| at <= now_us);
-        let lost = self.mine.iter().filter(|(_, m)| lost(m)).map(|(id, _)| id.clone());
+        let lost = |m: &LocalPod| m.rewrite_at.is_some_and(|at| at <= now_us);
+        let lost = self.local_pods.iter().filter(|(_, m)| lost(m)).map(|(id, _)| id.clone());
         for id in lost.collect::<Vec<_>>() {
             self.publish(turn, &id);
         }
         let due: Vec<(String, Phase)> = self
-            .mine
+            .local_pods
             .iter()
             .filter(|(_, m)| matches!(m.phase, Phase::RetryAt(at) | Phase::Stopping(at) if at <= now_us))
             .map(|(id, m)| (id.clone(), m.phase))
             .collect();
         for (id, phase) in due {
-            let Some(mine) = self.mine.get_mut(&id) else { continue };
+            let Some(local_pod) = self.local_pods.get_mut(&id) else { continue };
             if matches!(phase, Phase::RetryAt(_)) {
-                mine.phase = Phase::Going;
+                local_pod.phase = Phase::Active;
                 self.start(turn, &id);
             } else {
-                let grace_ms = mine.grace_ms();
-                mine.phase = Phase::Stopping(now_us + (grace_ms + STOP_AGAIN_MS) * 1000);
+                let grace_ms = local_pod.grace_ms();
+                local_pod.phase = Phase::Stopping(now_us + (grace_ms + STOP_AGAIN_MS) * 1000);
                 turn.out.push(Output::Stop { claim: id, grace_ms });
             }
         }
     }
 
-    /// Whether nobody is to be told of a change, and no offer waits for one.
+    /// Whether no change has to be reported and no offer is waiting.
     pub(crate) fn idle(&self) -> bool {
         self.changed.is_empty() && self.gone.is_empty() && self.parked.is_empty()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let phases = self.mine.values().filter_map(|m| match m.phase {
+        let phases = self.local_pods.values().filter_map(|m| match m.phase {
             Phase::RetryAt(at) | Phase::Stopping(at) => Some(at),
             _ => None,
         });
         let parked = self.parked.iter().map(|p| p.until);
         let daemons = self.daemons.values().map(|(_, at)| *at).filter(|at| *at != 0);
-        let rewrites = self.mine.values().filter_map(|m| m.rewrite_at);
-        let leaves = self.mine.values().filter_map(|m| Some(m.leave.as_ref()?.ask_at));
+        let rewrites = self.local_pods.values().filter_map(|m| m.rewrite_at);
+        let leaves = self.local_pods.values().filter_map(|m| Some(m.leave.as_ref()?.ask_at));
         let rewrites = rewrites.chain(leaves);
         phases.chain(parked).chain(daemons).chain(rewrites).chain(self.fence_at).min()
     }
 
-    /// Whether this node's pod of a daemon app is of another template: then it matters whose turn it is.
+    /// Whether this node's pod of a daemon has an old template, and so waits for its turn.
     pub(crate) fn outdated(&self, key: &AppKey, app: &App) -> bool {
-        let mut mine = self.mine.values().filter(|m| key.owns(&m.record));
-        mine.next().is_some_and(|m| m.record.template != app.template)
+        let mut local_pod = self.local_pods.values().filter(|m| key.owns(&m.record));
+        local_pod.next().is_some_and(|m| m.record.template != app.template)
     }
 
-    /// Starts, replaces or stops this node's pod of a daemon app. `turn_is_mine`: the rollout has reached
-    /// this node.
+    /// Starts, replaces or stops this node's pod of a daemon app. `turn_is_mine`: the rollout has
+    /// reached this node.
     pub(crate) fn daemon(
         &mut self,
         turn: &mut Turn<'_>,
@@ -463,26 +480,26 @@ impl Admit {
         let Some(node) = &self.record else { return };
         let misfit = fits(&spec, node).err();
         let fits = misfit.is_none();
-        let have = self.mine.iter().find(|(_, m)| key.owns(&m.record));
+        let have = self.local_pods.iter().find(|(_, m)| key.owns(&m.record));
         let have = have.map(|(id, m)| (id.clone(), m.phase, m.record.template));
-        let memo = self.daemons.get(key).copied().unwrap_or((0, 0));
+        let history = self.daemons.get(key).copied().unwrap_or((0, 0));
         match have {
             // A taint keeps new pods away and evicts none.
             Some((id, ..)) if !fits && misfit != Some(Misfit::Taint) => self.stop(turn, &id),
-            Some((_, Phase::Failed, _)) if memo.1 == 0 => {
+            Some((_, Phase::Failed, _)) if history.1 == 0 => {
                 let wait =
-                    backoff_ms(turn.config.backoff_ms, turn.config.backoff_max_ms, memo.0 + 1);
+                    backoff_ms(turn.config.backoff_ms, turn.config.backoff_max_ms, history.0 + 1);
                 let at = turn.now_us + turn.jitter_us(wait);
-                self.daemons.insert(key.clone(), (memo.0 + 1, at));
+                self.daemons.insert(key.clone(), (history.0 + 1, at));
             }
-            Some((id, Phase::Failed, _)) if memo.1 <= turn.now_us => {
+            Some((id, Phase::Failed, _)) if history.1 <= turn.now_us => {
                 self.remove(turn, &id);
-                self.daemons.insert(key.clone(), (memo.0, 0));
+                self.daemons.insert(key.clone(), (history.0, 0));
                 if self.room(turn.view, &spec).is_ok() {
                     self.admit(turn, &active, app, 0, 0, 0);
                 }
             }
-            Some((id, Phase::Going | Phase::RetryAt(_) | Phase::Over, template))
+            Some((id, Phase::Active | Phase::RetryAt(_) | Phase::Over, template))
                 if template != app.template && turn_is_mine =>
             {
                 self.daemons.remove(key);

@@ -12,8 +12,8 @@ use crate::spec::Spec;
 #[derive(Clone, Debug)]
 pub struct Config {
     pub node: String,
-    /// This node may act before it has met another: it is the first of its flock, or all of it. Others hold
-    /// all starts until then.
+    /// Whether this node may start pods before it has met another: true for the first or only node
+    /// of a flock.
     pub bootstrap: bool,
     /// A new coordinator waits this long for claims to arrive, milliseconds.
     pub settle_ms: u64,
@@ -36,12 +36,11 @@ pub struct Config {
     pub backoff_max_ms: u64,
     /// A node on which an app failed is avoided by it for this long, milliseconds.
     pub flap_ms: u64,
-    /// A step later than its deadline by more than this means that this node was stopped: it settles
-    /// again, milliseconds.
+    /// A step this far past its deadline means that the node was stalled; it then settles again.
     pub stall_ms: u64,
 }
 
-/// Roster size up to which [`Config::settle_small_ms`] is used: rumours reach everyone in one round.
+/// The largest roster that uses [`Config::settle_small_ms`]: gossip reaches all of it in one round.
 pub const SMALL_FLOCK: usize = 16;
 
 impl Config {
@@ -80,16 +79,16 @@ pub enum MemberState {
     Forgotten,
 }
 
-/// Everything that can happen.
+/// An input of [`Sched::step`](crate::Sched::step).
 #[derive(Clone, Debug)]
 pub enum Input<'a> {
     /// A member changed. This node itself is always alive and need not be fed.
     Member { name: &'a str, state: MemberState },
-    /// This node's own probes do not reach a member, whatever others say of it: the answer to [`Output::Probe`]. Counts
-    /// until it is alive again.
+    /// The answer to [`Output::Probe`]: this node's own probes do not reach the member. It holds
+    /// until the member is alive again.
     Unreachable { name: &'a str },
-    /// A record under `n/`, `a/` or `r/` changed or was read back from disk. Other keys are ignored.
-    /// The node's own writes may be fed back; they change nothing.
+    /// A record under `n/`, `a/` or `r/` changed or was read back from disk. Other keys are
+    /// ignored. The node's own writes may be fed back; they change nothing.
     Record {
         key: &'a str,
         /// `None`: deleted.
@@ -103,8 +102,8 @@ pub enum Input<'a> {
         /// For people: `n1 holds as many records or bytes as allowed`.
         reason: &'a str,
     },
-    /// A spec whose signature was checked by the caller. An older generation than the newest seen is
-    /// ignored; of one generation the last fed counts.
+    /// A spec whose signature was checked by the caller. An older generation than the newest seen
+    /// is ignored; of one generation the last fed counts.
     Spec {
         namespace: &'a str,
         app: &'a str,
@@ -112,20 +111,17 @@ pub enum Input<'a> {
         generation: u64,
         /// `None`: deleted, which also stops it.
         spec: Option<Arc<Spec>>,
-        /// What may run instead until the spec has settled: what it replaces, as signed with it.
+        /// The rollback target that was signed with the spec. It may run until the spec has
+        /// settled.
         fallback: Option<Arc<Spec>>,
         stopped: bool,
     },
-    /// No operator of the flock stands for an app's spec any more. Unlike a deletion that ends nothing that runs; nothing of the
-    /// app is started, replaced or updated until there is a spec again, whatever its generation.
+    /// The signer of an app's spec is no longer an operator. Unlike a deletion, this stops no pod;
+    /// but none is started, replaced or updated until a new spec arrives, of any generation.
     Void { namespace: &'a str, app: &'a str },
     /// Bytes that another node's [`Output::Send`] carried.
-    Message {
-        from: &'a str,
-        /// Its bytes.
-        bytes: &'a [u8],
-    },
-    /// What the agent sees of a claim that was started here.
+    Message { from: &'a str, bytes: &'a [u8] },
+    /// An observation of a local pod.
     Pod { claim: &'a str, observed: PodObservation },
     /// At the agent's start, once for each pod whose shim still lives: this claim is still here.
     Adopt {
@@ -134,17 +130,18 @@ pub enum Input<'a> {
         record: ClaimRecord,
         observed: PodObservation,
     },
-    /// At the agent's start, after all records read from disk and all [`Input::Adopt`]: claims of this
-    /// node that were not adopted are gone. Offers are refused until then.
+    /// Ends the agent's start, after all persisted records and all [`Input::Adopt`]. Local claims
+    /// that were not adopted are removed. Offers are refused until then.
     Recovered,
-    /// What this node is and has. Its `drain` is ignored: see [`Input::Drain`].
+    /// This node's capacity and labels. Its `drain` is ignored: see [`Input::Drain`].
     SelfRecord(NodeRecord),
-    /// This node was away without ending (a paused machine, a long stall), and others may have taken it for dead: its pods
-    /// are not shown as ready until it has heard the flock, and those that were replaced are stopped.
+    /// This node was paused or stalled, and others may have declared it dead. Its pods are not
+    /// shown as ready until it has heard from the flock, and those that were replaced are stopped.
     Away,
-    /// Take no new pods and have those here moved away, or stop doing so.
+    /// Begins or ends a drain.
     Drain(bool),
-    /// The files of a claim of this node are on their way to another node: it ends, whoever coordinates its app.
+    /// A local claim's volumes are moving to another node: its pod stops without a coordinator's
+    /// order.
     Leave { claim: &'a str },
     /// An operator wants a pod of this node on another node.
     Move { claim: &'a str, to: &'a str },
@@ -160,10 +157,10 @@ pub enum Input<'a> {
     Timer,
 }
 
-/// What the agent sees of a pod.
+/// The agent's observation of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodObservation {
-    /// Its image is on its way.
+    /// Its image is being fetched.
     Pulling,
     /// Its network and containers are being made.
     Starting { ip: String },
@@ -189,18 +186,18 @@ pub enum PodObservation {
         /// Trying again here may help: admission does so, up to [`LOCAL_TRIES_MAX`] times.
         retryable: bool,
     },
-    /// Its program has ended, and its spec wants no other start (`restart`). The agent has cleaned it up.
+    /// Its program has ended and is not restarted (`restart`). The agent has cleaned it up.
     Over {
-        /// It did what it was for.
+        /// It succeeded.
         ok: bool,
         /// For people: how it ended.
         reason: String,
     },
-    /// What its operator should know of it while it runs; empty takes it back.
+    /// A note for operators while it runs; empty clears it.
     Noted { note: String },
-    /// What its containers use, bytes by name: for those without a limit.
+    /// Memory use in bytes by container, for those without a limit.
     Memory { used: BTreeMap<String, u64> },
-    /// It says that it is the one that writes, or no longer does.
+    /// The result of its `primary` probe.
     Primary(bool),
     /// Nothing of it is left: the answer to [`Output::Stop`], or its shim is gone.
     Gone,
@@ -227,7 +224,7 @@ impl Claim {
     }
 }
 
-/// What the caller has to do.
+/// An action for the caller.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a few at a time, taken apart at once")]
 pub enum Output {
@@ -240,14 +237,14 @@ pub enum Output {
     Delete {
         key: String,
     },
-    /// Carry a message to a node, at most [`MESSAGE_MAX`](crate::msg::MESSAGE_MAX) bytes; it may be lost.
-    /// Never to this node itself.
+    /// Carry a message to a node, at most [`MESSAGE_MAX`](crate::msg::MESSAGE_MAX) bytes; it may be
+    /// lost. Never to this node itself.
     Send {
         to: String,
         bytes: Vec<u8>,
     },
-    /// Probe this member now, from here: [`Input::Unreachable`] when it does not answer, nothing when it does. Others call it
-    /// dead; whether this node believes that decides whom it obeys.
+    /// Probe this member directly, and send [`Input::Unreachable`] if it does not answer. Others
+    /// call it dead; the result decides which coordinator this node obeys.
     Probe {
         name: String,
     },
@@ -266,7 +263,7 @@ pub enum Output {
     Event(Event),
 }
 
-/// What happened, for people.
+/// An event for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -326,11 +323,11 @@ pub enum Event {
         /// The target that decided it.
         reason: String,
     },
-    /// An update failed, and what was there before it comes back.
+    /// An update failed and is rolled back.
     Undone {
         /// `ns/app`
         app: String,
-        /// What of it failed.
+        /// The failure.
         reason: String,
     },
     /// A surplus pod of a slot is stopped.
@@ -359,7 +356,8 @@ pub enum Event {
         pod: String,
         reason: String,
     },
-    /// The map refuses a record of this node, or took it at last: a node's condition while there are any.
+    /// The map refuses a record of this node, or has accepted it at last. Refused records are a
+    /// node condition.
     Unwritten {
         /// Records of this node that the map does not have now.
         records: u32,
@@ -367,7 +365,8 @@ pub enum Event {
         /// Why; empty when it is written, or not wanted any more.
         reason: String,
     },
-    /// Orders of a node that does not coordinate the app were dropped. Told of the first, the second, the fourth, and so on.
+    /// Orders of a node that does not coordinate the app were dropped. Reported at the 1st, 2nd,
+    /// 4th, 8th and so on.
     Disobeyed {
         from: String,
         /// `ns/app`

@@ -1,4 +1,4 @@
-//! What is known of one app, and what its coordinator remembers.
+//! The state of one app on this node, and its coordinator's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::record::{ClaimRecord, RolloutRecord};
 use crate::spec::{Kind, Spec};
 use crate::view::Amounts;
 
-/// A version of an app: its spec, and what names the pods made of it.
+/// A version of an app: its spec and template hash.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Revision {
     pub(crate) spec: Arc<Spec>,
@@ -33,7 +33,7 @@ pub(crate) struct App {
     pub(crate) received_us: u64,
     /// The autoscaler's last count; `spec` has it as its `replicas`.
     pub(crate) scaled: Option<u32>,
-    /// The spec that applies: the newest one, or the one that it was undone to.
+    /// The spec in effect: the newest, or the fallback after a rollback.
     pub(crate) spec: Option<Arc<Spec>>,
     pub(crate) stopped: bool,
     pub(crate) template: u64,
@@ -43,26 +43,27 @@ pub(crate) struct App {
     pub(crate) fallback: Option<Revision>,
     /// The update to the newest revision failed: the fallback applies.
     pub(crate) undone: bool,
-    /// What of the newest revision failed: its update was undone, or goes no further. Empty while nothing did.
+    /// Why the newest revision failed, whether rolled back or paused; empty if it did not.
     pub(crate) fault: String,
-    /// The newest revision has served in all slots: nothing older starts any more. Like `undone` it holds until an operator signs another.
+    /// The newest revision has served in all slots: nothing older starts any more. Like `undone` it
+    /// holds until an operator signs another.
     pub(crate) settled: bool,
-    /// Nodes that know that it has settled, and told this one.
+    /// Nodes that reported it as settled.
     pub(crate) witnesses: BTreeSet<String>,
-    /// Since when it has; `None` while a slot lacks a ready pod of it.
+    /// Since when every slot has had a ready pod of the newest revision.
     pub(crate) whole_since: Option<u64>,
-    /// The highest term heard from each coordinator. Each has its own count: one that lies uses up only that.
+    /// The highest term of each coordinator. Each counts its own, so a liar exhausts only its own.
     pub(crate) terms: BTreeMap<String, u64>,
-    /// How its pods lay on the nodes when the present change began.
+    /// The distribution of its pods when the current change began.
     pub(crate) spread: Option<Spread>,
-    /// What each node that coordinates it, or did until now, says of it.
+    /// The rollout records of its current and recent coordinators.
     pub(crate) rollouts: BTreeMap<String, RolloutRecord>,
     /// The live node that ranks highest, with its rank.
     pub(crate) winner: Option<(u64, String)>,
     /// Of a cron app.
     pub(crate) runs: Runs,
-    /// Set while this node is the winner.
-    pub(crate) lead: Option<Lead>,
+    /// Set while this node is the coordinator.
+    pub(crate) coordination: Option<CoordinatorState>,
 }
 
 /// Slots that each node served alone.
@@ -74,8 +75,8 @@ pub(crate) struct Spread {
 }
 
 impl App {
-    /// Takes what an operator signed.
-    pub(crate) fn sign_in(
+    /// Applies a signed submission.
+    pub(crate) fn apply_submission(
         &mut self,
         generation: u64,
         spec: Option<Arc<Spec>>,
@@ -87,7 +88,7 @@ impl App {
         self.scaled = self.scaled.filter(|_| spec.as_ref().is_some_and(|s| s.scale.is_some()));
         self.newest = spec.map(Revision::new);
         let template = self.newest.as_ref().map_or(0, |newest| newest.template);
-        // What runs once is not run once more in its old version.
+        // Work that runs once is not rolled back: its old version would run again.
         let service = |spec: &Arc<Spec>| spec.kind == Kind::Service && !spec.runs_once();
         self.fallback = fallback
             .filter(|old| service(old) && self.newest.as_ref().is_some_and(|n| service(&n.spec)))
@@ -100,7 +101,7 @@ impl App {
         self.choose();
     }
 
-    /// Whether the newest revision is still on trial: it may have to make way for the fallback.
+    /// Whether the newest revision could still be rolled back.
     pub(crate) fn on_trial(&self) -> bool {
         self.may_settle() && !self.undone
     }
@@ -110,14 +111,14 @@ impl App {
         self.fallback.is_some() && !self.settled && !self.stopped
     }
 
-    /// The newest revision has settled: whoever says that it failed has not heard of that.
+    /// Marks the newest revision as settled. Later reports of its failure are stale.
     pub(crate) fn settle(&mut self) {
         (self.settled, self.undone) = (true, false);
         self.fault.clear();
         self.choose();
     }
 
-    /// The update failed, and goes no further. `undo`: the fallback applies from now on.
+    /// Marks the update as failed. With `undo`, the fallback applies from now on.
     pub(crate) fn fail(&mut self, fault: &str, undo: bool) {
         if self.on_trial() {
             fault.clone_into(&mut self.fault);
@@ -155,8 +156,8 @@ impl App {
         self.choose();
     }
 
-    /// What a coordinator may have started: the newest revision until its update was undone, and the fallback until the newest has
-    /// settled.
+    /// The revision with this template, if a coordinator may start it: the newest until a rollback,
+    /// the fallback until the newest has settled.
     pub(crate) fn permitted(&self, template: u64) -> Option<&Revision> {
         let newest = self.newest.as_ref().filter(|_| !self.undone);
         let old = self.fallback.as_ref().filter(|_| !self.settled);
@@ -188,17 +189,17 @@ impl App {
         }
     }
 
-    /// Whether a slot has its place: also the last run that ended, until another begins.
+    /// Whether a slot is wanted. The last cron run is, even after its end, until another begins.
     pub(crate) fn has_slot(&self, slot: u32) -> bool {
         self.slots().contains(&slot) || (self.is_cron() && slot == self.runs.last)
     }
 
-    /// Whether a claim is of the revision that applies. What a cron app has begun it ends as it was.
+    /// Whether a claim has the revision in effect. A cron run that has begun keeps its version.
     pub(crate) fn is_current(&self, record: &ClaimRecord) -> bool {
         record.template == self.template || self.is_cron()
     }
 
-    /// What its coordinator says of it: the one that this node holds to be right.
+    /// The rollout record of the node that this one considers the coordinator.
     pub(crate) fn rollout(&self) -> Option<&RolloutRecord> {
         self.winner.as_ref().and_then(|(_, winner)| self.rollouts.get(winner))
     }
@@ -208,8 +209,8 @@ impl App {
         self.terms.get(coordinator).copied().unwrap_or(0).max(told)
     }
 
-    /// Notes a coordinator's term; false when it has used a higher one: the message is of an earlier time.
-    pub(crate) fn hear_term(&mut self, term: u64, coordinator: &str) -> bool {
+    /// Records a coordinator's term. Returns false for a stale one.
+    pub(crate) fn observe_term(&mut self, term: u64, coordinator: &str) -> bool {
         if term < self.term_of(coordinator) {
             return false;
         }
@@ -218,53 +219,54 @@ impl App {
     }
 }
 
-/// The coordinator's memory of an app.
+/// The coordinator's state for one app.
 #[derive(Debug, Default)]
-pub(crate) struct Lead {
+pub(crate) struct CoordinatorState {
     pub(crate) since_us: u64,
     pub(crate) settle_until: u64,
     /// 0 until settled.
     pub(crate) term: u64,
-    pub(crate) offers: BTreeMap<u32, Pending>,
-    pub(crate) slots: BTreeMap<u32, Memo>,
-    /// Nodes that refused or did not answer: not asked before a time.
+    pub(crate) offers: BTreeMap<u32, PendingOffer>,
+    pub(crate) slots: BTreeMap<u32, SlotHistory>,
+    /// Nodes that refused or did not answer, and until when they are skipped.
     pub(crate) avoid: BTreeMap<String, u64>,
-    /// Nodes on which it failed: not asked before a time while others would take it; and how often.
+    /// Nodes on which its pods failed: until when they are a last resort, and the failure count.
     pub(crate) flaps: BTreeMap<String, (u64, u32)>,
     /// Claims told to stop, and when they are told again.
     pub(crate) stops: BTreeMap<String, u64>,
-    /// Those of them that had to be told again.
-    pub(crate) unheard: BTreeSet<String>,
-    /// Claims whose nodes say that they have to stay, and when they are told again.
+    /// Those whose Stop had to be repeated.
+    pub(crate) unanswered_stops: BTreeSet<String>,
+    /// Claims whose nodes refused to stop them, and when the Stop is repeated.
     pub(crate) kept: BTreeMap<String, u64>,
-    /// Those that have ever said so, and since when: of two pods of a slot the other one goes.
+    /// Claims that ever refused to stop, and since when. Of two pods of a slot, the other is then
+    /// stopped.
     pub(crate) stayed: BTreeMap<String, u64>,
-    /// Claims asked how they are, and when they are asked again.
+    /// Claims whose status was requested, and when the request is repeated.
     pub(crate) asks: BTreeMap<String, u64>,
     /// Failed claims already counted.
     pub(crate) failed: BTreeSet<String>,
     pub(crate) last_failure: String,
-    /// What has to end well before the newest revision may begin; empty where nothing has.
+    /// The dependency (`before`) that the newest revision waits for; empty if none.
     pub(crate) waits: String,
     /// How the namespace's quota holds it back.
     pub(crate) restriction: Option<Restriction>,
     /// Since when it has had slots to fill.
     pub(crate) yielding_since: Option<u64>,
     pub(crate) autoscaler: Option<Box<Autoscaler>>,
-    /// Failures since a pod made after the last of them got ready; when that last one was (wall clock);
-    /// and when the next slot may be updated.
+    /// Failures since a newer pod last became ready; the wall time of the last one; and when the
+    /// next slot may be updated.
     pub(crate) failures: u32,
     pub(crate) failed_ms: u64,
     pub(crate) renew_at: u64,
     pub(crate) written: Option<RolloutRecord>,
     pub(crate) written_us: u64,
-    /// The map holds something else under the key of `written`: when to write it again, if it still does then.
+    /// When to rewrite `written`, if the map still has something else under its key.
     pub(crate) rewrite_at: Option<u64>,
-    /// When something is to be done even if nothing happens.
+    /// The next deadline.
     pub(crate) wake: u64,
 }
 
-impl Lead {
+impl CoordinatorState {
     pub(crate) fn preferred(&self, slot: u32) -> Option<&str> {
         self.slots.get(&slot)?.preferred.as_deref()
     }
@@ -272,7 +274,7 @@ impl Lead {
 
 /// An offer in flight.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingOffer {
     pub(crate) id: u64,
     pub(crate) node: String,
     /// Of the revision that is offered.
@@ -284,9 +286,9 @@ pub(crate) struct Pending {
     pub(crate) preempts: bool,
 }
 
-/// What is remembered of a slot.
+/// The coordinator's history of one slot.
 #[derive(Debug, Default)]
-pub(crate) struct Memo {
+pub(crate) struct SlotHistory {
     /// Failures since it was last steady.
     pub(crate) tries: u32,
     /// Times its pod vanished without being told to.
@@ -296,13 +298,14 @@ pub(crate) struct Memo {
     pub(crate) not_before: u64,
     /// The node to offer it to first: it makes room by evictions, or an operator chose it.
     pub(crate) preferred: Option<String>,
-    /// Two pods of one template, none ready, since.
+    /// Since when it has had two pods of one template, neither ready.
     pub(crate) double_since: Option<u64>,
     pub(crate) ready_since: Option<u64>,
     /// A pod of the newest revision has served it for as long as its spec asks for.
     pub(crate) proven: bool,
-    /// It has served for as long as the first ones have to.
+    /// It has served for the canary's bake time.
     pub(crate) baked: bool,
-    /// A pod of the revision before served it, and was not told to leave: if it is lost, it comes back as it was.
+    /// A pod of the previous revision served it and was not told to stop; if lost, it is restored
+    /// in that revision.
     pub(crate) served_before: bool,
 }

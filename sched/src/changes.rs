@@ -1,17 +1,17 @@
-//! Which apps have changed since when, for whoever watches them: [`Sched::changed`].
+//! A change log of apps for watchers: [`Sched::changed`].
 
 use std::collections::BTreeMap;
 
 use crate::sched::Sched;
 use crate::view::AppKey;
 
-/// Apps whose last change is remembered; who asks for more has to look at all.
+/// Apps whose last change is remembered. A watcher that falls further behind must list all.
 const APPS_MAX: usize = 4_096;
 
 /// Apps in the order of their last change.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Nobody watches: nothing is remembered.
+    /// Changes are recorded only once there is a watcher.
     on: bool,
     next: u64,
     /// Changes before it are forgotten.
@@ -51,13 +51,14 @@ impl Sched {
         self.view.changes.on = true;
     }
 
-    /// Higher after each change of an app: of its spec, its pods, or whether their nodes live.
+    /// A counter that rises with each change of an app's spec, its pods, or their nodes' liveness.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.view.changes.next
     }
 
-    /// The apps, by namespace and name, that have changed since [`Sched::changes`] was this; `None`: nobody knows any more.
+    /// The apps that changed since [`Sched::changes`] returned `since`; `None` if that is too long
+    /// ago.
     #[must_use]
     pub fn changed(&self, since: u64) -> Option<Vec<(String, String)>> {
         self.view.changes.since(since)

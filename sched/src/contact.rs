@@ -1,10 +1,10 @@
-//! Before it starts anything a coordinator makes sure that it still hears the flock.
+//! The quorum check: before it starts pods, a coordinator confirms that it reaches a majority.
 //!
-//! A node that was cut off takes seconds, a lone one much longer, to see the others die, and until then it
-//! believes itself in the majority. So it asks those it takes for alive (a sample of them in a large flock)
-//! and starts only while so many have answered within the last moments that they and it are more than half
-//! of the roster. On a healthy LAN that costs a
-//! round trip after an idle time, and nothing while starts go on.
+//! A partitioned node needs seconds, an isolated one much longer, to see its peers die, and until
+//! then believes itself in the majority. So it pings the peers that it considers alive (a sample in
+//! a large flock), and starts pods only while recent answers and itself make more than half of the
+//! roster. On a healthy LAN this costs one round trip after an idle period, and nothing while
+//! starts continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ const FRESH_US: u64 = 2_000_000;
 const RESEND_MS: u64 = 80;
 /// After this a new sample is taken, microseconds.
 const ROUND_US: u64 = 1_000_000;
-/// Failing for this long is worth saying, microseconds.
-const TELL_US: u64 = 1_500_000;
+/// A check that fails for this long is reported.
+const REPORT_AFTER_US: u64 = 1_500_000;
 
 #[derive(Debug)]
 struct Round {
@@ -31,9 +31,9 @@ struct Round {
     resend_at: u64,
 }
 
-/// Whether enough of the flock was heard just now.
+/// The state of the quorum check.
 #[derive(Debug, Default)]
-pub(crate) struct Contact {
+pub(crate) struct QuorumCheck {
     round: Option<Round>,
     fresh_until: u64,
     failing_since: Option<u64>,
@@ -41,27 +41,27 @@ pub(crate) struct Contact {
     last: (usize, usize),
 }
 
-impl Contact {
+impl QuorumCheck {
     pub(crate) fn is_fresh(&self, now_us: u64, live: usize) -> bool {
         live <= 1 || now_us < self.fresh_until
     }
 
-    /// What to say when it fails for longer than a moment.
+    /// The message for a check that keeps failing.
     pub(crate) fn trouble(&self, now_us: u64) -> Option<String> {
         let since = self.failing_since?;
         let (answered, asked) = self.last;
-        (now_us >= since + TELL_US).then(|| {
+        (now_us >= since + REPORT_AFTER_US).then(|| {
             format!("only {answered} of {asked} nodes that should be alive answer this one")
         })
     }
 
-    /// This node does not know what the past is worth: ask again before the next start.
+    /// Discards earlier answers, so that the next start needs a new check.
     pub(crate) fn forget(&mut self) {
         self.round = None;
         self.fresh_until = 0;
     }
 
-    /// Something is to be started: asks the flock, unless that is under way.
+    /// Begins a round, unless one is under way.
     pub(crate) fn want(&mut self, turn: &mut Turn<'_>) {
         self.failing_since.get_or_insert(turn.now_us);
         if self.round.is_some() {
@@ -75,7 +75,7 @@ impl Contact {
             .filter(|(name, n)| n.live() && **name != me)
             .map(|(name, _)| name.clone())
             .collect();
-        // The first of a shuffle: a sample in which every node is equally likely.
+        // A partial shuffle gives a uniform sample.
         let sample = others.len().min(SAMPLE_MAX);
         for i in 0..sample {
             let rest = (others.len() - i) as u64;
@@ -118,7 +118,8 @@ impl Contact {
         let Some(answered) = round.asked.get_mut(from) else { return false };
         *answered = true;
         let yes = round.asked.values().filter(|a| **a).count() + 1;
-        // The share of the sample that answered, of all that should be alive, against half the roster.
+        // The share of the sample that answered, of all that should be alive, against half the
+        // roster.
         if yes * view.live() * 2 + usize::from(tie_broken)
             <= (round.asked.len() + 1) * view.voters()
         {

@@ -1,4 +1,4 @@
-//! What can be wrong with bytes from outside.
+//! Errors in decoding records and messages.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! Files of slots on nodes' disks: which of them count, where a slot runs because of them, and who may hand them to another node.
+//! Local volumes: which copy is current, where its slot must run, and which node may hand it over.
 //!
-//! Each node says itself what it has. One that was stolen says anything, so nobody else's disk ever takes over what it claims: a
-//! healthy node takes files only from the one to which all others' words lead, and goes on from its own epoch. What is claimed ends
-//! with who claimed it.
+//! Each node announces its own files, and a stolen node may lie. So a node accepts files only from
+//! the one that all earlier owners name as their successor, and continues from its own epoch. A
+//! false claim ends with its node's key.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,16 @@ use crate::place::{Placement, Reject, Tally};
 use crate::record::{Files, data_hash};
 use crate::sched::Sched;
 use crate::spec::Spec;
-use crate::status::reject_word;
+use crate::status::reject_text;
 use crate::view::{AppKey, Node, View};
 
-/// How far an epoch counts beyond the last one that an operator signed. Who claims more has no more, so that an operator's next word
-/// is always the highest.
+/// The cap on an epoch above the last one that an operator signed, so that the operator's next
+/// choice always wins.
 const AHEAD_MAX: u64 = 1 << 20;
 
 impl View {
-    /// What nodes have of a slot's files, dead ones too; `signed` is the epoch that an operator chose last.
+    /// The copies of a slot's files on all nodes, including dead ones. `signed` is the epoch that
+    /// an operator chose last.
     pub(crate) fn files(
         &self,
         key: &AppKey,
@@ -34,7 +35,8 @@ impl View {
         self.nodes.iter().filter_map(move |(name, n)| Some((name.as_str(), of(n)?)))
     }
 
-    /// The nodes on which a slot with files may be started: those that have the newest. `None`: there are none yet, and any will do.
+    /// The nodes on which a slot with files may be started: those that have the newest. `None`:
+    /// there are none yet, and any will do.
     pub(crate) fn homes(&self, key: &AppKey, spec: &Spec, slot: u32) -> Option<BTreeSet<&str>> {
         if !spec.has_data() {
             return None;
@@ -42,7 +44,7 @@ impl View {
         let chosen = spec.files.get(&slot);
         let signed = chosen.map_or(0, |chosen| chosen.epoch);
         let files = || self.files(key, slot, signed).filter(|(_, files)| files.epoch >= signed);
-        // An operator's word stands above what nodes say, until its files have moved on.
+        // An operator's choice overrides the nodes' records until those files have moved.
         let named = |(name, files): &(&str, Files)| {
             !files.old_copy && chosen.is_some_and(|chosen| chosen.node == *name)
         };
@@ -55,16 +57,17 @@ impl View {
         };
         let homes = files().filter(|(_, f)| f.epoch == newest && !f.old_copy);
         let homes: BTreeSet<&str> = homes.map(|(name, _)| name).collect();
-        // Of two equal ones nobody but an operator can say which has what was written last.
+        // Only an operator can tell which of two copies with one epoch is newer.
         Some(if homes.len() > 1 { BTreeSet::new() } else { homes })
     }
 }
 
 impl Sched {
-    /// Where the files of a slot of this node should go: the best place for its pod elsewhere, or the node that an operator wants.
+    /// The target for a local slot's files: the node that an operator named, or the best other one
+    /// for its pod.
     ///
     /// # Errors
-    /// For people: why there is none.
+    /// Why there is none.
     pub fn new_home(
         &self,
         (namespace, app): (&str, &str),
@@ -94,7 +97,7 @@ impl Sched {
                 nodes.retain(|node| wanted.is_none_or(|wanted| *node == wanted));
                 let word = match reject {
                     Reject::Avoided => "it is there".to_owned(),
-                    reject => reject_word(reject, spec, &tally),
+                    reject => reject_text(reject, spec, &tally),
                 };
                 (!nodes.is_empty()).then(|| format!("{}: {word}", nodes.join(", ")))
             });
@@ -130,18 +133,18 @@ impl Sched {
         self.view.files(&key, slot, self.signed_files(&key, slot))
     }
 
-    /// What a node says that it has of a slot's files.
+    /// A node's announced copy of a slot's files.
     #[must_use]
     pub fn files_on(&self, node: &str, (namespace, app): (&str, &str), slot: u32) -> Option<Files> {
         let node = self.view.nodes.get(node)?.record.as_ref()?;
         node.files(data_hash(namespace, app, slot))
     }
 
-    /// Whether this node may take the files of a slot from another one, and their epoch there. Whoever else has had them must say that
-    /// they went there: a stolen node has nobody who says so.
+    /// Checks that this node may accept a slot's files from `from`, and returns their epoch. Every
+    /// earlier owner must point to that node, which a stolen node cannot arrange.
     ///
     /// # Errors
-    /// For people: who says something else, and what to do.
+    /// Which node contradicts it, and what to do.
     pub fn files_from(
         &self,
         from: &str,
@@ -159,7 +162,7 @@ impl Sched {
         let next = |node: &str| self.view.nodes.get(node)?.record.as_ref()?.moved_to(data);
         for holder in self.view.nodes.keys().filter(|name| *name != from && on(name).is_some()) {
             let mut at = holder.as_str();
-            // No way is longer than there are nodes; one that ends nowhere leads to nobody.
+            // A chain of moves is no longer than the number of nodes; a cycle leads to no owner.
             for _ in 0..self.view.nodes.len() {
                 match on(at) {
                     _ if at == from => break,

@@ -1,6 +1,8 @@
-//! What a fuzzer calls: plain functions over bytes, one per boundary. They panic if an invariant breaks.
+//! Fuzz targets as plain functions over bytes, one per input boundary. They panic if an invariant
+//! breaks.
 //!
-//! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth keeping.
+//! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth
+//! keeping.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +17,8 @@ use crate::{Claim, Config, Input, MemberState, Output, PodObservation, Sched, Sp
 /// Bytes of one diagnostic, its line of the text included.
 const DIAGNOSTIC_MAX: usize = 64 * 1024;
 
-/// Any text as a spec: it is accepted, or every mistake has words; what is accepted reads the same when it is read back,
-/// and its sums do not overflow.
+/// Parses any text as a spec. Every error must be printable; an accepted spec must parse the same
+/// when stored, and its sums must not overflow.
 pub fn spec(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     match Spec::parse(text, "fuzz.toml") {
@@ -35,11 +37,11 @@ pub fn spec(bytes: &[u8]) {
             }
         }
     }
-    // A later version's words are passed over, never half understood.
+    // Keys of a later version are skipped, never partly applied.
     let _ = Spec::read_stored(text);
 }
 
-/// Any bytes as a record or a message: what was read reads the same once written, within the bounds.
+/// Decodes any bytes as a record or message. A decoded value must round-trip within the bounds.
 pub fn record(bytes: &[u8]) {
     if let Ok(node) = NodeRecord::decode(bytes) {
         let written = node.encode();
@@ -78,7 +80,7 @@ const APPS: [&str; 3] = [
     "app = \"d\"\nkind = \"daemon\"\n[[container]]\nname = \"c\"\nimage = \"i:3\"\ncpu = 0.25\n",
 ];
 
-enum Carried {
+enum InFlight {
     Message { to: usize, from: usize, bytes: Vec<u8> },
     Record { to: usize, key: String, body: Option<Vec<u8>>, writer: usize },
     Unreachable { to: usize, name: String },
@@ -88,7 +90,7 @@ enum Carried {
 struct Flock {
     nodes: Vec<Sched>,
     pods: Vec<BTreeMap<String, Claim>>,
-    wire: Vec<Carried>,
+    wire: Vec<InFlight>,
     map: BTreeMap<String, (Vec<u8>, usize)>,
     generation: u64,
     specs: Vec<Arc<Spec>>,
@@ -155,7 +157,7 @@ impl Flock {
             Output::Send { to, bytes } => {
                 assert!(bytes.len() <= MESSAGE_MAX && to != NODES[node]);
                 if let Some(to) = NODES.iter().position(|name| *name == to) {
-                    self.carry(Carried::Message { to, from: node, bytes });
+                    self.carry(InFlight::Message { to, from: node, bytes });
                 }
             }
             Output::Start(claim) => {
@@ -165,7 +167,7 @@ impl Flock {
             Output::Probe { name } => {
                 // Whether it answers is chance.
                 if self.rng.next_u32().is_multiple_of(2) {
-                    self.carry(Carried::Unreachable { to: node, name });
+                    self.carry(InFlight::Unreachable { to: node, name });
                 }
             }
             Output::Stop { .. } | Output::Event(_) | Output::ProbeTiebreaker => {}
@@ -175,11 +177,11 @@ impl Flock {
     fn spread(&mut self, from: usize, key: &str, body: Option<Vec<u8>>) {
         for to in (0..NODES.len()).filter(|to| *to != from) {
             let (key, body) = (key.to_owned(), body.clone());
-            self.carry(Carried::Record { to, key, body, writer: from });
+            self.carry(InFlight::Record { to, key, body, writer: from });
         }
     }
 
-    fn carry(&mut self, what: Carried) {
+    fn carry(&mut self, what: InFlight) {
         if self.wire.len() < WIRE_MAX {
             self.wire.push(what);
         }
@@ -206,24 +208,24 @@ impl Flock {
         let mut what = self.wire.remove(at);
         if keep {
             let copy = match &what {
-                Carried::Message { to, from, bytes } => {
-                    Carried::Message { to: *to, from: *from, bytes: bytes.clone() }
+                InFlight::Message { to, from, bytes } => {
+                    InFlight::Message { to: *to, from: *from, bytes: bytes.clone() }
                 }
-                Carried::Unreachable { to, name } => {
-                    Carried::Unreachable { to: *to, name: name.clone() }
+                InFlight::Unreachable { to, name } => {
+                    InFlight::Unreachable { to: *to, name: name.clone() }
                 }
-                Carried::Record { to, key, body, writer } => {
+                InFlight::Record { to, key, body, writer } => {
                     let (key, body) = (key.clone(), body.clone());
-                    Carried::Record { to: *to, key, body, writer: *writer }
+                    InFlight::Record { to: *to, key, body, writer: *writer }
                 }
             };
             self.wire.push(copy);
         }
         if let Some(damage) = damage {
             let bytes = match &mut what {
-                Carried::Message { bytes, .. } => Some(bytes),
-                Carried::Record { body, .. } => body.as_mut(),
-                Carried::Unreachable { .. } => None,
+                InFlight::Message { bytes, .. } => Some(bytes),
+                InFlight::Record { body, .. } => body.as_mut(),
+                InFlight::Unreachable { .. } => None,
             };
             if let Some(bytes) = bytes.filter(|b| !b.is_empty()) {
                 let at = usize::from(damage) % bytes.len();
@@ -231,18 +233,18 @@ impl Flock {
             }
         }
         match what {
-            Carried::Unreachable { to, name } => self.step(to, Input::Unreachable { name: &name }),
-            Carried::Message { to, from, bytes } => {
+            InFlight::Unreachable { to, name } => self.step(to, Input::Unreachable { name: &name }),
+            InFlight::Message { to, from, bytes } => {
                 self.step(to, Input::Message { from: NODES[from], bytes: &bytes });
             }
-            Carried::Record { to, key, body, writer } => {
+            InFlight::Record { to, key, body, writer } => {
                 let writer = NODES[writer];
                 self.step(to, Input::Record { key: &key, body: body.as_deref(), writer });
             }
         }
     }
 
-    /// Lets time pass; who is due acts.
+    /// Advances time and runs the timers that are due.
     fn pass(&mut self, time_us: u64, deliver: bool) {
         let end_us = self.now_us + time_us;
         for turn in 0.. {
@@ -298,8 +300,8 @@ impl Flock {
     }
 }
 
-/// Any sequence of specs, members, messages (lost, repeated, damaged), records, pods' fates, pauses and stalls: no panic, no
-/// timer that never rests, no node over what it has, no record of another's.
+/// Runs any sequence of specs, membership changes, messages (lost, repeated, damaged), records, pod
+/// events and stalls. No panic, no busy timer, no overcommit, and no write to another node's key.
 pub fn events(bytes: &[u8]) {
     let mut flock = Flock::new();
     for op in bytes.chunks_exact(3).take(OPS_MAX) {

@@ -1,12 +1,13 @@
-//! When starts are held: a mass failure and a partition look alike, and the heal after one is worse.
+//! The partition guard: holds starts after losses. A mass failure looks like a partition, and
+//! duplicates started during a partition are costly when it heals.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::api::{Config, MemberState};
 use crate::hash;
 
-/// Losses and rejoins remembered; beyond it the oldest are dropped, which the counts reach long after a
-/// mass loss is already declared.
+/// Losses and rejoins remembered. Beyond it the oldest are dropped; a mass loss is declared long
+/// before.
 const EVENTS_MAX: usize = 4096;
 /// A mass loss is more than this many nodes ...
 const MASS_MIN: usize = 3;
@@ -70,7 +71,8 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Notes a member's change of state. `roster` counts this node and all members not left or forgotten.
+    /// Notes a member's change of state. `roster` counts this node and all members not left or
+    /// forgotten.
     pub(crate) fn member(
         &mut self,
         config: &Config,
@@ -94,7 +96,7 @@ impl Guard {
         }
     }
 
-    /// What holds starts now, and when that alone would end.
+    /// The current hold, and when it expires.
     pub(crate) fn hold(
         &self,
         config: &Config,
@@ -106,7 +108,7 @@ impl Guard {
         if live * 2 <= roster && !split {
             return Some((Hold::Minority { live, roster }, None));
         }
-        // Once all are back there is no more to wait for than their claims: see below.
+        // Once all have returned, only their claims are waited for: see below.
         if let Some((until, lost)) = self.mass
             && now_us < until
             && live < roster

@@ -1,6 +1,6 @@
-//! Stable 64-bit hashes. They decide who coordinates and are compared between nodes of different builds,
-//! so they never change: FNV-1a with a final avalanche (Murmur3's `fmix64`). Not keyed: the names come
-//! from authenticated members and signed specs.
+//! Stable 64-bit hashes. They decide who coordinates and are compared between nodes of different
+//! builds, so they never change: FNV-1a with a final avalanche (Murmur3's `fmix64`). Not keyed: the
+//! names come from authenticated members and signed specs.
 
 /// Hashes parts; a separator keeps `("ab", "c")` and `("a", "bc")` apart.
 #[must_use]

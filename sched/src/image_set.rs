@@ -1,14 +1,14 @@
-//! Many images in few bytes: what a node's record says of those that its list of whole hashes has no room for.
+//! A compact set of images, for those that do not fit into a node record's list of full hashes.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::record::image_hash;
 
-/// Images in one set: some 6 KiB. With the whole hashes beside it a node tells of 2,048.
+/// Images in one set, about 6 KiB. With the full hashes, a node announces 2,048.
 pub const IMAGE_SET_MAX: usize = 1_536;
 
-/// Half of each image's [`image_hash`], sorted. On the wire each is told by its distance from the one before. One in three million is taken for another: then
-/// a node is asked for an image that it does not have, and the next one after it.
+/// Sorted 32-bit halves of [`image_hash`], delta-encoded on the wire. One lookup in three million
+/// is a false positive; the fetch then moves on to the next node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageSet(Vec<u32>);
 
@@ -27,14 +27,14 @@ impl ImageSet {
         self.0.binary_search(&half(image_hash(digest))).is_ok()
     }
 
-    /// Whether there may be more images than it could tell.
+    /// Whether it may have been truncated.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.0.len() >= IMAGE_SET_MAX
     }
 }
 
-/// The lower one: the upper ones of a list that is cut by its order are alike.
+/// The lower half: in a list truncated by order, the upper halves are similar.
 fn half(hash: u64) -> u32 {
     hash as u32
 }
@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for ImageSet {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         let mut last = 0_u32;
         let distances = Vec::<u32>::deserialize(d)?;
-        // A set of a node that lies may be in no order: then it has fewer images.
+        // A lying node's set may be unsorted; lookups then find fewer images.
         let half = |distance: u32| {
             last = last.wrapping_add(distance);
             last

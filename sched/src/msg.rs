@@ -1,8 +1,8 @@
 //! Unicast messages between coordinators and nodes: a version byte, then postcard.
 //!
-//! They may be lost, repeated and reordered. Only an [`Offer`] can start anything, and it carries a
-//! term, a generation and an id that is answered once. A new field is a new variant: a build that does not
-//! know it drops the message, and the map carries the same truth a little later.
+//! Messages may be lost, repeated and reordered. Only an [`Offer`] can start a pod; it carries a
+//! term, a generation and an id that is answered once. A new field needs a new variant: an older
+//! build drops that message, and learns the same from the map a little later.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub const VERSION: u8 = 1;
 /// Bytes of a claim's reason inside a message; the record holds all of it.
 const REASON_MAX: usize = 200;
 
-/// What a node has left.
+/// A node's free resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Free {
     /// Thousandths of a CPU.
@@ -38,7 +38,7 @@ pub enum Message {
         body: Vec<u8>,
         free: Free,
     },
-    /// Node to coordinator: no.
+    /// Node to coordinator: the offer is refused.
     Refuse {
         offer: u64,
         namespace: String,
@@ -54,7 +54,7 @@ pub enum Message {
         claim: String,
         term: u64,
     },
-    /// Node to coordinator: how a claim is; on every change and when asked.
+    /// Node to coordinator: a claim's status, on every change and on request.
     Status {
         /// [`ClaimRecord`] body with short texts: see [`brief`].
         body: Vec<u8>,
@@ -63,7 +63,7 @@ pub enum Message {
     Gone {
         claim: String,
     },
-    /// Coordinator to node: how is this claim?
+    /// Coordinator to node: requests a claim's status.
     Ask {
         claim: String,
     },
@@ -74,14 +74,15 @@ pub enum Message {
         /// The encoded `Ask`: nothing else is taken from a third node.
         bytes: Vec<u8>,
     },
-    /// Do you hear me?
+    /// The quorum check.
     Ping {
         nonce: u64,
     },
     Pong {
         nonce: u64,
     },
-    /// Node to nodes with ready pods of the app: this one is to leave; which of yours stay until that is decided?
+    /// Node to nodes with ready pods of the app: requests promises to stay while this pod decides
+    /// whether to stop.
     Leave {
         namespace: String,
         app: String,
@@ -98,7 +99,7 @@ pub enum Message {
         /// Slots whose pods here do not end before that is decided.
         slots: Vec<u32>,
     },
-    /// It is decided: nobody has to stay for this claim any more.
+    /// The decision is made, which releases the promises for this claim.
     Left {
         /// The claim that was to leave.
         claim: String,
@@ -113,7 +114,7 @@ pub enum Message {
         app: String,
         term: u64,
     },
-    /// Node to coordinator, which has undone an update: this generation has settled before.
+    /// Node to a coordinator that rolled back an update: this generation had already settled.
     Settled {
         namespace: String,
         app: String,
@@ -138,7 +139,8 @@ pub struct Offer {
     pub slot: u32,
     /// Generation whose spec says what to run.
     pub generation: u64,
-    /// [`Spec::template`](crate::Spec::template) of the revision to run: the generation's own, or of its fallback.
+    /// [`Spec::template`](crate::Spec::template) of the revision to run: the generation's own, or
+    /// of its fallback.
     pub template: u64,
     pub term: u64,
 }
@@ -146,7 +148,7 @@ pub struct Offer {
 /// Why a node refuses an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// It has just started and does not know yet what it runs.
+    /// It has just started and has not adopted its pods yet.
     Recovering,
     /// This coordinator has used a higher term.
     StaleTerm {
@@ -163,13 +165,13 @@ pub enum Refusal {
     Require,
     Cpu,
     Memory,
-    /// As many pods as it takes.
+    /// It has reached its pod limit.
     Pods,
     /// `unique = "host"` and one is here.
     UniqueHost,
     /// An operator cordoned it.
     Cordoned,
-    /// It lacks what the spec insists on; its record says what it has.
+    /// It lacks a feature that the spec demands.
     Lacks,
     /// As far as it knows another node serves this slot, and has no reason to stop.
     Taken,
@@ -192,7 +194,7 @@ impl Refusal {
             Refusal::Recovering => "it has just started",
             Refusal::StaleTerm { .. } => "this coordinator has used a later term",
             Refusal::StaleGeneration => "it knows a newer generation",
-            Refusal::NoSpec => "it has not got the spec",
+            Refusal::NoSpec => "the spec has not reached it",
             Refusal::NotWanted => "the app does not want this slot",
             Refusal::Draining => "it drains",
             Refusal::Require => "place.require does not hold",
@@ -201,7 +203,7 @@ impl Refusal {
             Refusal::Pods => "no room for another pod",
             Refusal::UniqueHost => "one of this app is already there",
             Refusal::Cordoned => "it is cordoned",
-            Refusal::Lacks => "it lacks what the spec insists on",
+            Refusal::Lacks => "it lacks a feature that the spec needs",
             Refusal::Taken => "another node serves this slot",
             Refusal::Data => "the files of this slot are on another node",
             Refusal::Disk => "its disk has no room for the volumes",
@@ -216,7 +218,8 @@ impl Message {
     /// The bytes to carry, at most [`MESSAGE_MAX`].
     ///
     /// # Errors
-    /// [`Error::TooLarge`]: names at their bounds leave room, so only a caller's own message can be.
+    /// [`Error::TooLarge`]: names at their bounds leave room, so only a caller's own message can
+    /// be.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![VERSION];
         // Serialising plain owned data into a Vec has no failing case.

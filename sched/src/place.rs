@@ -81,7 +81,7 @@ fn fits_with(spec: &Spec, demands: &[Demand], node: &NodeRecord) -> Result<(), M
 
 /// Whether a node's disk has room for the volumes of a new slot.
 pub(crate) fn has_room(spec: &Spec, node: &NodeRecord) -> bool {
-    // One without a size takes what it finds, which must be something.
+    // A volume without a size needs some free space.
     let needed = spec.volume_bytes().max(1);
     !spec.has_data() || node.volume_bytes.is_none_or(|free| free >= needed)
 }

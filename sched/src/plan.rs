@@ -35,14 +35,15 @@ pub struct Plan {
 }
 
 impl Sched {
-    /// What would become of an app by this spec, as seen from this node: it places as a coordinator does, and starts nothing.
+    /// What would become of an app by this spec, as seen from this node: it places as a coordinator
+    /// does, and starts nothing.
     pub fn plan(&mut self, spec: &Spec) -> Plan {
         let key = AppKey::new(&spec.namespace, &spec.app);
         let template = spec.template();
         let known = self.apps.get(&key);
         let mut app = App { scaled: known.and_then(|app| app.scaled), ..App::default() };
         let running = known.and_then(|app| app.wanted()).cloned();
-        app.sign_in(u64::MAX, Some(Arc::new(spec.clone())), running, false);
+        app.apply_submission(u64::MAX, Some(Arc::new(spec.clone())), running, false);
         let quota = self.restriction_of(&key, &app).unwrap_or_default();
         let spec = app.wanted().map_or(spec, |scaled| scaled);
         let mut plan = Plan { quota, ..Plan::default() };

@@ -1,11 +1,13 @@
-//! Bodies of map records. Tagged fields: unknown ones are skipped, missing ones default, so that old and
-//! new builds share one map.
+//! The bodies of map records. Unknown tagged fields are skipped and missing ones default, so old
+//! and new builds share one map.
 //!
 //! | key | body | writer |
 //! |---|---|---|
 //! | `n/<node>` | [`NodeRecord`] | the node |
-//! | `a/<node>/<seat>` | [`ClaimRecord`] | the node; a seat is a small number that its next pod uses again |
-//! | `r/<ns>/<app>/<node>` | [`RolloutRecord`] | the node, while it coordinates the app; each reader takes the one of the node that it holds to be the coordinator |
+//! | `a/<node>/<seat>` | [`ClaimRecord`] | the node; a seat is a small, reused number |
+//! | `r/<ns>/<app>/<node>` | [`RolloutRecord`] | the node, while it coordinates the app |
+//!
+//! Of several rollout records, a reader uses that of the node that it considers the coordinator.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -22,13 +24,14 @@ pub const IMAGES_MAX: usize = 512;
 
 /// [`NodeRecord::availability`]: no new pods; those here stay.
 pub const CORDON: &str = "cordon";
-/// [`NodeRecord::availability`]: no new pods; those here are moved away, also after the agent started anew.
+/// [`NodeRecord::availability`]: no new pods; those here are moved away, also after the agent
+/// started anew.
 pub const DRAIN: &str = "drain";
 /// How long pods of a node whose agent left without them are taken for running, milliseconds.
 pub const STAYS_MS: u64 = 60_000;
 
 tagged! {
-    /// What a node is and has.
+    /// A node's capacity, labels and state.
     pub struct NodeRecord("node record", max BODY_MAX) {
         /// Boot counter of the agent that wrote this.
         1 => boot: u64,
@@ -41,7 +44,8 @@ tagged! {
         5 => labels: BTreeMap<String, String>,
         /// No new pods; those here are moved away.
         6 => drain: bool,
-        /// [`image_hash`] of the digests of images held, and as far as there is room of the names that specs may have for them; sorted.
+        /// [`image_hash`] of the digests of images held, and as far as there is room of the names
+        /// that specs may have for them; sorted.
         7 => images: Vec<u64>,
         /// `host:port` of the HTTPS API.
         8 => api: String,
@@ -51,21 +55,21 @@ tagged! {
         11 => v4_prefix: String,
         /// The pods' IPv6 prefix.
         12 => v6_prefix: String,
-        /// What the node lacks or works around, for people: `no cgroup controllers`.
+        /// Node conditions for operators: `no cgroup controllers`.
         13 => conditions: Vec<String>,
         14 => version: String,
         /// The machine's SMBIOS UUID, or what stands in for it; empty where unknown.
         15 => uuid: String,
         16 => kernel: String,
-        /// Where its state lies: `disk` or `memory`; empty where nobody said.
+        /// Where its state is stored: `disk` or `memory`; empty if unknown.
         17 => state: String,
         /// Wall clock when the kernel started, milliseconds since 1970.
         18 => booted_ms: u64,
-        /// What an operator wants of it: empty, [`CORDON`] or [`DRAIN`].
+        /// Set by an operator: empty, [`CORDON`] or [`DRAIN`].
         19 => availability: String,
         /// Its agent left, its pods run on: they are not replaced for [`STAYS_MS`].
         20 => stays: bool,
-        /// Where PID 1 stands, and why: `running`, `degraded: ...`; empty where PID 1 is another's.
+        /// The state of PID 1: `running`, `degraded: ...`; empty under another init.
         21 => phase: String,
         /// Where each label came from.
         22 => label_from: BTreeMap<String, String>,
@@ -73,17 +77,17 @@ tagged! {
         23 => image: String,
         /// It has been healthy for long enough since its boot to stay with this kernel.
         24 => kernel_confirmed: bool,
-        /// What it can do beyond running pods, and how much of it: see [`Demand`](crate::spec::Demand).
+        /// Its features and their amounts: see [`Demand`](crate::spec::Demand).
         40 => features: BTreeMap<String, u64>,
         /// [`data_hash`] of each slot whose files are on its disk, sorted.
         41 => data: Vec<u64>,
-        /// Of each in `data`, in that order, its epoch: see [`Files`].
+        /// The epoch of each entry of `data`: see [`Files`].
         46 => epochs: Vec<u64>,
-        /// Those of `data` from which nothing is started here: they were moved on, and are kept for a while.
+        /// The entries of `data` that are old copies left by a move; no pod starts from them.
         47 => old_copies: Vec<u64>,
-        /// Of each in `old_copies`, in that order, the node to which they were moved.
+        /// The target node of each entry of `old_copies`.
         48 => moved_to: Vec<String>,
-        /// Bytes that new volumes may still be promised on its disk; none where its build does not say.
+        /// Disk space available to new volumes; `None` from older builds.
         49 => volume_bytes: Option<u64>,
         /// The IPv4 addresses of its machine, for ports that are published at one of them.
         50 => addresses: Vec<Ipv4Addr>,
@@ -99,7 +103,7 @@ tagged! {
 }
 
 tagged! {
-    /// The truth about one pod, written by the node that runs it.
+    /// The authoritative state of one pod, written by its node.
     pub struct ClaimRecord("claim record", max BODY_MAX) {
         /// Namespace of the app.
         1 => namespace: String,
@@ -110,7 +114,6 @@ tagged! {
         4 => generation: u64,
         /// [`Spec::template`](crate::Spec::template) of that spec: same template, same pod.
         5 => template: u64,
-        /// Where it is in its life.
         6 => state: ClaimState,
         7 => ready: bool,
         /// IPv4 (or IPv6) address as text; empty until known.
@@ -125,7 +128,8 @@ tagged! {
         13 => started_ms: u64,
         14 => cpu_milli: u64,
         15 => memory_bytes: u64,
-        /// Counts the writer's changes of this claim: the higher is the newer, whichever way it came.
+        /// Rises with each change of this claim; it orders copies that came by message and by the
+        /// map.
         16 => seq: u64,
         /// The offer it was admitted for; 0 for a daemon.
         17 => offer: u64,
@@ -137,21 +141,23 @@ tagged! {
         20 => node: String,
         /// A daemon's pod: named after its node.
         21 => daemon: bool,
-        /// What its operator should know of it while it runs: that it is at a bound, for one. Empty when there is nothing.
+        /// A note for operators while it runs, such as a limit that it has hit; usually empty.
         22 => note: String,
-        /// Unique in the flock for ever: see [`claim_id`]. Messages, paths and cgroups name the pod by it, never by its seat.
+        /// Unique in the flock for ever: see [`claim_id`]. Messages, paths and cgroups name the pod
+        /// by it, never by its seat.
         23 => id: String,
         /// The number in its key: the lowest that was free on its node.
         24 => seat: u32,
-        /// The highest generation of its app that its node has seen settled: nothing older starts after it.
+        /// The highest generation of its app that its node has seen settled: nothing older starts
+        /// after it.
         25 => settled: u64,
-        /// It says that it is the one that writes (probe `primary`).
+        /// Its `primary` probe passes.
         26 => primary: bool,
         /// It was ready when it was told to stop: it accepts connections until its `drain` is over.
         27 => serving: bool,
         /// Its node was away and does not know yet whether another pod has taken its place.
         28 => fenced: bool,
-        /// [`Spec::version`](crate::Spec::version) of what it was made from; 0 where nobody said.
+        /// The [`Spec::version`](crate::Spec::version) that it runs; 0 if unknown.
         29 => version: u64,
         /// Its node wants it replaced elsewhere, as in a drain.
         30 => moving: bool,
@@ -173,10 +179,10 @@ pub fn data_hash(namespace: &str, app: &str, slot: u32) -> u64 {
 /// The files of a slot on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// Higher each time that they move to another node, or that an operator says which ones count. Of two nodes that have files of a
-    /// slot the one with the higher epoch has the newer ones.
+    /// Rises with each move and each choice by an operator. Of two copies, the one with the higher
+    /// epoch is newer.
     pub epoch: u64,
-    /// They were moved on: nothing is started from them.
+    /// An old copy left by a move; no pod starts from it.
     pub old_copy: bool,
 }
 
@@ -195,7 +201,8 @@ impl NodeRecord {
         self.images.binary_search(&image_hash(digest)).is_ok() || self.more_images.has(digest)
     }
 
-    /// Whether it may have images that it does not tell of: a node that lacks one asks for it all the same. Earlier builds have the first list alone.
+    /// Whether it may have images that it does not announce; peers then ask it anyway. Earlier
+    /// builds have only the first list.
     #[must_use]
     pub fn may_have_more_images(&self) -> bool {
         let first = self.images.len() >= IMAGES_MAX;
@@ -209,7 +216,7 @@ impl NodeRecord {
         self.moved_to.get(at).map(String::as_str)
     }
 
-    /// Its agent runs no pods and carries no packets: nobody reaches what ran there before.
+    /// Its agent runs no pods and forwards no packets, so its former pods are unreachable.
     #[must_use]
     pub fn in_maintenance(&self) -> bool {
         self.conditions.iter().any(|condition| condition.starts_with(MAINTENANCE))
@@ -222,14 +229,14 @@ impl NodeRecord {
     }
 }
 
-/// Begins the condition of a node that says why it serves no pods.
+/// The prefix of a node's maintenance condition.
 pub const MAINTENANCE: &str = "maintenance: ";
 
-/// Of a pod that runs and is not ready, before its node says why.
+/// The status of a running, unready pod without a more specific reason.
 pub const UNREADY_WORDS: &str = "its probes have not passed";
-/// Of a pod that is being stopped.
+/// The status of a pod that is being stopped.
 const STOPPING_WORDS: &str =
-    "it was told to end; what does not is killed when its grace is over (`stop`)";
+    "it was told to end; it is killed if it still runs after its grace period (`stop`)";
 
 impl ClaimRecord {
     /// `<app>.<slot>`, for a daemon `<app>.<node>`.
@@ -242,7 +249,7 @@ impl ClaimRecord {
         }
     }
 
-    /// What there is to say of it in one line: why it is not ready, if it runs and is not, else what its node says.
+    /// A one-line status: why a running pod is not ready, or else its node's note.
     #[must_use]
     pub fn said(&self) -> String {
         let now = match self.state {
@@ -270,11 +277,11 @@ impl ClaimRecord {
 }
 
 tagged! {
-    /// What the coordinator of an app says about it.
+    /// An app's rollout status, written by its coordinator.
     pub struct RolloutRecord("rollout record", max BODY_MAX) {
         /// Generation being rolled out or at rest.
         1 => generation: u64,
-        /// How often this node has taken the app over: of its messages those of an earlier time are ignored.
+        /// How often this node has taken the app over; its messages of earlier terms are ignored.
         2 => term: u64,
         /// `placing`, `rolling`, `steady`, `held`, `stopping`.
         4 => phase: String,
@@ -289,11 +296,11 @@ tagged! {
         9 => pending: u32,
         /// The last failure a node reported for this generation.
         10 => last_failure: String,
-        /// Claims that are to end and whose nodes do not answer: the record comes through where messages do not.
+        /// Claims whose Stop went unanswered: the record may get through where messages do not.
         11 => stop: Vec<String>,
         /// The generation whose update failed and was undone; 0 for none.
         12 => undone: u64,
-        /// What of the newest revision failed; empty while nothing did.
+        /// Why the newest revision failed; empty if it did not.
         13 => fault: String,
         /// Of a cron app: its last run that began, as the minute that it was due at, since 1970.
         14 => run: u32,
@@ -306,17 +313,17 @@ tagged! {
     }
 }
 
-/// Where a claim is in its life. Kept as one byte: an unknown one, from a newer build, reads as
+/// A claim's state, stored as one byte. An unknown value from a newer build reads as
 /// [`ClaimState::Unknown`], which holds resources and is not ready.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ClaimState {
     /// A state of a newer build.
     Unknown,
-    /// The node took it on and has not begun.
+    /// Admitted, but not started yet.
     #[default]
     Admitted,
-    /// Its image is on its way.
+    /// Its image is being fetched.
     Pulling,
     Starting,
     Running,
@@ -326,9 +333,9 @@ pub enum ClaimState {
     Failed,
     /// Told to stop; holds what it had until it is gone.
     Stopping,
-    /// Its program has done its part (`restart`) and is not started again. Holds nothing; its slot is filled.
+    /// Its program succeeded and is not restarted (`restart`). Holds nothing; its slot is filled.
     Completed,
-    /// Its program has failed, and its spec wants no other try. Holds nothing; its slot is filled.
+    /// Its program failed and is not retried. Holds nothing; its slot is filled.
     Broken,
 }
 
@@ -409,7 +416,8 @@ impl<'de> Deserialize<'de> for ClaimState {
     }
 }
 
-/// The 8 bytes by which [`NodeRecord::images`] names an image: a hash of its digest, or of its name with the digest behind it.
+/// The 8 bytes by which [`NodeRecord::images`] names an image: a hash of its digest, or of its name
+/// with the digest behind it.
 #[must_use]
 pub fn image_hash(reference: &str) -> u64 {
     hash::stable(&[b"image", reference.as_bytes()])
@@ -427,8 +435,8 @@ pub fn claim_key(node: &str, seat: u32) -> String {
     format!("a/{node}/{seat}")
 }
 
-/// A claim's id: 12 hex digits, fit for paths. The first four come from the node's name, so that a node cannot take the ids of
-/// another; the others from `random`.
+/// A claim's id: 12 hex digits, fit for paths. The first four come from the node's name, so that a
+/// node cannot take the ids of another; the others from `random`.
 #[must_use]
 pub fn claim_id(node: &str, random: u64) -> String {
     format!("{:04x}{:08x}", id_prefix(node), random & 0xffff_ffff)

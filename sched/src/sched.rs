@@ -1,4 +1,4 @@
-//! One object per node: the coordinator of the apps it leads, and admission for itself.
+//! One node's scheduler: the coordinator of some apps, and admission for itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rand::Rng;
 use crate::admit::Admit;
 use crate::api::{Config, Event, Input, Output, SMALL_FLOCK};
 use crate::app::App;
-use crate::contact::{Contact, RollCall};
+use crate::contact::{QuorumCheck, RollCall};
 use crate::guard::{Guard, Hold};
 use crate::hash;
 use crate::msg::Message;
@@ -18,14 +18,14 @@ use crate::tiebreaker::Tiebreaker;
 use crate::turn::Turn;
 use crate::view::{AppKey, View};
 
-/// Answers that arrive together are looked at together after this, microseconds.
+/// Answers that arrive within this time are handled together.
 const COALESCE_ANSWERS_US: u64 = 1_000;
 /// Messages of a node to itself handled within one step; more mean a loop between the two halves.
 const LOCAL_MAX: usize = 10_000;
 /// Apps reconciled within one step; the others follow in the next, after other input.
 const RECONCILES_MAX: usize = 512;
-/// Pause between two looks at whether a fence may end, microseconds.
-const FENCE_LOOK_US: u64 = 100_000;
+/// The interval of checks whether a fence may be lifted.
+const FENCE_CHECK_US: u64 = 100_000;
 
 /// Both halves of scheduling on one node.
 pub struct Sched {
@@ -33,9 +33,9 @@ pub struct Sched {
     pub(crate) view: View,
     guard: Guard,
     pub(crate) apps: BTreeMap<AppKey, App>,
-    /// Those that this node leads.
-    led: BTreeSet<AppKey>,
-    /// Those of them that are not at rest: only these care about free room and held starts.
+    /// The apps that this node coordinates.
+    coordinated: BTreeSet<AppKey>,
+    /// The coordinated apps that are not at rest. Only these react to free room and lifted holds.
     active: BTreeSet<AppKey>,
     admit: Admit,
     agenda: agenda::Agenda,
@@ -43,30 +43,30 @@ pub struct Sched {
     tiebreaker: Tiebreaker,
     roll_call: Option<RollCall>,
     daemons_dirty: bool,
-    /// When deleted apps are looked at, to forget those of which nothing is left.
+    /// When to forget deleted apps that have nothing left.
     retire_at: Option<u64>,
-    /// When claims that the map does not have are looked at.
-    hearsay_at: Option<u64>,
-    /// When pods here that may be one too many are looked at.
+    /// When to check the claims that the map does not have.
+    unconfirmed_at: Option<u64>,
+    /// When to check local pods for surplus duplicates.
     trim_at: Option<u64>,
-    /// Apps of which pods changed while their newest revision was on trial, and when they are looked at.
+    /// Apps on trial whose pods changed, and when they are checked.
     trials: BTreeSet<AppKey>,
     settle_at: Option<u64>,
     /// Orders that wait for probes.
-    doubted: Vec<obey::Doubted>,
-    /// Orders dropped, by who gave them.
+    deferred: Vec<obey::DeferredOrder>,
+    /// Dropped orders by sender.
     disobeyed: BTreeMap<String, u64>,
     /// Apps that this node no longer coordinates, and may still have a record of.
     stepped_down: BTreeSet<AppKey>,
     /// Records that the map refused, by key.
-    unwritten: BTreeMap<String, unwritten::Unwritten>,
+    unwritten: BTreeMap<String, unwritten::RefusedWrite>,
     in_flight: usize,
-    contact: Contact,
+    contact: QuorumCheck,
     needs_quorum_check: bool,
     /// Nodes alive, this one included, as of the last step.
     live: usize,
     local: VecDeque<Message>,
-    /// What holds starts, and in words.
+    /// The current hold on starts, and its text.
     hold: Option<Hold>,
     held: Option<String>,
     held_until: Option<u64>,
@@ -99,11 +99,11 @@ pub struct AppStatus {
     pub coordinator: String,
     /// It is being updated, and would be undone if the newest generation failed.
     pub on_trial: bool,
-    /// What of the newest generation failed; empty while nothing did.
+    /// Why the newest generation failed; empty if it did not.
     pub fault: String,
-    /// Because of that the generation before it runs again, or still.
+    /// It was rolled back because of that.
     pub undone: bool,
-    /// What its coordinator last said.
+    /// Its coordinator's last rollout record.
     pub rollout: Option<RolloutRecord>,
 }
 
@@ -155,7 +155,7 @@ impl Sched {
             view,
             guard: Guard::default(),
             apps: BTreeMap::new(),
-            led: BTreeSet::new(),
+            coordinated: BTreeSet::new(),
             admit: Admit::default(),
             active: BTreeSet::new(),
             agenda: agenda::Agenda::default(),
@@ -164,16 +164,16 @@ impl Sched {
             roll_call: None,
             daemons_dirty: false,
             retire_at: None,
-            hearsay_at: None,
+            unconfirmed_at: None,
             trim_at: None,
             trials: BTreeSet::new(),
             settle_at: None,
-            doubted: Vec::new(),
+            deferred: Vec::new(),
             disobeyed: BTreeMap::new(),
             stepped_down: BTreeSet::new(),
             unwritten: BTreeMap::new(),
             in_flight: 0,
-            contact: Contact::default(),
+            contact: QuorumCheck::default(),
             needs_quorum_check: false,
             live: 1,
             local: VecDeque::new(),
@@ -188,7 +188,7 @@ impl Sched {
         }
     }
 
-    /// Takes one input and appends what has to be done.
+    /// Handles one input and appends the resulting outputs.
     ///
     /// `now_us` is monotonic; `wall_ms` is written into records and breaks ties, nothing else.
     pub fn step(
@@ -200,7 +200,7 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         if self.due.is_some_and(|due| now_us > due + self.config.stall_ms * 1000) {
-            // This node stood still: others may have taken over meanwhile.
+            // This node was stalled: others may have taken over meanwhile.
             self.settle_again(now_us);
         }
         self.view.now_us = now_us;
@@ -240,9 +240,9 @@ impl Sched {
                 self.refused_write(now_us, wall_ms, key, reason, rng, out);
             }
             Input::Recovered => {
-                // Claims of pods that ended with the machine still say what has settled.
+                // Claims of pods that ended with the machine still record what has settled.
                 for key in self.apps.keys().cloned().collect::<Vec<_>>() {
-                    self.hear_verdict(now_us, wall_ms, &key, rng, out);
+                    self.learn_outcome(now_us, wall_ms, &key, rng, out);
                 }
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 self.admit.recover(&mut turn);
@@ -290,8 +290,8 @@ impl Sched {
         self.work(now_us, wall_ms, rng, out);
     }
 
-    /// Whether there is nothing to do before the next deadline. Most records are of pods that neither this node runs nor any
-    /// app has that it coordinates.
+    /// Whether there is nothing to do before the next deadline. Most records concern pods that this
+    /// node neither runs nor coordinates.
     fn idle(&self, now_us: u64) -> bool {
         let waits = |at: &u64| *at > now_us;
         self.due.as_ref().is_none_or(waits)
@@ -303,14 +303,14 @@ impl Sched {
             && self.admit.idle()
     }
 
-    /// The deadlines that a record can have brought.
+    /// The deadlines that a record can change.
     fn record_deadline(&self) -> impl Iterator<Item = u64> {
-        let looks = [self.retire_at, self.hearsay_at, self.trim_at, self.settle_at];
+        let looks = [self.retire_at, self.unconfirmed_at, self.trim_at, self.settle_at];
         let reviews = [self.quotas.review_at, self.admit.review_at, self.agenda.next_deadline()];
         looks.into_iter().chain(reviews).flatten()
     }
 
-    /// What is due after any input.
+    /// Does the work that is due after any input.
     fn work(&mut self, now_us: u64, wall_ms: u64, rng: &mut dyn Rng, out: &mut Vec<Output>) {
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         self.admit.timers(&mut turn);
@@ -322,11 +322,11 @@ impl Sched {
             }
         }
         self.retire(now_us);
-        self.forget_hearsay(now_us, wall_ms, rng, out);
+        self.expire_unconfirmed(now_us, wall_ms, rng, out);
         self.write_again(now_us, wall_ms, rng, out);
-        self.trim_doubles(now_us, wall_ms, rng, out);
+        self.trim_duplicates(now_us, wall_ms, rng, out);
         self.settle(now_us, wall_ms, rng, out);
-        self.take_back_rollouts(now_us, out);
+        self.delete_own_rollouts(now_us, out);
         self.hold(now_us, out);
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         self.admit.set_reaches_tiebreaker(&mut turn, self.tiebreaker.is_reachable());
@@ -334,7 +334,7 @@ impl Sched {
         self.review_quotas(now_us, wall_ms, rng, out);
         let mut reconciles = 0..RECONCILES_MAX;
         for _ in 0..LOCAL_MAX {
-            self.tell(now_us, wall_ms, rng, out);
+            self.report_changes(now_us, wall_ms, rng, out);
             if let Some(message) = self.local.pop_front() {
                 let me = self.config.node.clone();
                 self.message(now_us, wall_ms, &me, message, rng, out);
@@ -354,7 +354,8 @@ impl Sched {
         self.due = self.deadline().map(|at| at.max(now_us));
     }
 
-    /// Ends the fence of a node that was away, once it has heard enough of the flock for long enough.
+    /// Ends the fence of a node that was away, once it has heard enough of the flock for long
+    /// enough.
     fn fence(&mut self, now_us: u64, wall_ms: u64, rng: &mut dyn Rng, out: &mut Vec<Output>) {
         if !self.admit.fence_due(now_us) {
             return;
@@ -365,7 +366,7 @@ impl Sched {
             self.admit.back(&mut turn);
         } else {
             self.needs_quorum_check |= !self.contact.is_fresh(now_us, self.live);
-            self.admit.look_again(now_us + FENCE_LOOK_US);
+            self.admit.schedule_fence_check(now_us + FENCE_CHECK_US);
         }
     }
 
@@ -394,7 +395,7 @@ impl Sched {
 
     /// For changes that can disturb an app at rest.
     fn wake_all(&mut self, at: u64) {
-        self.led.iter().for_each(|key| self.agenda.schedule(key, at));
+        self.coordinated.iter().for_each(|key| self.agenda.schedule(key, at));
         self.daemons_dirty = true;
     }
 
@@ -409,14 +410,14 @@ impl Sched {
         1000 * if small { self.config.settle_small_ms } else { self.config.settle_ms }
     }
 
-    /// This node does not know the flock (any more): all that it leads waits for news.
+    /// This node's view may be stale: all its apps wait for gossip to catch up.
     fn settle_again(&mut self, now_us: u64) {
         self.joined_us = now_us;
         self.contact.forget();
         let until = now_us + self.settle_us();
         for (key, app) in &mut self.apps {
-            if let Some(lead) = &mut app.lead {
-                lead.settle_until = lead.settle_until.max(until);
+            if let Some(coordination) = &mut app.coordination {
+                coordination.settle_until = coordination.settle_until.max(until);
                 self.agenda.schedule(key, until);
             }
         }
@@ -428,7 +429,7 @@ impl Sched {
         self.held.as_deref()
     }
 
-    /// A coordinator's trouble to reach the others is in its rollout record, for all to see.
+    /// A failing quorum check, as the coordinator published it in its rollout record.
     pub(crate) fn trouble(app: &App) -> &str {
         app.rollout().map_or("", |r| r.held.as_str())
     }

@@ -1,10 +1,10 @@
-//! What the coordinator writes about an app, and how any node counts it.
+//! An app's status: the coordinator's rollout record, and the counts that any node computes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::api::{Event, Output};
-use crate::app::{App, Lead};
+use crate::app::{App, CoordinatorState};
 use crate::coordinator::{Slot, gather, is_done};
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::record::{ClaimState, RolloutRecord, rollout_key};
@@ -66,7 +66,7 @@ pub(crate) fn daemon_nodes(view: &View, spec: &Spec) -> u32 {
 }
 
 /// A rejection's word for people.
-pub(crate) fn reject_word(reject: &Reject, spec: &Spec, tally: &Tally) -> String {
+pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String {
     match reject {
         Reject::Dead => "dead".into(),
         Reject::Suspect => "suspect".into(),
@@ -99,56 +99,56 @@ pub(crate) fn reject_word(reject: &Reject, spec: &Spec, tally: &Tally) -> String
 }
 
 impl Turn<'_> {
-    /// Writes the rollout record when it says something new. `slots` if they were gathered just now.
-    /// True: the map has the present state.
+    /// Writes the rollout record when it says something new. `slots` if they were gathered just
+    /// now. True: the map has the present state.
     pub(crate) fn write_rollout(
         &mut self,
         key: &AppKey,
         app: &mut App,
-        lead: &mut Lead,
+        coordination: &mut CoordinatorState,
         held: Option<&str>,
         slots: Option<BTreeMap<u32, Slot>>,
     ) -> bool {
-        let slots = slots.unwrap_or_else(|| gather(self, key, app, lead));
-        lead.unheard.retain(|id| lead.stops.contains_key(id));
-        let record = self.rollout(key, app, lead, held, &slots);
+        let slots = slots.unwrap_or_else(|| gather(self, key, app, coordination));
+        coordination.unanswered_stops.retain(|id| coordination.stops.contains_key(id));
+        let record = self.rollout(key, app, coordination, held, &slots);
         let me = self.me().to_owned();
         let map_key = rollout_key(&key.namespace, &key.app, &me);
         if app.spec.is_none() && self.view.claims_of(key).next().is_none() {
-            // Deleted, and nothing of it is left to be told of.
+            // Deleted, with nothing left to report.
             if app.rollouts.remove(&me).is_some() {
                 self.view.changes.touch(key);
-                lead.written = None;
+                coordination.written = None;
                 self.out.push(Output::Delete { key: map_key });
             }
             return false;
         }
-        if lead.rewrite_at.is_some_and(|at| at <= self.now_us) {
-            lead.written = None;
+        if coordination.rewrite_at.is_some_and(|at| at <= self.now_us) {
+            coordination.written = None;
         }
-        if let Some(at) = lead.rewrite_at {
-            lead.wake = lead.wake.min(at.max(self.now_us + 1));
+        if let Some(at) = coordination.rewrite_at {
+            coordination.wake = coordination.wake.min(at.max(self.now_us + 1));
         }
-        if lead.written.as_ref() == Some(&record) {
+        if coordination.written.as_ref() == Some(&record) {
             return true;
         }
-        let counts_only = lead.written.as_ref().is_some_and(|w| {
+        let counts_only = coordination.written.as_ref().is_some_and(|w| {
             let (ready, pending, rejected) =
                 (record.ready, record.pending, record.rejected.clone());
             RolloutRecord { ready, pending, rejected, ..w.clone() } == record
         });
-        if counts_only && self.now_us < lead.written_us + COUNTS_US {
-            lead.wake = lead.wake.min(lead.written_us + COUNTS_US);
+        if counts_only && self.now_us < coordination.written_us + COUNTS_US {
+            coordination.wake = coordination.wake.min(coordination.written_us + COUNTS_US);
             return false;
         }
-        if lead.written.as_ref().is_none_or(|w| w.phase != record.phase) {
+        if coordination.written.as_ref().is_none_or(|w| w.phase != record.phase) {
             let (app, phase) = (key.to_string(), record.phase.clone());
             self.event(Event::Phase { app, phase });
         }
         self.out.push(Output::Put { key: map_key, body: record.encode() });
-        lead.written = Some(record.clone());
-        lead.written_us = self.now_us;
-        lead.rewrite_at = None;
+        coordination.written = Some(record.clone());
+        coordination.written_us = self.now_us;
+        coordination.rewrite_at = None;
         self.view.changes.touch(key);
         app.rollouts.insert(me, record);
         true
@@ -158,7 +158,7 @@ impl Turn<'_> {
         &self,
         key: &AppKey,
         app: &App,
-        lead: &Lead,
+        coordination: &CoordinatorState,
         held: Option<&str>,
         slots: &BTreeMap<u32, Slot>,
     ) -> RolloutRecord {
@@ -167,14 +167,16 @@ impl Turn<'_> {
         let pending = slots.range(app.slots()).filter(|(_, s)| empty(s)).count() as u32;
         let pending =
             if app.is_daemon() { counts.desired.saturating_sub(counts.ready) } else { pending };
-        // Those of a job whose turn has not come need no place yet.
+        // A job's slots beyond `parallelism` are not pending yet.
         let at_once = app.wanted().and_then(|spec| spec.parallelism).unwrap_or(u32::MAX);
         let full = slots.values().filter(|s| s.under_way()).count() >= at_once as usize;
         let pending = if full { 0 } else { pending };
         let old = |s: &Slot| s.live.iter().any(|h| !h.current);
-        // A quota that running replicas exceed, or that only caps the autoscaler, holds nothing yet.
+        // A quota that running replicas exceed, or that only caps the autoscaler, holds nothing
+        // yet.
         let changing = pending > 0 || slots.values().any(old);
-        let waits = !lead.waits.is_empty() && (changing || lead.restriction.is_none());
+        let waits =
+            !coordination.waits.is_empty() && (changing || coordination.restriction.is_none());
         let replaces =
             self.tie_broken.is_some() && app.wanted().is_some_and(|s| s.tolerates_duplicates());
         let held = held.filter(|_| !replaces);
@@ -205,24 +207,24 @@ impl Turn<'_> {
         };
         let mut record = RolloutRecord {
             generation: app.generation,
-            term: lead.term,
+            term: coordination.term,
             phase: phase.to_owned(),
             held: if phase == "held" {
-                held.unwrap_or(&lead.waits).to_owned()
+                held.unwrap_or(&coordination.waits).to_owned()
             } else {
                 String::new()
             },
             desired: counts.desired,
             ready: counts.ready,
             pending,
-            last_failure: lead.last_failure.clone(),
+            last_failure: coordination.last_failure.clone(),
             undone: if app.undone { app.generation } else { 0 },
             fault: app.fault.clone(),
             run: app.runs.last,
             decided: app.runs.decided,
             done: app.runs.done,
             scaled: app.wanted().filter(|s| s.scale.is_some()).map(|spec| spec.replicas),
-            stop: lead.unheard.iter().cloned().collect(),
+            stop: coordination.unanswered_stops.iter().cloned().collect(),
             ..RolloutRecord::default()
         };
         let unoffered = |n: &u32| slots.get(n).is_some_and(|s| s.live.is_empty() && !s.offered);
@@ -230,8 +232,8 @@ impl Turn<'_> {
             && let Some(spec) = app.wanted()
             && let Some(slot) = slots.keys().copied().find(unoffered)
         {
-            let tally = Tally::new(self.view, key, spec, &|id| lead.stops.contains_key(id));
-            let avoid = |node: &str| lead.avoid.contains_key(node);
+            let tally = Tally::new(self.view, key, spec, &|id| coordination.stops.contains_key(id));
+            let avoid = |node: &str| coordination.avoid.contains_key(node);
             let placement = Placement {
                 view: self.view,
                 key,
@@ -244,7 +246,7 @@ impl Turn<'_> {
             let (feasible, rejected) = placement.filter();
             if feasible.is_empty() {
                 for (reject, nodes) in rejected {
-                    record.rejected.insert(reject_word(&reject, spec, &tally), nodes.len() as u32);
+                    record.rejected.insert(reject_text(&reject, spec, &tally), nodes.len() as u32);
                 }
             }
         }
@@ -253,12 +255,14 @@ impl Turn<'_> {
 }
 
 impl Sched {
-    /// All apps with a spec seen, in order of `(namespace, app)`. Deleted ones stay while pods of them run.
+    /// All apps with a spec seen, in order of `(namespace, app)`. Deleted ones stay while pods of
+    /// them run.
     pub fn apps(&self) -> impl Iterator<Item = AppStatus> {
         self.apps_after(None)
     }
 
-    /// The same from the first app after this one on, `(namespace, app)`: a long list can be made in pieces.
+    /// The same from the first app after this one on, `(namespace, app)`: a long list can be made
+    /// in pieces.
     pub fn apps_after(&self, after: Option<(&str, &str)>) -> impl Iterator<Item = AppStatus> {
         let after = after.map(|(namespace, app)| AppKey::new(namespace, app));
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -266,7 +270,8 @@ impl Sched {
         apps.filter_map(|(key, app)| self.status_of(key, app))
     }
 
-    /// Apps without a spec whose pods are not all gone, `(namespace, app)`, from the first one after this one on.
+    /// Apps without a spec whose pods are not all gone, `(namespace, app)`, from the first one
+    /// after this one on.
     pub fn leftovers_after(
         &self,
         after: Option<(&str, &str)>,
@@ -290,7 +295,8 @@ impl Sched {
         self.apps.get(&AppKey::new(namespace, app))?.spec.as_deref()
     }
 
-    /// Which version of its app a pod runs, as people count them; 0 where that is not known. One that changed nothing for pods is as good as the one before.
+    /// The version that a pod runs, as shown to people; 0 if unknown. A newer version with the same
+    /// template counts as running.
     #[must_use]
     pub fn version_of(&self, record: &crate::ClaimRecord) -> u64 {
         let app = self.apps.get(&AppKey::new(&record.namespace, &record.app));
@@ -338,7 +344,8 @@ impl Sched {
         stopping && record.serving && self.view.carries_packets(&record.node)
     }
 
-    /// Whether a pod's containers run, ready or not: it is not about to end, and no other may have taken its place.
+    /// Whether a pod's containers run, ready or not: it is not about to end, and no other may have
+    /// taken its place.
     pub fn is_running(&self, record: &crate::ClaimRecord) -> bool {
         let running = record.state == ClaimState::Running && !record.fenced;
         running && self.view.carries_packets(&record.node)

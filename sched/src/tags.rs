@@ -1,8 +1,9 @@
 //! Tagged fields over postcard: `tag varint, length varint, postcard bytes`, repeated.
 //!
-//! A reader skips tags it does not know and gives missing ones their default, so that two builds can
-//! share a map during a rolling upgrade. Tags are never reused; a field never changes its type. A field that narrows what the others
-//! say has a tag of [`CRITICAL`]: a build that does not know it refuses the whole record.
+//! A reader skips tags it does not know and gives missing ones their default, so that two builds
+//! can share a map during a rolling upgrade. Tags are never reused; a field never changes its type.
+//! A field that narrows what the others say has a tag of [`CRITICAL`]: a build that does not know
+//! it refuses the whole record.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +16,7 @@ pub(crate) const FIELDS_MAX: usize = 64;
 /// Tags of fields that no reader may skip.
 pub const CRITICAL: RangeInclusive<u16> = 96..=127;
 
-/// Fields of a later build, as they came. What is read, changed and written again still has them.
+/// Fields of a later build, kept verbatim through a read-modify-write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnknownFields(Vec<(u16, Vec<u8>)>);
 
@@ -127,8 +128,9 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Defines a record: a struct whose fields carry tags, with `encode` and `decode`. With `_ => unknown,` as its last line it keeps the fields
-/// of later builds: for records that are changed by others than their first writer.
+/// Defines a record: a struct whose fields carry tags, with `encode` and `decode`. With `_ =>
+/// unknown,` as its last line it keeps the fields of later builds: for records that are changed by
+/// others than their first writer.
 #[macro_export]
 macro_rules! tagged {
     ($(#[$meta:meta])* pub struct $name:ident($what:literal, max $max:expr) {
@@ -136,7 +138,8 @@ macro_rules! tagged {
         $(_ => $unknown:ident,)?
     }) => {
         $(#[$meta])*
-        // The default also of files: an agent finds its pods by what the build before it wrote.
+        // Missing fields default in files too: an agent reads its pods from the previous build's
+        // files.
         #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default)]
         pub struct $name {
@@ -159,7 +162,8 @@ macro_rules! tagged {
             /// Decodes a body written by this or any other build.
             ///
             /// # Errors
-            /// Truncated or oversized bodies, fields of the wrong type, and unknown ones that no reader may skip.
+            /// Truncated or oversized bodies, fields of the wrong type, and unknown ones that no
+            /// reader may skip.
             pub fn decode(bytes: &[u8]) -> Result<Self, $crate::Error> {
                 let f = $crate::tags::Fields::parse($what, bytes, $max)?;
                 let _unknown = f.unknown(&[$($tag),*])?;

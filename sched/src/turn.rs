@@ -1,4 +1,4 @@
-//! What one step works with: the time, a random source, the view, and where its effects go.
+//! The context of one step: time, random source, view and outputs.
 
 use std::collections::VecDeque;
 
@@ -8,8 +8,8 @@ use crate::api::{Config, Event, MemberState, Output};
 use crate::msg::Message;
 use crate::view::{Node, View};
 
-/// After so long without a majority a slot is started where its files are, microseconds: they are nowhere else, and had its machine
-/// not ended it would still run.
+/// After this long without a majority, a slot with volumes starts where its files are: they exist
+/// nowhere else, and without a reboot it would still run there.
 pub(crate) const LONG_HELD_US: u64 = 60_000_000;
 
 pub(crate) struct Turn<'a> {
@@ -25,11 +25,12 @@ pub(crate) struct Turn<'a> {
     pub(crate) has_quorum: bool,
     /// The guard holds starts.
     pub(crate) is_held: bool,
-    /// The flock is split evenly and this half reaches the tiebreaker; whether it was heard just now.
+    /// The flock is split evenly and this half reaches the tiebreaker; whether it was heard just
+    /// now.
     pub(crate) tie_broken: Option<bool>,
-    /// Starts have been held for so long that slots go on where their files are, as if they had never ended.
+    /// Starts have been held for [`LONG_HELD_US`].
     pub(crate) long_held: bool,
-    /// Set when it was not and something is to be started.
+    /// Set when a start needs a fresh quorum check.
     pub(crate) needs_quorum_check: &'a mut bool,
     /// Messages of this node to itself, handled within the step.
     pub(crate) local: &'a mut VecDeque<Message>,
@@ -58,8 +59,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Asks for a claim: directly, and through some third node as well. One direction of one link may be cut for long while
-    /// everybody is alive. Nothing else goes that way: who carries it could say anything in another's name.
+    /// Requests a claim's status, directly and through a third node, because one direction of a
+    /// link may be cut while all are alive. No other message is relayed: the relay could forge it.
     pub(crate) fn ask(&mut self, to: &str, claim: &str) {
         let message = Message::Ask { claim: claim.to_owned() };
         let me = self.me().to_owned();

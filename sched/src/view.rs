@@ -1,4 +1,4 @@
-//! What this node knows of the flock: members, their records, and every claim.
+//! This node's view of the flock: members, their records, and every claim.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::spec::Spec;
 pub(crate) const NODES_MAX: usize = 20_000;
 /// Claims remembered. Beyond it new ones are ignored.
 pub(crate) const CLAIMS_MAX: usize = 500_000;
-/// So long after it left a machine may still come back on the other side of a partition, in microseconds.
+/// For this long after leaving, a machine may return on the other side of a partition.
 const DEPARTED_US: u64 = 600_000_000;
 /// Claims known to be gone whose older record may still arrive; the oldest is dropped.
 const GONE_MAX: usize = 4096;
@@ -100,7 +100,7 @@ pub(crate) struct Node {
     pub(crate) devices_used: BTreeMap<String, u32>,
     /// Asked for by offers of this node that are not answered yet.
     pub(crate) reserved: Amounts,
-    /// Its records `a/<node>/<seat>` in the map, and the claim that each is of.
+    /// Its claim records `a/<node>/<seat>` in the map: the claim id by seat.
     seats: BTreeMap<u32, String>,
 }
 
@@ -113,7 +113,7 @@ impl Node {
         matches!(self.state, Some(MemberState::Alive | MemberState::Suspect | MemberState::Dead))
     }
 
-    /// What it would have left.
+    /// Its free resources, after pending offers.
     pub(crate) fn free(&self) -> Amounts {
         let Some(r) = &self.record else { return Amounts::default() };
         let all = Amounts { cpu_milli: r.cpu_milli, memory_bytes: r.memory_bytes, pods: r.pods };
@@ -141,7 +141,7 @@ impl Node {
         self.devices_used.retain(|_, used| *used > 0);
     }
 
-    /// What of its record matters to apps at rest: whether it drains, and is in maintenance.
+    /// The parts of its record that affect apps at rest: draining, and maintenance.
     pub(crate) fn standing(&self) -> (bool, bool) {
         (self.draining(), self.in_maintenance())
     }
@@ -164,8 +164,8 @@ impl Node {
     }
 }
 
-/// A claim's id as a number of the same order: tables of claims are searched for each record that arrives, and a number is
-/// compared without a look into memory elsewhere. `None`: longer than any id.
+/// A claim id as an integer with the same order. Claims are looked up for every incoming record,
+/// and an integer compares without a pointer chase. `None`: too long for an id.
 fn number(id: &str) -> Option<u128> {
     let mut bytes = [0; 16];
     bytes.get_mut(..id.len())?.copy_from_slice(id.as_bytes());
@@ -175,11 +175,12 @@ fn number(id: &str) -> Option<u128> {
 #[derive(Debug)]
 pub(crate) struct ClaimView {
     pub(crate) record: ClaimRecord,
-    /// When its node itself last said so.
+    /// When its node last confirmed it directly.
     pub(crate) acked_us: Option<u64>,
     /// When this node first heard of it.
     pub(crate) seen_us: u64,
-    /// The map has it. One that only messages told of counts while its node says so again and again.
+    /// The map has it. A claim known only from messages is valid while its node keeps confirming
+    /// it.
     pub(crate) in_map: bool,
 }
 
@@ -193,7 +194,7 @@ pub(crate) struct View {
     claims: BTreeMap<u128, ClaimView>,
     by_app: BTreeMap<AppKey, BTreeSet<u128>>,
     /// Claims that the map does not have (yet).
-    hearsay: BTreeSet<u128>,
+    unconfirmed: BTreeSet<u128>,
     /// Claims that are gone, and whether the map says so, too.
     gone: BTreeMap<u128, bool>,
     /// The same, oldest first.
@@ -202,7 +203,7 @@ pub(crate) struct View {
     pub(crate) catalog: Catalog,
     live: usize,
     roster: usize,
-    /// When those left that were seen to leave and are not back.
+    /// When each recently departed node left.
     departed: BTreeMap<String, u64>,
 }
 
@@ -214,7 +215,7 @@ impl View {
             nodes: BTreeMap::new(),
             claims: BTreeMap::new(),
             by_app: BTreeMap::new(),
-            hearsay: BTreeSet::new(),
+            unconfirmed: BTreeSet::new(),
             gone: BTreeMap::new(),
             gone_order: VecDeque::new(),
             changes: Changes::default(),
@@ -238,8 +239,9 @@ impl View {
         self.roster
     }
 
-    /// Of so many nodes more than half must live: the roster, and while some are lost also those that left a while ago. Machines that start
-    /// anew may come back on the other side of a partition, and both would be the larger one.
+    /// The base of the majority: the roster, plus recently departed nodes while some are lost.
+    /// Rebooting machines may return on the other side of a partition, which would give both sides
+    /// a majority.
     pub(crate) fn voters(&self) -> usize {
         self.roster + if self.live < self.roster { self.recently_departed() } else { 0 }
     }
@@ -248,7 +250,7 @@ impl View {
         self.departed.values().filter(|at| self.now_us < **at + DEPARTED_US).count()
     }
 
-    /// When [`View::voters`] may be fewer without any news.
+    /// When [`View::voters`] may shrink without any input.
     pub(crate) fn voters_until(&self) -> Option<u64> {
         let ends = self.departed.values().map(|at| at + DEPARTED_US);
         ends.filter(|end| self.now_us < *end).min()
@@ -391,8 +393,7 @@ impl View {
         seats.map(|(seat, id)| (*seat, id.as_str()))
     }
 
-    /// What the map says of a seat now: this claim, or none any more. The claim that had the seat before, if it has just
-    /// left with that.
+    /// Sets or clears the claim on a seat. Returns the previous claim if this removed it.
     pub(crate) fn set_seat(
         &mut self,
         now_us: u64,
@@ -423,23 +424,23 @@ impl View {
         claim
     }
 
-    /// Claims that only messages told of, whose nodes have not said so again since `before_us`.
-    pub(crate) fn stale_hearsay(&self, before_us: u64) -> Vec<String> {
+    /// Claims known only from messages and not confirmed since `before_us`.
+    pub(crate) fn stale_unconfirmed(&self, before_us: u64) -> Vec<String> {
         let stale = |c: &&ClaimView| c.acked_us.is_none_or(|at| at < before_us);
-        let claims = self.hearsay.iter().filter_map(|id| self.claims.get(id));
+        let claims = self.unconfirmed.iter().filter_map(|id| self.claims.get(id));
         claims.filter(stale).map(|c| c.record.id.clone()).collect()
     }
 
-    pub(crate) fn has_hearsay(&self) -> bool {
-        !self.hearsay.is_empty()
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
     }
 
-    /// Takes a claim's record, from the map or (with `acked_us`) from its node itself. Older ones are
-    /// ignored. True when anything that decisions look at changed.
+    /// Takes a claim's record, from the map or (with `acked_us`) from its node itself. Older ones
+    /// are ignored. True when anything that decisions look at changed.
     pub(crate) fn put_claim(&mut self, record: ClaimRecord, acked_us: Option<u64>) -> bool {
         let Some(id) = number(&record.id) else { return false };
         match self.gone.get(&id) {
-            // Its node has written it again: a deletion from before its clock was set back had won over it.
+            // Its node rewrote it after losing to a tombstone from before its clock was set back.
             Some(true) if acked_us.is_none() => {
                 self.gone.remove(&id);
                 self.gone_order.retain(|gone| *gone != id);
@@ -457,7 +458,7 @@ impl View {
             have.acked_us = have.acked_us.max(acked_us);
             if in_map && !have.in_map {
                 have.in_map = true;
-                self.hearsay.remove(&id);
+                self.unconfirmed.remove(&id);
             }
             if have.record.seq > record.seq {
                 return false;
@@ -484,13 +485,13 @@ impl View {
         self.changes.touch(&AppKey::of(&record));
         self.by_app.entry(AppKey::of(&record)).or_default().insert(id);
         if !in_map {
-            self.hearsay.insert(id);
+            self.unconfirmed.insert(id);
         }
         self.claims.insert(id, ClaimView { record, acked_us, seen_us: self.now_us, in_map });
         true
     }
 
-    /// Drops a claim. One that its node itself says is gone does not come back by an older record.
+    /// Drops a claim. If its own node reported it gone, an older record cannot revive it.
     pub(crate) fn drop_claim(&mut self, id: &str, for_good: bool) -> Option<ClaimRecord> {
         let id = number(id)?;
         if for_good && !self.gone.contains_key(&id) {
@@ -503,7 +504,7 @@ impl View {
             }
         }
         let claim = self.claims.remove(&id)?;
-        self.hearsay.remove(&id);
+        self.unconfirmed.remove(&id);
         let key = AppKey::of(&claim.record);
         self.changes.touch(&key);
         if let Some(ids) = self.by_app.get_mut(&key) {
@@ -533,7 +534,7 @@ impl View {
 
 /// The claims behind an id, in order.
 fn later_than(after: Option<&str>) -> (Bound<u128>, Bound<u128>) {
-    // Behind what is longer than any id there is nothing to tell apart from it.
+    // A cursor longer than any id cannot be compared, so the range is unbounded.
     let from = |id| number(id).map_or(Bound::Unbounded, Bound::Excluded);
     (after.map_or(Bound::Unbounded, from), Bound::Unbounded)
 }
@@ -589,12 +590,15 @@ mod tests {
         v.put_claim(named("x", 0), None);
         // The next pod of the seat is heard of before the map says so.
         v.put_claim(named("y", 0), Some(5));
-        assert_eq!((has(&v), v.stale_hearsay(6)), (vec!["x".into(), "y".into()], vec!["y".into()]));
+        assert_eq!(
+            (has(&v), v.stale_unconfirmed(6)),
+            (vec!["x".into(), "y".into()], vec!["y".into()])
+        );
         let left = v.set_seat(0, "n", 0, Some("y"), true).unwrap();
         v.put_claim(named("y", 0), None);
         assert_eq!((left.id, has(&v)), ("x".into(), vec!["y".into()]));
         assert!(!v.put_claim(named("x", 0), Some(9)), "a late word of it");
-        assert!(!v.has_hearsay());
+        assert!(!v.has_unconfirmed());
         v.set_seat(0, "n", 0, None, true);
         assert_eq!(has(&v), Vec::<String>::new());
     }
@@ -608,7 +612,8 @@ mod tests {
         // Its node says that it is gone, and an older record arrives.
         v.drop_claim("c", true);
         assert!(!v.put_claim(running(2), None));
-        // So does the map; a late message changes nothing, a record that is newer than the deletion does.
+        // So does the map; a late message changes nothing, a record that is newer than the deletion
+        // does.
         v.set_seat(0, "n", 0, None, true);
         assert!(!v.put_claim(running(3), Some(5)));
         v.set_seat(0, "n", 0, Some("c"), true);

@@ -1,6 +1,7 @@
-//! Why an app is not as wanted: counts for each reason, the nearest miss, and what would place it.
+//! `quelea why`: rejection counts by reason, the nearest miss, and the change that would help.
 //!
-//! Any node can answer: it filters against its own view, with the code that the coordinator places with.
+//! Any node can answer: it filters against its own view, with the code that the coordinator places
+//! with.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +14,7 @@ use crate::record::{ClaimRecord, ClaimState, Files};
 use crate::sched::Sched;
 use crate::spec::units::{show_cpu, show_size};
 use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Spec};
-use crate::status::{counts, reject_word};
+use crate::status::{counts, reject_text};
 use crate::view::{AppKey, ClaimView};
 
 /// The answer to `quelea why`.
@@ -36,16 +37,16 @@ pub struct Why {
     pub slots: Vec<SlotWhy>,
     /// Slots left out of `slots`.
     pub more: u32,
-    /// The last failure of this generation, of which nothing is left to be seen; empty where there was none.
+    /// The last failure of this generation whose pod is gone; empty if none.
     #[serde(default)]
     pub past: String,
-    /// What of the newest generation failed in its update; empty where nothing did.
+    /// Why the update to the newest generation failed; empty if it did not.
     #[serde(default)]
     pub fault: String,
-    /// Because of that the generation before it runs again.
+    /// It was rolled back because of that.
     #[serde(default)]
     pub undone: bool,
-    /// What is to be known of pods that are ready, or that have not ended yet: one line each, at most [`SLOTS_MAX`].
+    /// Notes on pods that are ready or still stopping: one line each, at most [`SLOTS_MAX`].
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -65,11 +66,12 @@ pub struct SlotWhy {
     pub reason: String,
     /// Nodes on the roster.
     pub nodes: u32,
-    /// Of these, that would take it.
+    /// Those among them that would accept it.
     pub feasible: u32,
-    /// What rejected the others, most first: each node counts once, for its first reason.
+    /// Why the others were rejected, most common first. Each node counts once, for its first
+    /// reason.
     pub rejected: Vec<Rejection>,
-    /// What would place it; empty when nothing single would.
+    /// The change that would place it; empty if no single one would.
     pub fix: String,
 }
 
@@ -132,7 +134,7 @@ impl fmt::Display for Why {
         if !self.fault.is_empty() {
             write!(f, "\nthe update failed: {}", self.fault)?;
             f.write_str(match self.undone {
-                true => "\n  what was there before it runs again; mend the spec or the image and submit it anew",
+                true => "\n  what was there before it runs again; fix the spec or the image and submit it again",
                 false => "\n  it goes no further (`on_failure = \"pause\"`); submit another spec to go on",
             })?;
         }
@@ -168,7 +170,7 @@ impl Sched {
         why.ready = counts.ready;
         why.coordinator = app.winner.as_ref().map(|(_, w)| w.clone()).unwrap_or_default();
         why.held = self.held().unwrap_or_else(|| Sched::trouble(app)).to_owned();
-        // What is not ready has a slot of its own below.
+        // Unready pods are listed by slot below.
         let tells = |r: &ClaimRecord| r.holds() && (app.stopped || r.ready) && !r.said().is_empty();
         let claims = self.view.claims_of(&key).map(|(_, claim)| &claim.record);
         let line = |r: &ClaimRecord| {
@@ -249,7 +251,8 @@ impl Sched {
                     list.push(SlotWhy { slot, state, node, reason, ..SlotWhy::default() });
                 }
                 failed => {
-                    // All empty slots of an app have the same answer, unless each waits for its own files.
+                    // All empty slots of an app have the same answer, unless each waits for its own
+                    // files.
                     if spec.has_data() {
                         pending = None;
                     }
@@ -280,14 +283,14 @@ impl Sched {
         let mut list: Vec<Rejection> = rejected
             .iter()
             .map(|(reject, nodes)| Rejection {
-                reason: reject_word(reject, spec, tally),
+                reason: reject_text(reject, spec, tally),
                 nodes: nodes.len() as u32,
                 detail: self.detail(reject, nodes, spec, tally),
             })
             .collect();
         list.sort_by_key(|r| std::cmp::Reverse(r.nodes));
         let fix = match feasible.is_empty() {
-            // Whatever else the other nodes lack: without its files it starts on none.
+            // Without its files it starts on no node, whatever else they lack.
             true if self.is_without_home(key, spec, slot) => self.wait_for_files(key, spec, slot),
             true => self.fix(&placement, &rejected),
             false => String::new(),
@@ -309,7 +312,7 @@ impl Sched {
         self.view.homes(key, spec, slot).is_some_and(|homes| !homes.iter().any(lives))
     }
 
-    /// Whose disk a slot waits for, and what ends the waiting.
+    /// Names the node whose disk a slot waits for, and the ways out.
     fn wait_for_files(&self, key: &AppKey, spec: &Spec, slot: u32) -> String {
         let pod = format!(
             "{}.{slot}",
@@ -337,7 +340,7 @@ impl Sched {
                 "its files were moved on from {node}, and the node that has them is not known here yet. If it is lost, `quelea volume restore {pod} --from {node}` goes back to what {node} kept"
             ),
             [(node, _)] => {
-                // Copies are no files of the slot: nodes do not tell each other of them.
+                // Scheduled copies are not listed: nodes do not announce them.
                 let older = match older.as_slice() {
                     [] => String::new(),
                     older => format!(" (older files are on {})", names(older)),
@@ -504,7 +507,7 @@ impl Sched {
     fn missing_daemons(&self, key: &AppKey, app: &App, spec: &Spec) -> Vec<SlotWhy> {
         let mut list = Vec::new();
         for (name, node) in &self.view.nodes {
-            // One that lacks something is told of, with what would help.
+            // A node that lacks a feature is listed, with the fix.
             let meant = match node.record.as_ref().map(|r| fits(spec, r)) {
                 Some(Ok(()) | Err(Misfit::Lacks(_))) => true,
                 None | Some(Err(_)) => false,

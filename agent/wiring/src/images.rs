@@ -1,8 +1,8 @@
 //! A node's images, without IO: which it announces, which it replicates, and which it collects.
 //!
 //! ```text
-//!  a name `t/…` ─▶ one live node has it? ─▶ the one chosen by all gets the second copy
-//!  a look at the store ─▶ needed by a pod, a spec, or as one of the flock's last copies? ─no─▶ gone by age or for want of room
+//!  a name `t/…` ─▶ only one live holder? ─▶ the node that all agree on fetches a second copy
+//!  a store scan ─▶ needed by a pod, a spec, or as a last copy? ─no─▶ collected by age or for space
 //! ```
 //!
 //! Invariant: two copies of a named image stay, even if all nodes collect at once. Each node

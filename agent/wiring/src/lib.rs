@@ -2,9 +2,9 @@
 //! other's inputs, and interprets the records of the map.
 //!
 //! ```text
-//!  datagrams, disk ◀── gossip ── events ──▶ gossip_event ──▶ sched ──▶ sched_output ──▶ start and stop pods
-//!                        ▲                                                 │
-//!                        └──────────── records, messages, probes ──────────┘
+//!  datagrams, disk ◀── gossip ──▶ gossip_event ──▶ sched ──▶ sched_output ──▶ start, stop pods
+//!                        ▲                                        │
+//!                        └─────── records, messages, probes ──────┘
 //! ```
 //!
 //! This is the only wiring. The agent is a [`Shell`] around it on a real machine (`agent::node`),

@@ -2,10 +2,10 @@
 //! 1.
 //!
 //! ```text
-//!            Drain                 none left, or late        none left, or the deadline
-//!  Serving ─────────▶ Moving ─────────────────▶ Stopping ────────────────▶ Telling ─▶ Leaving ─▶ Over(Power)
-//!     │  Quit: pods stay                                                      ▲
-//!     └───────────────────────────────────────────────────────────────────────┘      ─▶ Over(Quit)
+//!           Drain       all moved, or timeout    all stopped, or timeout
+//!  Serving ──────▶ Moving ──────────▶ Stopping ──────────▶ Telling ─▶ Leaving ─▶ Over(Power)
+//!     │  Quit: pods stay                                      ▲
+//!     └───────────────────────────────────────────────────────┘               ─▶ Over(Quit)
 //! ```
 //!
 //! Invariants: no transition leads back to Serving; every state but Serving and Over has a

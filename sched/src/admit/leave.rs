@@ -1,5 +1,5 @@
-//! How a ready pod ends for others' sake: only for a reason that this node sees itself, and only if enough others promise to
-//! stay meanwhile.
+//! Stopping a ready pod safely: only for a reason that this node sees itself, and only after enough
+//! other replicas have promised to stay.
 //!
 //! ```text
 //!  coordinator ──Stop──▶ node of the pod ──Leave──▶ every node with ready pods of the app
@@ -8,13 +8,14 @@
 //!                          └── too few: Stays ──▶ coordinator, which tries again later
 //! ```
 //!
-//! A pod that has promised to stay does not end before the other has decided, so whatever is lost or late on the way, at each
-//! end enough others are there. Of two that are to leave at once the lower slot goes first. A coordinator that tells all
-//! replicas to stop at once, or says it twice, gets no more than the signed budget.
+//! A pod that has promised to stay does not stop before the requester has decided, so enough
+//! replicas remain whichever messages are lost or late. Of two pods that want to leave at once, the
+//! lower slot goes first. A coordinator that stops all replicas at once, or repeats itself, gets no
+//! more than the signed budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Admit, Mine, Phase};
+use super::{Admit, LocalPod, Phase};
 use crate::app::{App, Spread};
 use crate::msg::Message;
 use crate::place::fits;
@@ -25,38 +26,39 @@ use crate::view::{AppKey, ClaimView, View};
 
 /// A promise to stay holds for this long, microseconds.
 pub(super) const PROMISE_US: u64 = 3_000_000;
-/// Who asked decides within this time of asking, or asks anew, microseconds: the difference is room for clocks.
+/// The requester decides within this time or asks again. The gap to [`PROMISE_US`] covers clock
+/// drift.
 const DECIDE_US: u64 = 2_000_000;
-/// Who has not answered is asked again after this, milliseconds.
+/// The retry interval for unanswered requests.
 const ASK_AGAIN_MS: u64 = 100;
-/// A pod of the same slot that shows up so long after ours was made, on a node that was there all the time, cannot be the older
-/// one that it says it is, microseconds.
+/// A duplicate that appears this long after our pod, on a node that was present throughout, cannot
+/// be as old as it claims.
 const LATE_US: u64 = 60_000_000;
-/// How pods were spread over the nodes is looked at anew after this, microseconds: see [`most`].
+/// The distribution of pods over nodes is recomputed after this long: see [`promise_cap`].
 const SPREAD_US: u64 = 30_000_000;
-/// And so long after several nodes came back at once, when what they run has been heard, microseconds.
+/// It is also recomputed this long after several nodes rejoined, when their claims have arrived.
 const HEALED_US: u64 = 2_000_000;
 /// Slots in one promise: it travels in one datagram.
 const SLOTS_MAX: usize = 200;
 
-/// A pod that is to leave.
+/// The state of a pod that waits for promises.
 #[derive(Debug)]
 pub(super) struct Leave {
-    /// Who told it to.
+    /// The node that ordered the stop.
     coordinator: String,
-    /// Answers to another round are late.
+    /// Identifies the round; answers to others are ignored.
     round: u64,
     /// When this round began; 0 while the pod has itself promised to stay.
     asked_us: u64,
     /// When to ask again.
     pub(super) ask_at: u64,
-    /// Slots that stay, by who said so; `None`: asked.
+    /// The promised slots by node; `None` until it answers.
     answers: BTreeMap<String, Option<Vec<u32>>>,
 }
 
-impl Mine {
+impl LocalPod {
     fn serves(&self) -> bool {
-        self.record.ready && self.phase == Phase::Going
+        self.record.ready && self.phase == Phase::Active
     }
 
     fn promised(&self, now_us: u64) -> Option<u64> {
@@ -66,7 +68,7 @@ impl Mine {
 
 impl Admit {
     /// The coordinator wants a pod stopped.
-    pub(crate) fn told_to_stop(
+    pub(crate) fn handle_stop(
         &mut self,
         turn: &mut Turn<'_>,
         key: &AppKey,
@@ -74,46 +76,49 @@ impl Admit {
         id: &str,
         from: &str,
     ) {
-        let Some(mine) = self.mine.get(id).filter(|m| m.leave.is_none()) else { return };
+        let Some(local_pod) = self.local_pods.get(id).filter(|m| m.leave.is_none()) else { return };
         let autoscaled = app.wanted().filter(|spec| spec.scale.is_some());
-        let scaled_in = autoscaled.is_some_and(|spec| mine.record.slot >= spec.replicas);
-        if !mine.serves() || scaled_in || self.surplus(app, &mine.record) {
+        let scaled_in = autoscaled.is_some_and(|spec| local_pod.record.slot >= spec.replicas);
+        if !local_pod.serves() || scaled_in || self.surplus(app, &local_pod.record) {
             return self.stop(turn, id);
         }
-        if !self.has_reason(turn, key, app, mine) {
+        if !self.has_reason(turn, key, app, local_pod) {
             return turn.send(from, Message::Stays { claim: id.to_owned() });
         }
         let coordinator = from.to_owned();
         let answers = BTreeMap::new();
         let leave = Leave { coordinator, round: 0, asked_us: 0, ask_at: 0, answers };
-        if let Some(mine) = self.mine.get_mut(id) {
-            mine.leave = Some(leave);
+        if let Some(local_pod) = self.local_pods.get_mut(id) {
+            local_pod.leave = Some(leave);
         }
-        self.ask_to_stay(turn, key, app, id);
+        self.request_promises(turn, key, app, id);
     }
 
-    /// Whether this node itself sees why a ready pod should leave: a new template, the next run of the schedule, a drain, or another
-    /// pod of its slot.
-    fn has_reason(&self, turn: &Turn<'_>, key: &AppKey, app: &App, mine: &Mine) -> bool {
+    /// Whether this node itself sees a reason to stop a ready pod: a new template, the next cron
+    /// run, a drain, or a duplicate.
+    fn has_reason(&self, turn: &Turn<'_>, key: &AppKey, app: &App, local_pod: &LocalPod) -> bool {
         let replaced = |spec: &Spec| match &spec.schedule {
-            Some(schedule) => schedule.replaces(mine.record.slot, turn.wall_ms),
-            None => mine.record.template != app.template,
+            Some(schedule) => schedule.replaces(local_pod.record.slot, turn.wall_ms),
+            None => local_pod.record.template != app.template,
         };
         let outdated = app.wanted().is_some_and(|spec| replaced(spec));
-        !mine.record.daemon
-            && (outdated || self.drain || mine.record.moving || doubled(turn.view, key, mine))
+        !local_pod.record.daemon
+            && (outdated
+                || self.drain
+                || local_pod.record.moving
+                || is_duplicated(turn.view, key, local_pod))
     }
 
     /// Whether this node has a pod of the slot, other than that claim.
     pub(crate) fn has_slot(&self, key: &AppKey, slot: u32, id: &str) -> bool {
-        !self.mine.contains_key(id)
-            && self.mine.values().any(|m| m.record.slot == slot && key.owns(&m.record))
+        !self.local_pods.contains_key(id)
+            && self.local_pods.values().any(|m| m.record.slot == slot && key.owns(&m.record))
     }
 
-    /// Pods here whose slots two other nodes served before.
-    pub(crate) fn surplus_doubles(&self, view: &View) -> Vec<(AppKey, String)> {
-        let surplus = |id: &String, mine: &Mine| {
-            let (key, m) = (AppKey::of(&mine.record), &mine.record);
+    /// Local pods whose slots two other nodes served earlier.
+    pub(crate) fn surplus_duplicates(&self, view: &View) -> Vec<(AppKey, String)> {
+        let surplus = |id: &String, local_pod: &LocalPod| {
+            let (key, m) = (AppKey::of(&local_pod.record), &local_pod.record);
             let before = |c: &ClaimView| {
                 let r = &c.record;
                 let same = r.slot == m.slot && r.template == m.template && r.node != m.node;
@@ -125,15 +130,15 @@ impl Admit {
             nodes.collect::<BTreeSet<_>>().len() >= 2
         };
         let services =
-            self.mine.iter().filter(|(_, m)| !m.record.daemon && m.phase == Phase::Going);
+            self.local_pods.iter().filter(|(_, m)| !m.record.daemon && m.phase == Phase::Active);
         let surplus = services.filter(|(id, m)| surplus(id, m));
         surplus.map(|(id, m)| (AppKey::of(&m.record), id.clone())).collect()
     }
 
-    /// Pods whose turn it is to ask, to ask again or to give up.
+    /// Pods that are due to request promises, retry or give up.
     pub(crate) fn leaves_due(&self, now_us: u64) -> Vec<(AppKey, String)> {
-        let due = |m: &Mine| m.leave.as_ref().is_some_and(|l| l.ask_at <= now_us);
-        let due = self.mine.iter().filter(|(_, m)| due(m));
+        let due = |m: &LocalPod| m.leave.as_ref().is_some_and(|l| l.ask_at <= now_us);
+        let due = self.local_pods.iter().filter(|(_, m)| due(m));
         due.map(|(id, m)| (AppKey::of(&m.record), id.clone())).collect()
     }
 
@@ -144,11 +149,11 @@ impl Admit {
         app: &mut App,
         id: &str,
     ) {
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        let slot = mine.record.slot;
-        let Some(leave) = &mut mine.leave else { return };
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        let slot = local_pod.record.slot;
+        let Some(leave) = &mut local_pod.leave else { return };
         if leave.asked_us == 0 {
-            return self.ask_to_stay(turn, key, app, id);
+            return self.request_promises(turn, key, app, id);
         }
         if turn.now_us > leave.asked_us + DECIDE_US {
             return self.stays(turn, id);
@@ -161,16 +166,16 @@ impl Admit {
         }
     }
 
-    /// Begins a round: asks every node that has ready pods of the app.
-    fn ask_to_stay(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &mut App, id: &str) {
-        let reason = |m: &Mine| !m.serves() || self.has_reason(turn, key, app, m);
-        if !self.mine.get(id).is_some_and(reason) {
-            // The drain has ended, or the update was taken back, while it waited.
+    /// Begins a round: requests promises from every node with ready pods of the app.
+    fn request_promises(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &mut App, id: &str) {
+        let reason = |m: &LocalPod| !m.serves() || self.has_reason(turn, key, app, m);
+        if !self.local_pods.get(id).is_some_and(reason) {
+            // The drain ended or the update was rolled back meanwhile.
             return self.stays(turn, id);
         }
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        let (slot, promised) = (mine.record.slot, mine.promised(turn.now_us));
-        let Some(leave) = &mut mine.leave else { return };
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        let (slot, promised) = (local_pod.record.slot, local_pod.promised(turn.now_us));
+        let Some(leave) = &mut local_pod.leave else { return };
         if let Some(until) = promised {
             (leave.asked_us, leave.ask_at) = (0, until);
             return;
@@ -190,8 +195,8 @@ impl Admit {
         self.decide(turn, key, app, id);
     }
 
-    /// Another pod of an app is to leave: which of ours stay until that is decided?
-    pub(crate) fn asked_to_stay(
+    /// Answers a request: promises that local pods stay until the requester has decided.
+    pub(crate) fn handle_leave_request(
         &mut self,
         turn: &mut Turn<'_>,
         key: &AppKey,
@@ -199,31 +204,31 @@ impl Admit {
         (slot, claim): (u32, &str),
         round: u64,
     ) {
-        // Only who has such a pod can ask.
+        // Only the node of a known pod may ask.
         let known = |c: &ClaimView| c.record.node == from && key.owns(&c.record);
         if !turn.view.claim(claim).is_some_and(known) {
             return;
         }
         let mut slots = Vec::new();
-        for (id, mine) in &mut self.mine {
-            if id == claim || !key.owns(&mine.record) || !mine.serves() {
+        for (id, local_pod) in &mut self.local_pods {
+            if id == claim || !key.owns(&local_pod.record) || !local_pod.serves() {
                 continue;
             }
-            let goes_first = (mine.record.slot, id.as_str()) < (slot, claim);
-            if goes_first && mine.leave.as_ref().is_some_and(|l| l.asked_us != 0) {
+            let goes_first = (local_pod.record.slot, id.as_str()) < (slot, claim);
+            if goes_first && local_pod.leave.as_ref().is_some_and(|l| l.asked_us != 0) {
                 continue;
             }
             if slots.len() < SLOTS_MAX {
-                mine.promises.retain(|_, until| *until > turn.now_us);
-                mine.promises.insert(claim.to_owned(), turn.now_us + PROMISE_US);
-                slots.push(mine.record.slot);
+                local_pod.promises.retain(|_, until| *until > turn.now_us);
+                local_pod.promises.insert(claim.to_owned(), turn.now_us + PROMISE_US);
+                slots.push(local_pod.record.slot);
             }
         }
         turn.send(from, Message::Stay { claim: claim.to_owned(), round, slots });
     }
 
-    /// A node has said which of its pods stay.
-    pub(crate) fn others_stay(
+    /// Handles a node's promise.
+    pub(crate) fn handle_promise(
         &mut self,
         turn: &mut Turn<'_>,
         key: &AppKey,
@@ -232,7 +237,7 @@ impl Admit {
         (claim, round): (&str, u64),
         slots: Vec<u32>,
     ) {
-        let leave = self.mine.get_mut(claim).and_then(|m| m.leave.as_mut());
+        let leave = self.local_pods.get_mut(claim).and_then(|m| m.leave.as_mut());
         let Some(leave) = leave.filter(|l| l.round == round && l.asked_us != 0) else { return };
         if let Some(answer) = leave.answers.get_mut(from) {
             *answer = Some(slots);
@@ -240,12 +245,12 @@ impl Admit {
         }
     }
 
-    /// A pod of another has left, or stays: ours are free again.
-    pub(crate) fn other_left(&mut self, now_us: u64, claim: &str) {
-        for mine in self.mine.values_mut() {
-            if mine.promises.remove(claim).is_some()
-                && mine.promised(now_us).is_none()
-                && let Some(leave) = mine.leave.as_mut().filter(|l| l.asked_us == 0)
+    /// The requester has decided, which releases our promises.
+    pub(crate) fn handle_leave_decided(&mut self, now_us: u64, claim: &str) {
+        for local_pod in self.local_pods.values_mut() {
+            if local_pod.promises.remove(claim).is_some()
+                && local_pod.promised(now_us).is_none()
+                && let Some(leave) = local_pod.leave.as_mut().filter(|l| l.asked_us == 0)
             {
                 leave.ask_at = now_us;
             }
@@ -253,24 +258,24 @@ impl Admit {
     }
 
     fn decide(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &mut App, id: &str) {
-        let Some(mine) = self.mine.get(id) else { return };
-        let Some(leave) = &mine.leave else { return };
-        if !mine.serves() {
+        let Some(local_pod) = self.local_pods.get(id) else { return };
+        let Some(leave) = &local_pod.leave else { return };
+        if !local_pod.serves() {
             return self.leave_now(turn, id);
         }
         if turn.now_us > leave.asked_us + DECIDE_US {
             return self.stays(turn, id);
         }
-        if let Some(until) = mine.promised(turn.now_us) {
-            // One that goes first has asked meanwhile.
+        if let Some(until) = local_pod.promised(turn.now_us) {
+            // A pod with precedence has asked meanwhile.
             self.release(turn, id);
-            if let Some(leave) = self.mine.get_mut(id).and_then(|m| m.leave.as_mut()) {
+            if let Some(leave) = self.local_pods.get_mut(id).and_then(|m| m.leave.as_mut()) {
                 (leave.asked_us, leave.ask_at) = (0, until);
             }
             return;
         }
         let Some(spec) = app.wanted().cloned() else { return self.leave_now(turn, id) };
-        if enough(turn, key, app, &spec, mine.record.slot, &leave.answers) {
+        if enough(turn, key, app, &spec, local_pod.record.slot, &leave.answers) {
             self.leave_now(turn, id);
         } else if leave.answers.values().all(Option::is_some) {
             self.stays(turn, id);
@@ -279,24 +284,24 @@ impl Admit {
 
     fn leave_now(&mut self, turn: &mut Turn<'_>, id: &str) {
         self.release(turn, id);
-        if let Some(mine) = self.mine.get_mut(id) {
-            mine.leave = None;
+        if let Some(local_pod) = self.local_pods.get_mut(id) {
+            local_pod.leave = None;
         }
         self.stop(turn, id);
     }
 
-    /// Too few others would stay.
+    /// Keeps the pod, because too few others promised to stay.
     fn stays(&mut self, turn: &mut Turn<'_>, id: &str) {
         self.release(turn, id);
-        let leave = self.mine.get_mut(id).and_then(|m| m.leave.take());
+        let leave = self.local_pods.get_mut(id).and_then(|m| m.leave.take());
         if let Some(leave) = leave {
             turn.send(&leave.coordinator, Message::Stays { claim: id.to_owned() });
         }
     }
 
-    /// Nobody has to stay for this pod any more.
+    /// Releases the promises made to this pod.
     fn release(&self, turn: &mut Turn<'_>, id: &str) {
-        let leave = self.mine.get(id).and_then(|m| m.leave.as_ref());
+        let leave = self.local_pods.get(id).and_then(|m| m.leave.as_ref());
         for node in leave.into_iter().flat_map(|l| l.answers.keys()) {
             turn.send(node, Message::Left { claim: id.to_owned() });
         }
@@ -313,19 +318,19 @@ fn serves(record: &ClaimRecord) -> bool {
 }
 
 /// Whether another live node serves the slot of this pod as well.
-fn doubled(view: &View, key: &AppKey, mine: &Mine) -> bool {
+fn is_duplicated(view: &View, key: &AppKey, local_pod: &LocalPod) -> bool {
     let late = |c: &ClaimView| {
         let since_us = view.nodes.get(&c.record.node).map_or(0, |n| n.since_us);
-        c.seen_us > mine.since_us + LATE_US && c.seen_us > since_us + LATE_US
+        c.seen_us > local_pod.since_us + LATE_US && c.seen_us > since_us + LATE_US
     };
     view.claims_of(key).any(|(_, c)| {
-        let other = c.record.slot == mine.record.slot && c.record.node != view.me;
+        let other = c.record.slot == local_pod.record.slot && c.record.node != view.me;
         other && serves(&c.record) && view.is_live(&c.record) && !late(c)
     })
 }
 
-/// Whether the app can do without this pod: as many slots as its signed budget asks for are served by pods that stay, or its
-/// own is.
+/// Whether the app can spare this pod: promised pods serve its slot, or as many slots as the signed
+/// budget requires.
 fn enough(
     turn: &Turn<'_>,
     key: &AppKey,
@@ -335,27 +340,28 @@ fn enough(
     answers: &BTreeMap<String, Option<Vec<u32>>>,
 ) -> bool {
     let needed = spec.replicas.saturating_sub(spec.unavailable());
-    let most = most(turn, key, app, spec);
-    let mut words: Vec<(&[u32], usize)> = Vec::new();
+    let cap = promise_cap(turn, key, app, spec);
+    let mut promises: Vec<(&[u32], usize)> = Vec::new();
     for (node, slots) in answers {
         let Some(slots) = slots else { continue };
-        words.push((slots, if node == turn.me() { usize::MAX } else { most(node) }));
+        promises.push((slots, if node == turn.me() { usize::MAX } else { cap(node) }));
     }
-    let without = served(&words, spec.replicas);
+    let without = served(&promises, spec.replicas);
     let own = [slot];
-    words.push((&own, 1));
-    without >= needed as usize || without >= served(&words, spec.replicas)
+    promises.push((&own, 1));
+    without >= needed as usize || without >= served(&promises, spec.replicas)
 }
 
-/// Slots served when each node's word counts for so many at most: those that only few speak for are counted first.
-fn served(words: &[(&[u32], usize)], replicas: u32) -> usize {
+/// Counts the served slots, with a cap on each node's promises. Slots with few promisers are
+/// assigned first.
+fn served(promises: &[(&[u32], usize)], replicas: u32) -> usize {
     let mut by_slot: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
-    for (at, (slots, _)) in words.iter().enumerate() {
+    for (at, (slots, _)) in promises.iter().enumerate() {
         for slot in slots.iter().filter(|slot| **slot < replicas) {
             by_slot.entry(*slot).or_default().insert(at);
         }
     }
-    let mut left: Vec<usize> = words.iter().map(|(_, most)| *most).collect();
+    let mut left: Vec<usize> = promises.iter().map(|(_, cap)| *cap).collect();
     let mut slots: Vec<&BTreeSet<usize>> = by_slot.values().collect();
     slots.sort_by_key(|nodes| nodes.len());
     let mut count = 0;
@@ -370,8 +376,8 @@ fn served(words: &[(&[u32], usize)], replicas: u32) -> usize {
     count
 }
 
-/// When what was placed on the other side of a partition is known here: two nodes at least came back, which one that lies about
-/// itself cannot bring about. Until then its pods there look like claims out of nowhere.
+/// When the claims from the other side of a healed partition will be known; until then they look
+/// fabricated. It takes at least two returning nodes, which one lying node cannot fake.
 fn healed(turn: &Turn<'_>) -> Option<u64> {
     let others = || turn.view.nodes.iter().filter(|(name, n)| **name != turn.view.me && n.live());
     let last_us = others().map(|(_, n)| n.since_us).max()?;
@@ -379,9 +385,10 @@ fn healed(turn: &Turn<'_>) -> Option<u64> {
     (together >= others().count().min(2)).then_some(last_us + HEALED_US)
 }
 
-/// For how many slots a node's word counts: its even share, or what it served alone when the present change began. Nobody but
-/// the node itself can say whether its pods serve, so one that lies must not stand in for all the others.
-fn most<'a>(
+/// The cap on a node's promises: its even share, or what it alone served when the current change
+/// began. Only a node itself knows whether its pods serve, so a liar must not be able to stand in
+/// for all others.
+fn promise_cap<'a>(
     turn: &Turn<'_>,
     key: &AppKey,
     app: &'a mut App,
@@ -399,7 +406,8 @@ fn most<'a>(
             by_slot.entry(c.record.slot).or_default().insert(&c.record.node);
         }
         let mut alone: BTreeMap<String, usize> = BTreeMap::new();
-        // Both sides of a partition may serve a slot; else who claims what others serve gets nothing for it.
+        // After a partition both sides may serve a slot. Otherwise, claiming another node's slot
+        // gains nothing.
         let both = healed.is_some_and(|at| turn.now_us >= at && turn.now_us < at + SPREAD_US);
         for nodes in by_slot.values().filter(|nodes| both || nodes.len() == 1) {
             nodes.iter().for_each(|node| *alone.entry((*node).to_owned()).or_default() += 1);
@@ -421,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_word_counts_for_its_share() {
+    fn promises_of_a_node_are_capped_at_its_share() {
         let all: Vec<u32> = (0..6).collect();
         assert_eq!(served(&[(&all, 1)], 6), 1, "one that claims everything");
         assert_eq!(served(&[(&all, 1), (&[0], 1), (&[1], 1)], 6), 3);

@@ -1,4 +1,4 @@
-//! What a pod counts for whose containers have no limit on their memory: what they use.
+//! Accounts for containers without a memory limit by their actual use.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,15 @@ use crate::turn::Turn;
 const LEAST: u64 = 16 << 20;
 
 impl Admit {
-    /// What the containers of a pod use, bytes by name. The flock is told when it is more than it was told last, or less than half of it: a few
-    /// times in the life of most pods.
+    /// Handles measured memory use, in bytes by container. The claim is updated when use exceeds
+    /// the last value or falls below half of it: a few times in most pods' lives.
     pub(super) fn uses(&mut self, turn: &mut Turn<'_>, id: &str, used: &BTreeMap<String, u64>) {
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        let counted = mine.spec.as_ref().and_then(|spec| counted(spec, used));
-        let Some(counted) = counted.filter(|_| mine.record.holds()) else { return };
-        let told = mine.record.memory_bytes;
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        let counted = local_pod.spec.as_ref().and_then(|spec| counted(spec, used));
+        let Some(counted) = counted.filter(|_| local_pod.record.holds()) else { return };
+        let told = local_pod.record.memory_bytes;
         if counted > told || counted <= told / 2 {
-            mine.record.memory_bytes = counted;
+            local_pod.record.memory_bytes = counted;
             self.publish(turn, id);
         }
     }

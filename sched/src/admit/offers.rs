@@ -1,6 +1,6 @@
-//! Offers: taken, refused, or kept until their spec arrives.
+//! Offers: accepted, refused, or parked until their spec arrives.
 
-use super::{Admit, Mine, Parked, Phase};
+use super::{Admit, LocalPod, ParkedOffer, Phase};
 use crate::api::{Claim, Output};
 use crate::app::{App, Revision};
 use crate::coordinator::is_done;
@@ -10,8 +10,8 @@ use crate::record::{ClaimRecord, ClaimState, claim_id};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
-/// Offers remembered as answered; a copy that arrives later than this many others is taken for new, and
-/// its pod for a duplicate.
+/// Answered offers that are remembered. A retransmission older than these counts as new, and its
+/// pod as a duplicate.
 const ANSWERED_MAX: usize = 1024;
 /// Offers waiting for their spec; beyond it they are refused at once.
 const PARKED_MAX: usize = 64;
@@ -44,7 +44,7 @@ impl Admit {
         self.offered(turn, from, app, offer, until);
     }
 
-    /// The same for one that may wait until then.
+    /// As [`offer`](Self::offer), for one that may be parked until a deadline.
     fn offered(
         &mut self,
         turn: &mut Turn<'_>,
@@ -54,14 +54,14 @@ impl Admit {
         until: u64,
     ) {
         if let Some((_, id)) = self.answered.iter().find(|(o, _)| *o == offer.id) {
-            // A copy: the same answer, if it is still true.
+            // A retransmission gets the same answer, if that still holds.
             let id = id.clone();
-            if self.mine.contains_key(&id) {
+            if self.local_pods.contains_key(&id) {
                 self.accept(turn, from, offer.id, &id);
             }
             return;
         }
-        if !app.hear_term(offer.term, from) {
+        if !app.observe_term(offer.term, from) {
             let reason = Refusal::StaleTerm { term: app.term_of(from) };
             return self.refuse(turn, from, &offer, reason);
         }
@@ -89,7 +89,7 @@ impl Admit {
         if self.parked.len() >= PARKED_MAX {
             return self.refuse(turn, from, &offer, reason);
         }
-        self.parked.push(Parked { from: from.to_owned(), offer, until, reason });
+        self.parked.push(ParkedOffer { from: from.to_owned(), offer, until, reason });
     }
 
     /// `Ok(None)`: admit; `Ok(Some)`: this claim already is what is offered.
@@ -112,16 +112,16 @@ impl Admit {
         if !wanted {
             return Err(Refusal::NotWanted);
         }
-        let of_app = |m: &&Mine| {
+        let of_app = |m: &&LocalPod| {
             m.record.app == offer.app && m.record.namespace == offer.namespace && m.record.holds()
         };
-        let over = |m: &Mine| {
+        let over = |m: &LocalPod| {
             spec.ends()
                 && m.phase == Phase::Over
                 && m.record.app == offer.app
                 && m.record.namespace == offer.namespace
         };
-        let same = self.mine.iter().find(|(_, m)| {
+        let same = self.local_pods.iter().find(|(_, m)| {
             (of_app(m) || over(m))
                 && m.record.slot == offer.slot
                 && m.record.template == offer.template
@@ -145,7 +145,7 @@ impl Admit {
             Misfit::Require(_) | Misfit::Taint => Refusal::Require,
             Misfit::Lacks(_) => Refusal::Lacks,
         })?;
-        if spec.place.unique_host && self.mine.values().any(|m| of_app(&m)) {
+        if spec.place.unique_host && self.local_pods.values().any(|m| of_app(&m)) {
             return Err(Refusal::UniqueHost);
         }
         if taken(turn, app, offer) {
@@ -159,7 +159,7 @@ impl Admit {
                 return Err(Refusal::Disk);
             }
             // The last pod of the slot still writes.
-            if self.mine.values().any(|m| of_app(&m) && m.record.slot == offer.slot) {
+            if self.local_pods.values().any(|m| of_app(&m) && m.record.slot == offer.slot) {
                 return Err(Refusal::Taken);
             }
         }
@@ -179,9 +179,9 @@ impl Admit {
         term: u64,
     ) -> String {
         let spec = &revision.spec;
-        // What failed here before of this slot makes way.
+        // Failed claims of this slot are removed.
         let failed: Vec<String> = self
-            .mine
+            .local_pods
             .iter()
             .filter(|(_, m)| {
                 matches!(m.phase, Phase::Failed | Phase::Over)
@@ -219,8 +219,10 @@ impl Admit {
             devices: self.assign_devices(spec),
             ..ClaimRecord::default()
         };
-        self.mine
-            .insert(id.clone(), Mine::new(turn.now_us, record, Some(spec.clone()), Phase::Going));
+        self.local_pods.insert(
+            id.clone(),
+            LocalPod::new(turn.now_us, record, Some(spec.clone()), Phase::Active),
+        );
         self.publish(turn, &id);
         self.start(turn, &id);
         if offer != 0 {
@@ -233,15 +235,15 @@ impl Admit {
     }
 
     pub(super) fn start(&mut self, turn: &mut Turn<'_>, id: &str) {
-        let Some(mine) = self.mine.get(id) else { return };
-        let Some(spec) = mine.spec.clone() else { return };
-        let record = mine.record.clone();
+        let Some(local_pod) = self.local_pods.get(id) else { return };
+        let Some(spec) = local_pod.spec.clone() else { return };
+        let record = local_pod.record.clone();
         turn.out.push(Output::Start(Claim { id: id.to_owned(), spec, record }));
     }
 
     fn accept(&mut self, turn: &mut Turn<'_>, to: &str, offer: u64, id: &str) {
-        let Some(mine) = self.mine.get(id) else { return };
-        let body = brief(&mine.record);
+        let Some(local_pod) = self.local_pods.get(id) else { return };
+        let body = brief(&local_pod.record);
         let free = self.free();
         turn.send(to, Message::Accept { offer, body, free });
     }
@@ -262,11 +264,11 @@ impl Admit {
         self.parked.iter().map(|p| AppKey::new(&p.offer.namespace, &p.offer.app)).collect()
     }
 
-    /// Offers that waited for this app's spec; and all that waited too long are refused.
+    /// Retries the offers that waited for this app's spec, and refuses those that timed out.
     pub(crate) fn unpark(&mut self, turn: &mut Turn<'_>, app: Option<(&AppKey, &mut App)>) {
         let now_us = turn.now_us;
         if let Some((key, app)) = app {
-            let ready = |p: &Parked| {
+            let ready = |p: &ParkedOffer| {
                 p.offer.namespace == key.namespace
                     && p.offer.app == key.app
                     && p.offer.generation <= app.generation
@@ -287,7 +289,8 @@ impl Admit {
     }
 }
 
-/// Whether another node serves the slot and has no reason to stop: whoever offers it, it gets no second pod.
+/// Whether another node serves the slot and has no reason to stop. Such a slot gets no second pod,
+/// whoever offers it.
 fn taken(turn: &Turn<'_>, app: &App, offer: &Offer) -> bool {
     let key = AppKey::new(&offer.namespace, &offer.app);
     turn.view.claims_of(&key).any(|(_, c)| {
@@ -301,7 +304,8 @@ fn taken(turn: &Turn<'_>, app: &App, offer: &Offer) -> bool {
     })
 }
 
-/// An id that no pod of this node has, nor had a short while ago: late messages about that one would hit this one.
+/// An id that no current or recent pod of this node has; late messages about that one would hit the
+/// new one.
 fn new_id(turn: &mut Turn<'_>) -> String {
     loop {
         let random = turn.rng.next_u64();

@@ -1,4 +1,4 @@
-//! What the agent sees of this node's pods, and what of it is shown.
+//! Turns the agent's observations of local pods into claim states.
 
 use super::{Admit, Phase};
 use crate::api::{Event, LOCAL_TRIES_MAX, Output, PodObservation};
@@ -13,9 +13,9 @@ const RETRY_MS: u64 = 500;
 const REASON_MAX: usize = 1_000;
 
 impl Admit {
-    /// What the agent sees.
+    /// Handles an observation by the agent.
     pub(crate) fn observed(&mut self, turn: &mut Turn<'_>, id: &str, observed: PodObservation) {
-        let Some(mine) = self.mine.get_mut(id) else {
+        let Some(local_pod) = self.local_pods.get_mut(id) else {
             if observed != PodObservation::Gone {
                 turn.out.push(Output::Stop { claim: id.to_owned(), grace_ms: 0 });
             }
@@ -23,7 +23,7 @@ impl Admit {
         };
         let observed = match observed {
             PodObservation::Primary(primary) => {
-                if std::mem::replace(&mut mine.record.primary, primary) != primary {
+                if std::mem::replace(&mut local_pod.record.primary, primary) != primary {
                     self.publish(turn, id);
                 }
                 return;
@@ -31,15 +31,15 @@ impl Admit {
             PodObservation::Memory { used } => return self.uses(turn, id, &used),
             PodObservation::Noted { mut note } => {
                 shorten(&mut note, REASON_MAX);
-                if mine.record.note != note {
-                    mine.record.note = note;
+                if local_pod.record.note != note {
+                    local_pod.record.note = note;
                     self.publish(turn, id);
                 }
                 return;
             }
             other => other,
         };
-        if matches!(mine.phase, Phase::Stopping(_)) {
+        if matches!(local_pod.phase, Phase::Stopping(_)) {
             if matches!(
                 observed,
                 PodObservation::Gone | PodObservation::Failed { .. } | PodObservation::Over { .. }
@@ -48,10 +48,10 @@ impl Admit {
             }
             return;
         }
-        let before = mine.record.clone();
-        mine.ready = matches!(observed, PodObservation::Running { ready: true, .. });
-        let shown = mine.ready && self.fence_at.is_none();
-        let r = &mut mine.record;
+        let before = local_pod.record.clone();
+        local_pod.ready = matches!(observed, PodObservation::Running { ready: true, .. });
+        let shown = local_pod.ready && self.fence_at.is_none();
+        let r = &mut local_pod.record;
         match observed {
             PodObservation::Gone => return self.remove(turn, id),
             PodObservation::Failed { reason, retryable } => {
@@ -63,7 +63,7 @@ impl Admit {
                 r.reason = reason;
                 shorten(&mut r.reason, REASON_MAX);
                 r.note.clear();
-                mine.phase = Phase::Over;
+                local_pod.phase = Phase::Over;
                 return self.publish(turn, id);
             }
             PodObservation::Pulling => (r.state, r.ready) = (ClaimState::Pulling, false),
@@ -81,27 +81,28 @@ impl Admit {
                 (r.state, r.ready, r.restarts) = (ClaimState::Exited, false, restarts);
                 r.reason = exit_text(code, signal, oom, &reason);
             }
-            // Above.
+            // Handled above.
             PodObservation::Noted { .. }
             | PodObservation::Primary(_)
             | PodObservation::Memory { .. } => {}
         }
         shorten(&mut r.ip, 64);
         shorten(&mut r.reason, REASON_MAX);
-        mine.phase = Phase::Going;
-        if mine.record != before {
+        local_pod.phase = Phase::Active;
+        if local_pod.record != before {
             self.publish(turn, id);
         }
     }
 
-    /// This node was away: nothing here counts as ready before it knows what was replaced.
+    /// Fences this node: no pod counts as ready until it knows which were replaced.
     pub(crate) fn away(&mut self, turn: &mut Turn<'_>) {
         self.fence_at = Some(turn.now_us);
         let named = |r: &ClaimRecord| r.ready || r.state == ClaimState::Running;
-        let shown = self.mine.iter().filter(|(_, m)| named(&m.record)).map(|(id, _)| id.clone());
+        let shown =
+            self.local_pods.iter().filter(|(_, m)| named(&m.record)).map(|(id, _)| id.clone());
         for id in shown.collect::<Vec<_>>() {
-            if let Some(mine) = self.mine.get_mut(&id) {
-                mine.record.ready = false;
+            if let Some(local_pod) = self.local_pods.get_mut(&id) {
+                local_pod.record.ready = false;
             }
             self.publish(turn, &id);
         }
@@ -111,28 +112,29 @@ impl Admit {
         self.fence_at.is_some_and(|at| at <= now_us)
     }
 
-    pub(crate) fn look_again(&mut self, at_us: u64) {
+    pub(crate) fn schedule_fence_check(&mut self, at_us: u64) {
         self.fence_at = self.fence_at.map(|_| at_us);
     }
 
-    /// The flock was heard again: what another node does by now is stopped, the rest is as it was.
+    /// Lifts the fence: replaced pods are stopped, the others carry on.
     pub(crate) fn back(&mut self, turn: &mut Turn<'_>) {
         self.fence_at = None;
-        let ids: Vec<String> = self.mine.keys().cloned().collect();
+        let ids: Vec<String> = self.local_pods.keys().cloned().collect();
         for id in ids {
-            let Some(mine) = self.mine.get(&id) else { continue };
-            if mine.phase != Phase::Going {
+            let Some(local_pod) = self.local_pods.get(&id) else { continue };
+            if local_pod.phase != Phase::Active {
                 continue;
             }
-            if replaced(turn, &mine.record) {
-                let (app, slot) = (AppKey::of(&mine.record).to_string(), mine.record.slot);
+            if replaced(turn, &local_pod.record) {
+                let (app, slot) =
+                    (AppKey::of(&local_pod.record).to_string(), local_pod.record.slot);
                 let node = turn.me().to_owned();
                 turn.event(Event::Duplicate { app, slot, node });
                 self.stop(turn, &id);
-            } else if (mine.ready || mine.record.fenced)
-                && let Some(mine) = self.mine.get_mut(&id)
+            } else if (local_pod.ready || local_pod.record.fenced)
+                && let Some(local_pod) = self.local_pods.get_mut(&id)
             {
-                mine.record.ready = mine.ready;
+                local_pod.record.ready = local_pod.ready;
                 self.publish(turn, &id);
             }
         }
@@ -140,22 +142,22 @@ impl Admit {
 
     fn failed(&mut self, turn: &mut Turn<'_>, id: &str, mut reason: String, retryable: bool) {
         shorten(&mut reason, REASON_MAX);
-        let Some(mine) = self.mine.get_mut(id) else { return };
-        mine.tries += 1;
-        mine.record.ready = false;
-        mine.record.reason = reason.clone();
-        mine.record.note.clear();
-        let again = retryable && mine.tries < LOCAL_TRIES_MAX && mine.spec.is_some();
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        local_pod.tries += 1;
+        local_pod.record.ready = false;
+        local_pod.record.reason = reason.clone();
+        local_pod.record.note.clear();
+        let again = retryable && local_pod.tries < LOCAL_TRIES_MAX && local_pod.spec.is_some();
         if again {
-            let wait = turn.jitter_us(backoff_ms(RETRY_MS, u64::MAX, mine.tries));
-            mine.phase = Phase::RetryAt(turn.now_us + wait);
-            mine.record.state = ClaimState::Starting;
+            let wait = turn.jitter_us(backoff_ms(RETRY_MS, u64::MAX, local_pod.tries));
+            local_pod.phase = Phase::RetryAt(turn.now_us + wait);
+            local_pod.record.state = ClaimState::Starting;
             // The next try gets another address.
-            mine.record.ip.clear();
+            local_pod.record.ip.clear();
         } else {
-            mine.phase = Phase::Failed;
-            mine.record.state = ClaimState::Failed;
-            let pod = mine.record.pod_name();
+            local_pod.phase = Phase::Failed;
+            local_pod.record.state = ClaimState::Failed;
+            let pod = local_pod.record.pod_name();
             turn.event(Event::Failed { claim: id.to_owned(), pod, reason });
         }
         self.publish(turn, id);
@@ -172,7 +174,7 @@ fn replaced(turn: &Turn<'_>, record: &ClaimRecord) -> bool {
 }
 
 fn exit_text(code: Option<i32>, signal: Option<i32>, oom: bool, reason: &str) -> String {
-    // Who says it in words has said all of it.
+    // A given reason is complete.
     if !reason.is_empty() {
         return reason.to_owned();
     }

@@ -10,19 +10,22 @@ use crate::view::AppKey;
 
 /// A requested move that has not happened by then is dropped, microseconds.
 const REQUEST_US: u64 = 300_000_000;
-/// Affinity is reviewed this long after a change, when moves of other pods have shown, microseconds.
+/// Affinity is reviewed this long after a change, when moves of other pods have shown,
+/// microseconds.
 const REVIEW_US: u64 = 5_000_000;
 
 impl Admit {
     /// An operator wants a pod on another node.
     pub(crate) fn request_move(&mut self, turn: &mut Turn<'_>, id: &str, to: &str) {
         let movable = |key| turn.view.catalog.get(&key).is_some_and(|e| e.spec.is_movable());
-        let Some(mine) = self.mine.get_mut(id).filter(|m| movable(AppKey::of(&m.record))) else {
+        let Some(local_pod) =
+            self.local_pods.get_mut(id).filter(|m| movable(AppKey::of(&m.record)))
+        else {
             return;
         };
-        mine.move_until_us = turn.now_us + REQUEST_US;
-        mine.record.moving = true;
-        to.clone_into(&mut mine.record.move_to);
+        local_pod.move_until_us = turn.now_us + REQUEST_US;
+        local_pod.record.moving = true;
+        to.clone_into(&mut local_pod.record.move_to);
         self.publish(turn, id);
         self.review_later(turn.now_us);
     }
@@ -37,18 +40,19 @@ impl Admit {
             return;
         }
         let mut changed = Vec::new();
-        for (id, mine) in self.mine.iter_mut().filter(|(_, m)| m.phase == Phase::Going) {
-            let entry = turn.view.catalog.get(&AppKey::of(&mine.record));
+        for (id, local_pod) in self.local_pods.iter_mut().filter(|(_, m)| m.phase == Phase::Active)
+        {
+            let entry = turn.view.catalog.get(&AppKey::of(&local_pod.record));
             let spec = entry.map(|entry| &entry.spec).filter(|spec| spec.is_movable());
-            let requested = turn.now_us < mine.move_until_us;
+            let requested = turn.now_us < local_pod.move_until_us;
             let moving = spec.is_some_and(|spec| {
-                requested || affinity::is_misplaced(turn.view, spec, &mine.record)
+                requested || affinity::is_misplaced(turn.view, spec, &local_pod.record)
             });
             if moving {
                 self.review_at = Some(turn.now_us + REVIEW_US);
             }
-            if std::mem::replace(&mut mine.record.moving, moving) != moving {
-                mine.record.move_to.clear();
+            if std::mem::replace(&mut local_pod.record.moving, moving) != moving {
+                local_pod.record.move_to.clear();
                 changed.push(id.clone());
             }
         }

@@ -30,7 +30,7 @@ impl Admit {
 
     /// Qualified names of the devices of a kind that no pod holds. A stopping pod still holds its.
     fn free_devices(&self, kind: &str) -> impl Iterator<Item = String> {
-        let holding = self.mine.values().filter(|m| m.record.holds());
+        let holding = self.local_pods.values().filter(|m| m.record.holds());
         let taken: BTreeSet<&String> = holding.flat_map(|m| &m.record.devices).collect();
         let names = self.devices.get(kind).into_iter().flatten();
         names.map(move |name| format!("{kind}={name}")).filter(move |name| !taken.contains(name))
@@ -93,15 +93,15 @@ impl Admit {
         self.nominations.retain(|_, nomination| nomination.until_us > turn.now_us);
         let (free, need) = self.balance(turn.view, spec, |other| *other != slot);
         let priority = turn.view.catalog.priority(spec);
-        let pods = self.mine.values().map(|mine| &mine.record);
+        let pods = self.local_pods.values().map(|local_pod| &local_pod.record);
         let Some(victims) = victims(turn.view, pods, priority, free, &need) else { return false };
         let victims: Vec<_> = victims.into_iter().map(|(_, pod)| pod.clone()).collect();
         for pod in victims {
             let (app, by) = (AppKey::of(&pod).to_string(), slot.0.to_string());
             let note = format!("preempted by {by}, which has a higher priority");
             turn.event(Event::Preempted { app, slot: pod.slot, by });
-            if let Some(mine) = self.mine.get_mut(&pod.id) {
-                mine.record.note = note;
+            if let Some(local_pod) = self.local_pods.get_mut(&pod.id) {
+                local_pod.record.note = note;
             }
             self.stop(turn, &pod.id);
         }

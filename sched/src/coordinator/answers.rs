@@ -1,4 +1,4 @@
-//! What nodes answer to offers, and claims that vanish.
+//! Handles answers to offers, and claims that vanish.
 
 use super::{REFUSED_MS, TRIES_MAX};
 use crate::api::Event;
@@ -20,15 +20,15 @@ impl Turn<'_> {
         offer: u64,
         record: &ClaimRecord,
     ) {
-        let Some(mut lead) = app.lead.take() else { return };
-        let found = lead.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
+        let Some(mut coordination) = app.coordination.take() else { return };
+        let found = coordination.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
         if let Some(slot) = found {
-            self.drop_offer(&mut lead, slot);
-            lead.slots.entry(slot).or_default().preferred = None;
+            self.drop_offer(&mut coordination, slot);
+            coordination.slots.entry(slot).or_default().preferred = None;
             let node = record.node.clone();
             self.event(Event::Placed { app: key.to_string(), slot, node });
         }
-        app.lead = Some(lead);
+        app.coordination = Some(coordination);
     }
 
     /// A node refused a slot.
@@ -44,56 +44,58 @@ impl Turn<'_> {
         if let Refusal::StaleTerm { term } = reason {
             self.outranked(app, *term);
         }
-        let Some(mut lead) = app.lead.take() else { return };
-        let found = lead.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
+        let Some(mut coordination) = app.coordination.take() else { return };
+        let found = coordination.offers.iter().find(|(_, p)| p.id == offer).map(|(slot, _)| *slot);
         if let Some(slot) = found {
-            self.drop_offer(&mut lead, slot);
-            let memo = lead.slots.entry(slot).or_default();
+            self.drop_offer(&mut coordination, slot);
+            let history = coordination.slots.entry(slot).or_default();
             if *reason == Refusal::Preempting {
-                (memo.preferred, memo.not_before) =
+                (history.preferred, history.not_before) =
                     (Some(from.to_owned()), self.after(EVICTION_MS));
-                app.lead = Some(lead);
+                app.coordination = Some(coordination);
                 return;
             }
             if !matches!(reason, Refusal::StaleTerm { .. }) {
                 let until = self.after(REFUSED_MS);
-                lead.avoid.insert(from.to_owned(), until);
+                coordination.avoid.insert(from.to_owned(), until);
             }
-            let memo = lead.slots.entry(slot).or_default();
-            memo.refused += 1;
-            if memo.refused.is_multiple_of(TRIES_MAX) {
-                memo.not_before = self.now_us + self.jitter_us(self.config.backoff_ms);
+            let history = coordination.slots.entry(slot).or_default();
+            history.refused += 1;
+            if history.refused.is_multiple_of(TRIES_MAX) {
+                history.not_before = self.now_us + self.jitter_us(self.config.backoff_ms);
             }
             let (node, reason) = (from.to_owned(), reason.as_str().to_owned());
             self.event(Event::Refused { app: key.to_string(), slot, node, reason });
         }
-        app.lead = Some(lead);
+        app.coordination = Some(coordination);
     }
 
-    /// A node has heard a higher term of this node, from before it lost its memory: it goes above that.
+    /// A node knows a higher term of this coordinator, from before it lost its state: continues
+    /// above that.
     pub(crate) fn outranked(&mut self, app: &mut App, term: u64) {
         let me = self.me().to_owned();
-        if let Some(lead) = &mut app.lead
-            && lead.term != 0
-            && term >= lead.term
+        if let Some(coordination) = &mut app.coordination
+            && coordination.term != 0
+            && term >= coordination.term
         {
-            lead.term = term.saturating_add(1);
-            app.terms.insert(me, lead.term);
+            coordination.term = term.saturating_add(1);
+            app.terms.insert(me, coordination.term);
         }
     }
 
     /// A claim vanished on a live node without being told to.
     pub(crate) fn lost(&mut self, app: &mut App, record: &ClaimRecord) {
-        let Some(mut lead) = app.lead.take() else { return };
-        let asked = lead.stops.remove(&record.id).is_some() || lead.failed.remove(&record.id);
+        let Some(mut coordination) = app.coordination.take() else { return };
+        let asked = coordination.stops.remove(&record.id).is_some()
+            || coordination.failed.remove(&record.id);
         if !asked && self.view.is_live(record) {
-            let memo = lead.slots.entry(record.slot).or_default();
+            let history = coordination.slots.entry(record.slot).or_default();
             // The first is free: a node that rebooted quickly is no reason to wait.
-            if memo.lost > 0 {
-                self.back_off(&mut lead, record.slot);
+            if history.lost > 0 {
+                self.back_off(&mut coordination, record.slot);
             }
-            lead.slots.entry(record.slot).or_default().lost += 1;
+            coordination.slots.entry(record.slot).or_default().lost += 1;
         }
-        app.lead = Some(lead);
+        app.coordination = Some(coordination);
     }
 }

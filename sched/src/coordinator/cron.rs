@@ -1,13 +1,13 @@
 //! The runs of a cron app: each is a slot, named by the minute that it is due at.
 
-use crate::app::{App, Lead};
+use crate::app::{App, CoordinatorState};
 use crate::hash;
 use crate::spec::{Kind, Overlap, schedule};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
-/// What an operator asked for is begun within so many minutes, or not.
-const ASKED: u32 = 10;
+/// A manually requested run begins within this many minutes, or never.
+const MANUAL_RUN_MINUTES: u32 = 10;
 
 /// What is known of the runs of a cron app: minutes since 1970, 0 for none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,33 +18,38 @@ pub(crate) struct Runs {
     pub(crate) decided: u32,
     /// The last that ended.
     pub(crate) done: u32,
-    /// The minute that was looked at last.
+    /// The minute that was checked last.
     looked: u32,
 }
 
 impl Turn<'_> {
-    /// Begins what is due of a cron app.
-    pub(super) fn begin_runs(&mut self, key: &AppKey, app: &mut App, lead: &mut Lead) {
+    /// Begins the runs that are due.
+    pub(super) fn begin_runs(
+        &mut self,
+        key: &AppKey,
+        app: &mut App,
+        coordination: &mut CoordinatorState,
+    ) {
         let Some(spec) = app.wanted().filter(|spec| spec.kind == Kind::Cron).cloned() else {
             app.runs = Runs::default();
             return;
         };
         let now = schedule::minute(self.wall_ms);
-        self.hear_runs(key, app, now);
-        // Each app has its own part of the splay: its clock goes so much behind.
+        self.learn_runs(key, app, now);
+        // Each app's clock lags by its own share of the splay.
         let splay_ms = spec.schedule.as_ref().map_or(0, |schedule| schedule.splay_ms);
         let hash = hash::stable(&[b"splay", key.namespace.as_bytes(), key.app.as_bytes()]);
         let behind_ms = if splay_ms == 0 { 0 } else { hash % splay_ms };
         let late_ms = self.wall_ms.saturating_sub(behind_ms);
-        lead.wake = lead.wake.min(self.now_us + (60_000 - late_ms % 60_000) * 1000);
+        coordination.wake = coordination.wake.min(self.now_us + (60_000 - late_ms % 60_000) * 1000);
         let runs = &mut app.runs;
         if runs.decided == 0 {
             // It is new: its first run is the next one.
             runs.decided = now;
         }
         let Some(schedule) = &spec.schedule else { return };
-        // One that an operator asks for may share its minute with one of the schedule.
-        let asked = schedule.extra > runs.last && schedule.extra + ASKED >= now;
+        // A manual run may share its minute with a scheduled one.
+        let asked = schedule.extra > runs.last && schedule.extra + MANUAL_RUN_MINUTES >= now;
         if runs.last <= runs.done && asked {
             (runs.last, runs.decided) = (schedule.extra, runs.decided.max(schedule.extra));
             return;
@@ -57,23 +62,24 @@ impl Turn<'_> {
         let due = schedule.times().ok().and_then(|times| times.last(now));
         let Some(due) = due.filter(|due| *due > runs.decided) else { return };
         let why = if u64::from(now - due) * 60_000 > schedule.catch_up_ms {
-            "nobody could begin it in time (`catch_up`)"
+            "no node could begin it in time (`catch_up`)"
         } else if runs.last > runs.done && schedule.overlap != Overlap::Replace {
             if schedule.overlap == Overlap::Queue {
                 runs.looked = 0;
                 return;
             }
-            "the one before it went on (`overlap`)"
+            "the previous run was still going (`overlap`)"
         } else {
             (runs.last, runs.decided) = (due, due);
             return;
         };
         runs.decided = due;
-        lead.last_failure = format!("the run of {} was left out: {why}", schedule::text(due));
+        coordination.last_failure =
+            format!("the run of {} was left out: {why}", schedule::text(due));
     }
 
-    /// What claims and other coordinators tell of its runs. Nobody is believed about times to come.
-    fn hear_runs(&self, key: &AppKey, app: &mut App, now: u32) {
+    /// Learns of runs from claims and other coordinators, and ignores runs in the future.
+    fn learn_runs(&self, key: &AppKey, app: &mut App, now: u32) {
         let mut runs = app.runs;
         let claims: Vec<(u32, bool)> = self
             .view

@@ -1,11 +1,11 @@
-//! Pods that cannot stay as they are: of an old template, or on a draining node.
+//! Replaces pods that have an old template or a draining node.
 
 use std::collections::BTreeMap;
 
 use super::trial::first;
-use super::{Held, OFFERS_MAX, Slot};
+use super::{OFFERS_MAX, RankedClaim, Slot};
 use crate::api::Event;
-use crate::app::{App, Lead};
+use crate::app::{App, CoordinatorState};
 use crate::place::Tally;
 use crate::spec::Spec;
 use crate::turn::Turn;
@@ -17,15 +17,16 @@ impl Turn<'_> {
         &mut self,
         key: &AppKey,
         app: &App,
-        lead: &mut Lead,
+        coordination: &mut CoordinatorState,
         slots: &BTreeMap<u32, Slot>,
         tally: &mut Tally,
     ) {
         let Some(active) = app.active() else { return };
         let spec = active.spec.clone();
         let trial = app.on_trial();
-        let goes_no_further =
-            spec.update.paused || (trial && !app.fault.is_empty()) || !lead.waits.is_empty();
+        let goes_no_further = spec.update.paused
+            || (trial && !app.fault.is_empty())
+            || !coordination.waits.is_empty();
         let wanted = app.slots();
         let replicas = wanted.len() as u32;
         let mut surge = spec.surge();
@@ -34,26 +35,26 @@ impl Turn<'_> {
             surge = 1;
         }
         let mut extra: u32 = slots.values().map(Slot::extra).sum::<u32>()
-            + lead
+            + coordination
                 .offers
                 .keys()
                 .filter(|n| slots.get(n).is_some_and(|s| !s.offered && s.leaving > 0))
                 .count() as u32;
-        // A template that fails on one slot after the other waits as a whole.
-        let renew_at = if lead.failures > 0 { lead.renew_at } else { 0 };
+        // A template that fails in one slot after another backs off as a whole.
+        let renew_at = if coordination.failures > 0 { coordination.renew_at } else { 0 };
         let ready = |s: &Slot| s.live.iter().any(|h| h.ready);
         let mut available = slots.range(wanted.clone()).filter(|(_, s)| ready(s)).count() as u32;
-        // Nobody follows the first of a revision until they have served for a while.
+        // No further pods follow until the first of a revision have served for a while.
         let canary = spec.update.canary.is_some();
         let tried =
             |s: &&Slot| s.offered || s.live.iter().any(|h| h.current) || (canary && s.leaving > 0);
         let mut tried = slots.values().filter(tried).count();
-        let unproven = trial && !lead.proven(&spec);
+        let unproven = trial && !coordination.proven(&spec);
         let waits = unproven && tried >= first(&spec);
         for (number, slot) in slots.range(wanted) {
             let [old] = slot.live.as_slice() else { continue };
-            let stays = lead.kept.contains_key(&old.id);
-            // What has files on a draining node is moved by that node, with them.
+            let stays = coordination.kept.contains_key(&old.id);
+            // A draining node moves pods with volumes itself.
             let leaves = old.draining && !spec.has_data();
             if (old.current && !leaves) || slot.offered || stays {
                 continue;
@@ -68,27 +69,28 @@ impl Turn<'_> {
                 continue;
             }
             let (revision, unproven) = (before.unwrap_or(&active), unproven && before.is_none());
-            // Asked for so many, nobody gets more, be there room for them or not.
+            // The canary count is a limit, even if the surge allows more.
             if canary && unproven && tried >= first(&spec) && old.ready {
                 continue;
             }
-            let not_before = lead.slots.get(number).map_or(0, |m| m.not_before).max(renew_at);
+            let not_before =
+                coordination.slots.get(number).map_or(0, |m| m.not_before).max(renew_at);
             if not_before > self.now_us {
-                lead.wake = lead.wake.min(not_before);
+                coordination.wake = coordination.wake.min(not_before);
                 continue;
             }
             let moved = self.view.claim(&old.id).map(|c| &c.record).filter(|r| r.moving);
             if let Some(to) = moved.map(|r| &r.move_to).filter(|to| !to.is_empty()) {
-                lead.slots.entry(*number).or_default().preferred = Some(to.clone());
+                coordination.slots.entry(*number).or_default().preferred = Some(to.clone());
             }
             let except = moved.map(|_| old.node.as_str());
             if extra < surge && *self.in_flight < OFFERS_MAX {
                 tally.remove(self.view, &spec, &old.node);
                 let mut nodes =
-                    self.pick_many(key, &revision.spec, lead, tally, &[*number], except);
+                    self.pick_many(key, &revision.spec, coordination, tally, &[*number], except);
                 if let Some(node) = nodes.pop() {
                     self.moving(key, *number, old);
-                    self.offer(key, app, lead, (*number, &node), revision, false);
+                    self.offer(key, app, coordination, (*number, &node), revision, false);
                     tally.add(self.view, &spec, &node);
                     extra += 1;
                     tried += 1;
@@ -103,11 +105,11 @@ impl Turn<'_> {
                 continue;
             }
             let affordable = !old.ready || available > replicas.saturating_sub(unavailable);
-            if affordable && self.would_fit(key, &spec, lead, tally, *number, old) {
+            if affordable && self.would_fit(key, &spec, coordination, tally, *number, old) {
                 self.moving(key, *number, old);
-                self.stop(key, lead, &old.id, &old.node);
-                if let Some(memo) = lead.slots.get_mut(number) {
-                    memo.served_before = before.is_some();
+                self.stop(key, coordination, &old.id, &old.node);
+                if let Some(history) = coordination.slots.get_mut(number) {
+                    history.served_before = before.is_some();
                 }
                 tried += 1;
                 available -= u32::from(old.ready);
@@ -116,7 +118,7 @@ impl Turn<'_> {
         }
     }
 
-    fn moving(&mut self, key: &AppKey, slot: u32, old: &Held) {
+    fn moving(&mut self, key: &AppKey, slot: u32, old: &RankedClaim) {
         let drains = old.current || old.draining;
         let reason = match self.view.claim(&old.id).map(|claim| &claim.record) {
             Some(r) if r.moving && r.move_to.is_empty() => "an affinity rule",
@@ -133,10 +135,10 @@ impl Turn<'_> {
         &mut self,
         key: &AppKey,
         spec: &Spec,
-        lead: &Lead,
+        coordination: &CoordinatorState,
         tally: &Tally,
         slot: u32,
-        old: &Held,
+        old: &RankedClaim,
     ) -> bool {
         let mut tally = tally.clone();
         tally.vacate(self.view, spec, &old.node);
@@ -145,7 +147,7 @@ impl Turn<'_> {
             node.used = node.used.minus(old.amounts);
         }
         let except = old.draining.then_some(old.node.as_str());
-        let fits = !self.pick_many(key, spec, lead, &tally, &[slot], except).is_empty();
+        let fits = !self.pick_many(key, spec, coordination, &tally, &[slot], except).is_empty();
         if let (Some(node), Some(used)) = (self.view.nodes.get_mut(&old.node), used) {
             node.used = used;
         }

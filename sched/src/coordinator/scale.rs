@@ -1,22 +1,27 @@
 //! Applies the autoscaler's decisions to an app.
 
 use crate::api::Event;
-use crate::app::{App, Lead};
+use crate::app::{App, CoordinatorState};
 use crate::autoscale::Replicas;
 use crate::record::ClaimState;
 use crate::turn::Turn;
 use crate::view::AppKey;
 
 impl Turn<'_> {
-    pub(super) fn autoscale(&mut self, key: &AppKey, app: &mut App, lead: &mut Lead) {
+    pub(super) fn autoscale(
+        &mut self,
+        key: &AppKey,
+        app: &mut App,
+        coordination: &mut CoordinatorState,
+    ) {
         if app.wanted().is_none_or(|spec| spec.scale.is_none()) {
-            lead.autoscaler = None;
+            coordination.autoscaler = None;
             return;
         }
         let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
         let running = claims.filter(|r| r.holds() && r.state != ClaimState::Stopping);
         let running: Vec<_> = running.filter(|r| self.view.is_live(r)).collect();
-        if lead.autoscaler.is_none() {
+        if coordination.autoscaler.is_none() {
             // The count that this node remembers may be older than the pods that run.
             let in_use = running.iter().map(|r| r.slot + 1).max().unwrap_or(0);
             app.scale_to(in_use.max(app.slots().end));
@@ -27,7 +32,7 @@ impl Turn<'_> {
             ready: running.iter().filter(|r| self.view.is_ready(r)).count() as u32,
             updating: app.on_trial() || running.iter().any(|r| !app.is_current(r)),
         };
-        let autoscaler = lead.autoscaler.get_or_insert_default();
+        let autoscaler = coordination.autoscaler.get_or_insert_default();
         let Some(decision) = autoscaler.decide(self.now_us, spec, replicas) else { return };
         // A side that may be cut off does not see all of the load.
         if decision.replicas < replicas.current && self.is_held {

@@ -1,34 +1,34 @@
-//! The claims of an app, sorted by slot, as its coordinator weighs them.
+//! An app's claims, grouped by slot.
 
 use std::collections::BTreeMap;
 
 use crate::api::MemberState;
-use crate::app::{App, Lead};
+use crate::app::{App, CoordinatorState};
 use crate::hash;
 use crate::record::{ClaimRecord, ClaimState, STAYS_MS};
 use crate::turn::Turn;
 use crate::view::{Amounts, AppKey, View};
 
-/// A claim of a slot that is meant to stay, as the coordinator weighs it.
+/// A claim that is not being stopped, with what the coordinator ranks it by.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct RankedClaim {
     pub(crate) id: String,
     pub(crate) node: String,
     pub(crate) amounts: Amounts,
     pub(crate) current: bool,
     pub(crate) ready: bool,
     pub(crate) draining: bool,
-    /// It has done its part.
+    /// It has completed or failed for good.
     pub(crate) over: bool,
     pub(crate) acked_us: Option<u64>,
     pub(super) created_ms: u64,
 }
 
-/// What is there of a slot.
+/// The claims of one slot.
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
     /// On live nodes, not leaving, best first.
-    pub(crate) live: Vec<Held>,
+    pub(crate) live: Vec<RankedClaim>,
     /// Told to stop but not gone.
     pub(crate) leaving: u32,
     /// Reported failed: `(id, node, reason)`.
@@ -45,18 +45,18 @@ impl Slot {
         all.saturating_sub(1)
     }
 
-    /// Whether a pod of it works, or soon will.
+    /// Whether one of its pods is running or starting.
     pub(crate) fn under_way(&self) -> bool {
         self.offered || self.leaving > 0 || self.live.iter().any(|held| !held.over)
     }
 
-    pub(super) fn best(&self) -> Option<&Held> {
+    pub(super) fn best(&self) -> Option<&RankedClaim> {
         self.live.first()
     }
 }
 
-/// Whether a claim has done what the app's spec wants of its slot, or has failed at it for good. The word of a dead node counts
-/// until the app is changed.
+/// Whether a claim has completed its slot or failed for good. A dead node's claim counts until the
+/// app changes.
 pub(crate) fn is_done(view: &View, app: &App, r: &ClaimRecord) -> bool {
     let heard = view.is_live(r) || r.generation == app.generation;
     let may_end = app.spec.as_ref().is_some_and(|spec| spec.ends());
@@ -64,22 +64,27 @@ pub(crate) fn is_done(view: &View, app: &App, r: &ClaimRecord) -> bool {
 }
 
 /// Sorts an app's claims by slot.
-pub(crate) fn gather(turn: &Turn<'_>, key: &AppKey, app: &App, lead: &Lead) -> BTreeMap<u32, Slot> {
+pub(crate) fn gather(
+    turn: &Turn<'_>,
+    key: &AppKey,
+    app: &App,
+    coordination: &CoordinatorState,
+) -> BTreeMap<u32, Slot> {
     let mut slots: BTreeMap<u32, Slot> = app.slots().map(|n| (n, Slot::default())).collect();
     let replace_us = app.spec.as_ref().map_or(0, |s| s.partition.replace_after_ms) * 1000;
     for (id, claim) in turn.view.claims_of(key) {
         let r = &claim.record;
         let slot = slots.entry(r.slot).or_default();
         let node = turn.view.nodes.get(&r.node);
-        if r.state.is_over() && !lead.stops.contains_key(id) {
+        if r.state.is_over() && !coordination.stops.contains_key(id) {
             let done = is_done(turn.view, app, r);
             if done || turn.view.is_live(r) {
-                slot.live.push(Held {
+                slot.live.push(RankedClaim {
                     id: id.to_owned(),
                     node: r.node.clone(),
                     amounts: Amounts::default(),
                     current: done,
-                    // What has ended serves nobody: an update need not spare it.
+                    // A completed pod serves no traffic, so an update need not spare it.
                     ready: done,
                     draining: false,
                     over: true,
@@ -97,10 +102,10 @@ pub(crate) fn gather(turn: &Turn<'_>, key: &AppKey, app: &App, lead: &Lead) -> B
             }
         } else if r.state == ClaimState::Failed {
             slot.failed.push((id.to_owned(), r.node.clone(), r.reason.clone()));
-        } else if r.state == ClaimState::Stopping || lead.stops.contains_key(id) {
+        } else if r.state == ClaimState::Stopping || coordination.stops.contains_key(id) {
             slot.leaving += 1;
         } else {
-            slot.live.push(Held {
+            slot.live.push(RankedClaim {
                 id: id.to_owned(),
                 node: r.node.clone(),
                 amounts: Amounts::of(r),
@@ -111,7 +116,7 @@ pub(crate) fn gather(turn: &Turn<'_>, key: &AppKey, app: &App, lead: &Lead) -> B
                 acked_us: if r.node == turn.view.me {
                     Some(turn.now_us)
                 } else {
-                    // A word from before its node's death says nothing about now.
+                    // A report from before its node's death is stale.
                     claim.acked_us.filter(|at| node.is_none_or(|n| *at >= n.since_us))
                 },
                 created_ms: r.created_ms,
@@ -119,12 +124,13 @@ pub(crate) fn gather(turn: &Turn<'_>, key: &AppKey, app: &App, lead: &Lead) -> B
         }
     }
     for (number, slot) in &mut slots {
-        slot.offered = lead.offers.contains_key(number);
-        // Best first: right template, ready, not draining, one whose node has refused to end it, oldest; the hash only breaks ties.
+        slot.offered = coordination.offers.contains_key(number);
+        // Best first: right template, ready, not draining, one whose node has refused to end it,
+        // oldest; the hash only breaks ties.
         if slot.live.len() > 1 {
             slot.live.sort_by_key(|h| {
                 let tie = hash::stable(&[h.id.as_bytes()]);
-                let leaves = !lead.stayed.contains_key(&h.id);
+                let leaves = !coordination.stayed.contains_key(&h.id);
                 (!h.current, !h.ready, h.draining, leaves, h.created_ms, tie)
             });
         }

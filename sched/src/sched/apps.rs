@@ -1,4 +1,4 @@
-//! Apps: their specs, and the coordinator's turn.
+//! Handles specs and runs the coordinators.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ impl Sched {
         self.apps.get_mut(key)
     }
 
-    pub(super) fn leads(&self, key: &AppKey) -> bool {
-        self.apps.get(key).is_some_and(|a| a.lead.is_some())
+    pub(super) fn is_coordinator(&self, key: &AppKey) -> bool {
+        self.apps.get(key).is_some_and(|a| a.coordination.is_some())
     }
 
     pub(super) fn spec(
@@ -56,17 +56,17 @@ impl Sched {
         }
         let fresh =
             app.generation == 0 && app.rollouts.is_empty() && app.terms.is_empty() && !claims;
-        app.sign_in(generation, spec, fallback, stopped);
+        app.apply_submission(generation, spec, fallback, stopped);
         app.received_us = now_us;
         self.catalog(now_us, &key);
-        self.lead(now_us, &key, if fresh { 0 } else { now_us });
-        self.hear_verdict(now_us, wall_ms, &key, rng, out);
+        self.update_coordination(now_us, &key, if fresh { 0 } else { now_us });
+        self.learn_outcome(now_us, wall_ms, &key, rng, out);
         self.settle_later(now_us, &key);
         let Some(app) = self.apps.get_mut(&key) else { return };
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
-        if let Some(lead) = &mut app.lead {
-            turn.begin_anew(lead);
-            lead.last_failure.clear();
+        if let Some(coordination) = &mut app.coordination {
+            turn.reset_failures(coordination);
+            coordination.last_failure.clear();
         }
         self.admit.obey(&mut turn, &key, app);
         self.admit.unpark(&mut turn, Some((&key, app)));
@@ -74,12 +74,12 @@ impl Sched {
         self.mark(&key, now_us);
     }
 
-    /// Forgets what an app should be, as if no spec of it had arrived yet.
+    /// Drops an app's spec, as if none had arrived yet.
     pub(super) fn void(&mut self, key: &AppKey) {
         let Some(app) = self.apps.get_mut(key) else { return };
-        app.sign_in(0, None, None, false);
+        app.apply_submission(0, None, None, false);
         app.stopped = false;
-        self.give_up_lead(key);
+        self.step_down(key);
         self.catalog(self.view.now_us, key);
     }
 
@@ -106,7 +106,8 @@ impl Sched {
     pub(super) fn load(&mut self, now_us: u64, from: &str, key: &AppKey, load: Load) {
         let Some(app) = self.apps.get_mut(key) else { return };
         let asleep = app.slots().is_empty();
-        if let Some(autoscaler) = app.lead.as_mut().and_then(|lead| lead.autoscaler.as_mut())
+        if let Some(autoscaler) =
+            app.coordination.as_mut().and_then(|coordination| coordination.autoscaler.as_mut())
             && self.view.nodes.get(from).is_some_and(|node| node.live())
         {
             autoscaler.report(now_us, from, load);
@@ -124,7 +125,7 @@ impl Sched {
         rng: &mut dyn Rng,
         out: &mut Vec<Output>,
     ) {
-        if !self.leads(key) {
+        if !self.is_coordinator(key) {
             return;
         }
         let trouble = self.contact.trouble(now_us);
@@ -133,19 +134,20 @@ impl Sched {
         let restriction = self.restriction(key);
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         let Some(app) = self.apps.get_mut(key) else { return };
-        if let Some(lead) = &mut app.lead {
+        if let Some(coordination) = &mut app.coordination {
             let newest = dependency.is_none();
             let reason = restriction.as_ref().map(|quota| quota.reason.clone());
-            lead.waits = dependency.or(reason).unwrap_or_default();
-            lead.restriction = restriction.map(|q| Restriction { newest: newest && q.newest, ..q });
+            coordination.waits = dependency.or(reason).unwrap_or_default();
+            coordination.restriction =
+                restriction.map(|q| Restriction { newest: newest && q.newest, ..q });
         }
         if turn.coordinate(key, app, held.as_deref(), trouble.as_deref()) {
             self.active.remove(key);
         } else if !self.active.contains(key) {
             self.active.insert(key.clone());
         }
-        if let Some(lead) = &app.lead {
-            self.agenda.schedule(key, lead.wake);
+        if let Some(coordination) = &app.coordination {
+            self.agenda.schedule(key, coordination.wake);
         }
         self.catalog(now_us, key);
     }

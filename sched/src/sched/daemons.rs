@@ -41,14 +41,14 @@ impl Sched {
         }
     }
 
-    /// Nodes update a daemon in the order of their rank: this one when fewer than `max_unavailable` of
-    /// those before it are still without a ready pod of the new template.
+    /// Nodes update a daemon in the order of their rank: this one when fewer than `max_unavailable`
+    /// of those before it are still without a ready pod of the new template.
     fn daemon_reached(&self, key: &AppKey) -> bool {
         let Some(app) = self.apps.get(key) else { return false };
         let Some(spec) = app.wanted() else { return false };
         let rank = |node: &str| (hash::rank(&key.namespace, &key.app, node), node.to_owned());
-        let mine = rank(&self.config.node);
-        // A node that drains gets no new pod: it must not hold up the others.
+        let local_pod = rank(&self.config.node);
+        // A draining node gets no new pod and must not block the others.
         let eligible = |n: &Node| {
             n.live() && !n.draining() && n.record.as_ref().is_some_and(|r| fits(spec, r).is_ok())
         };
@@ -61,7 +61,8 @@ impl Sched {
             .map(|(_, c)| c.record.node.as_str())
             .collect();
         let budget = spec.update.max_unavailable.of(nodes.len() as u32).max(1) as usize;
-        let before = nodes.iter().filter(|n| rank(n) > mine && !done.contains(&n.as_str())).count();
+        let before =
+            nodes.iter().filter(|n| rank(n) > local_pod && !done.contains(&n.as_str())).count();
         before < budget
     }
 }

@@ -1,4 +1,4 @@
-//! Messages between nodes, and what this node tells its coordinators.
+//! Handles incoming messages, and reports local changes to coordinators.
 
 use rand::Rng;
 
@@ -35,10 +35,10 @@ impl Sched {
                 }
             }
             Message::Accept { offer, body, free: _ } => {
-                let Some(record) = own_word(from, &body) else { return };
+                let Some(record) = decode_own_claim(from, &body) else { return };
                 let key = AppKey::of(&record);
                 let at = now_us + COALESCE_ANSWERS_US;
-                self.claim_news(now_us, record.clone(), Some(now_us), at);
+                self.claim_changed(now_us, record.clone(), Some(now_us), at);
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 if let Some(app) = self.apps.get_mut(&key) {
                     turn.accepted(&key, app, offer, &record);
@@ -53,8 +53,8 @@ impl Sched {
                 }
             }
             Message::Status { body } => {
-                let Some(record) = own_word(from, &body) else { return };
-                self.claim_news(now_us, record, Some(now_us), now_us + COALESCE_ANSWERS_US);
+                let Some(record) = decode_own_claim(from, &body) else { return };
+                self.claim_changed(now_us, record, Some(now_us), now_us + COALESCE_ANSWERS_US);
             }
             Message::Gone { claim } => {
                 let its = self.view.claim(&claim).is_some_and(|c| c.record.node == from);
@@ -71,7 +71,7 @@ impl Sched {
             }
             Message::Ask { claim } => {
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
-                let answer = match self.admit.mine.get(&claim) {
+                let answer = match self.admit.local_pods.get(&claim) {
                     Some(m) => Message::Status { body: crate::msg::brief(&m.shown()) },
                     None => Message::Gone { claim },
                 };
@@ -80,7 +80,7 @@ impl Sched {
                 }
             }
             Message::Forward { origin, to, bytes } if to == self.config.node => {
-                // Who carried it may have made it up: only a question is answered.
+                // The relay may have forged it, so only a status request is answered.
                 if let Ok(ask @ Message::Ask { .. }) = Message::decode(&bytes) {
                     self.message(now_us, wall_ms, &origin, ask, rng, out);
                 }
@@ -94,20 +94,20 @@ impl Sched {
             Message::Leave { namespace, app, slot, claim, round } => {
                 let key = AppKey::new(&namespace, &app);
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
-                self.admit.asked_to_stay(&mut turn, &key, from, (slot, &claim), round);
+                self.admit.handle_leave_request(&mut turn, &key, from, (slot, &claim), round);
             }
             Message::Stay { claim, round, slots } => {
-                let Some(mine) = self.admit.mine.get(&claim) else { return };
-                let key = AppKey::of(&mine.record);
+                let Some(local_pod) = self.admit.local_pods.get(&claim) else { return };
+                let key = AppKey::of(&local_pod.record);
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 if let Some(app) = self.apps.get_mut(&key) {
-                    self.admit.others_stay(&mut turn, &key, app, from, (&claim, round), slots);
+                    self.admit.handle_promise(&mut turn, &key, app, from, (&claim, round), slots);
                 }
             }
             Message::Left { claim } => {
                 // Only its own node can say so.
                 if self.view.claim(&claim).is_none_or(|c| c.record.node == from) {
-                    self.admit.other_left(now_us, &claim);
+                    self.admit.handle_leave_decided(now_us, &claim);
                 }
             }
             Message::Stays { claim } => self.claim_stays(now_us, from, &claim),
@@ -139,7 +139,7 @@ impl Sched {
                 let app = self.apps.get_mut(&key).filter(|app| app.generation == generation);
                 if let Some(app) = app.filter(|_| known) {
                     app.witnesses.insert(from.to_owned());
-                    self.hear_verdict(now_us, wall_ms, &key, rng, out);
+                    self.learn_outcome(now_us, wall_ms, &key, rng, out);
                 }
             }
         }
@@ -163,14 +163,14 @@ impl Sched {
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         let Some(app) = self.apps.get_mut(key) else { return };
         let (namespace, name) = (key.namespace.clone(), key.app.clone());
-        match self.admit.mine.get(claim) {
+        match self.admit.local_pods.get(claim) {
             None => turn.send(from, Message::Gone { claim: claim.to_owned() }),
             Some(m) if AppKey::of(&m.record) != *key => {}
-            Some(_) if !app.hear_term(term, from) => {
+            Some(_) if !app.observe_term(term, from) => {
                 let term = app.term_of(from);
                 turn.send(from, Message::Term { namespace, app: name, term });
             }
-            Some(_) => self.admit.told_to_stop(&mut turn, key, app, claim, from),
+            Some(_) => self.admit.handle_stop(&mut turn, key, app, claim, from),
         }
     }
 
@@ -178,18 +178,18 @@ impl Sched {
     fn claim_stays(&mut self, now_us: u64, from: &str, claim: &str) {
         let Some(c) = self.view.claim(claim).filter(|c| c.record.node == from) else { return };
         let key = AppKey::of(&c.record);
-        let lead = self.apps.get_mut(&key).and_then(|a| a.lead.as_mut());
-        if let Some(lead) = lead
-            && lead.stops.remove(claim).is_some()
+        let coordination = self.apps.get_mut(&key).and_then(|a| a.coordination.as_mut());
+        if let Some(coordination) = coordination
+            && coordination.stops.remove(claim).is_some()
         {
-            lead.kept.insert(claim.to_owned(), now_us + KEPT_US);
-            lead.stayed.entry(claim.to_owned()).or_insert(now_us);
+            coordination.kept.insert(claim.to_owned(), now_us + KEPT_US);
+            coordination.stayed.entry(claim.to_owned()).or_insert(now_us);
             self.mark(&key, now_us + KEPT_US);
         }
     }
 
-    /// Tells coordinators what changed here.
-    pub(super) fn tell(
+    /// Reports local changes to their coordinators.
+    pub(super) fn report_changes(
         &mut self,
         now_us: u64,
         wall_ms: u64,
@@ -198,22 +198,22 @@ impl Sched {
     ) {
         let changed = std::mem::take(&mut self.admit.changed);
         for id in changed {
-            let Some(mine) = self.admit.mine.get(&id) else { continue };
-            let key = AppKey::of(&mine.record);
-            self.daemons_dirty |= mine.record.daemon;
-            let body = crate::msg::brief(&mine.shown());
+            let Some(local_pod) = self.admit.local_pods.get(&id) else { continue };
+            let key = AppKey::of(&local_pod.record);
+            self.daemons_dirty |= local_pod.record.daemon;
+            let body = crate::msg::brief(&local_pod.shown());
             self.review_affinity(now_us);
             self.settle_later(now_us, &key);
-            self.tell_coordinator(now_us, &key, Message::Status { body }, out);
+            self.report_to_coordinator(now_us, &key, Message::Status { body }, out);
         }
         for record in std::mem::take(&mut self.admit.gone) {
             self.claim_left(now_us, wall_ms, &record, now_us, rng, out);
             let gone = Message::Gone { claim: record.id.clone() };
-            self.tell_coordinator(now_us, &AppKey::of(&record), gone, out);
+            self.report_to_coordinator(now_us, &AppKey::of(&record), gone, out);
         }
     }
 
-    fn tell_coordinator(
+    fn report_to_coordinator(
         &mut self,
         now_us: u64,
         key: &AppKey,
@@ -234,7 +234,7 @@ impl Sched {
     }
 }
 
-/// A claim's record as its own node tells it.
-fn own_word(from: &str, body: &[u8]) -> Option<ClaimRecord> {
+/// Decodes a claim record from a message, if the sender is its node.
+fn decode_own_claim(from: &str, body: &[u8]) -> Option<ClaimRecord> {
     ClaimRecord::decode(body).ok().filter(|r| r.node == from && owns_id(from, &r.id))
 }

@@ -1,4 +1,4 @@
-//! Apps that others wait for (`before`): jobs until they have ended well, all else until it is ready.
+//! Dependencies (`before`): jobs must have succeeded, other apps must be ready.
 
 use std::collections::BTreeSet;
 
@@ -10,9 +10,12 @@ use crate::view::{AppKey, ClaimView};
 impl Sched {
     /// What the newest revision of an app waits for before it may begin (`before`).
     pub(super) fn waits_for(&self, key: &AppKey) -> Option<String> {
-        let app = self.apps.get(key).filter(|app| app.lead.is_some() && app.wanted().is_some())?;
+        let app = self
+            .apps
+            .get(key)
+            .filter(|app| app.coordination.is_some() && app.wanted().is_some())?;
         let newest = app.newest.as_ref().filter(|newest| !newest.spec.before.is_empty())?;
-        // What has begun goes on.
+        // A rollout that has begun continues.
         let begun = |c: &ClaimView| c.record.template == newest.template;
         if app.undone || self.view.claims_of(key).any(|(_, claim)| begun(claim)) {
             return None;
@@ -20,7 +23,7 @@ impl Sched {
         newest.spec.before.iter().find_map(|name| self.lacks(&AppKey::new(&key.namespace, name)))
     }
 
-    /// What an app lacks so that those who wait for it may begin.
+    /// Why an app does not yet satisfy its dependents.
     fn lacks(&self, key: &AppKey) -> Option<String> {
         let name = &key.app;
         let Some(app) = self.apps.get(key).filter(|app| app.spec.is_some()) else {
@@ -50,7 +53,7 @@ impl Sched {
                     )
                 })
             }
-            // An address for others has no pods.
+            // An app that only names other backends has no pods.
             Kind::Service | Kind::Daemon => {
                 let fine = ready || !done.is_empty() || spec.containers.is_empty();
                 (!fine).then(|| format!("{name} (`before`) is not ready yet{failed}"))

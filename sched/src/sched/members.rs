@@ -1,13 +1,13 @@
-//! Members come and go: who leads what, and what holds starts.
+//! Membership changes: coordinator election and holds on starts.
 //!
-//! Nobody deletes the records of another node: those of a forgotten one are void with its key, and a node that is no member (yet)
-//! may be one of which a machine with an empty disk has not heard.
+//! No node deletes another's records. Those of a forgotten node become void with its key, and an
+//! unknown writer may be a member that a wiped machine has not heard of yet.
 
 use rand::Rng;
 
 use super::{Sched, winner};
 use crate::api::{Event, MemberState, Output, SMALL_FLOCK};
-use crate::app::Lead;
+use crate::app::CoordinatorState;
 use crate::contact::RollCall;
 use crate::guard::Hold;
 use crate::hash;
@@ -44,7 +44,7 @@ impl Sched {
             self.review_affinity(now_us);
         }
         if state == MemberState::Dead {
-            self.doubt_death(now_us, name, out);
+            self.verify_death(now_us, name, out);
             let small = self.view.roster() <= SMALL_FLOCK;
             let mut turn = turn!(self, now_us, wall_ms, rng, out);
             self.roll_call = (was_live && small).then(|| RollCall::start(&mut turn));
@@ -55,7 +55,7 @@ impl Sched {
         }
         if state == MemberState::Forgotten {
             self.disobeyed.remove(name);
-            // Whoever gets this name next counts from the beginning.
+            // The next node with this name starts its terms from zero.
             for app in self.apps.values_mut() {
                 app.terms.remove(name);
             }
@@ -78,7 +78,7 @@ impl Sched {
         }
     }
 
-    /// A node came or went: who coordinates what?
+    /// Re-elects coordinators after a node joined or was lost.
     fn rerank(&mut self, now_us: u64, name: &str, live: bool) {
         // A dead coordinator has made no offer since it fell silent. In a small flock the claims
         // of its last ones have arrived by now.
@@ -96,50 +96,61 @@ impl Sched {
             } else if app.winner.as_ref().is_some_and(|(_, w)| w == name) {
                 app.winner = winner(&self.view, &key);
             }
-            self.lead(now_us, &key, vacant_us);
+            self.update_coordination(now_us, &key, vacant_us);
         }
     }
 
-    /// Takes or gives up the lead of an app as its winner says. `vacant_us`: another node may have
+    /// Takes over or gives up an app, by its election. `vacant_us`: another node may have
     /// coordinated it until then.
-    pub(super) fn lead(&mut self, now_us: u64, key: &AppKey, vacant_us: u64) {
+    pub(super) fn update_coordination(&mut self, now_us: u64, key: &AppKey, vacant_us: u64) {
         let settle_us = self.settle_us();
         let joined = self.joined_us + settle_us;
         let Some(app) = self.apps.get_mut(key) else { return };
-        let mine = app.winner.as_ref().is_some_and(|(_, w)| *w == self.config.node);
-        if mine && app.lead.is_none() && app.generation > 0 {
+        let local_pod = app.winner.as_ref().is_some_and(|(_, w)| *w == self.config.node);
+        if local_pod && app.coordination.is_none() && app.generation > 0 {
             let settle_until = joined.max(vacant_us + settle_us);
             let wake = now_us.max(settle_until);
-            app.lead = Some(Lead { since_us: now_us, settle_until, wake, ..Lead::default() });
-            self.led.insert(key.clone());
+            app.coordination = Some(CoordinatorState {
+                since_us: now_us,
+                settle_until,
+                wake,
+                ..CoordinatorState::default()
+            });
+            self.coordinated.insert(key.clone());
             self.mark(key, now_us);
-        } else if !mine {
-            self.give_up_lead(key);
+        } else if !local_pod {
+            self.step_down(key);
         }
     }
 
     /// Coordinates an app no more.
-    pub(super) fn give_up_lead(&mut self, key: &AppKey) {
-        let Some(lead) = self.apps.get_mut(key).and_then(|app| app.lead.take()) else { return };
-        self.led.remove(key);
+    pub(super) fn step_down(&mut self, key: &AppKey) {
+        let Some(coordination) = self.apps.get_mut(key).and_then(|app| app.coordination.take())
+        else {
+            return;
+        };
+        self.coordinated.remove(key);
         self.active.remove(key);
         self.agenda.cancel(key);
         self.stepped_down.insert(key.clone());
-        for p in lead.offers.into_values() {
+        for p in coordination.offers.into_values() {
             self.view.release(&p.node, p.ask);
             self.in_flight -= 1;
         }
     }
 
-    /// Deletes what this node said of apps that it does not coordinate any more: their coordinators say it now. That an update has failed
-    /// stays until they say that too: one that has not heard of it would begin the update anew.
-    pub(super) fn take_back_rollouts(&mut self, now_us: u64, out: &mut Vec<Output>) {
+    /// Deletes this node's rollout records of apps that it no longer coordinates. A record of a
+    /// failed update stays until the new coordinator repeats it; otherwise that one could restart
+    /// the update.
+    pub(super) fn delete_own_rollouts(&mut self, now_us: u64, out: &mut Vec<Output>) {
         if !self.admit.recovered {
             return;
         }
         let me = self.config.node.clone();
         for key in std::mem::take(&mut self.stepped_down) {
-            let Some(app) = self.apps.get_mut(&key).filter(|a| a.lead.is_none()) else { continue };
+            let Some(app) = self.apps.get_mut(&key).filter(|a| a.coordination.is_none()) else {
+                continue;
+            };
             let next = app.winner.as_ref().map(|(_, node)| node).filter(|node| **node != me);
             let said = next.and_then(|node| app.rollouts.get(node));
             let spoken = said.is_some_and(|said| {
@@ -157,14 +168,14 @@ impl Sched {
                 continue;
             }
             let Some(last) = app.rollouts.remove(&me) else { continue };
-            // The next time it goes on from there.
-            app.hear_term(last.term, &me);
+            // A later takeover continues from this term.
+            app.observe_term(last.term, &me);
             out.push(Output::Delete { key: rollout_key(&key.namespace, &key.app, &me) });
             out.push(Output::Event(Event::SteppedDown { app: key.to_string() }));
         }
     }
 
-    /// What holds starts now.
+    /// Recomputes the hold on starts.
     pub(super) fn hold(&mut self, now_us: u64, out: &mut Vec<Output>) {
         self.tiebreaker.poll(now_us, self.view.live(), self.view.voters(), out);
         self.guard.tie_broken = self.tiebreaker.breaks_tie(now_us);

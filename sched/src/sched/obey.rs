@@ -1,7 +1,8 @@
-//! Whom this node obeys: the two nodes that rank highest for an app.
+//! Order authorisation: a node obeys only the two top-ranked nodes of an app.
 //!
-//! Two, because nodes learn at different times who is dead. And a node counts as dead here only if this node's own probes do
-//! not reach it: else who calls others dead would become everybody's coordinator.
+//! Two, because nodes learn of a death at different times. A node counts as dead here only if this
+//! node's own probes fail; otherwise a liar could declare the others dead and coordinate
+//! everything.
 
 use rand::Rng;
 
@@ -16,13 +17,13 @@ const OBEYED: usize = 2;
 /// The same member is probed again after this at the earliest, microseconds.
 const PROBE_AGAIN_US: u64 = 500_000;
 /// Orders that wait for probes; more are dropped, and their senders repeat them.
-const DOUBTED_MAX: usize = 64;
+const DEFERRED_ORDERS_MAX: usize = 64;
 /// How long an order waits for probes, microseconds.
-const DOUBTED_US: u64 = 1_500_000;
+const DEFER_US: u64 = 1_500_000;
 
-/// An order of a node that coordinates the app only if those before it are dead.
+/// An order from a node that is the coordinator only if those ranked above it are dead.
 #[derive(Debug)]
-pub(super) struct Doubted {
+pub(super) struct DeferredOrder {
     from: String,
     message: Message,
     until: u64,
@@ -38,7 +39,8 @@ enum Verdict {
 }
 
 impl Sched {
-    /// Whether `from` may give orders for an app. If that takes probes, the order waits; what is not obeyed is counted.
+    /// Whether `from` may give orders for an app. If probes must decide, the order is deferred;
+    /// dropped orders are counted.
     pub(super) fn obeys(
         &mut self,
         now_us: u64,
@@ -53,14 +55,14 @@ impl Sched {
                 for name in names {
                     self.probe(now_us, &name, out);
                 }
-                // Those before them are alive after all.
-                let late = self.doubted.extract_if(.., |d| d.until <= now_us);
-                for doubted in late.collect::<Vec<_>>() {
-                    self.disobey(&doubted.from, key, out);
+                // The higher-ranked nodes are alive after all.
+                let late = self.deferred.extract_if(.., |d| d.until <= now_us);
+                for deferred in late.collect::<Vec<_>>() {
+                    self.disobey(&deferred.from, key, out);
                 }
-                if self.doubted.len() < DOUBTED_MAX {
+                if self.deferred.len() < DEFERRED_ORDERS_MAX {
                     let (from, message) = (from.to_owned(), message.clone());
-                    self.doubted.push(Doubted { from, message, until: now_us + DOUBTED_US });
+                    self.deferred.push(DeferredOrder { from, message, until: now_us + DEFER_US });
                 }
             }
             Verdict::Refuse => self.disobey(from, key, out),
@@ -115,17 +117,16 @@ impl Sched {
         }
     }
 
-    /// Others say that a node is dead. Where pods here have obeyed it, this node finds out for itself before its successor
-    /// speaks.
-    pub(super) fn doubt_death(&mut self, now_us: u64, name: &str, out: &mut Vec<Output>) {
+    /// Probes a reportedly dead coordinator of local pods, before its successor sends orders.
+    pub(super) fn verify_death(&mut self, now_us: u64, name: &str, out: &mut Vec<Output>) {
         let obeyed = |key: &AppKey| self.verdict(name, key) != Verdict::Refuse;
-        let mut pods = self.admit.mine.values().map(|m| AppKey::of(&m.record));
+        let mut pods = self.admit.local_pods.values().map(|m| AppKey::of(&m.record));
         if self.view.roster() <= SMALL_FLOCK || pods.any(|key| obeyed(&key)) {
             self.probe(now_us, name, out);
         }
     }
 
-    /// This node's own probes do not reach a member. Orders that waited for that are followed.
+    /// A member failed this node's probes: runs the orders that waited for that.
     pub(super) fn unreachable(
         &mut self,
         now_us: u64,
@@ -136,10 +137,10 @@ impl Sched {
     ) {
         let Some(node) = self.view.nodes.get_mut(name) else { return };
         node.unreachable = node.state == Some(MemberState::Dead);
-        for doubted in std::mem::take(&mut self.doubted) {
-            if now_us < doubted.until {
+        for deferred in std::mem::take(&mut self.deferred) {
+            if now_us < deferred.until {
                 // It waits again if it takes another probe.
-                self.message(now_us, wall_ms, &doubted.from, doubted.message, rng, out);
+                self.message(now_us, wall_ms, &deferred.from, deferred.message, rng, out);
             }
         }
         self.follow_listed_stops(now_us, wall_ms, None, rng, out);
@@ -155,13 +156,13 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         let mut stops = Vec::new();
-        for (id, mine) in &self.admit.mine {
-            let key = AppKey::of(&mine.record);
+        for (id, local_pod) in &self.admit.local_pods {
+            let key = AppKey::of(&local_pod.record);
             if only.is_some_and(|only| *only != key) {
                 continue;
             }
             let said = self.apps.get(&key).into_iter().flat_map(|a| &a.rollouts);
-            // What a dead one said last is nobody's order.
+            // A dead coordinator's last record is not an order.
             let live = |name: &String| self.view.nodes.get(name).is_some_and(Node::live);
             for (from, _) in said.filter(|(from, r)| r.stop.contains(id) && live(from)) {
                 stops.push((from.clone(), key.clone(), id.clone()));

@@ -115,13 +115,15 @@ impl Sched {
         }
         self.daemons_dirty = true;
         // A node that may be cut off has no current view of the claims.
-        excess.retain(|id| self.hold.is_none() && self.admit.mine.contains_key(id));
+        excess.retain(|id| self.hold.is_none() && self.admit.local_pods.contains_key(id));
         let known = std::mem::take(&mut self.quotas.excess);
         for id in excess {
             let since_us = known.get(&id).copied().unwrap_or(now_us);
             if now_us < since_us + EXCESS_US {
                 self.quotas.excess.insert(id, since_us);
-            } else if let Some(record) = self.admit.mine.get(&id).map(|mine| &mine.record) {
+            } else if let Some(record) =
+                self.admit.local_pods.get(&id).map(|local_pod| &local_pod.record)
+            {
                 let (app, slot) = (AppKey::of(record).to_string(), record.slot);
                 out.push(Output::Event(Event::OverQuota { app, slot }));
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);

@@ -9,15 +9,15 @@ use crate::record::{ClaimRecord, NodeRecord, RolloutRecord, owns_id};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
-/// Changes that arrive through the map are looked at together after this, microseconds.
+/// Map changes that arrive within this time are handled together.
 const COALESCE_US: u64 = 20_000;
-/// A claim that the map does not have counts for this long after its node last spoke of it, microseconds. Its coordinator asks
-/// more often.
-const HEARSAY_US: u64 = 10_000_000;
-/// A slot that others serve as well is looked at after this, microseconds.
+/// A claim that is missing from the map stays valid this long after its node's last report. Its
+/// coordinator asks more often.
+const UNCONFIRMED_US: u64 = 10_000_000;
+/// The delay before a duplicated slot is checked.
 const TRIM_US: u64 = 300_000;
-/// Pause between two looks at such claims, microseconds.
-const HEARSAY_LOOK_US: u64 = 1_000_000;
+/// The interval of checks on such claims.
+const UNCONFIRMED_CHECK_US: u64 = 1_000_000;
 
 impl Sched {
     #[allow(clippy::too_many_arguments)]
@@ -60,7 +60,7 @@ impl Sched {
                 let key = AppKey::new(namespace, app);
                 let result = self.rollout_record(now_us, &key, node, body, writer);
                 self.contradict(&key, node, out);
-                self.hear_verdict(now_us, wall_ms, &key, rng, out);
+                self.learn_outcome(now_us, wall_ms, &key, rng, out);
                 self.follow_listed_stops(now_us, wall_ms, Some(&key), rng, out);
                 result
             }
@@ -120,13 +120,13 @@ impl Sched {
             self.claim_left(now_us, wall_ms, &left, at, rng, out);
         }
         if let Some(record) = record {
-            self.claim_news(now_us, record, None, at);
+            self.claim_changed(now_us, record, None, at);
         }
         Ok(())
     }
 
     /// A claim's record, from the map or (`acked_us`) from its node itself.
-    pub(super) fn claim_news(
+    pub(super) fn claim_changed(
         &mut self,
         now_us: u64,
         record: ClaimRecord,
@@ -139,35 +139,35 @@ impl Sched {
             self.trim_at.get_or_insert(now_us + TRIM_US);
         }
         let news = self.view.put_claim(record, acked_us);
-        if self.hearsay_at.is_none() && self.view.has_hearsay() {
-            self.hearsay_at = Some(now_us + HEARSAY_LOOK_US);
+        if self.unconfirmed_at.is_none() && self.view.has_unconfirmed() {
+            self.unconfirmed_at = Some(now_us + UNCONFIRMED_CHECK_US);
         }
         if news || acked_us.is_some() {
             self.review_affinity(now_us);
             self.settle_later(now_us, &key);
             self.daemons_dirty |= daemon;
-            if self.leads(&key) {
+            if self.is_coordinator(&key) {
                 self.mark(&key, at.max(now_us));
             }
         }
     }
 
-    /// Drops claims of which only messages told, and that their nodes have not confirmed for long: the record was deleted
-    /// before it came here, and the message that said so was lost.
-    pub(super) fn forget_hearsay(
+    /// Drops claims known only from messages that their nodes have not confirmed for long: the
+    /// record was deleted before it arrived, and the `Gone` message was lost.
+    pub(super) fn expire_unconfirmed(
         &mut self,
         now_us: u64,
         wall_ms: u64,
         rng: &mut dyn Rng,
         out: &mut Vec<Output>,
     ) {
-        if self.hearsay_at.is_none_or(|at| at > now_us) {
+        if self.unconfirmed_at.is_none_or(|at| at > now_us) {
             return;
         }
-        for id in self.view.stale_hearsay(now_us.saturating_sub(HEARSAY_US)) {
+        for id in self.view.stale_unconfirmed(now_us.saturating_sub(UNCONFIRMED_US)) {
             self.claim_gone(now_us, wall_ms, &id, false, now_us, rng, out);
         }
-        self.hearsay_at = self.view.has_hearsay().then_some(now_us + HEARSAY_LOOK_US);
+        self.unconfirmed_at = self.view.has_unconfirmed().then_some(now_us + UNCONFIRMED_CHECK_US);
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -203,14 +203,14 @@ impl Sched {
             // Its slot may have been offered to this node.
             self.admit.unpark(&mut turn, Some((&key, app)));
         }
-        if self.leads(&key) {
+        if self.is_coordinator(&key) {
             self.mark(&key, at);
         }
     }
 
-    /// Pods here whose slots two others served before them end by themselves: whoever coordinates the app, a slot has one
-    /// duplicate at most.
-    pub(super) fn trim_doubles(
+    /// Stops local pods whose slots two other nodes served earlier, so that a slot has at most one
+    /// duplicate, whichever node coordinates.
+    pub(super) fn trim_duplicates(
         &mut self,
         now_us: u64,
         wall_ms: u64,
@@ -222,15 +222,15 @@ impl Sched {
         }
         self.trim_at = None;
         let me = self.config.node.clone();
-        let surplus = self.admit.surplus_doubles(&self.view);
+        let surplus = self.admit.surplus_duplicates(&self.view);
         if !surplus.is_empty() {
             // It may have to stay for now.
-            self.trim_at = Some(now_us + HEARSAY_LOOK_US);
+            self.trim_at = Some(now_us + UNCONFIRMED_CHECK_US);
         }
         for (key, id) in surplus {
             let mut turn = turn!(self, now_us, wall_ms, rng, out);
             if let Some(app) = self.apps.get_mut(&key) {
-                self.admit.told_to_stop(&mut turn, &key, app, &id, &me);
+                self.admit.handle_stop(&mut turn, &key, app, &id, &me);
             }
         }
     }
@@ -247,27 +247,30 @@ impl Sched {
             return Err(format!("written by {writer}"));
         }
         let record = body.map(RolloutRecord::decode).transpose().map_err(|e| e.to_string())?;
-        let mine = node == self.config.node;
+        let local_pod = node == self.config.node;
         let Some(app) = self.app(key) else { return Ok(()) };
-        if mine && let Some(lead) = app.lead.as_mut().filter(|l| l.written.is_some()) {
+        if local_pod
+            && let Some(coordination) = app.coordination.as_mut().filter(|l| l.written.is_some())
+        {
             // Only this node writes it: this is its last write, or something older that came back.
-            lead.rewrite_at = match lead.written == record {
+            coordination.rewrite_at = match coordination.written == record {
                 true => None,
-                false => lead.rewrite_at.or(Some(now_us + REWRITE_US)),
+                false => coordination.rewrite_at.or(Some(now_us + REWRITE_US)),
             };
             self.mark(key, now_us + REWRITE_US);
             return Ok(());
         }
         let coordinates = app.winner.as_ref().is_some_and(|(_, winner)| winner == node);
         let scaled = record.as_ref().and_then(|record| record.scaled);
-        if let Some(scaled) = scaled.filter(|_| (coordinates && !mine) || app.scaled.is_none()) {
+        if let Some(scaled) = scaled.filter(|_| (coordinates && !local_pod) || app.scaled.is_none())
+        {
             app.scale_to(scaled);
         }
         match record {
             Some(record) => app.rollouts.insert(node.to_owned(), record),
             None => app.rollouts.remove(node),
         };
-        if mine {
+        if local_pod {
             self.stepped_down.insert(key.clone());
         }
         self.view.changes.touch(key);

@@ -1,10 +1,10 @@
-//! Deleted apps are forgotten once nothing of them is left: what is remembered is bounded by what exists.
+//! Forgets deleted apps once nothing of them is left, which bounds memory by what exists.
 
 use super::Sched;
 use crate::app::App;
 use crate::view::AppKey;
 
-/// From a deletion to the first look whether anything is left of the app, and between looks, microseconds.
+/// The delay before the first check of a deleted app, and between checks.
 const RETIRE_US: u64 = 10_000_000;
 
 impl Sched {
@@ -18,9 +18,11 @@ impl Sched {
         if self.retire_at.is_none_or(|at| at > now_us) {
             return;
         }
-        // Before the node has said which pods it still has, none is known to be gone.
+        // Before recovery is complete, no local pod is known to be gone.
         let recovered = self.admit.recovered;
-        let busy = |app: &App| app.lead.as_ref().is_some_and(|lead| !lead.offers.is_empty());
+        let busy = |app: &App| {
+            app.coordination.as_ref().is_some_and(|coordination| !coordination.offers.is_empty())
+        };
         let view = &self.view;
         let left = |key: &AppKey, app: &App| {
             busy(app) || !app.rollouts.is_empty() || view.claims_of(key).next().is_some()
@@ -35,7 +37,7 @@ impl Sched {
         }
         for key in gone {
             self.apps.remove(&key);
-            self.led.remove(&key);
+            self.coordinated.remove(&key);
             self.active.remove(&key);
             self.agenda.cancel(&key);
         }

@@ -1,10 +1,11 @@
-//! What became of the newest revision of an app: it has settled, and nothing older starts any more, or its update was undone. Either holds until
-//! an operator signs another revision.
+//! The outcome of an update: it settles, and nothing older starts again, or it is rolled back.
+//! Either holds until an operator signs another revision.
 //!
-//! The app's coordinator decides, and only while it hears more than half of the flock, so that no two decide at once. That an update has failed
-//! it says in its record; that a revision has settled each node says in the claims of its own pods. Both are on the disks of all: they outlive
-//! agents, coordinators and a power cut of the whole flock. Who begins to coordinate, or was cut off, goes by what any other says. Where the pods
-//! have ended that said so, a node that remembers it tells the coordinator that undoes the update.
+//! The coordinator decides, and only with a majority, so that two never decide at once. It records
+//! a failure in its rollout record; each node records a settled revision in its own claims. Both
+//! are on all disks, so they outlive agents, coordinators and a power cut of the whole flock. A new
+//! or reconnected coordinator adopts what any other node reports. If the pods that recorded it have
+//! ended, a node that remembers the settlement tells a coordinator that rolls back.
 
 use std::collections::BTreeSet;
 
@@ -19,21 +20,23 @@ use crate::record::{ClaimRecord, ClaimState, RolloutRecord};
 use crate::turn::Turn;
 use crate::view::{AppKey, View};
 
-/// Pause between two looks at apps whose pods have changed, microseconds.
-const LOOK_US: u64 = 1_000_000;
-/// Nodes that have to say so where this one has seen nothing itself.
-const TOLD_MIN: usize = 2;
-/// For so long a coordinator believes one word, microseconds: what was decided before it, or without it, may still be on its way here.
+/// The interval of checks on apps whose pods have changed.
+const CHECK_US: u64 = 1_000_000;
+/// Witnesses needed when this node has seen nothing itself.
+const WITNESSES_MIN: usize = 2;
+/// For this long a coordinator accepts a single witness: an earlier decision may still be in
+/// flight.
 const LEARN_US: u64 = 60_000_000;
-/// Others than the coordinator see so much later that a revision has settled, microseconds: it decides, unless it was stolen.
+/// Other nodes conclude this much later than the coordinator that a revision has settled, so it
+/// decides unless it is stolen.
 const LATE_US: u64 = 5_000_000;
 
 impl Sched {
-    /// A pod of an app changed: has its newest revision settled?
+    /// Schedules a check whether an app's newest revision has settled.
     pub(super) fn settle_later(&mut self, now_us: u64, key: &AppKey) {
         if self.apps.get(key).is_some_and(App::may_settle) {
             self.trials.insert(key.clone());
-            self.settle_at.get_or_insert(now_us + LOOK_US);
+            self.settle_at.get_or_insert(now_us + CHECK_US);
         }
     }
 
@@ -49,18 +52,19 @@ impl Sched {
         }
         self.settle_at = None;
         for key in std::mem::take(&mut self.trials) {
-            self.hear_verdict(now_us, wall_ms, &key, rng, out);
+            self.learn_outcome(now_us, wall_ms, &key, rng, out);
             if self.served(now_us, &key) {
                 self.settled(now_us, wall_ms, &key, rng, out);
             }
         }
     }
 
-    /// Whether all slots have served the newest revision for long enough. Looks again where they may soon have.
+    /// Whether all slots have served the newest revision for long enough. Schedules another check
+    /// if they soon may have.
     fn served(&mut self, now_us: u64, key: &AppKey) -> bool {
         let fresh = self.contact.is_fresh(now_us, self.live);
         let Some(app) = self.apps.get_mut(key).filter(|app| app.may_settle()) else { return false };
-        let leads = app.lead.is_some();
+        let leads = app.coordination.is_some();
         let replicas = app.newest.as_ref().map_or(0, |newest| app.replicas_of(&newest.spec));
         let whole =
             app.newest.as_ref().is_some_and(|newest| is_whole(&self.view, key, newest, replicas));
@@ -89,20 +93,21 @@ impl Sched {
     ) {
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         let Some(app) = self.apps.get_mut(key) else { return };
-        if let Some(lead) = app.lead.as_mut().filter(|_| app.undone) {
-            turn.begin_anew(lead);
+        if let Some(coordination) = app.coordination.as_mut().filter(|_| app.undone) {
+            turn.reset_failures(coordination);
         }
         app.settle();
         let generation = app.generation;
         self.admit.settled(&mut turn, key, generation);
         self.view.changes.touch(key);
         self.catalog(now_us, key);
-        if self.leads(key) {
+        if self.is_coordinator(key) {
             self.mark(key, now_us);
         }
     }
 
-    /// Tells a coordinator that has undone the newest revision that it has settled, if this node knows that.
+    /// Tells a coordinator that has undone the newest revision that it has settled, if this node
+    /// knows that.
     pub(super) fn contradict(&self, key: &AppKey, coordinator: &str, out: &mut Vec<Output>) {
         let Some(app) = self.apps.get(key).filter(|app| app.settled) else { return };
         let undone = |said: &&RolloutRecord| said.undone == app.generation;
@@ -119,8 +124,9 @@ impl Sched {
         }
     }
 
-    /// Goes by what others say of the newest revision, and by what this node said before it started anew.
-    pub(super) fn hear_verdict(
+    /// Adopts the outcome of the newest revision from other nodes, and from this node's records
+    /// before its restart.
+    pub(super) fn learn_outcome(
         &mut self,
         now_us: u64,
         wall_ms: u64,
@@ -133,37 +139,38 @@ impl Sched {
         let coordinator = app.winner.as_ref().map_or(me, |(_, winner)| winner.as_str());
         let now = |said: &&RolloutRecord| said.generation == app.generation;
         let learns = if coordinator == me {
-            let since = app.lead.as_ref().map_or(now_us, |lead| lead.since_us);
+            let since =
+                app.coordination.as_ref().map_or(now_us, |coordination| coordination.since_us);
             now_us < since.max(self.held_us).max(self.joined_us) + LEARN_US
         } else {
             app.rollouts.get(coordinator).filter(now).is_none()
         };
-        // Claims of dead nodes count: they tell what has been.
+        // Claims of dead nodes count too: they record the past.
         let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
         let told = claims.filter(|r| r.settled == app.generation).map(|r| r.node.as_str());
         let told: BTreeSet<&str> = told.chain(app.witnesses.iter().map(String::as_str)).collect();
         let heard = |node: &str| learns || node == me || self.may_coordinate(node, key);
-        if told.len() >= TOLD_MIN || told.iter().any(|node| heard(node)) {
+        if told.len() >= WITNESSES_MIN || told.iter().any(|node| heard(node)) {
             return self.settled(now_us, wall_ms, key, rng, out);
         }
         if !app.fault.is_empty() {
             return;
         }
         let said = app.rollouts.iter().filter(|(_, said)| now(said) && !said.fault.is_empty());
-        // Of several the one who ranks highest.
+        // The highest-ranked reporter wins.
         let rank = |(node, _): &(&String, _)| hash::rank(&key.namespace, &key.app, node);
         let said = said.filter(|(node, _)| heard(node)).max_by_key(rank);
         let Some(said) = said.map(|(_, said)| said.clone()) else { return };
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         if let Some(app) = self.apps.get_mut(key) {
             app.fail(&said.fault, said.undone == said.generation);
-            if let Some(lead) = app.lead.as_mut().filter(|_| app.undone) {
-                turn.begin_anew(lead);
+            if let Some(coordination) = app.coordination.as_mut().filter(|_| app.undone) {
+                turn.reset_failures(coordination);
             }
         }
         self.view.changes.touch(key);
         self.catalog(now_us, key);
-        if self.leads(key) {
+        if self.is_coordinator(key) {
             self.mark(key, now_us);
         }
     }

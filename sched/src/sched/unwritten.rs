@@ -1,4 +1,4 @@
-//! Records of this node that the map refused: written again until it takes them, and told of meanwhile.
+//! Retries and reports this node's records that the map refused.
 
 use rand::Rng;
 
@@ -12,16 +12,16 @@ use crate::view::AppKey;
 /// First and longest wait before a refused record is written again, milliseconds.
 const RETRY_MS: u64 = 500;
 const RETRY_MAX_MS: u64 = 30_000;
-/// A write that was not refused within this time was taken, microseconds: the refusal comes within the same turn.
+/// A write that is not refused within this time was accepted: a refusal comes in the same turn.
 const TAKEN_US: u64 = 1_000_000;
 /// Bytes of a reason that are told.
 const REASON_MAX: usize = 200;
 
 /// A record that the map refused.
 #[derive(Debug, Default)]
-pub(super) struct Unwritten {
+pub(super) struct RefusedWrite {
     tries: u32,
-    /// It was written again just now: taken, unless a refusal comes before `at`.
+    /// It was just rewritten, and counts as accepted unless a refusal comes before `at`.
     again: bool,
     pub(super) at: u64,
 }
@@ -57,7 +57,7 @@ impl Sched {
         }
     }
 
-    /// Writes again what is due, and takes note of what was not refused again.
+    /// Retries the writes that are due, and clears those that were accepted.
     pub(super) fn write_again(
         &mut self,
         now_us: u64,
@@ -73,7 +73,7 @@ impl Sched {
                 (entry.again, entry.at) = (true, now_us + TAKEN_US);
                 continue;
             }
-            // Taken, or not to be written any more.
+            // Accepted, or obsolete.
             self.unwritten.remove(&key);
             let mut turn = turn!(self, now_us, wall_ms, rng, out);
             if let Some(seat) = own_seat(turn.me(), &key) {
@@ -103,8 +103,8 @@ impl Sched {
         let mut parts = key.split('/').skip(1);
         let (Some(namespace), Some(app)) = (parts.next(), parts.next()) else { return false };
         let app = AppKey::new(namespace, app);
-        let lead = self.apps.get(&app).and_then(|a| a.lead.as_ref());
-        let Some(record) = lead.and_then(|l| l.written.as_ref()) else { return false };
+        let coordination = self.apps.get(&app).and_then(|a| a.coordination.as_ref());
+        let Some(record) = coordination.and_then(|l| l.written.as_ref()) else { return false };
         let body = record.encode();
         out.push(Output::Put { key: key.to_owned(), body });
         true

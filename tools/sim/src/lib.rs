@@ -6,8 +6,8 @@
 //! traces.
 //!
 //! ```text
-//!  safety phase: faults and operators act        liveness phase: all healed        rest
-//!  invariants hold at every step                 the flock must come together      nothing may start
+//!  safety phase: faults and operators act    liveness phase: all healed    rest
+//!  invariants hold at every step             the flock must converge       nothing may start
 //! ```
 //!
 //! Invariants ([`check`]):

@@ -6,7 +6,7 @@
 //!  50 nodes: pods end and are replaced, jobs run, machines are replaced, operators update apps
 //!     │ signed records
 //!     ▼
-//!  n0, n1, n2: Keyring ─▶ Gossip (map) ─▶ Sched, which also admits and places real pods on these three
+//!  n0, n1, n2: Keyring ─▶ Gossip (map) ─▶ Sched, which also places real pods on these three
 //! ```
 
 use std::collections::{BTreeSet, VecDeque};

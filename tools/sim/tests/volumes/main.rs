@@ -6,7 +6,7 @@
 //! reaches all nodes quickly.
 //!
 //! ```text
-//!  a database writes and is dumped ─▶ accident ─▶ restore ─▶ six moves and drains ─▶ periods pass ─▶ the next accident
+//!  writes and dumps ─▶ accident ─▶ restore ─▶ six moves and drains ─▶ more dumps ─▶ next accident
 //! ```
 //!
 //! Invariants: moves lose no copy from before an accident, and one good copy stays however many
