@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::member::{Nid, State};
 use crate::message::{Status, Update, tag};
 use crate::outbox::Dest;
-use crate::swim::queue::Packing;
+use crate::swim::queue::PackOutcome;
 use crate::swim::table::{Entry, Table};
 use crate::swim::{Ctx, Swim, Timer};
 
@@ -65,7 +65,7 @@ impl Swim {
         let queue_is_long = self.queue.len() > PROOF_QUEUE_MAX;
         self.queue.send(&mut self.table, limit, |nid, transmits, table| {
             if nid == to && table.get(nid).is_some_and(|e| e.suspicion.is_none()) {
-                return Packing::Skipped;
+                return PackOutcome::Skipped;
             }
             let before = out.len();
             let form = if carries_proof(transmits, queue_is_long, table.get(nid)) {
@@ -76,9 +76,9 @@ impl Swim {
             write_update(forgotten, table, nid, (form, nid == to), out);
             if out.len() - start > room {
                 out.truncate(before);
-                return Packing::Full;
+                return PackOutcome::Full;
             }
-            Packing::Sent
+            PackOutcome::Sent
         })
     }
 

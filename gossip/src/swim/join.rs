@@ -89,13 +89,13 @@ impl Swim {
         }
     }
 
-    /// Handles a frame from a non-member. If the frame already described its sender (`told`), the
-    /// sender was forgotten or the table is full, and asking again would loop forever.
-    pub(crate) fn on_unknown(&mut self, nid: Nid, dest: Dest, told: bool, ctx: &mut Ctx<'_>) {
+    /// Handles a frame from a non-member. If the frame already described its sender (`introduced`),
+    /// the sender was forgotten or the table is full, and asking again would loop forever.
+    pub(crate) fn on_unknown(&mut self, nid: Nid, dest: Dest, introduced: bool, ctx: &mut Ctx<'_>) {
         if self.is_forgotten(nid) {
             // If it is alive, it refutes with a higher incarnation.
             self.push_update(dest, nid, false, ctx);
-        } else if !told {
+        } else if !introduced {
             ctx.net.push(dest, tag::WHO_ARE_YOU, |_| {});
         }
     }
@@ -344,12 +344,12 @@ impl Swim {
 
     pub(super) fn leave_round(&mut self, ctx: &mut Ctx<'_>) {
         let Some(rounds) = self.leave_rounds.filter(|r| *r > 0) else { return };
-        let told = self.table.pick(LEAVE_FANOUT, &[], ctx.rng);
-        for nid in &told {
+        let peers = self.table.pick(LEAVE_FANOUT, &[], ctx.rng);
+        for nid in &peers {
             let Some(dest) = self.table.get(*nid).map(|e| e.dest(*nid)) else { continue };
             self.push_update(dest, self.table.my_nid(), self.keyed, ctx);
         }
-        let left = if told.is_empty() { 0 } else { rounds - 1 };
+        let left = if peers.is_empty() { 0 } else { rounds - 1 };
         self.leave_rounds = Some(left);
         if left == 0 {
             ctx.event(Event::Left);

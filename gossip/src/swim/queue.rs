@@ -42,7 +42,7 @@ struct Item {
 
 /// The outcome of offering an update to a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Packing {
+pub(crate) enum PackOutcome {
     Sent,
     Skipped,
     /// The packet has no room for this or any later update.
@@ -102,7 +102,7 @@ impl Queue {
         &mut self,
         table: &mut Table,
         limit: usize,
-        mut write: impl FnMut(Nid, usize, &Table) -> Packing,
+        mut write: impl FnMut(Nid, usize, &Table) -> PackOutcome,
     ) -> usize {
         let mut taken = std::mem::take(&mut self.taken);
         let mut known = std::mem::take(&mut self.known);
@@ -124,14 +124,14 @@ impl Queue {
                     known.push(item);
                     continue;
                 }
-                let packing = write(item.nid, transmits, table);
-                match packing {
-                    Packing::Full => full = true,
-                    Packing::Sent => {
+                let outcome = write(item.nid, transmits, table);
+                match outcome {
+                    PackOutcome::Full => full = true,
+                    PackOutcome::Sent => {
                         level.pop();
                         taken.push((transmits, item));
                     }
-                    Packing::Skipped => {
+                    PackOutcome::Skipped => {
                         level.pop();
                         assert!(skipped.replace(item).is_none(), "one name at most is passed over");
                     }
@@ -277,7 +277,7 @@ mod tests {
         let mut queue = Queue::default();
         (1..2000).for_each(|n| queue.push(Nid(n), &mut table));
         while !queue.is_empty() {
-            queue.send(&mut table, 3, |_, _, _| Packing::Sent);
+            queue.send(&mut table, 3, |_, _, _| PackOutcome::Sent);
         }
         let room = queue.levels.iter().map(Vec::capacity).max();
         assert!(room.is_some_and(|room| room <= 2 * ROOM_MAX), "{room:?}");
@@ -340,13 +340,13 @@ mod tests {
                         let mut sent = Vec::new();
                         let count = queue.send(&mut table, limit, |nid, _, _| {
                             if nid == Nid(not) {
-                                return Packing::Skipped;
+                                return PackOutcome::Skipped;
                             }
                             if sent.len() == room {
-                                return Packing::Full;
+                                return PackOutcome::Full;
                             }
                             sent.push(nid);
-                            Packing::Sent
+                            PackOutcome::Sent
                         });
                         prop_assert_eq!(count, sent.len());
                         prop_assert_eq!(sent, model.send(room, limit, Nid(not)));
