@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use abi::file::{Durability, replace_with};
+
 use crate::Error;
 
 pub fn make_private_dir(dir: &Path) -> Result<(), Error> {
@@ -27,6 +29,12 @@ fn write_with(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
         file.sync_all()
     };
     write().map_err(|error| Error::io("write", path, error))
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
+    replace_with(path, mode, Durability::PowerCut, |file| file.write_all(bytes))
+        .map_err(|error| Error::io("replace", path, error))
 }
 
 pub fn write_secret(path: &Path, bytes: &[u8]) -> Result<(), Error> {

@@ -241,10 +241,8 @@ pub fn read_keyring(dir: &Path) -> Result<Vec<Record>, Error> {
 
 pub fn write_keyring(dir: &Path, records: &[Record]) -> Result<(), Error> {
     let lines: Vec<String> = records.iter().map(|record| hex::encode(&record.encode())).collect();
-    let fresh = dir.join("keyring.new");
-    write_public(&fresh, (lines.join("\n") + "\n").as_bytes())?;
-    std::fs::rename(&fresh, dir.join(KEYRING_FILE))
-        .map_err(|error| Error::io("replace", &dir.join(KEYRING_FILE), error))
+    let (path, text) = (dir.join(KEYRING_FILE), lines.join("\n") + "\n");
+    files::replace(&path, text.as_bytes(), 0o644)
 }
 
 /// HKDF-SHA256 of a flock secret for one named purpose.

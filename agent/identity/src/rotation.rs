@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::hex;
-use crate::{name_is_valid, write_secret};
+use crate::name_is_valid;
 
 /// The file name in a node's state, its credentials and a bundle.
 pub const FILE: &str = "gossip.ring";
@@ -196,14 +196,7 @@ impl Ring {
 
     /// Replaces the file atomically, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
-        let text = self.text();
-        let fresh = path.with_extension("new");
-        write_secret(&fresh, text.as_bytes())?;
-        let replace = || {
-            std::fs::rename(&fresh, path)?;
-            std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
-        };
-        replace().map_err(|error| Error::io("replace", path, error))
+        crate::files::replace(path, self.text().as_bytes(), 0o600)
     }
 
     /// Converts to gossip's key ring.

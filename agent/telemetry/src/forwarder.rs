@@ -143,9 +143,7 @@ impl Forwarder {
         self.cursors.retain(|key, _| self.readers.contains_key(key) || keys.contains(key));
         self.readers.retain(|key, _| keys.contains(key));
         if std::mem::take(&mut self.is_dirty) {
-            let new = self.path.with_extension("new");
-            std::fs::write(&new, serde_json::to_vec(&self.cursors)?)?;
-            std::fs::rename(new, &self.path)?;
+            abi::file::replace(&self.path, &serde_json::to_vec(&self.cursors)?)?;
         }
         Ok(())
     }
