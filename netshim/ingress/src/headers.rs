@@ -119,6 +119,20 @@ pub(crate) fn set_forwarded(
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(proto));
 }
 
+/// Copies header values out of the buffer that they were parsed from.
+///
+/// The HPACK table of an HTTP/2 connection keeps the values that it has sent. One value would keep
+/// the replica's whole 8 KiB read buffer alive for as long as the client stays connected.
+pub(crate) fn detach_values(headers: &mut HeaderMap) {
+    for value in headers.values_mut() {
+        // The bytes come from a valid value, so this cannot fail.
+        if let Ok(mut copy) = HeaderValue::from_bytes(value.as_bytes()) {
+            copy.set_sensitive(value.is_sensitive());
+            *value = copy;
+        }
+    }
+}
+
 /// Whether the request is gRPC, and so must reach the replica over HTTP/2.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -205,6 +219,22 @@ mod tests {
                 "x-own_header: stays",
             ]
         );
+    }
+
+    #[test]
+    fn detached_values_release_their_buffer() {
+        let buffer = hyper::body::Bytes::from(b"a=1b=2".to_vec());
+        let mut headers = HeaderMap::new();
+        for range in [0..3, 3..6] {
+            let mut value = HeaderValue::from_maybe_shared(buffer.slice(range)).unwrap();
+            value.set_sensitive(true);
+            headers.append(header::SET_COOKIE, value);
+        }
+        assert!(!buffer.is_unique());
+        detach_values(&mut headers);
+        assert!(buffer.is_unique());
+        assert_eq!(Vec::from_iter(headers.values()), ["a=1", "b=2"]);
+        assert!(headers.values().all(HeaderValue::is_sensitive));
     }
 
     #[test]

@@ -31,6 +31,9 @@ pub(crate) async fn serve(
     let mut meter = Meter::default();
     let reply = proxy(&client, request, &mut meter).await;
     let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
+    if version == Version::HTTP_2 {
+        headers::detach_values(reply.headers_mut());
+    }
     meter.response(reply.status().as_u16(), start.elapsed());
     let stays_open =
         reply.status() == StatusCode::SWITCHING_PROTOCOLS || version > Version::HTTP_11;
