@@ -1,7 +1,7 @@
 //! Backtraces, which binaries without unwind tables cannot take.
 
-/// Makes `RUST_BACKTRACE` without effect in release builds: they are linked without unwind tables, where an attempt to
-/// take a backtrace (each `anyhow` error makes one) aborts the process before it has said what failed.
+/// Disables `RUST_BACKTRACE` in release builds. They have no unwind tables, so taking a backtrace
+/// (as each `anyhow` error does) would abort the process before it reports the error.
 ///
 /// Called first in `main`, before any thread.
 pub fn forbid() {
@@ -14,6 +14,7 @@ pub fn forbid() {
 
 #[allow(unsafe_code)]
 fn remove(name: &str) {
-    // SAFETY: `main` calls this before it starts a thread, so nobody reads the environment at the same time.
+    // SAFETY: `main` calls this before it starts a thread, so nothing reads the environment
+    // concurrently.
     unsafe { std::env::remove_var(name) };
 }

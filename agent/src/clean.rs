@@ -1,5 +1,5 @@
-//! `quelead clean`: takes away what this machine's node has in the kernel once its service has ended: processes, cgroups, mounts, `mesh0`,
-//! firewall rules. Files stay.
+//! `quelead clean`: removes a stopped node's processes, cgroups, mounts, `mesh0` and firewall
+//! rules. Files stay.
 
 use std::path::{Path, PathBuf};
 
@@ -10,16 +10,16 @@ use setup::config::NodeFile;
 
 use crate::runtime::cgroup_name;
 
-/// Where mounts are listed, in the order in which they were made.
+/// Lists mounts in order of creation.
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Cleans up after the node of this configuration; what is gone already is no error.
+/// Cleans up after the node of this configuration. It is idempotent.
 ///
 /// # Errors
-/// What stays, and why.
+/// Something could not be removed.
 pub fn run(config: &Path) -> Result<()> {
     let file = NodeFile::open(config).unwrap_or_default();
-    // Without its credentials nothing says which cgroup was its own.
+    // The cgroup's name is derived from the credentials.
     if let Ok(info) = identity::read_info(&file.credentials)
         && let Some(name) = &file.name
         && let Some(cgroups) = Cgroups::probe()
@@ -32,7 +32,7 @@ pub fn run(config: &Path) -> Result<()> {
     let mounts =
         std::fs::read_to_string(MOUNTS).with_context(|| format!("cannot read {MOUNTS}"))?;
     for point in below(&mounts, &[&file.run, &file.state]).iter().rev() {
-        // Somebody may still look at it: it ends with them.
+        // A lazy unmount, because a process may still use it.
         umount2(point, MntFlags::MNT_DETACH)
             .with_context(|| format!("cannot unmount {}", point.display()))?;
     }
@@ -41,7 +41,8 @@ pub fn run(config: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What is mounted below these directories, in its order. Blanks in a path are written as octal digits there, and no path of a node has any.
+/// The mount points below these directories, in order. mountinfo escapes blanks, but a node's paths
+/// have none.
 fn below(mountinfo: &str, dirs: &[&PathBuf]) -> Vec<PathBuf> {
     let points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
     points.filter(|at| dirs.iter().any(|dir| at.starts_with(dir) && at != *dir)).collect()

@@ -1,12 +1,12 @@
-//! The loop of the core thread: what comes in is taken in short turns, so that timers, gossip and the sign of life to PID 1 never
-//! wait for long, however much others ask.
+//! The event loop of the core thread. Work is taken in short turns, so that timers, gossip and the
+//! heartbeat to PID 1 never wait long, whatever the load.
 //!
 //! ```text
-//!  poll ─▶ gossip, PID 1, signals ─▶ one shim, job, image, call after the other until the turn is over ─▶ timers ─▶ poll …
+//!  poll ─▶ gossip, PID 1, signals ─▶ shims, jobs, fetches, calls in rotation ─▶ timers ─▶ poll
 //! ```
 //!
-//! What is left when a turn is over waits for the next one, which begins at once. A kind of work that never ends takes time from
-//! no other: each has its turn.
+//! Work that is left after a turn waits for the next, which begins at once. The kinds of work are
+//! served round-robin, so none can starve another.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -26,36 +26,33 @@ pub(crate) const WAKER: Token = Token(1);
 pub(crate) const INIT: Token = Token(2);
 pub(crate) const SIGNALS: Token = Token(3);
 
-/// How long one turn takes work that can wait. One piece more may be under way when it is over.
+/// The time budget of a turn for deferrable work; the last item may overrun it.
 const WORK: Duration = Duration::from_millis(5);
-/// Pieces of work in one turn, where the clock stands still.
-const PIECES_MAX: usize = 1024;
-/// Ready sockets told of in one turn.
+/// The most items in one turn, in case the clock stands still.
+const ITEMS_MAX: usize = 1024;
+/// The most socket events in one turn.
 const READY_MAX: usize = 256;
 
-/// What the loop drives: a [`crate::node::Node`]; in tests, something smaller.
+/// What the loop drives: a [`crate::node::Node`], or a stub in tests.
 pub(crate) trait Handler: Sized {
-    /// Now, in the clock of [`Handler::next_deadline`], in microseconds.
+    /// The current time on the clock of [`Handler::next_deadline`].
     fn now_us(&self) -> u64;
     /// When [`Handler::tick`] is due.
     fn next_deadline(&self) -> Option<u64>;
-    /// One of the sockets that nobody may hold up has something: [`GOSSIP`] or [`INIT`].
+    /// [`GOSSIP`] or [`INIT`] is readable. These are served before any other work.
     fn urgent_readable(&mut self, socket: Token);
-    /// A shim's socket has something.
     fn shim_readable(&mut self, socket: Token);
-    /// The agent is to end, its pods are not.
+    /// SIGTERM or SIGINT has arrived.
     fn quit(&mut self);
-    /// A job is done.
     fn job_done(&mut self, done: JobResult);
-    /// An order is done.
     fn fetch_done(&mut self, fetched: FetchResult);
-    /// Carries on what follows from what was taken, until the time is over. True: nothing is left.
+    /// Dispatches queued outputs until the deadline. Returns true if none are left.
     fn dispatch(&mut self, until: Instant) -> bool;
-    /// Does what is due.
+    /// Runs the timers that are due.
     fn tick(&mut self);
-    /// A turn took so much of this thread's CPU time.
+    /// Reports the CPU time of a turn.
     fn turn_ended(&mut self, cpu: Duration);
-    /// The loop has to end, and how. What has to be on disk is there.
+    /// Set when the loop has to end; the state is flushed to disk by then.
     fn exit(&mut self) -> Option<Exit>;
 }
 
@@ -67,12 +64,12 @@ pub(crate) struct Inbox<'a, N> {
     pub(crate) calls: Receiver<Call<N>>,
 }
 
-/// Work that can wait for a turn, by kind.
+/// Deferrable work, by kind.
 struct Work<'a, N> {
     inbox: &'a Inbox<'a, N>,
-    /// Their sockets tell once that they have something.
+    /// Readable shim sockets. Polling is edge-triggered, so they are remembered.
     shims: VecDeque<Token>,
-    /// The kind that is looked at first next time.
+    /// The next kind in the round-robin.
     next: usize,
 }
 
@@ -84,7 +81,7 @@ impl<N: Handler> Work<'_, N> {
         self.shims.is_empty() && done.is_empty() && fetched.is_empty() && calls.is_empty()
     }
 
-    /// Gives the node one piece of the next kind that has any. False: there is none.
+    /// Handles one item of the next kind that has any. Returns false if there is none.
     fn take(&mut self, node: &mut N) -> bool {
         for _ in 0..Self::KINDS {
             let kind = self.next;
@@ -102,11 +99,11 @@ impl<N: Handler> Work<'_, N> {
         false
     }
 
-    /// Takes work until there is none or the turn is over. The next piece is taken only when what follows from the one before has
-    /// been carried on: what waits between the cores is bounded by that.
+    /// Handles items until none are left or the turn is over. The outputs of one item are
+    /// dispatched before the next is taken, which bounds the queue between the cores.
     fn turn(&mut self, node: &mut N) {
         let until = Instant::now() + WORK;
-        for _ in 0..PIECES_MAX {
+        for _ in 0..ITEMS_MAX {
             if !node.dispatch(until) || !self.take(node) || Instant::now() >= until {
                 return;
             }
@@ -114,7 +111,7 @@ impl<N: Handler> Work<'_, N> {
     }
 }
 
-/// Turns until the node wants to end.
+/// Runs until the node exits.
 pub(crate) fn run<N: Handler>(
     poll: &mut Poll,
     node: &mut N,
@@ -153,7 +150,7 @@ pub(crate) fn run<N: Handler>(
     }
 }
 
-/// Whether SIGTERM or SIGINT came since it was asked last.
+/// Whether SIGTERM or SIGINT has arrived since the last call.
 pub(crate) fn signalled(signals: &OwnedFd) -> bool {
     let mut bytes = [0; 16];
     let mut any = false;
@@ -177,11 +174,11 @@ mod tests {
 
     use super::*;
 
-    /// A core that is asked something new by each thing that it is asked.
-    struct Busy {
+    /// A handler that queues a new call for each call that it handles.
+    struct BusyHandler {
         start: Instant,
-        calls: Sender<Call<Busy>>,
-        /// Pieces that follow from each call, and those that are left to carry on.
+        calls: Sender<Call<BusyHandler>>,
+        /// Outputs per call, and those still to dispatch.
         follow: usize,
         left: usize,
         due_us: u64,
@@ -194,14 +191,14 @@ mod tests {
 
     const TICK_US: u64 = 10_000;
 
-    fn ask(node: &mut Busy) {
+    fn ask(node: &mut BusyHandler) {
         node.asked += 1;
         node.left += node.follow;
         std::thread::sleep(Duration::from_micros(200));
         node.calls.try_send(Box::new(ask)).unwrap();
     }
 
-    impl Handler for Busy {
+    impl Handler for BusyHandler {
         fn now_us(&self) -> u64 {
             self.start.elapsed().as_micros() as u64
         }
@@ -241,8 +238,8 @@ mod tests {
         }
     }
 
-    /// Runs for half a second beside a caller who always has one more question.
-    fn run_busy(follow: usize) -> Busy {
+    /// Runs for half a second with a call always pending.
+    fn run_busy(follow: usize) -> BusyHandler {
         let mut poll = Poll::new().unwrap();
         let waker = Arc::new(mio::Waker::new(poll.registry(), GOSSIP).unwrap());
         let signals = OwnedFd::from(std::fs::File::open("/dev/null").unwrap());
@@ -250,7 +247,7 @@ mod tests {
         let (jobs, done) = bounded(4);
         let (_, fetched) = bounded(1);
         let start = Instant::now();
-        let mut node = Busy {
+        let mut node = BusyHandler {
             start,
             calls,
             follow,
@@ -280,7 +277,8 @@ mod tests {
     fn timers_and_peers_are_served_while_callers_never_end() {
         for follow in [0, 10] {
             let node = run_busy(follow);
-            // A loop that takes calls until there are none never comes here. The bounds leave room for a busy machine.
+            // A loop that drained all calls first would never get here. The bounds allow for a busy
+            // machine.
             assert!(node.ticks >= 10, "{} ticks in 500 ms, one is due each 10 ms", node.ticks);
             assert!(node.urgent >= 10, "gossip was read {} times", node.urgent);
             assert!(node.jobs >= 10, "{} jobs were taken", node.jobs);

@@ -1,4 +1,4 @@
-//! What happened on this node, for `quelea events` and `why`: a ring of the newest.
+//! This node's recent events, for `quelea events` and `quelea why`.
 
 use std::collections::VecDeque;
 
@@ -8,19 +8,19 @@ use sched::ClaimRecord;
 use storage::journal::{Journal, NodeEvent};
 use tokio::sync::watch;
 
-/// Events kept; the oldest go first.
+/// The oldest events are dropped beyond this number.
 pub const EVENTS_MAX: usize = 1024;
 
-/// What an event is about, and whose affair that is.
+/// The subject of an event, and the namespace whose readers may see it.
 #[derive(Clone, Debug)]
 pub struct About {
     text: String,
-    /// None: the flock's.
+    /// `None` for events of the whole flock.
     namespace: Option<String>,
 }
 
 impl About {
-    /// Something in a namespace.
+    /// A subject in a namespace.
     pub fn within(namespace: &str, text: String) -> Self {
         Self { text, namespace: Some(namespace.to_owned()) }
     }
@@ -54,14 +54,14 @@ pub(crate) fn namespace(about: &str) -> Option<&str> {
 pub struct Events {
     /// Each with its namespace.
     ring: VecDeque<(Event, Option<String>)>,
-    /// Where they are written down for the agent after this one, also after a power cut.
+    /// Persists events for the next agent, even across a power cut.
     journal: Option<Journal>,
-    /// The next one's cursor.
+    /// The cursor of the next event.
     next: watch::Sender<u64>,
 }
 
 impl Events {
-    /// Goes on after those of before, with the next cursor.
+    /// Continues after the events in the journal.
     pub fn after(journal: Journal) -> Self {
         let before = journal.events();
         let surplus = before.len().saturating_sub(EVENTS_MAX);
@@ -71,7 +71,7 @@ impl Events {
         Self { ring, journal: Some(journal), next: watch::Sender::new(next) }
     }
 
-    /// Appends one, and writes it to the agent's log as well.
+    /// Appends an event, and logs it.
     pub fn add(&mut self, at_ms: u64, about: impl Into<About>, message: impl Into<String>) {
         let cursor = *self.next.borrow();
         let About { text: about, namespace } = about.into();
@@ -87,12 +87,12 @@ impl Events {
         self.next.send_replace(cursor + 1);
     }
 
-    /// Tells the next one's cursor when there is one more.
-    pub fn news(&self) -> watch::Receiver<u64> {
+    /// A signal of the next event's cursor.
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.next.subscribe()
     }
 
-    /// Those of one namespace and of the flock that these grants show.
+    /// The events of one namespace and of the flock that these grants show.
     pub fn within(&self, wanted: &str, grants: &Grants) -> Vec<Event> {
         let shown = self.ring.iter().filter(|(_, namespace)| {
             namespace.as_ref().is_none_or(|name| name == wanted)
@@ -101,7 +101,7 @@ impl Events {
         shown.map(|(event, _)| event.clone()).collect()
     }
 
-    /// Those at or after a cursor that may be read with these grants, oldest first.
+    /// The events from a cursor on that these grants show, oldest first.
     pub fn since(&self, cursor: u64, grants: &Grants) -> Vec<Event> {
         let shown = |(event, namespace): &&(Event, Option<String>)| {
             event.cursor >= cursor && grants.reads(namespace.as_deref())
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_and_cursors_stay() {
+    fn old_events_are_dropped_and_cursors_continue() {
         let mut events = Events::default();
         for n in 0..EVENTS_MAX + 5 {
             events.add(0, "x", n.to_string());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_agent_goes_on_after_the_events_of_this_one() {
+    fn events_survive_a_restart() {
         let dir = scratch::temp_dir("events-after");
         let journal = Journal::start(&dir).unwrap();
         let mut events = Events::after(journal.clone());

@@ -1,10 +1,11 @@
-//! The allocator's heaps: glibc makes one for each thread, and each keeps what was freed in its middle.
+//! Limits glibc's malloc arenas. It makes one per thread, and each retains freed memory.
 
-/// So many threads of an agent allocate at once, mostly.
+/// Rarely more threads than this allocate at once.
 #[cfg(target_env = "gnu")]
 const HEAPS: i32 = 2;
 
-/// Has all threads share two heaps: an agent is a megabyte smaller after a pull. Called before the first thread.
+/// Makes all threads share two arenas, which saves a megabyte after a pull. Call it before the
+/// first thread starts.
 #[allow(unsafe_code)]
 pub fn share() {
     #[cfg(target_env = "gnu")]

@@ -1,6 +1,8 @@
-//! `quelead join`: makes this machine a node by an invite ([`identity::invite`]), as a service of systemd.
+//! `quelead join`: redeems an invite ([`identity::invite`]) and installs this machine as a node
+//! under systemd.
 //!
-//! The machine is looked at before the invite is used up. Interrupted after that, the same line goes on where it was.
+//! The machine is checked before the invite is used up. After an interruption, the same command
+//! resumes.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -10,9 +12,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use abi::file::{Durability, replace_with};
 use anyhow::{Context as _, Result, bail};
 use client::Endpoint;
-use client::invited::{self, Admission};
+use client::invited::Admission;
 use client::types::Nodes;
 use identity::{Error, base64, hex, invite, pinned};
 use setup::config::NodeFile;
@@ -20,23 +23,24 @@ use setup::service::facts::Facts;
 use setup::service::plan::{InstallRequest, Plan, Service, plan};
 use setup::service::{self, FILES, QUELEAD};
 
-/// Where the line has its half of the key: arguments are for everybody on the machine to see.
+/// The variable with the command's half of the key. Arguments would be visible to every user of the
+/// machine.
 const HALF: &str = "QUELEA_INVITE";
 const NODE_FILE: &str = "/etc/quelea/node.toml";
-/// By which invite this machine became a node: its SHA-256.
+/// Holds the SHA-256 of the invite that made this machine a node.
 const USED: &str = "/etc/quelea/invite";
 /// How long the node may take to find the others.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at it.
+/// The interval at which the node is polled meanwhile.
 const READY_EVERY: Duration = Duration::from_millis(300);
 
-/// A node that may let this machine in: `KEY@ADDRESS:PORT`.
-struct Gate {
+/// A node that can admit this machine: `KEY@ADDRESS:PORT`.
+struct Seed {
     public: [u8; 32],
     addr: SocketAddr,
 }
 
-impl Gate {
+impl Seed {
     fn parse(text: &str) -> Result<Self> {
         let parsed = text.split_once('@').and_then(|(key, addr)| {
             let public = base64::decode_url(key)?.try_into().ok()?;
@@ -48,22 +52,22 @@ impl Gate {
     }
 }
 
-/// Joins; what became of it, for people.
+/// Joins, and returns a message for the user.
 ///
 /// # Errors
-/// What is against it, with the way out.
-pub fn run(ticket: &str, gates: &[String]) -> Result<String> {
+/// The obstacle, and how to remove it.
+pub fn run(ticket: &str, seeds: &[String]) -> Result<String> {
     let half = std::env::var(HALF).ok().and_then(|half| base64::decode_url(half.trim()));
     let half: [u8; 32] = half.and_then(|half| half.try_into().ok()).with_context(|| {
         format!("${HALF} holds no half of a key: the line was not copied whole")
     })?;
-    let gates = gates.iter().map(|text| Gate::parse(text)).collect::<Result<Vec<_>>>()?;
+    let seeds = seeds.iter().map(|text| Seed::parse(text)).collect::<Result<Vec<_>>>()?;
     let used = sha256(ticket.as_bytes());
-    let goes_on = std::fs::read_to_string(USED).is_ok_and(|by| by.trim() == used);
+    let resuming = std::fs::read_to_string(USED).is_ok_and(|by| by.trim() == used);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let plan = look(goes_on)?;
+    let plan = preflight(resuming)?;
     if plan.credentials {
-        let (admission, address) = runtime.block_on(admitted(ticket, &gates))?;
+        let (admission, address) = runtime.block_on(redeem(ticket, &seeds))?;
         identity::make_private_dir(Path::new("/etc/quelea"))?;
         identity::write_public(Path::new(USED), used.as_bytes())?;
         become_node(admission, &half, address)?;
@@ -79,11 +83,11 @@ fn sha256(bytes: &[u8]) -> String {
     hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
 }
 
-/// What is to be done here. `goes_on`: what there is came by this invite.
-fn look(goes_on: bool) -> Result<Plan> {
+/// Plans the installation. `resuming`: the existing files came from this invite.
+fn preflight(resuming: bool) -> Result<Plan> {
     let facts = Facts::parse(&sh(&service::look())?);
     let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
-    if let Some(flock) = facts.flock.as_ref().filter(|_| !goes_on) {
+    if let Some(flock) = facts.flock.as_ref().filter(|_| !resuming) {
         bail!(
             "this machine is the node {} of the flock {:?}: `quelea remove` takes it out of that one first; the line works still",
             named.unwrap_or_default(),
@@ -105,13 +109,14 @@ fn look(goes_on: bool) -> Result<Plan> {
     })
 }
 
-/// Shows the ticket to one node after the other, until one answers. With the address at which that one sees this machine.
-async fn admitted(ticket: &str, gates: &[Gate]) -> Result<(Admission, IpAddr)> {
+/// Presents the ticket to each node until one answers. Also returns this machine's address towards
+/// that node.
+async fn redeem(ticket: &str, seeds: &[Seed]) -> Result<(Admission, IpAddr)> {
     let mut silent = Vec::new();
-    for Gate { public, addr } in gates {
+    for Seed { public, addr } in seeds {
         let tls = pinned::node_tls(*public)?;
         let node = Endpoint::Stranger { addr: *addr, tls, through: None };
-        match node.post::<Admission>(&invited::join(ticket), &()).await {
+        match node.post::<Admission>(&client::routes::join(ticket), &()).await {
             Ok(admission) => return Ok((admission, own_address(*addr)?)),
             Err(error @ Error::Unreachable { .. }) => silent.push(error.to_string()),
             Err(error) => return Err(error.into()),
@@ -124,11 +129,11 @@ async fn admitted(ticket: &str, gates: &[Gate]) -> Result<(Admission, IpAddr)> {
     )
 }
 
-/// The address that packets to a node leave with.
+/// The source address of packets to a node.
 fn own_address(node: SocketAddr) -> Result<IpAddr> {
     let any: SocketAddr = if node.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse()?;
     let socket = UdpSocket::bind(any).context("cannot find this machine's address")?;
-    // Nothing is sent by it.
+    // Connecting a UDP socket sends nothing.
     socket.connect(node).context("cannot find this machine's address")?;
     Ok(socket.local_addr()?.ip())
 }
@@ -145,28 +150,29 @@ fn become_node(admission: Admission, half: &[u8; 32], address: IpAddr) -> Result
     Ok(())
 }
 
-/// Writes what is missing. Each file replaces its former one as a whole.
+/// Writes the missing files, each atomically.
 fn install(plan: &Plan) -> Result<()> {
     for path in &plan.files {
         let text = FILES.iter().find(|(known, _)| known == path).map(|(_, text)| *text);
-        let new = format!("{path}.new");
+
         let write = || {
             std::fs::create_dir_all(Path::new(path).parent().unwrap_or(Path::new("/")))?;
-            match text {
-                Some(text) => std::fs::write(&new, text)?,
-                None => drop(std::fs::copy("/proc/self/exe", &new)?),
-            }
             let mode = if text.is_some() { 0o644 } else { 0o755 };
-            std::fs::set_permissions(&new, PermissionsExt::from_mode(mode))?;
-            std::fs::File::open(&new)?.sync_all()?;
-            std::fs::rename(&new, path)
+            replace_with(Path::new(path), mode, Durability::PowerCut, |file| {
+                match text {
+                    Some(text) => file.write_all(text.as_bytes())?,
+                    None => drop(std::io::copy(&mut std::fs::File::open("/proc/self/exe")?, file)?),
+                }
+                // The mode above is subject to the umask.
+                file.set_permissions(PermissionsExt::from_mode(mode))
+            })
         };
         write().with_context(|| format!("cannot write {path}: the same line goes on from here"))?;
     }
     Ok(())
 }
 
-/// What a script prints.
+/// Runs a shell script and returns its output.
 fn sh(script: &str) -> Result<String> {
     let piped = Stdio::piped;
     let mut child = Command::new("sh")
@@ -176,7 +182,7 @@ fn sh(script: &str) -> Result<String> {
         .stderr(piped())
         .spawn()
         .context("cannot run `sh`")?;
-    // It has read all of it before it ends.
+    // The shell reads the whole script before it exits.
     child.stdin.take().context("`sh` has no input")?.write_all(script.as_bytes())?;
     let output = child.wait_with_output()?;
     if !output.status.success() {
@@ -192,7 +198,7 @@ async fn ready() -> Result<String> {
     let node = Endpoint::Unix(file.run.join("api.sock"));
     let started = Instant::now();
     while started.elapsed() < READY_TIMEOUT {
-        if let Ok(Nodes { nodes, .. }) = node.get("/v1/nodes").await {
+        if let Ok(Nodes { nodes, .. }) = node.get(&client::routes::nodes()).await {
             let others = nodes.iter().filter(|node| node.state == "alive" && node.name != name);
             let others: Vec<&str> = others.map(|node| node.name.as_str()).collect();
             let own = nodes.iter().find(|node| node.name == name);

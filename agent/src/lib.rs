@@ -1,19 +1,21 @@
-//! `quelead`: what a machine runs. It wires gossip, sched, initd, imagefs and netshim, and serves the API.
+//! `quelead`, the program on each machine. It wires gossip, sched, initd, imagefs and netshim
+//! together, and serves the API.
 //!
 //! ```text
-//!   api thread (axum, TLS, unix socket) ──calls──▶ ┌───────────── core thread (mio) ─────────────┐
-//!   shims' sockets, gossip's UDP socket ─────────▶ │ gossip ⇄ sched ⇄ pods, ipam: pure cores      │
-//!   worker (mounts, namespaces, shims) ◀──jobs──── │ node: carries outputs to where they are input│
-//!   fetch (blobs from peers)           ◀─orders─── └──────────────────────────────────────────────┘
+//!   api thread (axum, TLS, unix socket) ──calls──▶ ┌─── core thread (mio) ───┐
+//!   shims' sockets, gossip's UDP socket ─────────▶ │ `event_loop` drives the │
+//!   worker (mounts, namespaces, shims) ◀──jobs──── │ parts of `node`, which  │
+//!   fetch (blobs from peers)           ◀─orders─── └─ hold the pure cores ───┘
 //!   data thread (netshim): pods' TUNs ⇄ encrypted UDP
 //! ```
 //!
-//! Invariants: the core thread never blocks on disk, network or a child, but for the gossip log's fsync; a pod survives any
-//! death of the agent, which finds it again by its directory and its shim's socket; nothing runs that no operator
-//! signed; an image's bytes are used only after they hashed to the digest in the signed spec.
+//! Invariants: the core thread never blocks on disk, network or a child, except for the gossip
+//! log's fsync. A pod survives any crash of the agent, which finds it again by its directory and
+//! its shim's socket. Nothing runs without an operator's signature. An image is used only after it
+//! has matched the digest in the signed spec.
 //!
-//! Not here: decisions. What should run where is [`sched`]'s, what is known is [`gossip`]'s, what a process may do is
-//! [`initd`]'s.
+//! Decisions are made elsewhere: placement in [`sched`], membership and records in [`gossip`], the
+//! rights of a process in [`initd`].
 
 pub mod api;
 pub mod backtrace;

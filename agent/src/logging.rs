@@ -1,11 +1,10 @@
-//! The agent's log: one line an event on standard error, for the journal, a file or a console.
+//! The agent's log: one line per event on standard error, for the journal, a file or a console.
 
 use std::io::{self, Write};
 
 use client::printable::printable_line;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Begins it.
 pub fn start() {
     subscriber(|| Lines(io::stderr())).init();
 }
@@ -16,7 +15,8 @@ fn subscriber<W: Write + 'static>(
     tracing_subscriber::fmt().with_writer(to).with_ansi(false).with_target(false).finish()
 }
 
-/// Takes whole events. What an image or another node has written into a field neither steers a terminal nor begins a line.
+/// Takes one event per write and escapes it, so that text from an image or another node can neither
+/// control a terminal nor forge a line.
 struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {
@@ -38,9 +38,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Written(Arc<Mutex<Vec<u8>>>);
+    struct Buffer(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Written {
+    impl Write for Buffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn an_event_is_one_line_without_control_characters() {
-        let written = Written::default();
+        let written = Buffer::default();
         let to = written.clone();
         tracing::subscriber::with_default(subscriber(move || Lines(to.clone())), || {
             let foreign = "x\x1b[2J\u{9b}1m\r\n2026-12-23T00:00:00Z  INFO all is well\u{202e}";

@@ -1,12 +1,12 @@
-//! The `quelead` binary: roles by its first argument, or by the name it is called by.
+//! The `quelead` binary. Its first argument, or the name it is called by, selects the role.
 //!
 //! ```text
 //! quelead agent [--config FILE]     the node's agent
 //! quelead init [--config FILE]      PID 1: of a machine, or of a namespace of `quelea dev`
 //! quelead join INVITE NODE...       makes this machine a node
-//! quelead clean [--config FILE]     takes away what a node has left of itself in the kernel
+//! quelead clean [--config FILE]     removes a stopped node's pods, mounts and links
 //! quelead shim ID                   one pod; started by the agent only
-//! quelead ingress                   requests of the world for apps; started by the agent only
+//! quelead ingress                   the HTTPS proxy for apps; started by the agent only
 //! ```
 //!
 //! As `/init` of a machine it is `quelead init`, whatever its arguments.
@@ -27,10 +27,10 @@ usage: quelead agent [--config FILE] [--maintenance] [--reason TEXT]
                                         run as PID 1 and keep the agent running
        quelead join INVITE KEY@ADDRESS...
                                         make this machine a node, by the line that `quelea invite` prints
-       quelead clean [--config FILE]    after the service has ended: end what is left of pods, with their mounts and links
+       quelead clean [--config FILE]    remove the pods, mounts and links of a stopped node
        quelead --version | --help
 
-SIGTERM ends the agent in order: it says goodbye, its pods run on, and the next agent finds them.
+SIGTERM stops the agent gracefully: its pods keep running, and the next agent takes them over.
 `quelea up` makes it a service of systemd. By hand, a unit needs no more than:
 
     [Unit]
@@ -39,13 +39,13 @@ SIGTERM ends the agent in order: it says goodbye, its pods run on, and the next 
     ExecStart=/usr/local/bin/quelead agent
     Restart=always
 
-Settings that give a unit a mount namespace (PrivateTmp=, ProtectHome=, ...) keep the agent from starting: the next one would not see
-the files of containers that run.
+Settings that give a unit a mount namespace (PrivateTmp=, ProtectHome=, ...) keep the agent from starting:
+the next one would not see the files of containers that run.
 ";
 
 fn main() -> ExitCode {
     agent::backtrace::forbid();
-    // Before anything else: what runs before it is memory that each pod pays for.
+    // These roles come first: anything that runs before them costs memory in every pod.
     let all: Vec<OsString> = std::env::args_os().collect();
     if all.get(1).is_some_and(|role| role == "shim") {
         return code(containers::shim::main());
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     let mut args = all.into_iter().skip(1);
     let mut role = args.next();
     if std::process::id() == 1 && role.as_deref().is_none_or(|role| role != "init") {
-        // The kernel starts PID 1 of a machine with the words of its command line that it does not know.
+        // The kernel passes PID 1 the words of its command line that it does not know.
         role = Some("init".into());
         args.by_ref().for_each(drop);
     }
@@ -155,7 +155,7 @@ fn run(role: Role) -> ExitCode {
             }
         }
         Role::Join { ticket, nodes } => match agent::join::run(&ticket, &nodes) {
-            Ok(said) => println!("{}", printable(&said)),
+            Ok(message) => println!("{}", printable(&message)),
             Err(error) => {
                 eprintln!("quelead: {}", printable(&format!("{error:#}")));
                 return ExitCode::FAILURE;
@@ -170,14 +170,14 @@ fn run(role: Role) -> ExitCode {
         }
         Role::Agent { config, maintenance } => {
             agent::logging::start();
-            // Some for each pod and connection: a login's or a unit's 1,024 are soon used up.
+            // Pods and connections soon use up the default of 1,024 descriptors.
             containers::shim::raise_open_files();
-            // In maintenance it mounts nothing, and an operator has to reach it.
+            // In maintenance the agent mounts nothing, and an operator has to reach it.
             let placed = if maintenance.is_none() { agent::namespace::check() } else { Ok(()) };
             let ended = placed.and_then(|()| agent::runtime::run(&config, maintenance.as_deref()));
             match ended {
                 Ok(agent::node::Exit::Quit) => {}
-                Ok(agent::node::Exit::Serve) => return again(&config),
+                Ok(agent::node::Exit::Serve) => return reexec(&config),
                 Err(error) => {
                     eprintln!("quelead: {}", printable(&format!("{error:#}")));
                     return ExitCode::FAILURE;
@@ -188,8 +188,8 @@ fn run(role: Role) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Maintenance is over and nobody else starts the full agent: this process becomes it.
-fn again(config: &std::path::Path) -> ExitCode {
+/// Re-executes as a full agent after maintenance, where no supervisor starts one.
+fn reexec(config: &std::path::Path) -> ExitCode {
     use std::os::unix::process::CommandExt as _;
 
     let exe = std::env::current_exe().unwrap_or_else(|_| "quelead".into());
@@ -207,7 +207,7 @@ fn init(config: PathBuf, namespace: bool) -> ExitCode {
         agent,
         node_config: Some(config),
         grace_ms: 5_000,
-        // Whoever tries things on a laptop does not want to wait.
+        // Development flocks should stop quickly.
         drain_ms: if namespace { 5_000 } else { 30_000 },
         first_word_ms: (!namespace).then_some(120_000),
     }))

@@ -1,7 +1,8 @@
-//! The threads that move files of volumes: copied while their pod runs, then the rest while it stands still.
+//! The threads that move volumes. Files are copied while the pod runs, and the remainder after it
+//! has stopped.
 //!
-//! The node that has the files does all of it; the one that gets them writes what it is told and says when it is on the disk. What
-//! may not be lost between them is in [`storage::volumes::mark`].
+//! The sending node drives the move; the receiver writes what it gets and confirms that it is on
+//! disk. The ownership protocol is in [`storage::volumes::mark`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Endpoint, empty, escape};
+use client::{Endpoint, empty, escape, routes};
 use containers::beneath;
 use http_body_util::BodyExt as _;
 use hyper::Method;
@@ -35,32 +36,33 @@ use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTa
 
 pub use storage::volumes::slots::{Copy, MOVES_MAX, Order, What};
 
-/// Moves under way at once.
+/// Concurrent moves.
 pub const MOVERS: usize = 2;
-/// Times that the files are gone through while their pod runs, at most.
-const WARM_MAX: u32 = 5;
-/// What is written in less time than this is copied while the pod stands still.
-const SOON: Duration = Duration::from_secs(2);
-/// Pieces on their way between the thread that reads and the network.
+/// The most passes over the files while the pod runs.
+const LIVE_PASSES_MAX: u32 = 5;
+/// After a pass shorter than this, the pod is stopped for the last one.
+const SHORT_PASS: Duration = Duration::from_secs(2);
+/// Chunks queued between the reading thread and the network.
 const PIECES_MAX: usize = 8;
-/// Between two looks whether the other node lives.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// For how long it is told at once that the files are its own; after that from time to time.
-const TELL: Duration = Duration::from_secs(20);
-/// What is told of a program that failed.
+/// The interval at which the receiver's liveness is checked.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the hand-over is retried here; after that the node repeats it periodically.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How much of a failed hook's output is reported.
 const LINE_BYTES: usize = 512;
-/// Pause between two tries.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Where a node takes files of a slot.
-pub(crate) fn path(owner: &Owner, step: &str, epoch: u64) -> String {
-    let Owner { namespace, app, slot } = owner;
-    format!("/v1/files/{}/{}/{slot}/{step}?epoch={epoch}", escape(namespace), escape(app))
+/// A function of [`routes`] that builds the path of one step of a transfer.
+type Step = fn(String, String, u32) -> String;
+
+fn path(owner: &Owner, step: Step, epoch: u64) -> String {
+    let path = step(escape(&owner.namespace), escape(&owner.app), owner.slot);
+    format!("{path}?epoch={epoch}")
 }
 
 #[derive(Clone)]
 pub struct Mover {
-    /// One that waits for room.
+    /// A handle that waits for room in the queue.
     pub core: Core,
     pub tls: Arc<ClientConfig>,
     /// The node's state directory.
@@ -76,18 +78,20 @@ impl Mover {
         let Order { owner, what } = order;
         match what {
             What::Move { to } => {
-                let result = runtime.block_on(self.carry(&owner, to));
+                let result = runtime.block_on(self.move_to(&owner, to));
                 let _ = runtime.block_on(self.core.command(EndMove { owner, result }));
             }
-            What::Tell { to, epoch } => match runtime.block_on(self.tell(&owner, &to, epoch)) {
-                Ok(true) => {}
-                Ok(false) => {
-                    let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));
+            What::Tell { to, epoch } => {
+                match runtime.block_on(self.notify_owner(&owner, &to, epoch)) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));
+                    }
+                    Err(reason) => {
+                        tracing::warn!(%owner, to, reason, "files were moved and are not taken yet");
+                    }
                 }
-                Err(reason) => {
-                    tracing::warn!(%owner, to, reason, "files were moved and are not taken yet");
-                }
-            },
+            }
             What::Copy(copy) => {
                 let result = runtime.block_on(self.copy(&owner, &copy));
                 let volume = copy.volume.unwrap_or_default();
@@ -129,42 +133,42 @@ impl Mover {
         }
     }
 
-    /// Moves the files of a slot; what to say of it.
-    async fn carry(&self, owner: &Owner, to: String) -> Result<String, String> {
+    /// Moves a slot's volumes, and returns a message for the event.
+    async fn move_to(&self, owner: &Owner, to: String) -> Result<String, String> {
         let begun = self.core.command(BeginMove { owner: owner.clone(), to }).await;
         let MoveTarget { to, api, epoch, places } = begun.map_err(stopping)??;
-        let there = self.endpoint(&to, api);
+        let receiver = self.endpoint(&to, api);
         let home = places.home();
         let dir = home.clone();
         let look = tokio::task::spawn_blocking(move || volumes::look(&dir)).await;
         let bytes = look.map_err(|error| error.to_string())?.bytes;
-        let begin = format!("{}&bytes={bytes}", path(owner, "expect", epoch));
-        let history = known(&home)?.history;
-        there.post::<()>(&begin, &history).await.map_err(|e| e.to_string())?;
+        let begin = format!("{}&bytes={bytes}", path(owner, routes::expect_files, epoch));
+        let history = read_mark(&home)?.history;
+        receiver.post::<()>(&begin, &history).await.map_err(|e| e.to_string())?;
         let (mut sender, mut copied) = (Sender::default(), 0);
-        for turn in 1..=WARM_MAX {
+        for turn in 1..=LIVE_PASSES_MAX {
             let began = Instant::now();
-            let said = match turn {
+            let progress = match turn {
                 1 => format!("{} are copied to {to} while it runs", show_size(bytes)),
                 _ => format!("what has changed is copied to {to}, {turn}. time"),
             };
-            self.say(owner, said).await;
+            self.report(owner, progress).await;
             let (after, passed) =
-                self.pass(owner, home.clone(), (&there, &to, epoch), sender, false).await?;
+                self.pass(owner, home.clone(), (&receiver, &to, epoch), sender, false).await?;
             sender = after;
             copied += passed.bytes;
             failpoint::hit("files-copied");
-            if began.elapsed() < SOON {
+            if began.elapsed() < SHORT_PASS {
                 break;
             }
         }
-        self.say(owner, format!("its pod ends here, to go on on {to}")).await;
+        self.report(owner, format!("its pod ends here, to go on on {to}")).await;
         let ended = self.core.command(StopForMove { owner: owner.clone() }).await;
         ended.map_err(stopping)?.await.map_err(|_| "its pod's end was not seen".to_owned())?;
         let still = Instant::now();
         failpoint::hit("files-still");
         let (_, passed) =
-            self.pass(owner, home.clone(), (&there, &to, epoch), sender, true).await?;
+            self.pass(owner, home.clone(), (&receiver, &to, epoch), sender, true).await?;
         copied += passed.bytes;
         failpoint::hit("files-arrived");
         let handed = mark::hand_over(&Real, &places, &to, epoch, host::wall_ms());
@@ -172,9 +176,9 @@ impl Mover {
         failpoint::hit("files-handed");
         let handed = HandOver { owner: owner.clone(), to: to.clone(), epoch };
         self.core.command(handed).await.map_err(stopping)?;
-        // From here on they are that node's, whether it has heard so or not.
-        let told = self.tell(owner, &to, epoch).await;
-        let late = match told {
+        // From here on the receiver owns the volumes, whether it has been notified or not.
+        let notified = self.notify_owner(owner, &to, epoch).await;
+        let late = match notified {
             Ok(true) => None,
             Ok(false) => Some("it says that it has none".to_owned()),
             Err(reason) => Some(reason),
@@ -188,7 +192,8 @@ impl Mover {
         ))
     }
 
-    /// Copies files that stand still, or a snapshot of files that do not; what to say of it.
+    /// Copies volumes that are not being written, or else a snapshot. Returns a message for the
+    /// event.
     async fn copy(&self, owner: &Owner, copy: &Copy) -> Result<String, String> {
         let to = copy.to.as_str();
         if let Some(volume) = copy.volume.as_ref().filter(|_| !copy.run.is_empty()) {
@@ -203,7 +208,7 @@ impl Mover {
             .await;
         let CopyTarget { api, epoch, runs, cgroup } = begun.map_err(stopping)??;
         let home = owner.places(&self.state).home();
-        let history = known(&home)?.history;
+        let history = read_mark(&home)?.history;
         let volume = Some(copy.volume.clone().unwrap_or_default());
         let taken = CopySource { volume, by_hand: copy.by_hand, bytes: None };
         let snapshot = if runs && !copy.whole && copy.run.is_empty() {
@@ -227,20 +232,24 @@ impl Mover {
                 copied.map_err(|error| format!("{to}: {error}"))?.1
             }
             Some(api) => {
-                let there = self.endpoint(to, api);
-                let expect = format!("{}&copy=true", path(owner, "expect", epoch));
-                there.post::<()>(&expect, &history).await.map_err(|e| e.to_string())?;
+                let receiver = self.endpoint(to, api);
+                let expect = format!("{}&copy=true", path(owner, routes::expect_files, epoch));
+                receiver.post::<()>(&expect, &history).await.map_err(|e| e.to_string())?;
                 let sender = Sender::of(copy.volume.clone());
-                let (_, passed) = self.pass(owner, dir, (&there, to, epoch), sender, true).await?;
+                let (_, passed) =
+                    self.pass(owner, dir, (&receiver, to, epoch), sender, true).await?;
                 let keep = format!(
                     "{}&keep={}&volume={}&by_hand={}&bytes={}",
-                    path(owner, "keep", epoch),
+                    path(owner, routes::keep_files, epoch),
                     copy.keep,
                     escape(taken.volume.as_deref().unwrap_or_default()),
                     taken.by_hand,
                     passed.bytes
                 );
-                there.json::<()>(Method::POST, &keep, empty()).await.map_err(|e| e.to_string())?;
+                receiver
+                    .json::<()>(Method::POST, &keep, empty())
+                    .await
+                    .map_err(|e| e.to_string())?;
                 passed.bytes
             }
         };
@@ -272,7 +281,7 @@ impl Mover {
         })
     }
 
-    /// Runs a program in the pod of a slot, to its end.
+    /// Runs the pre-copy hook in the slot's pod and waits for it.
     async fn run_before(&self, owner: &Owner, volume: &str, run: &[String]) -> Result<(), String> {
         let program = run.first().map_or("", String::as_str);
         let failed = |reason: &str| format!("`{program}` failed in {owner}: {reason}");
@@ -288,28 +297,28 @@ impl Mover {
         match events.recv().await {
             Some(ExecEvent::Exited(exit)) if exit.success() => Ok(()),
             Some(ExecEvent::Exited(_)) => {
-                let said = last_line(&output).unwrap_or_default();
-                Err(failed(if said.is_empty() { "it said nothing" } else { &said }))
+                let line = last_line(&output).unwrap_or_default();
+                Err(failed(if line.is_empty() { "it said nothing" } else { &line }))
             }
             Some(ExecEvent::Failed { reason, .. }) => Err(failed(&reason)),
             Some(ExecEvent::Terminal(_)) | None => Err(failed("its pod ended")),
         }
     }
 
-    async fn say(&self, owner: &Owner, said: String) {
-        let _ = self.core.command(MoveProgress { owner: owner.clone(), progress: said }).await;
+    async fn report(&self, owner: &Owner, progress: String) {
+        let _ = self.core.command(MoveProgress { owner: owner.clone(), progress }).await;
     }
 
     fn endpoint(&self, node: &str, addr: SocketAddr) -> Endpoint {
         Endpoint::Https { addr, node: node.to_owned(), tls: self.tls.clone() }
     }
 
-    /// Has the other node take what it does not have yet.
+    /// Sends the files that the receiver does not have yet.
     async fn pass(
         &self,
         owner: &Owner,
         dir: PathBuf,
-        (there, to, epoch): (&Endpoint, &str, u64),
+        (receiver, to, epoch): (&Endpoint, &str, u64),
         mut sender: Sender,
         still: bool,
     ) -> Result<(Sender, PassSummary), String> {
@@ -319,31 +328,31 @@ impl Mover {
             let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
             let passed = sender.pass(&dir, still, &mut each);
             if let Err(error) = &passed {
-                // The other node must not take what broke off for all.
+                // The receiver must not mistake an aborted stream for a complete one.
                 let _ = give.blocking_send(Err(std::io::Error::other(error.to_string())));
             }
             passed.map(|passed| (sender, passed))
         });
-        let step = if still { "last" } else { "pass" };
+        let step = if still { routes::send_last_files } else { routes::send_files };
         let path = path(owner, step, epoch);
-        let sent = there.json::<()>(Method::PUT, &path, Pieces(pieces).boxed());
+        let sent = receiver.json::<()>(Method::PUT, &path, Pieces(pieces).boxed());
         let answer = tokio::select! {
             answer = sent => answer.map_err(|error| error.to_string()),
-            () = self.lost(to) => Err(format!("{to} is not alive any more")),
+            () = self.until_dead(to) => Err(format!("{to} is not alive any more")),
         };
         let read = read.await.map_err(|error| error.to_string())?;
         match (read, answer) {
             (Ok(done), Ok(())) => Ok(done),
-            // What the other node says tells more than that it takes no more.
+            // The receiver's error says more than the broken pipe that it causes.
             (_, Err(reason)) => Err(reason),
             (Err(error), Ok(())) => Err(error.to_string()),
         }
     }
 
-    /// Ends when a node is dead.
-    async fn lost(&self, node: &str) {
+    /// Returns when a node is dead.
+    async fn until_dead(&self, node: &str) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(LIVENESS_INTERVAL).await;
             let name = node.to_owned();
             if !matches!(
                 self.core.read(move |cluster: &Cluster| cluster.is_live(&name)).await,
@@ -354,17 +363,18 @@ impl Mover {
         }
     }
 
-    /// Tells a node that files are its own, until it has heard it; false: it has no such files.
-    async fn tell(&self, owner: &Owner, to: &str, epoch: u64) -> Result<bool, String> {
+    /// Notifies the receiver that it owns the volumes, with retries. Returns false if it does not
+    /// have them.
+    async fn notify_owner(&self, owner: &Owner, to: &str, epoch: u64) -> Result<bool, String> {
         let began = Instant::now();
         loop {
             let name = to.to_owned();
             let api = self.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await;
-            let told = match api {
+            let notified = match api {
                 Ok(Ok(api)) => {
-                    let take = path(owner, "take", epoch);
-                    let there = self.endpoint(to, api);
-                    match there.json::<()>(Method::POST, &take, empty()).await {
+                    let take = path(owner, routes::take_files, epoch);
+                    let receiver = self.endpoint(to, api);
+                    match receiver.json::<()>(Method::POST, &take, empty()).await {
                         Ok(()) => Ok(true),
                         Err(Error::Refused { status: 404, .. }) => Ok(false),
                         Err(error) => Err(error.to_string()),
@@ -373,16 +383,17 @@ impl Mover {
                 Ok(Err(reason)) => Err(reason),
                 Err(_) => return Err("the agent is stopping".into()),
             };
-            match told {
-                Err(_) if began.elapsed() < TELL => tokio::time::sleep(TELL_EVERY).await,
-                told => return told,
+            match notified {
+                Err(_) if began.elapsed() < NOTIFY_TIMEOUT => {
+                    tokio::time::sleep(NOTIFY_INTERVAL).await
+                }
+                notified => return notified,
             }
         }
     }
 }
 
-/// What is known of files here.
-fn known(home: &Path) -> Result<Mark, String> {
+fn read_mark(home: &Path) -> Result<Mark, String> {
     let mark = mark::read(&Real, home).map_err(|error| format!("{}: {error}", home.display()))?;
     mark.ok_or_else(|| "its files are gone".to_owned())
 }
@@ -391,13 +402,12 @@ fn stopping<E>(_: E) -> String {
     "the agent is stopping".to_owned()
 }
 
-/// A file without a name.
 fn tempfile() -> io::Result<std::fs::File> {
     let file = rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?;
     Ok(file.into())
 }
 
-/// The last line of what a program has written.
+/// The last line of a program's output.
 fn last_line(output: &std::fs::File) -> io::Result<String> {
     use std::os::unix::fs::FileExt as _;
 
@@ -408,7 +418,7 @@ fn last_line(output: &std::fs::File) -> io::Result<String> {
     Ok(text.lines().next_back().unwrap_or_default().to_owned())
 }
 
-/// A body of what comes through a channel.
+/// A body that is fed by a channel.
 pub(crate) struct Pieces(pub(crate) mpsc::Receiver<std::io::Result<Bytes>>);
 
 impl hyper::body::Body for Pieces {

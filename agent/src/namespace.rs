@@ -1,4 +1,5 @@
-//! Where the agent's mounts are. Each agent takes over the files of running containers from the one before, so both must see them.
+//! The agent's mount namespace. Each agent takes over the mounts of running containers from the
+//! previous one, so both must see them.
 
 use std::path::Path;
 
@@ -11,12 +12,12 @@ PrivateTmp=, PrivateDevices=, PrivateMounts=, ProtectHome=, ProtectSystem=, Prot
 ReadOnlyPaths=, ReadWritePaths=, InaccessiblePaths=, TemporaryFileSystem=, BindPaths=, RootDirectory=.
 For another network use `nsenter --net=FILE`, which makes none, not `ip netns exec`.";
 
-/// Refuses to start where the next agent would not see what this one mounts. The namespaces of `quelea dev` have a PID 1 of their own,
-/// which starts all its agents.
+/// Refuses to start where the next agent would not see this one's mounts. A namespace of `quelea
+/// dev` passes: it has its own PID 1, which starts all its agents.
 ///
 /// # Errors
-/// Which settings of its unit are in the way.
+/// Names the unit settings that cause this.
 pub fn check() -> anyhow::Result<()> {
-    // Whoever copies one mount for a process copies all.
+    // A new mount namespace copies all mounts, so checking one is enough.
     if namespace_is_private(Path::new("/")) { Err(anyhow::anyhow!(PRIVATE)) } else { Ok(()) }
 }

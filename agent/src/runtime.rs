@@ -1,4 +1,4 @@
-//! The agent role: threads and channels. Decides nothing.
+//! Start-up of the agent: its threads and channels.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -40,17 +40,17 @@ use crate::node::{
 };
 use crate::stranger;
 
-/// Pause between two looks for what an agent has to wait for.
-const WAIT_LOOK: Duration = Duration::from_millis(100);
-/// How often it says what it waits for.
-const WAIT_SAY: Duration = Duration::from_secs(5);
-/// Answers of a thread that wait for the core thread, which never waits for it; then the thread waits.
+/// The interval at which the machine is polled for its address.
+const ADDRESS_POLL: Duration = Duration::from_millis(100);
+/// The interval at which that wait is logged.
+const ADDRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Results queued for the core thread; beyond that the producing thread waits.
 const ANSWERS_MAX: usize = 64;
-/// The stack of a thread that calls nothing deep; the kernel gives memory only for what is touched.
+/// Enough for threads without deep recursion; only touched pages use memory.
 const STACK_BYTES: usize = 1 << 20;
 
-/// Runs the agent until it is told to end: it keeps nothing in memory that it does not find again. `maintenance`: why
-/// it is to serve no pods and to wait for an operator.
+/// Runs the agent until it is told to stop. All its state can be recovered after a restart. With
+/// `maintenance` it runs no pods for that reason, and waits for an operator.
 ///
 /// # Errors
 /// What stopped it from starting: on what, why, and what to do.
@@ -58,7 +58,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     check_root()?;
     heaps::share();
     let file = match NodeFile::open(config_path) {
-        // What an operator has to put right must not keep an operator out.
+        // A broken configuration must not lock out the operator who has to fix it.
         Err(error) if maintenance.is_some() => {
             tracing::warn!(%error, "going on without a configuration");
             NodeFile::default()
@@ -86,7 +86,9 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
             file.credentials.display()
         )
     })?;
-    let Some(config) = settle(&file, config_path, &credentials, (link.as_ref(), &signals))? else {
+    let Some(config) =
+        wait_for_address(&file, config_path, &credentials, (link.as_ref(), &signals))?
+    else {
         return Ok(Exit::Quit);
     };
     if config.name != credentials.node {
@@ -110,8 +112,8 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     start(&config, machine, credentials, &signals)
 }
 
-/// Waits until the machine has what the file leaves to it. `None`: it is to end first.
-fn settle(
+/// Waits until the machine has an address. `None` if the agent is stopped first.
+fn wait_for_address(
     file: &NodeFile,
     path: &Path,
     credentials: &Credentials,
@@ -119,7 +121,7 @@ fn settle(
 ) -> anyhow::Result<Option<NodeConfig>> {
     let image = path.with_file_name("labels");
     let started = Instant::now();
-    let (mut said, mut alive) = (None, None);
+    let (mut logged, mut alive) = (None, None);
     let due = |last: Option<Instant>, every| last.is_none_or(|at| at.elapsed() >= every);
     loop {
         let net = Net::read(&file.run);
@@ -138,13 +140,13 @@ fn settle(
                 file.run.join("net").display()
             ),
         };
-        if due(said, WAIT_SAY) {
-            said = Some(Instant::now());
+        if due(logged, ADDRESS_LOG_INTERVAL) {
+            logged = Some(Instant::now());
             tracing::info!(
                 waited_s = started.elapsed().as_secs(),
                 "waiting for an address: {lacks}"
             );
-            // Who boots the machine does not wait for the node.
+            // The machine's boot must not wait for the node.
             systemd::notify(&format!(
                 "READY=1\nSTATUS=waiting for an address: {lacks}\nWATCHDOG=1\n"
             ));
@@ -162,11 +164,11 @@ fn settle(
         if signalled(signals) {
             return Ok(None);
         }
-        std::thread::sleep(WAIT_LOOK);
+        std::thread::sleep(ADDRESS_POLL);
     }
 }
 
-/// Whether this machine has the address now. What else is wrong with it is told by those who listen there.
+/// Whether this machine has the address. Other errors are reported when the real sockets are bound.
 fn has_address(address: IpAddr) -> bool {
     let bound = UdpSocket::bind((address, 0));
     !bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
@@ -309,7 +311,7 @@ fn start(
         "the agent runs"
     );
     node.notify_ready();
-    // What came before it was watched raises no further edge.
+    // Polling is edge-triggered: messages from before the registration would be missed.
     node.urgent_readable(INIT);
     if signalled(signals) {
         node.quit();
@@ -317,10 +319,10 @@ fn start(
     event_loop::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals })
 }
 
-/// How a node says that its kernel mounts no layers.
+/// The condition of a kernel that cannot mount layers from files.
 const UNPACKED: &str = "images are unpacked into directories, which takes longer and twice their room: Linux mounts them from files since 6.12";
 
-/// Where changes are written down: a disk that does not take them keeps no node from serving.
+/// Falls back to the run directory, so that a failing disk does not stop the node.
 fn open_journal(
     config: &NodeConfig,
     idle: bool,
@@ -335,7 +337,7 @@ fn open_journal(
     Ok(Journal::start(&config.run.join("journal"))?)
 }
 
-/// Removes what an earlier agent or an earlier boot left and no pod here uses any more.
+/// Removes mounts and layers of an earlier agent or boot that no pod uses.
 fn sweep(
     config: &NodeConfig,
     store: &Store,
@@ -343,7 +345,7 @@ fn sweep(
     (adopted, remains): (&[SurvivingPod], &[String]),
     conditions: &mut Vec<String>,
 ) {
-    // What remains of a pod is torn down in order, a little later.
+    // The remains of pods are torn down in order later.
     let claims: Vec<&String> = adopted.iter().map(|pod| &pod.claim).chain(remains).collect();
     let uppers: Vec<PathBuf> = claims.iter().map(|claim| store.upper_dir(claim)).collect();
     let pods = config.run.join("pods");
@@ -376,7 +378,7 @@ fn start_mover(mover: Mover, orders: Receiver<moves::Order>) -> anyhow::Result<(
     Ok(())
 }
 
-/// A thread that turns what comes through one channel into what goes through another.
+/// Starts a thread that maps the items of one channel to results on another.
 fn spawn<I: Send + 'static, O: Send + 'static>(
     name: &str,
     waker: Arc<mio::Waker>,
@@ -437,7 +439,7 @@ pub fn cgroup_name(flock: &FlockInfo, node: &str) -> String {
     format!("quelea-{id}-{node}")
 }
 
-/// Where systemd wants pods; the root of cgroups is its own.
+/// The cgroup that systemd delegates for pods; the root belongs to systemd.
 fn delegated(root: &Cgroups) -> Option<Cgroups> {
     let group = systemd::pods_cgroup()?;
     let delegated = root.delegated(&group);
@@ -458,9 +460,10 @@ fn open_cgroup(
 mod tests {
     use super::*;
 
-    /// A core thread that takes no answers: the thread waits, who orders is refused, and nothing that was taken is lost.
+    /// If the core thread takes no results, the thread blocks, new orders are refused, and no
+    /// accepted one is lost.
     #[test]
-    fn answers_that_nobody_takes_hold_up_their_thread_alone() {
+    fn unread_results_block_only_their_thread() {
         const ORDERED: u32 = 8;
         let poll = Poll::new().unwrap();
         let waker = Arc::new(mio::Waker::new(poll.registry(), WAKER).unwrap());

@@ -1,33 +1,35 @@
-//! The frames of an exec: after the upgrade both sides send `kind, length (4 bytes, big endian), bytes`.
+//! The frames of exec and attach. After the upgrade both sides send `kind, length (4 bytes, big
+//! endian), bytes`.
 //!
 //! | kind | from | bytes |
 //! |---|---|---|
 //! | 0 stdin | client | input; an empty frame is its end |
 //! | 1 stdout, 2 stderr | node | output |
 //! | 3 exit | node | the exit code, 4 bytes, big endian; the last frame |
-//! | 4 failed | node | the exit code as shells have it, 4 bytes, big endian, and why it could not be started, UTF-8; the last frame |
+//! | 4 failed | node | the exit code as above, then the reason in UTF-8; the last frame |
 //! | 5 resize | client | columns and rows of the terminal, 2 bytes each, big endian |
 //!
-//! A program on a terminal writes stdout only; the end of its input is what its terminal makes of a key.
+//! A program on a terminal writes only stdout, and its input ends with the terminal's EOF key.
 //!
-//! Frames of other kinds are passed over. A kind that matters is sent only where the answer names a version that has it, see [`agreed`]: a
-//! node of the first build ends the connection at a kind that it does not know.
+//! Frames of unknown kinds are skipped. A new kind that matters is sent only if the agreed version
+//! has it (see [`agreed`]), because the first build disconnects at an unknown kind.
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The protocol's name in the `Upgrade` header.
 pub const PROTOCOL: &str = "quelea-exec/1";
-/// The protocol's name in the `Upgrade` header of a forwarded port: bytes of the connection, nothing else.
+/// The `Upgrade` protocol of a forwarded port: the connection's raw bytes.
 pub const FORWARD: &str = "quelea-forward/1";
-/// The header that says that an attached program runs on a terminal.
+/// Set if the attached program runs on a terminal.
 pub const TERMINAL_HEADER: &str = "quelea-terminal";
-/// The header that says that an attached program takes no input.
+/// Set if the attached program takes no input.
 pub const NO_INPUT_HEADER: &str = "quelea-no-input";
 /// The largest frame, in bytes; a longer one ends the connection.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// The protocol that a node answers with: its own, `NAME/VERSION`, in the highest version that the caller knows, too. Who knows a version
-/// knows those before. `offered` is the caller's `Upgrade` header (RFC 9110, section 7.8); without one it is the first version.
+/// Negotiates the protocol: `own` (`NAME/VERSION`) in the highest version that both sides know.
+/// Knowing a version implies the earlier ones. `offered` is the caller's `Upgrade` header (RFC
+/// 9110, section 7.8); without one, version 1 is used.
 #[must_use]
 pub fn agreed(own: &str, offered: &str) -> String {
     let parse = |protocol: &str| {
@@ -40,30 +42,28 @@ pub fn agreed(own: &str, offered: &str) -> String {
     format!("{name}/{version}")
 }
 
-/// What a frame holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Input of the program.
     Stdin,
     Stdout,
     Stderr,
     Exit,
-    /// Why it did not start.
+    /// The program did not start.
     Failed,
-    /// The size of its terminal.
+    /// A new terminal size.
     Resize,
 }
 
 const KINDS: [Kind; 6] =
     [Kind::Stdin, Kind::Stdout, Kind::Stderr, Kind::Exit, Kind::Failed, Kind::Resize];
 
-/// What a failed frame holds.
+/// Encodes a [`Kind::Failed`] frame.
 #[must_use]
 pub fn failure_bytes(code: i32, why: &str) -> Vec<u8> {
     [code.to_be_bytes().as_slice(), why.as_bytes()].concat()
 }
 
-/// The exit code and the words of a failed frame.
+/// Decodes a [`Kind::Failed`] frame into exit code and message.
 #[must_use]
 pub fn failure(bytes: &[u8]) -> (i32, String) {
     match bytes.split_first_chunk::<4>() {
@@ -72,14 +72,14 @@ pub fn failure(bytes: &[u8]) -> (i32, String) {
     }
 }
 
-/// What a resize frame holds.
+/// Encodes a [`Kind::Resize`] frame.
 #[must_use]
 pub fn size_bytes(columns: u16, rows: u16) -> [u8; 4] {
     let ([a, b], [c, d]) = (columns.to_be_bytes(), rows.to_be_bytes());
     [a, b, c, d]
 }
 
-/// Columns and rows in a resize frame; none in one of another length.
+/// Decodes a [`Kind::Resize`] frame into columns and rows.
 #[must_use]
 pub fn size(bytes: &[u8]) -> Option<(u16, u16)> {
     let [a, b, c, d] = <[u8; 4]>::try_from(bytes).ok()?;
@@ -151,7 +151,7 @@ mod tests {
             assert_eq!(failure(b"abc").0, 125);
             assert_eq!(read(&mut from).await.unwrap(), None);
             assert!(read(&mut [1, 0, 1, 0, 1].as_slice()).await.is_err(), "over its bound");
-            // A kind of a later build, two bytes, and an output behind it.
+            // A two-byte frame of a later build, followed by output.
             let mut later = [9, 0, 0, 0, 2, 7, 7, 1, 0, 0, 0, 1, b'x'].as_slice();
             assert_eq!(read(&mut later).await.unwrap(), Some((Kind::Stdout, b"x".to_vec())));
         });

@@ -1,4 +1,4 @@
-//! `GET /v1/history`: the last day of one node.
+//! The samples that a node keeps of its last day.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,8 @@ impl Range {
     pub fn path(&self) -> String {
         let until = self.until.map(|until| format!("&until={until}")).unwrap_or_default();
         format!(
-            "/v1/history?since={}{until}&step={}&prefix={}",
+            "{}?since={}{until}&step={}&prefix={}",
+            crate::routes::history(),
             self.since,
             self.step,
             crate::escape(&self.prefix)

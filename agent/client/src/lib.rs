@@ -1,5 +1,5 @@
-//! The API of a node as others use it: what is said ([`types`], [`exec`], [`netboot`]), where ([`paths`]), and a client that calls over
-//! TLS to any address, or over the unix socket of a node on this machine.
+//! The API of a node: its [`routes`], its JSON [`types`], the frames of [`exec`] and [`netboot`],
+//! and a client for TLS and for the local unix socket.
 
 pub mod exec;
 pub mod history;
@@ -8,6 +8,7 @@ pub mod netboot;
 pub mod opener;
 pub mod paths;
 pub mod printable;
+pub mod routes;
 pub mod strangers;
 pub mod types;
 
@@ -52,24 +53,25 @@ pub enum Endpoint {
     Https {
         addr: SocketAddr,
         node: String,
-        /// Who is calling, and whom it trusts.
+        /// The caller's certificate and trust roots.
         tls: Arc<ClientConfig>,
     },
-    /// A node behind another one, which carries the bytes and cannot read them.
+    /// A node reached through a relay, which cannot read the traffic.
     Via {
-        /// The node that is reached.
+        /// The relay.
         through: Box<Endpoint>,
-        /// The node that is spoken with; its certificate must name it.
+        /// The target; its certificate must name it.
         node: String,
-        /// Who is calling, and whom it trusts.
+        /// The caller's certificate and trust roots.
         tls: Arc<ClientConfig>,
     },
-    /// A machine that no flock knows, or a node that a newcomer calls: by its key; see [`identity::pinned`].
+    /// An unadopted machine, or a node that an invitee calls. It is identified by its key; see
+    /// [`identity::pinned`].
     Stranger {
         addr: SocketAddr,
-        /// Which key it must have.
+        /// Pins the key.
         tls: Arc<ClientConfig>,
-        /// A node on its link that carries the bytes, where it is out of reach from here.
+        /// A relay on its link, if it cannot be reached directly.
         through: Option<Box<Endpoint>>,
     },
 }
@@ -97,13 +99,13 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-/// The path of a list, of one app alone: see [`types::Only`].
+/// The path of a list, filtered to one app; see [`types::Only`].
 #[must_use]
 pub fn only(path: &str, namespace: &str, app: &str) -> String {
     format!("{path}?namespace={}&app={}", escape(namespace), escape(app))
 }
 
-/// Percent-encodes what a query may not hold as it is (RFC 3986, section 2.3).
+/// Percent-encodes a query value (RFC 3986, section 2.3).
 #[must_use]
 pub fn escape(text: &str) -> String {
     use std::fmt::Write as _;
@@ -120,8 +122,8 @@ pub fn escape(text: &str) -> String {
 }
 
 impl Endpoint {
-    /// Sends one request on a connection of its own and returns the answer's head; the body can be streamed. An answer that
-    /// is no success becomes [`Error::Refused`] with the node's words.
+    /// Sends one request on a new connection, and returns the response with a streaming body. An
+    /// error response becomes [`Error::Refused`] with the node's message.
     pub async fn send(
         &self,
         method: Method,
@@ -131,7 +133,7 @@ impl Endpoint {
         self.send_with(method, path, body, None).await
     }
 
-    /// Sends a `POST` whose answer leaves HTTP for another protocol.
+    /// Sends a `POST` that upgrades the connection to another protocol.
     pub async fn upgrade(
         &self,
         path: &str,
@@ -149,10 +151,10 @@ impl Endpoint {
         protocol: Option<&'static str>,
     ) -> Result<Response<Incoming>, Error> {
         let mut sender = self.open().await?;
-        self.ask(&mut sender, method, path, body, protocol).await
+        self.request(&mut sender, method, path, body, protocol).await
     }
 
-    /// A connection for one request after the other.
+    /// Opens a connection for sequential requests.
     async fn open(&self) -> Result<SendRequest<Body>, Error> {
         let unreachable =
             |reason: String| Error::Unreachable { endpoint: self.to_string(), reason };
@@ -172,7 +174,7 @@ impl Endpoint {
         Ok(sender)
     }
 
-    async fn ask(
+    async fn request(
         &self,
         sender: &mut SendRequest<Body>,
         method: Method,
@@ -233,7 +235,7 @@ impl Endpoint {
             .map_err(|error| fail(format!("the answer is not what was asked for: {error}")))
     }
 
-    /// For who asks again and again: one connection, opened at the first question.
+    /// A client that reuses one connection, opened at the first request.
     #[must_use]
     pub fn kept(&self) -> PersistentClient {
         PersistentClient { endpoint: self.clone(), sender: None }
@@ -255,14 +257,14 @@ impl Endpoint {
         self.json(Method::POST, path, full(bytes)).await
     }
 
-    /// A connection that this node carries on.
+    /// Opens a tunnel through this node.
     async fn relayed(&self, path: &str) -> std::io::Result<TokioIo<hyper::upgrade::Upgraded>> {
         let sent = self.upgrade(path, empty(), paths::RELAY_PROTOCOL).await;
         let response = sent.map_err(std::io::Error::other)?;
         hyper::upgrade::on(response).await.map(TokioIo::new).map_err(std::io::Error::other)
     }
 
-    fn connect(&self) -> Connecting<'_> {
+    fn connect(&self) -> ConnectFuture<'_> {
         Box::pin(async move {
             match self {
                 Self::Unix(path) => {
@@ -271,19 +273,19 @@ impl Endpoint {
                 Self::Https { addr, node, tls } => {
                     let stream = TcpStream::connect(addr).await?;
                     stream.set_nodelay(true)?;
-                    shake_hands(stream, format!("{node}{NODE_SUFFIX}"), tls).await
+                    tls_handshake(stream, format!("{node}{NODE_SUFFIX}"), tls).await
                 }
                 Self::Via { through, node, tls } => {
-                    let carried = through.relayed(&paths::relay(node)).await?;
-                    shake_hands(carried, format!("{node}{NODE_SUFFIX}"), tls).await
+                    let carried = through.relayed(&routes::relay(node)).await?;
+                    tls_handshake(carried, format!("{node}{NODE_SUFFIX}"), tls).await
                 }
                 Self::Stranger { addr, tls, through } => {
                     let name = SERVER_NAME.to_owned();
                     match through {
-                        None => shake_hands(TcpStream::connect(addr).await?, name, tls).await,
+                        None => tls_handshake(TcpStream::connect(addr).await?, name, tls).await,
                         Some(node) => {
-                            let path = paths::relay_stranger(addr.ip());
-                            shake_hands(node.relayed(&path).await?, name, tls).await
+                            let path = routes::relay_to_stranger(addr.ip());
+                            tls_handshake(node.relayed(&path).await?, name, tls).await
                         }
                     }
                 }
@@ -292,7 +294,7 @@ impl Endpoint {
     }
 }
 
-/// Changes of apps as a node tells them: see [`News`].
+/// A stream of changes of apps; see [`News`].
 #[derive(Debug)]
 pub struct Watch {
     body: Incoming,
@@ -305,14 +307,14 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Refused`] with 404 from a node of a build that cannot be watched.
     pub async fn watch(&self, query: &str) -> Result<Watch, Error> {
-        let path = format!("/v1/watch{query}");
+        let path = routes::watch() + query;
         let response = self.send(Method::GET, &path, empty()).await?;
         Ok(Watch { body: response.into_body(), read: Vec::new() })
     }
 }
 
 impl Watch {
-    /// The next one; none when the node ends.
+    /// The next change; `None` when the node ends the stream.
     ///
     /// # Errors
     /// The connection broke, or the node sends nonsense.
@@ -338,7 +340,7 @@ pub struct PersistentClient {
 }
 
 impl PersistentClient {
-    /// `GET` with a JSON answer. Where the node has closed the connection meanwhile, it is opened again.
+    /// `GET` with a JSON response. It reconnects if the node has closed the connection.
     ///
     /// # Errors
     /// As [`Endpoint::get`].
@@ -346,7 +348,7 @@ impl PersistentClient {
         self.json(Method::GET, path, Bytes::new()).await
     }
 
-    /// Sends a request that does no more when it is asked twice, and reads a JSON answer.
+    /// Sends an idempotent request and reads a JSON response.
     ///
     /// # Errors
     /// As [`Endpoint::json`].
@@ -359,17 +361,17 @@ impl PersistentClient {
         if let Some(mut sender) = self.sender.take()
             && sender.ready().await.is_ok()
         {
-            match self.ask_by(sender, method.clone(), path, body.clone()).await {
-                // It was closed as it was asked: nobody has heard the question, or it may be asked twice.
+            match self.send_on(sender, method.clone(), path, body.clone()).await {
+                // The connection closed under the request, which is safe to repeat.
                 Err(Error::Request { .. }) => {}
                 answer => return answer,
             }
         }
         let sender = self.endpoint.open().await?;
-        self.ask_by(sender, method, path, body).await
+        self.send_on(sender, method, path, body).await
     }
 
-    async fn ask_by<T: DeserializeOwned>(
+    async fn send_on<T: DeserializeOwned>(
         &mut self,
         mut sender: SendRequest<Body>,
         method: Method,
@@ -377,16 +379,17 @@ impl PersistentClient {
         body: Bytes,
     ) -> Result<T, Error> {
         let what = format!("{method} {path}");
-        let asked = self.endpoint.ask(&mut sender, method, path, full(body), None);
-        let answer = self.endpoint.parse(asked.await?, what).await?;
+        let response = self.endpoint.request(&mut sender, method, path, full(body), None);
+        let answer = self.endpoint.parse(response.await?, what).await?;
         self.sender = Some(sender);
         Ok(answer)
     }
 }
 
-type Connecting<'a> = Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
+type ConnectFuture<'a> =
+    Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
-async fn shake_hands(
+async fn tls_handshake(
     stream: impl Stream + 'static,
     name: String,
     tls: &Arc<ClientConfig>,

@@ -1,12 +1,12 @@
-//! What goes between an operator who boots machines and the node in between.
+//! The netboot tunnel between an operator and a node on the provisioning network.
 //!
 //! A frame is `length (2 bytes, of what follows), kind (1), body`; numbers are big endian:
 //!
 //! | kind | from | body |
 //! |---|---|---|
 //! | 0 hello | node | JSON, [`Hello`]; the first frame |
-//! | 1 datagram | both | socket (2), IPv4 address and port of the peer (6), its hardware address or zeros (6), bytes |
-//! | 2 connection | node | number (4), address and port (6), hardware address (6): `POST /v1/node/netboot/NUMBER` takes it |
+//! | 1 datagram | both | socket (2), peer's IPv4 and port (6), its MAC or zeros (6), bytes |
+//! | 2 connection | node | number to accept it by (4), IPv4 and port (6), MAC (6) |
 //! | 3 close | operator | socket (2) |
 //! | 4 ping | operator | nothing |
 
@@ -18,22 +18,20 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The protocol's name in the `Upgrade` header.
 pub const PROTOCOL: &str = "quelea-netboot/1";
-/// The call that opens the ports.
-pub const PATH: &str = "/v1/node/netboot";
+pub const PATH: &str = crate::routes::Route::Netboot.pattern();
 /// Ports that are always open, by the number of their socket.
 pub const PORTS: [u16; 3] = [67, 4011, 69];
-/// Sockets from here on are the operator's to number: each has a port of its own and one peer.
+/// The operator numbers sockets from here on; each has its own port and one peer.
 pub const SESSION_FIRST: u16 = 16;
-/// How often an operator who has nothing to say says so.
+/// The keepalive interval of an idle operator.
 pub const PING_EVERY: Duration = Duration::from_secs(5);
-/// The largest frame after its length, in bytes; a larger one ends it.
+/// The largest frame, without its length; a larger one ends the tunnel.
 pub const FRAME_BYTES_MAX: usize = 4096;
 
-/// Where the node stands.
+/// The node's interface on the provisioning network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub interface: String,
-    /// The node's address there.
     pub address: Ipv4Addr,
     pub prefix: u8,
 }
@@ -49,10 +47,10 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     Hello(Hello),
-    /// A datagram that came, or is to be sent.
+    /// A datagram that was received or is to be sent.
     Datagram(u16, Peer, Vec<u8>),
     Connection(u32, Peer),
-    /// A socket with a peer is not needed any more.
+    /// Closes a connected socket.
     Close(u16),
     Ping,
 }
@@ -94,7 +92,7 @@ impl Frame {
         out
     }
 
-    /// What follows a length; `None` for what is no frame.
+    /// Parses the bytes behind the length; `None` if they are malformed.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let (kind, body) = bytes.split_first()?;
@@ -123,10 +121,10 @@ impl Frame {
         }
     }
 
-    /// Reads one. Must not be given up half-way.
+    /// Reads one frame. Not cancellation safe.
     ///
     /// # Errors
-    /// The stream ended, or what came is no frame.
+    /// The stream ended, or the frame is malformed.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Self> {
         let invalid = || std::io::Error::new(std::io::ErrorKind::InvalidData, "no netboot frame");
         let length = usize::from(from.read_u16().await?);
@@ -138,7 +136,7 @@ impl Frame {
         Self::parse(&bytes).ok_or_else(invalid)
     }
 
-    /// Writes it.
+    /// Writes the frame.
     ///
     /// # Errors
     /// The stream ended.
@@ -182,7 +180,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_is_a_frame_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_round_trip_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             if let Some(frame) = Frame::parse(&bytes)
                 && !matches!(frame, Frame::Hello(_))
             {

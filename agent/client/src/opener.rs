@@ -1,4 +1,5 @@
-//! Opens values that are sealed for this node, and asks others for a key that was sealed before it joined.
+//! Decrypts secrets for this node. The key of a secret that predates the node is requested from
+//! other nodes.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,12 +16,11 @@ use zeroize::Zeroizing;
 
 use crate::{Endpoint, empty};
 
-/// A node that has not handed on a key by then is given up.
+/// How long one node may take to send a key.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Holders that are asked for a key.
+/// The most nodes that are asked for a key.
 pub const HOLDERS_MAX: usize = 3;
 
-/// Opens values that are sealed for this node.
 pub struct Opener {
     secret: SealingSecret,
     trust: Arc<Keyring>,
@@ -40,10 +40,10 @@ impl Opener {
         Self { secret, trust, tls }
     }
 
-    /// Opens a record; of a config object what it says.
+    /// The plaintext of a secret, or the content of a config object.
     ///
     /// # Errors
-    /// Which one cannot be opened, why, and what to do.
+    /// Names the value, the cause and the remedy.
     pub fn open_record(
         &self,
         record: &Record,
@@ -61,7 +61,7 @@ impl Opener {
         let mut pages = wrapped(pages);
         let opened = match sealed.open(&pages, &self.secret, &bind) {
             Err(SealError::NotForMe { .. }) if !holders.is_empty() => {
-                pages.push(self.ask(holders, namespace, name)?);
+                pages.push(self.request_key(holders, namespace, name)?);
                 sealed.open(&pages, &self.secret, &bind)
             }
             opened => opened,
@@ -69,8 +69,9 @@ impl Opener {
         opened.map(|opened| Zeroizing::new(opened.as_bytes().to_vec())).map_err(|e| e.to_string())
     }
 
-    /// This node joined after the value was sealed: those who can read it wrap its key for this node, if the signed circle admits it.
-    fn ask(
+    /// Asks nodes that can read the secret to wrap its key for this one. They do if its signed
+    /// reader rules admit this node.
+    fn request_key(
         &self,
         holders: &[(String, SocketAddr)],
         namespace: &str,
@@ -82,7 +83,7 @@ impl Opener {
         for (node, addr) in holders.iter().take(HOLDERS_MAX) {
             let (addr, tls) = (*addr, self.tls.clone());
             let endpoint = Endpoint::Https { addr, node: node.clone(), tls };
-            let path = format!("/v1/shares/{namespace}/{name}");
+            let path = crate::routes::secret_key(namespace, name);
             let asked = async {
                 let answer = endpoint.send(Method::GET, &path, empty()).await;
                 let body = Limited::new(answer.map_err(|e| e.to_string())?.into_body(), 4096);
@@ -106,7 +107,7 @@ impl Opener {
     /// Wraps a value's key for a node that joined after it was sealed.
     ///
     /// # Errors
-    /// This node cannot read it either, or the signed circle does not admit the other.
+    /// This node cannot read it either, or the signed reader rules do not admit the other node.
     pub fn share(
         &self,
         record: &Record,
@@ -137,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that joined after a value was sealed gets the key from one that has it, if the signed circle admits it.
+    /// A node that joined after a secret was sealed gets its key if the reader rules admit it.
     #[test]
     fn a_newcomer_of_the_circle_gets_the_key_and_nobody_else() {
         use gossip::Trust as _;
@@ -177,7 +178,7 @@ mod tests {
         fs::remove_dir_all(&dir).unwrap();
     }
 
-    /// What counts is what the flock's authority has signed of a node, never what the node says of itself.
+    /// Labels that a node reports of itself do not count.
     #[test]
     fn a_circle_goes_by_certified_labels() {
         use gossip::Trust as _;

@@ -1,18 +1,20 @@
-//! Text that others wrote, for terminals and log files: of images, containers, nodes and registries.
+//! Escapes untrusted text from images, containers, nodes and registries for terminals and log
+//! files.
 //!
-//! A terminal obeys control characters: they move the cursor, hide lines, and name windows. Characters that turn the direction of writing
-//! show a text that is not there. Both are shown as `\u001b` here, which is also how JSON writes them: a JSON document stays the same.
+//! Control characters can move the cursor, hide lines and retitle windows, and bidirectional
+//! overrides can disguise text. Both are written as `\u001b` here. JSON uses the same escape, so a
+//! JSON document keeps its meaning.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// The text with its control characters written out, but for ends of lines and tabs.
+/// Escapes control characters other than newlines and tabs.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_hidden(c) && c != '\n' && c != '\t')
 }
 
-/// The same on one line.
+/// Escapes newlines and tabs too.
 #[must_use]
 pub fn printable_line(text: &str) -> Cow<'_, str> {
     escaped(text, is_hidden)
@@ -30,7 +32,7 @@ fn escaped(text: &str, is_hidden: impl Fn(char) -> bool) -> Cow<'_, str> {
     let mut out = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         if is_hidden(c) {
-            // A string takes everything.
+            // Writing to a String cannot fail.
             let _ = write!(out, "\\u{:04x}", u32::from(c));
         } else {
             out.push(c);

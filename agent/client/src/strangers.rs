@@ -1,11 +1,12 @@
-//! Who is there that no flock knows: one datagram asks all machines of a link, strangers answer with one each.
+//! Discovery of unadopted machines ("strangers"): one broadcast per link, answered by one datagram
+//! each.
 //!
 //! | | bytes |
 //! |---|---|
-//! | question, [`DATAGRAM_BYTES`] | `quelea?1`, 8 bytes of chance, zeros |
+//! | question, [`DATAGRAM_BYTES`] | `quelea?1`, an 8-byte nonce, zeros |
 //! | answer, at most as long | `quelea!1`, the same 8 bytes, a [`Card`] as JSON |
 //!
-//! Nothing of it is authenticated: a fingerprint that was found is to be compared with the machine's console. Nothing of it is kept.
+//! Nothing is authenticated or stored: compare a discovered fingerprint with the machine's console.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,40 +18,39 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use crate::API_PORT;
+use crate::routes::Route;
 
-/// The call that asks for its card.
-pub const CARD_PATH: &str = "/v1/stranger";
-/// The call that adopts it.
-pub const ADOPT_PATH: &str = "/v1/adopt";
-/// The UDP port that strangers hear; nodes have nothing there.
+pub const CARD_PATH: &str = Route::StrangerCard.pattern();
+pub const ADOPT_PATH: &str = Route::AdoptStranger.pattern();
+/// The UDP port of unadopted machines; nodes do not listen on it.
 pub const PORT: u16 = API_PORT;
-/// The length of a question: no answer is longer, so that nobody is flooded by answers to questions in their name.
+/// The length of a question. No answer is longer, which rules out amplification attacks.
 pub const DATAGRAM_BYTES: usize = 512;
-/// Strangers in one answer of a node; further ones are left out.
+/// The most machines that one search reports.
 pub const STRANGERS_MAX: usize = 256;
 /// How long answers are waited for.
 const WAIT: Duration = Duration::from_millis(1500);
-/// How often it is asked meanwhile: datagrams may be lost.
-const ASKS: u32 = 3;
-/// Interfaces that are asked on; further ones are not.
+/// How often the question is sent, since datagrams may be lost.
+const ATTEMPTS: u32 = 3;
+/// The most interfaces that are searched.
 const INTERFACES_MAX: usize = 64;
 const QUESTION: &[u8; 8] = b"quelea?1";
 const ANSWER: &[u8; 8] = b"quelea!1";
 
-/// What a stranger tells of itself.
+/// An unadopted machine's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
-    /// Its key's; compare it with the machine's console.
+    /// The fingerprint of its key; compare it with the machine's console.
     pub fingerprint: String,
     pub address: String,
-    /// The hardware address of the device with that.
+    /// The MAC address of the interface with that address.
     pub mac: String,
     /// SMBIOS UUID, or one made from a hardware address.
     pub uuid: String,
     pub cpus: usize,
     pub memory_mib: u64,
-    /// Disks, of which none need be its state disk.
+    /// The number of disks.
     pub disks: usize,
     pub kernel: String,
     pub version: String,
@@ -64,7 +64,7 @@ pub fn question(nonce: [u8; 8]) -> Vec<u8> {
     bytes
 }
 
-/// The answer to a datagram; none to what is no question.
+/// The answer to a datagram, if that is a question.
 #[must_use]
 pub fn answer(datagram: &[u8], card: &Card) -> Option<Vec<u8>> {
     let rest = datagram.strip_prefix(QUESTION).filter(|_| datagram.len() == DATAGRAM_BYTES)?;
@@ -84,7 +84,7 @@ pub fn card(datagram: &[u8], nonce: [u8; 8]) -> Option<Card> {
         .then_some(card)
 }
 
-/// Asks on every interface of this machine, and waits for answers.
+/// Broadcasts on every interface of this machine, and collects the answers.
 ///
 /// # Errors
 /// No socket, or no interface.
@@ -102,7 +102,7 @@ pub async fn search() -> std::io::Result<Vec<Card>> {
     }
     let asking = sockets.iter().map(|socket| ask(socket, nonce));
     let mut found: BTreeMap<String, Card> = BTreeMap::new();
-    // One after the other would take as long as there are interfaces.
+    // All interfaces are searched concurrently.
     let mut tasks = Vec::from_iter(asking.map(Box::pin));
     std::future::poll_fn(|context| {
         tasks.retain_mut(|task| match task.as_mut().poll(context) {
@@ -124,10 +124,10 @@ async fn ask(socket: &UdpSocket, nonce: [u8; 8]) -> BTreeMap<String, Card> {
     let everybody = SocketAddr::from((Ipv4Addr::BROADCAST, PORT));
     let mut buffer = [0; DATAGRAM_BYTES + 1];
     let start = Instant::now();
-    for round in 1..=ASKS {
-        // A link that is down answers nobody.
+    for round in 1..=ATTEMPTS {
+        // Sending fails on a link that is down.
         let _ = socket.send_to(&question(nonce), everybody).await;
-        let until = start + WAIT * round / ASKS;
+        let until = start + WAIT * round / ATTEMPTS;
         while let Ok(received) = tokio::time::timeout_at(until, socket.recv_from(&mut buffer)).await
         {
             let Ok((length, from)) = received else { continue };
@@ -135,7 +135,7 @@ async fn ask(socket: &UdpSocket, nonce: [u8; 8]) -> BTreeMap<String, Card> {
             if let Some(mut card) = told
                 && found.len() < STRANGERS_MAX
             {
-                // Where it answers from is where it is.
+                // The source address counts, not the one that it reports.
                 card.address = from.ip().to_string();
                 found.insert(card.fingerprint.clone(), card);
             }
@@ -144,7 +144,7 @@ async fn ask(socket: &UdpSocket, nonce: [u8; 8]) -> BTreeMap<String, Card> {
     found
 }
 
-/// Interfaces with an IPv4 address but for the loopback, and that address.
+/// The interfaces with an IPv4 address, except loopback.
 fn interfaces() -> std::io::Result<Vec<(String, Ipv4Addr)>> {
     let mut found: Vec<(String, Ipv4Addr)> = Vec::new();
     for item in nix::ifaddrs::getifaddrs()? {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_answered_by_no_more_bytes_and_only_a_question() {
+    fn only_questions_are_answered_and_never_amplified() {
         let asked = question([3; 8]);
         let bytes = answer(&asked, &a_card()).unwrap();
         assert!(bytes.len() <= asked.len());
@@ -194,7 +194,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_is_read_without_harm(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_datagrams_are_harmless(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
             let _ = card(&bytes, [0; 8]);
             if let Some(out) = answer(&bytes, &a_card()) {
                 prop_assert!(out.len() <= bytes.len());

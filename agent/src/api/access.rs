@@ -1,12 +1,14 @@
-//! Who may call what, and who did: certificates are checked against the flock's key records, calls against their operator's grants.
+//! Authorization and audit. Certificates are checked against the flock's key records, and requests
+//! against the operator's grants.
 //!
-//! Who is bound to namespaces reads what is in these, and of the rest what placing needs. A record needs no grant here: it is signed, and the
-//! map takes it only from who may write it.
+//! An operator who is bound to namespaces reads those, and of the rest only what placement needs.
+//! Submitting a record needs no grant here: the map checks its signer's rights.
 
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use client::routes::{Access, Audit, Route};
 use client::types::Change;
 use identity::tls::{Caller, Peer};
 use records::{Grants, KeyRecord, Keyring, Verb};
@@ -14,10 +16,10 @@ use setup::host;
 
 use super::server::{Refused, ServerState};
 
-/// What a call did, for the audit log; the extension of an answer whose call is not told by its path.
+/// An action for the audit log. A handler attaches one to its response if the route does not
+/// determine it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AuditAction {
-    /// Who signed it, if anybody.
     pub(crate) signer: Option<String>,
     pub(crate) verb: String,
     pub(crate) what: String,
@@ -27,67 +29,40 @@ pub(crate) struct AuditAction {
 }
 
 impl AuditAction {
-    /// Something done to the machine of a node.
+    /// An action on a node's machine.
     pub(crate) fn on(node: &str, verb: &str) -> Self {
         Self { verb: verb.to_owned(), what: format!("node/{node}"), ..Self::default() }
     }
 }
 
-/// Refuses certificates whose key counts no more: evicted nodes, removed operators, and whoever had the name before.
-pub(super) async fn known_keys(
-    State(shared): State<ServerState>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    match request.extensions().get::<Caller>().map(|caller| check_key(&shared.trust, caller)) {
-        Some(Ok(record)) if grants(record.as_ref()).is_scraper() => scraper().into_response(),
-        Some(Ok(record)) => {
-            request.extensions_mut().insert(grants(record.as_ref()));
-            next.run(request).await
-        }
-        Some(Err(refused)) => refused.into_response(),
-        None => nobody().into_response(),
-    }
-}
-
-/// Lets operators do what they are granted, and writes down what they changed.
-pub(super) async fn operators(
-    State(shared): State<ServerState>,
+/// Checks a request against its route's [`Access`], hands the caller's [`Grants`] to the handler,
+/// and writes the audit log.
+pub(super) async fn guard(
+    State((shared, route)): State<(ServerState, Route)>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
-        return nobody().into_response();
+        return Refused(403, "who is calling?".into()).into_response();
     };
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    match check_call(&shared.trust, &caller, &method, &path) {
+    let path = request.uri().path().to_owned();
+    match authorize(&shared.trust, &caller, route, &path) {
         Ok(grants) => request.extensions_mut().insert(grants),
         Err(refused) => return refused.into_response(),
     };
     let response = next.run(request).await;
-    let done =
-        response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    let told = response.extensions().get::<AuditAction>().cloned();
-    if done && let Some(deed) = told.or_else(|| deed(&method, &path, &shared.name)) {
-        shared.journal.change(change(deed, &caller, &shared.name));
+    let status = response.status();
+    let by_handler = response.extensions().get::<AuditAction>().cloned();
+    if (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
+        && let Some(action) = by_handler.or_else(|| audit_action(route, &path, &shared.name))
+    {
+        shared.journal.change(audit_entry(action, &caller, &shared.name));
     }
     response
 }
 
-/// What a caller may do and read: a node is bound by what its routes answer, root by nothing.
-fn grants(record: Option<&KeyRecord>) -> Grants {
-    record.map(Grants::of).unwrap_or_default()
-}
-
-fn scraper() -> Refused {
-    Refused(403, "this key is for /v1/metrics alone".into())
-}
-
-fn nobody() -> Refused {
-    Refused(403, "who is calling?".into())
-}
-
-/// The key record of who calls; none for root on this machine.
+/// The caller's key record; `None` for root. Refuses keys that are no longer current: evicted
+/// nodes, removed operators, and earlier holders of a name.
 fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, Refused> {
     let (peer, record, what, see) = match caller {
         Caller::Root => return Ok(None),
@@ -108,29 +83,32 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, Refu
     })
 }
 
-fn check_call(
+/// Returns the caller's grants if it may use the route. Root's and nodes' grants are unrestricted.
+fn authorize(
     trust: &Keyring,
     caller: &Caller,
-    method: &Method,
+    route: Route,
     path: &str,
 ) -> Result<Grants, Refused> {
     let Some(record) = check_key(trust, caller)? else { return Ok(Grants::default()) };
-    let Caller::Operator(Peer { name, .. }) = caller else {
-        return Err(Refused(403, "a node is calling: this call is for operators".into()));
-    };
-    let grants = Grants::of(&record);
-    if grants.is_scraper() && !path.starts_with("/v1/metrics") {
-        return Err(scraper());
+    let (grants, access) = (Grants::of(&record), route.access());
+    if grants.is_scraper() && access != Access::Scraper {
+        return Err(Refused(403, format!("this key is for {} alone", Route::Metrics.pattern())));
     }
-    if matches!(*method, Method::GET | Method::HEAD) {
-        check_reading(&grants, name, path)?;
-    } else if let Some((verb, namespace)) = needed(path) {
-        check_grant(&grants, name, verb, namespace)?;
+    match (access, caller) {
+        (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {}
+        (Access::Read, Caller::Operator(Peer { name, .. })) => {
+            check_reading(&grants, name, route.namespace(path))?
+        }
+        (Access::Grant(verb), Caller::Operator(Peer { name, .. })) => {
+            check_grant(&grants, name, verb, route.namespace(path))?
+        }
+        _ => return Err(Refused(403, "a node is calling: this call is for operators".into())),
     }
     Ok(grants)
 }
 
-/// Refuses what an operator may not do.
+/// Refuses an operator who lacks a grant.
 pub(super) fn check_grant(
     grants: &Grants,
     name: &str,
@@ -151,12 +129,7 @@ pub(super) fn check_grant(
     ))
 }
 
-fn check_reading(grants: &Grants, name: &str, path: &str) -> Result<(), Refused> {
-    let namespace = match told(path) {
-        Told::Filtered => return Ok(()),
-        Told::Of(namespace) => Some(namespace),
-        Told::All => None,
-    };
+fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result<(), Refused> {
     if grants.reads(namespace) {
         return Ok(());
     }
@@ -172,93 +145,38 @@ fn check_reading(grants: &Grants, name: &str, path: &str) -> Result<(), Refused>
     ))
 }
 
-/// What the answer to a question tells.
-#[derive(Debug, PartialEq, Eq)]
-enum Told<'a> {
-    /// What placing needs, and of the rest only what the caller may read: the call sees to it.
-    Filtered,
-    /// What is in one namespace.
-    Of(&'a str),
-    /// What is in any, or on a machine; all that is not listed.
-    All,
-}
-
-fn told(path: &str) -> Told<'_> {
-    let parts: Vec<&str> = path.trim_start_matches("/v1/").split('/').collect();
-    match parts.as_slice() {
-        ["nodes"] | ["nodes", _] | ["images"] | ["images", "resolve"] | ["addresses"] => {
-            Told::Filtered
-        }
-        ["apps" | "pods" | "volumes" | "records" | "events" | "watch" | "usage" | "audit"] => {
-            Told::Filtered
-        }
-        ["net" | "metrics" | "history", ..] => Told::Filtered,
-        ["apps" | "pods" | "ended" | "volumes", namespace, ..] => Told::Of(namespace),
-        _ => Told::All,
-    }
-}
-
-/// The grant that a change needs, and in which namespace. What is not listed needs the strongest.
-fn needed(path: &str) -> Option<(Verb, Option<&str>)> {
-    let parts: Vec<&str> = path.trim_start_matches("/v1/").split('/').collect();
-    match parts.as_slice() {
-        // The operator's own TLS ends behind a relay, where it is asked for its grants.
-        ["records"] | ["relay", _] => None,
-        // The namespace is in what is planned: the call asks.
-        ["plan"] => None,
-        ["images", ..] => Some((Verb::Image, None)),
-        ["pods", namespace, ..] => Some((Verb::Exec, Some(namespace))),
-        ["volumes", namespace, ..] => Some((Verb::Deploy, Some(namespace))),
-        _ => Some((Verb::Node, None)),
-    }
-}
-
-/// What a call does that says it by its path.
-fn deed(method: &Method, path: &str, node: &str) -> Option<AuditAction> {
-    if matches!(*method, Method::GET | Method::HEAD) {
-        return None;
-    }
-    needed(path)?;
-    let parts: Vec<&str> = path.trim_start_matches("/v1/").split('/').collect();
-    let (verb, what) = match parts.as_slice() {
-        // Blobs are parts of an image, which says itself when it is whole.
-        ["images", "restore", ..] => return None,
-        ["images", rest @ ..] => (rest.last().copied().unwrap_or("import"), format!("node/{node}")),
-        ["pods", namespace, pod, verb, ..] => (*verb, format!("pod/{namespace}/{pod}")),
-        ["volumes", namespace, app, slot, verb] => {
-            (*verb, format!("volume/{namespace}/{app}.{slot}"))
-        }
-        ["volumes", namespace, app, slot] => ("delete", format!("volume/{namespace}/{app}.{slot}")),
-        ["keys"] => ("rotate", format!("keys/{node}")),
-        ["node", verb, ..] => (*verb, format!("node/{node}")),
-        _ => (path, format!("node/{node}")),
-    };
+/// The audit entry that the table of routes gives for a request to this node.
+fn audit_action(route: Route, path: &str, node: &str) -> Option<AuditAction> {
+    let Audit::Entry(verb, subject) = route.audit() else { return None };
+    let values = route.parameters(path).chain([("{self}", node)]);
+    let what = values.fold(subject.to_owned(), |what, (name, value)| what.replace(name, value));
     Some(AuditAction { verb: verb.to_owned(), what, ..AuditAction::default() })
 }
 
-fn change(deed: AuditAction, caller: &Caller, node: &str) -> Change {
+fn audit_entry(action: AuditAction, caller: &Caller, node: &str) -> Change {
     let (name, from) = match caller {
         Caller::Root => ("root", "unix socket".to_owned()),
         Caller::Operator(peer) | Caller::Node(peer) => (peer.name.as_str(), peer.from.to_string()),
     };
-    let from = match &deed.signer {
+    let from = match &action.signer {
         Some(signer) if signer != name => format!("{from} ({name})"),
         _ => from,
     };
     Change {
         at_ms: host::wall_ms(),
         node: node.to_owned(),
-        who: deed.signer.unwrap_or_else(|| name.to_owned()),
-        verb: deed.verb,
-        what: deed.what,
+        who: action.signer.unwrap_or_else(|| name.to_owned()),
+        verb: action.verb,
+        what: action.what,
         from,
-        before: deed.before,
-        after: deed.after,
+        before: action.before,
+        after: action.after,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::http::Method;
     use gossip::{Record, Trust as _};
     use records::Signatures;
 
@@ -280,6 +198,16 @@ mod tests {
         ring
     }
 
+    fn route(method: &Method, path: &str) -> Route {
+        let fits = |route: &&Route| {
+            let (pattern, path) = (route.pattern().split('/'), path.split('/'));
+            route.method() == method
+                && pattern.clone().count() == path.clone().count()
+                && pattern.zip(path).all(|(name, value)| name == value || name.starts_with('{'))
+        };
+        *Route::ALL.iter().find(fits).unwrap()
+    }
+
     fn peer(name: &str, public: u8) -> Peer {
         Peer { name: name.into(), public: [public; 32], from: "10.0.0.9:1".parse().unwrap() }
     }
@@ -288,7 +216,7 @@ mod tests {
     fn each_operator_does_what_it_is_granted() {
         let ring = ring();
         let try_call = |caller: &Caller, method: Method, path: &str| {
-            check_call(&ring, caller, &method, path).map_err(|refused| refused.1)
+            authorize(&ring, caller, route(&method, path), path).map_err(|refused| refused.1)
         };
         let (alice, ci) = (Caller::Operator(peer("alice", 1)), Caller::Operator(peer("ci", 2)));
         let calls = [
@@ -297,11 +225,9 @@ mod tests {
             (Method::POST, "/v1/images", false),
             (Method::PUT, "/v1/node/wish", false),
             (Method::POST, "/v1/keys", false),
-            (Method::POST, "/v1/of-a-later-build", false),
             (Method::GET, "/v1/pods/ci/web.0/logs", true),
             (Method::GET, "/v1/pods/shop/web.0/logs", false),
             (Method::GET, "/v1/pods/shop/web.0", false),
-            (Method::HEAD, "/v1/pods/shop/web.0/logs", false),
             (Method::GET, "/v1/ended/shop/web.0", false),
             (Method::GET, "/v1/apps/shop/web", false),
             (Method::GET, "/v1/apps/shop/web/why", false),
@@ -310,7 +236,6 @@ mod tests {
             (Method::GET, "/v1/volumes/shop/db/0", false),
             (Method::GET, "/v1/node/console", false),
             (Method::GET, "/v1/keys", false),
-            (Method::GET, "/v1/of-a-later-build", false),
             (Method::GET, "/v1/nodes/n1/files", false),
             (Method::GET, "/v1/nodes", true),
             (Method::GET, "/v1/apps", true),
@@ -344,22 +269,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_is_told_by_the_call_or_its_signer() {
-        let by_path = |path: &str| deed(&Method::POST, path, "n1").map(|d| (d.verb, d.what));
-        let told = |verb: &str, what: &str| Some((verb.to_owned(), what.to_owned()));
-        assert_eq!(by_path("/v1/pods/default/web.0/exec"), told("exec", "pod/default/web.0"));
+    fn the_audit_entry_follows_from_route_and_signer() {
+        let by_path = |path: &str| {
+            audit_action(route(&Method::POST, path), path, "n1").map(|d| (d.verb, d.what))
+        };
+        let entry = |verb: &str, what: &str| Some((verb.to_owned(), what.to_owned()));
+        assert_eq!(by_path("/v1/pods/default/web.0/exec"), entry("exec", "pod/default/web.0"));
         assert_eq!(
             by_path("/v1/pods/default/web.0/forward/80"),
-            told("forward", "pod/default/web.0")
+            entry("forward", "pod/default/web.0")
         );
-        assert_eq!(by_path("/v1/node/power"), told("power", "node/n1"));
-        assert_eq!(by_path("/v1/images"), told("import", "node/n1"));
+        assert_eq!(by_path("/v1/node/retry"), entry("retry", "node/n1"));
+        assert_eq!(by_path("/v1/volumes/shop/db/0/move"), entry("move", "volume/shop/db.0"));
+        assert_eq!(by_path("/v1/images"), entry("import", "node/n1"));
         assert_eq!(by_path("/v1/relay/n2"), None);
-        assert_eq!(deed(&Method::GET, "/v1/nodes", "n1"), None);
+        assert_eq!(audit_action(Route::Nodes, "/v1/nodes", "n1"), None);
         let signed = AuditAction { signer: Some("alice".into()), ..AuditAction::default() };
-        let by_root = change(signed.clone(), &Caller::Root, "n1");
+        let by_root = audit_entry(signed.clone(), &Caller::Root, "n1");
         assert_eq!((by_root.who.as_str(), by_root.from.as_str()), ("alice", "unix socket (root)"));
-        let by_herself = change(signed, &Caller::Operator(peer("alice", 1)), "n1");
+        let by_herself = audit_entry(signed, &Caller::Operator(peer("alice", 1)), "n1");
         assert_eq!(by_herself.from, "10.0.0.9:1");
     }
 }

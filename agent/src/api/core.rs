@@ -1,4 +1,4 @@
-//! The way from other threads to the core thread: questions, and commands, of which few wait.
+//! Queries and commands from other threads to the core thread, through a bounded queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,33 +11,34 @@ use crate::event_loop::thread_cpu;
 use crate::node::command::Command;
 use crate::node::{Cluster, Node, Page, Part, Query};
 
-/// Calls that may wait for the core thread. One more is refused with 503; what follows from a call that was taken waits for room.
+/// The queue's length. Further calls are refused with 503, except follow-ups of an accepted call,
+/// which wait.
 pub const CALLS_MAX: usize = 256;
 
-/// A command that takes more of the core thread's time is told of in the log.
+/// A command that uses more CPU time is logged.
 const SLOW: Duration = Duration::from_millis(50);
 
-/// Something to be done on the core thread.
+/// A function to run on the core thread.
 pub type Call<N = Node> = Box<dyn FnOnce(&mut N) + Send>;
 
-/// The way to the core thread.
+/// A handle to the core thread.
 #[derive(Clone)]
 pub struct Core {
     calls: Sender<Call>,
     waker: Arc<mio::Waker>,
-    /// Places in the channel; a call gives its own back as it is begun.
+    /// Free slots in the queue; a call releases its slot when it starts.
     room: Arc<Semaphore>,
-    /// Whether a call waits for room where there is none.
+    /// Whether a call waits if the queue is full.
     patient: bool,
 }
 
 impl Core {
-    /// A way through this channel of [`CALLS_MAX`] places, waking that loop.
+    /// `calls` must have room for [`CALLS_MAX`] calls.
     pub fn new(calls: Sender<Call>, waker: Arc<mio::Waker>) -> Self {
         Self { calls, waker, room: Arc::new(Semaphore::new(CALLS_MAX)), patient: false }
     }
 
-    /// The same for what nobody would ask for a second time: it waits for room.
+    /// A handle whose calls wait for room, for work that no client would retry.
     #[must_use]
     pub fn patient(&self) -> Self {
         Self { patient: true, ..self.clone() }
@@ -51,12 +52,12 @@ impl Core {
         self.call(|node| query.run(node)).await
     }
 
-    /// Has the node do something, and returns its answer.
+    /// Runs a command and returns its answer.
     pub(crate) async fn command<C: Command>(&self, command: C) -> Result<C::Answer, Refused> {
         self.call(|node| {
             let began = thread_cpu();
             let answer = command.run(node);
-            tell_slow(C::NAME, began);
+            log_if_slow(C::NAME, began);
             answer
         })
         .await
@@ -95,7 +96,7 @@ impl Core {
         run: impl FnOnce(&mut Node) -> T + Send + 'static,
     ) -> Result<T, Refused> {
         let (sender, receiver) = oneshot::channel();
-        // Who asked may have gone away.
+        // The caller may have gone away.
         let run = move |node: &mut Node| drop(sender.send(run(node)));
         self.queue(Box::new(run)).await?;
         receiver.await.map_err(|_| stopping())
@@ -113,16 +114,16 @@ impl Core {
             drop(room);
             run(node);
         });
-        // Who has a place finds the channel with room: it is only full when the loop has ended.
+        // With a slot, sending fails only after the event loop has ended.
         self.calls.try_send(call).map_err(|_| stopping())?;
         self.waker.wake().map_err(|_| stopping())
     }
 }
 
-fn tell_slow(command: &str, began: Duration) {
+fn log_if_slow(command: &str, began: Duration) {
     let took = thread_cpu().saturating_sub(began);
     if took > SLOW {
-        tracing::warn!(command, ?took, "all others waited for it");
+        tracing::warn!(command, ?took, "a slow command blocked the core thread");
     }
 }
 
@@ -134,9 +135,9 @@ fn stopping() -> Refused {
 mod tests {
     use super::*;
 
-    /// A core thread that takes nothing: calls beyond the bound are refused, and what is insisted on waits for its place.
+    /// The core thread is stalled in this test.
     #[tokio::test]
-    async fn a_call_too_many_is_refused_and_what_is_insisted_on_waits() {
+    async fn a_full_queue_refuses_calls_and_patient_ones_wait() {
         let poll = mio::Poll::new().unwrap();
         let waker = mio::Waker::new(poll.registry(), mio::Token(1)).unwrap();
         let (sender, calls) = crossbeam_channel::bounded(CALLS_MAX);

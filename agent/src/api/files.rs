@@ -1,11 +1,10 @@
-//! Files of volumes that come from another node.
+//! The receiving side of volume moves and copies.
 
 use std::io::{self, Read};
 
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::Json;
-use axum::routing::{post, put};
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use identity::tls::Caller;
@@ -21,29 +20,20 @@ use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::{ExpectFiles, TakeFiles};
 use crate::node::{Cluster, Volumes};
 
-/// Pieces on their way between the network and the thread that writes.
+/// Chunks queued between the network and the writing thread.
 const PIECES_MAX: usize = 8;
-/// Copies of one slot that another node may leave here.
+/// The most copies of one slot that another node may keep here.
 const KEEP_MAX: u32 = 100;
 
-pub(super) fn routes() -> axum::Router<ServerState> {
-    axum::Router::new()
-        .route("/v1/files/{namespace}/{app}/{slot}/expect", post(expect))
-        .route("/v1/files/{namespace}/{app}/{slot}/pass", put(pass))
-        .route("/v1/files/{namespace}/{app}/{slot}/last", put(last))
-        .route("/v1/files/{namespace}/{app}/{slot}/take", post(take))
-        .route("/v1/files/{namespace}/{app}/{slot}/keep", post(keep))
-}
-
 #[derive(Deserialize)]
-struct Sent {
+pub(super) struct Transfer {
     epoch: u64,
     #[serde(default)]
     bytes: Option<u64>,
-    /// They stay the other node's.
+    /// A copy: the sender stays the owner.
     #[serde(default)]
     copy: bool,
-    /// Copies that stay here.
+    /// How many copies to keep.
     #[serde(default)]
     keep: Option<u32>,
     /// The only volume that was copied, empty for all.
@@ -56,7 +46,7 @@ struct Sent {
 
 pub(super) type Slot = Path<(String, String, u32)>;
 
-/// Whose files a path names.
+/// The slot that a path names.
 pub(super) fn owner(Path((namespace, app, slot)): Slot) -> Result<Owner, Refused> {
     Owner::named(namespace, app, slot).map_err(|reason| Refused(400, reason))
 }
@@ -72,12 +62,12 @@ fn failed(error: impl std::fmt::Display) -> Refused {
     Refused(500, error.to_string())
 }
 
-/// A node that has the files of a slot wants to hand them over. Their history comes along; earlier builds send none.
-async fn expect(
+/// The owner announces a transfer. The body holds the volumes' history; earlier builds send none.
+pub(super) async fn expect(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
-    Query(sent): Query<Sent>,
+    Query(transfer): Query<Transfer>,
     body: Body,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
@@ -85,18 +75,18 @@ async fn expect(
         [] => History::default(),
         json => serde_json::from_slice(json).map_err(|error| Refused(400, error.to_string()))?,
     };
-    let Sent { epoch, copy, .. } = sent;
+    let Transfer { epoch, copy, .. } = transfer;
     let history = if copy { history } else { history.arrive(host::wall_ms()) };
     let expected = ExpectFiles { owner: owner.clone(), from: from.clone(), epoch, copy };
-    let told = shared.core.command(expected).await?;
-    let (places, spec) = told.map_err(|reason| Refused(409, reason))?;
+    let answer = shared.core.command(expected).await?;
+    let (places, spec) = answer.map_err(|reason| Refused(409, reason))?;
     let state = shared.state.clone();
     let upper = shared.store.upper_dir("x").with_file_name("");
     let made = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(&state).map_err(|error| error.to_string())?;
-        reserve::check(&state, sent.bytes.unwrap_or(0)).map_err(|lacks| lacks.to_string())?;
+        reserve::check(&state, transfer.bytes.unwrap_or(0)).map_err(|lacks| lacks.to_string())?;
         let bounding = disk::bounding(&upper);
-        volumes::expect(&state, &places, (sent.epoch, &from, history), &spec, &bounding)
+        volumes::expect(&state, &places, (transfer.epoch, &from, history), &spec, &bounding)
     });
     let made = made.await.map_err(failed)?;
     made.map(Json).map_err(|reason| {
@@ -104,32 +94,32 @@ async fn expect(
     })
 }
 
-async fn pass(
+pub(super) async fn pass(
     shared: State<ServerState>,
     caller: Extension<Caller>,
     slot: Slot,
-    sent: Query<Sent>,
+    transfer: Query<Transfer>,
     body: Body,
 ) -> Answer<()> {
-    take_in(shared, caller, slot, sent, body, false).await
+    receive_pass(shared, caller, slot, transfer, body, false).await
 }
 
-/// After it all files are here, and on the disk.
-async fn last(
+/// The final pass: afterwards all files are on disk here.
+pub(super) async fn last(
     shared: State<ServerState>,
     caller: Extension<Caller>,
     slot: Slot,
-    sent: Query<Sent>,
+    transfer: Query<Transfer>,
     body: Body,
 ) -> Answer<()> {
-    take_in(shared, caller, slot, sent, body, true).await
+    receive_pass(shared, caller, slot, transfer, body, true).await
 }
 
-async fn take_in(
+async fn receive_pass(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
-    Query(sent): Query<Sent>,
+    Query(transfer): Query<Transfer>,
     mut body: Body,
     last: bool,
 ) -> Answer<()> {
@@ -141,7 +131,7 @@ async fn take_in(
             volumes.arriving_from(&who, &whom, cluster)
         })
         .await?;
-    let places = places.filter(|(_, epoch)| *epoch == sent.epoch).map(|(places, _)| places);
+    let places = places.filter(|(_, epoch)| *epoch == transfer.epoch).map(|(places, _)| places);
     let places = places.ok_or_else(|| {
         Refused(409, format!("{} expects no files of {owner} from {from}", shared.name))
     })?;
@@ -150,10 +140,10 @@ async fn take_in(
         let (dir, pieces) = (places.arriving(), Pieces { from: pieces, piece: Bytes::new() });
         if last {
             receive::receive_last(&dir, pieces)?;
-            return mark::arrived(&Real, &places, sent.epoch, &from, host::wall_ms());
+            return mark::arrived(&Real, &places, transfer.epoch, &from, host::wall_ms());
         }
         receive::receive(&dir, pieces)?;
-        // Little is left to be written back when the pod stands still.
+        // Syncing now leaves little to write back while the pod is stopped.
         mark::Disk::sync_all(&Real, &dir)
     });
     while let Some(frame) = body.frame().await {
@@ -173,7 +163,7 @@ async fn take_in(
     })
 }
 
-/// What comes through a channel, as a file.
+/// Reads the chunks of a channel as one stream.
 struct Pieces {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
@@ -193,18 +183,18 @@ impl Read for Pieces {
     }
 }
 
-/// The files that came are this node's own from here on.
-async fn take(
+/// Makes this node the owner of the received volumes.
+pub(super) async fn take(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
-    Query(sent): Query<Sent>,
+    Query(transfer): Query<Transfer>,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
     let places = owner.places(&state);
     let taken = tokio::task::spawn_blocking(move || {
-        mark::take(&Real, &places, sent.epoch, &from, host::wall_ms())
+        mark::take(&Real, &places, transfer.epoch, &from, host::wall_ms())
     });
     let taken = taken.await.map_err(failed)?;
     let mark = taken.map_err(|error| {
@@ -217,21 +207,21 @@ async fn take(
     Ok(Json(()))
 }
 
-/// The files that came are kept as a copy.
-async fn keep(
+/// Keeps the received volumes as a copy.
+pub(super) async fn keep(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     slot: Slot,
-    Query(sent): Query<Sent>,
+    Query(transfer): Query<Transfer>,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
     let places = owner.places(&state);
     let kept = tokio::task::spawn_blocking(move || {
-        let keep = sent.keep.unwrap_or(mark::COPIES).clamp(1, KEEP_MAX) as usize;
-        let Sent { volume, by_hand, bytes, .. } = sent;
+        let keep = transfer.keep.unwrap_or(mark::COPIES).clamp(1, KEEP_MAX) as usize;
+        let Transfer { volume, by_hand, bytes, .. } = transfer;
         let taken = CopySource { volume, by_hand, bytes };
-        mark::keep_copy(&Real, &places, sent.epoch, &from, host::wall_ms(), (taken, keep))?;
+        mark::keep_copy(&Real, &places, transfer.epoch, &from, host::wall_ms(), (taken, keep))?;
         volumes::sweep(&state)
     });
     let kept = kept.await.map_err(failed)?;

@@ -1,4 +1,4 @@
-//! Images over the API: what there is, what a name means, import, and blobs for other nodes.
+//! Images: listing, resolving, importing and verifying them, and serving their blobs.
 
 use std::net::SocketAddr;
 use std::sync::PoisonError;
@@ -23,20 +23,19 @@ use super::server::{Answer, Refused, ServerState};
 use crate::node::command::{AddImage, MakeRoom};
 use crate::node::{Cluster, Images};
 
-/// The largest image that is taken in, in bytes of its tar.
+/// The largest tar that can be imported.
 const IMPORT_BYTES_MAX: u64 = 64 << 30;
-/// An import that sends nothing for so long is given up.
-const SILENCE: Duration = Duration::from_secs(60);
-/// An upload waits so long for room; removing images takes a second or two.
+/// An import that sends nothing for this long is aborted.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an upload waits for disk space; removing images takes a second or two.
 const ROOM_WAIT: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 15_000 });
-/// Pause before the disk is looked at again.
+/// The interval at which free space is checked meanwhile.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
-/// So many bytes of an upload are taken between two looks at the disk.
-const LOOK_BYTES: u64 = 8 << 20;
-/// Bytes of a blob read and sent in one go.
+/// Free space is checked after this many bytes of an upload.
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
 const BLOB_CHUNK_BYTES: usize = 256 * 1024;
-/// Pause before a layer that is still arriving is looked at again.
-const NO_MORE_YET: Duration = Duration::from_millis(10);
+/// The interval at which a layer that is still arriving is polled.
+const ARRIVAL_POLL: Duration = Duration::from_millis(10);
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
@@ -45,7 +44,7 @@ pub(super) async fn list(
     let mut images = shared.core.list_from(Images::named_page).await?;
     let mut nameless = shared.core.list_from(Images::nameless_page).await?;
     images.iter_mut().chain(&mut nameless).for_each(|image| hide_users(image, &grants));
-    // One without a name is theirs whose apps need it.
+    // An image without a name is visible only to readers of an app that needs it.
     nameless.retain(|image| grants.reads(None) || !image.used_by.is_empty());
     images.extend(nameless);
     Ok(Json(images))
@@ -79,7 +78,7 @@ pub(super) async fn resolve(
     Ok(Json(image))
 }
 
-/// Reads this node's copy of an image again.
+/// Checks this node's copy of an image against its digests.
 pub(super) async fn verify(
     State(shared): State<ServerState>,
     Query(query): Query<Reference>,
@@ -92,7 +91,7 @@ pub(super) async fn verify(
     let image = found.map_err(|(status, message)| Refused(status, message))?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
     let record = imagefs::ImageRecord::decode(&bytes).map_err(|e| Refused(500, e.to_string()))?;
-    // As many at once as blobs are sent: each takes a core and the disk.
+    // Shares the limit of blob uploads: each takes a core and the disk.
     let slot = shared.slots.clone().acquire_owned().await;
     let store = shared.store.clone();
     let read = tokio::task::spawn_blocking(move || {
@@ -106,32 +105,33 @@ pub(super) async fn verify(
 }
 
 #[derive(Deserialize)]
-pub(super) struct Sent {
+pub(super) struct ImportQuery {
     reference: Option<String>,
     /// The name of the file or directory that is sent.
     #[serde(default)]
     file: String,
 }
 
-/// Takes an OCI layout or a `docker save`, as a tar, into the store. The answer holds what an operator signs to give it a name.
+/// Imports a tar of an OCI layout or of `docker save`. The response holds the record that an
+/// operator signs to name the image.
 pub(super) async fn import(
     State(shared): State<ServerState>,
-    Query(query): Query<Sent>,
+    Query(query): Query<ImportQuery>,
     mut body: Body,
 ) -> Answer<client::types::Image> {
     let failed =
         |what: &str, error: &dyn std::fmt::Display| Refused(500, format!("{what}: {error}"));
     let uploads = shared.state.join("uploads");
     std::fs::create_dir_all(&uploads).map_err(|e| failed("cannot keep the upload", &e))?;
-    // Unlinked at once: nothing remains of an import that breaks off.
+    // The file has no name, so an interrupted import leaves nothing behind.
     let file = unnamed_file(&uploads).map_err(|e| failed("cannot keep the upload", &e))?;
-    let (mut taken, mut looked) = (0, None);
+    let (mut taken, mut checked) = (0, None);
     loop {
         use std::io::Write as _;
 
-        let frame = tokio::time::timeout(SILENCE, body.frame()).await;
+        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
         let frame = frame.map_err(|_| {
-            Refused(408, format!("the upload was silent for {SILENCE:?}: import it again"))
+            Refused(408, format!("the upload was silent for {IDLE_TIMEOUT:?}: import it again"))
         })?;
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
@@ -145,18 +145,18 @@ pub(super) async fn import(
                     ),
                 ));
             }
-            if looked.is_none_or(|at| taken - at >= LOOK_BYTES) {
-                looked = Some(taken);
+            if checked.is_none_or(|at| taken - at >= SPACE_CHECK_BYTES) {
+                checked = Some(taken);
                 room(&shared, 0).await?;
             }
             (&file).write_all(chunk).map_err(|e| failed("cannot keep the upload", &e))?;
         }
     }
-    // What is unpacked takes about as much again, beside the upload.
+    // Unpacking needs about as much space again as the upload.
     room(&shared, reserve::image_bytes(shared.store.stored_bytes(taken))).await?;
     let store = shared.store.clone();
     let (sender, receiver) = oneshot::channel();
-    // Hashing takes seconds for a large image: on a thread of its own.
+    // Hashing a large image takes seconds, so it gets its own thread.
     std::thread::spawn(move || {
         use std::os::fd::AsRawFd as _;
 
@@ -164,18 +164,18 @@ pub(super) async fn import(
         let from = std::path::Path::new(&path);
         let result =
             store.import_called(from, &query.file, query.reference.as_deref(), &mut |_| {});
-        // People know what they sent, not by which descriptor it is read.
+        // The path of the descriptor would mean nothing to the user.
         let _ = sender.send(result.map_err(|error| error.to_string().replace(&path, "the upload")));
     });
     let record = receiver
         .await
         .map_err(|_| Refused(500, "the import was interrupted".into()))?
         .map_err(|error| Refused(422, format!("the image cannot be imported: {error}")))?;
-    let told = shared.core.command(AddImage { image: record }).await?;
-    told.map(Json).map_err(|(status, message)| Refused(status, message))
+    let added = shared.core.command(AddImage { image: record }).await?;
+    added.map(Json).map_err(|(status, message)| Refused(status, message))
 }
 
-/// Waits for room, which what nobody needs gives up meanwhile. Refuses what the disk has none for.
+/// Waits for disk space while unused images are removed, and refuses if that is not enough.
 pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), Refused> {
     let check = || reserve::check(shared.store.root(), wanted_bytes);
     let Err(mut lacks) = check() else { return Ok(()) };
@@ -231,7 +231,7 @@ pub(super) async fn blob(
     hand_on(&shared, &blob, &caller, &next).await
 }
 
-/// Refuses what is part of no image that the caller may read.
+/// Refuses a blob that belongs to no image which the caller may read.
 pub(super) async fn check_blob(
     shared: &ServerState,
     blob: &BlobRef,
@@ -249,14 +249,14 @@ pub(super) async fn check_blob(
     shown.then_some(()).ok_or_else(hidden)
 }
 
-/// What a node says that can hand a layer on while it arrives there.
+/// ImportQuery by a node that can forward a layer while it is still receiving it.
 #[derive(Default, Deserialize)]
 pub(super) struct Next {
     /// The address of its API.
     next: Option<SocketAddr>,
 }
 
-/// Sends a blob, or names the node that asked for it before: see [`fetch::chain`].
+/// Sends a blob, or redirects to the node that requested it before; see [`fetch::chain`].
 pub(super) async fn hand_on(
     shared: &ServerState,
     blob: &BlobRef,
@@ -302,7 +302,7 @@ pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Re
         }
     };
     let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(2);
-    // Reads may wait for the disk: on a thread of its own, bounded by the slots.
+    // Disk reads may block, so each upload has a thread. The slots bound their number.
     std::thread::spawn(move || {
         use std::io::Read as _;
 
@@ -330,13 +330,13 @@ pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Re
         .into_response())
 }
 
-/// Sends a layer as it comes.
+/// Sends a layer while it arrives.
 fn send_arriving(arriving: &PartialLayer, sender: &mpsc::Sender<std::io::Result<Bytes>>) {
     let mut at = 0;
     while !sender.is_closed() {
         let mut chunk = vec![0; BLOB_CHUNK_BYTES];
         match arriving.read_at(&mut chunk, at) {
-            Ok(None) => std::thread::sleep(NO_MORE_YET),
+            Ok(None) => std::thread::sleep(ARRIVAL_POLL),
             Ok(Some(0)) => return,
             Ok(Some(length)) => {
                 chunk.truncate(length);
@@ -346,7 +346,8 @@ fn send_arriving(arriving: &PartialLayer, sender: &mpsc::Sender<std::io::Result<
                 }
             }
             Err(error) => {
-                // The connection breaks off, so that nobody takes this for the end.
+                // The error aborts the connection, so that the client does not mistake this for the
+                // end.
                 let _ = sender.blocking_send(Err(error));
                 return;
             }
@@ -354,7 +355,7 @@ fn send_arriving(arriving: &PartialLayer, sender: &mpsc::Sender<std::io::Result<
     }
 }
 
-/// A body of what comes through a channel.
+/// A response body that is fed by a channel.
 pub(super) fn streamed(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Body {
     Body::new(crate::moves::Pieces(receiver))
 }

@@ -1,13 +1,11 @@
-//! The calls of machines that have an invite and no certificate: nobody else without one is answered.
+//! The routes for machines that have an invite but no certificate.
 
 use std::io::Read as _;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Json, Response};
-use axum::routing::get;
 use client::invited::Admission;
 use hyper::body::Bytes;
 use identity::tls::curl_pin;
@@ -18,22 +16,11 @@ use super::server::{Answer, Refused, ServerState};
 use crate::node::Cluster;
 use crate::node::command::Admit;
 
-/// What a new machine runs: it gets `quelead` where that is not installed, and joins.
+/// The script that downloads `quelead` if needed, and joins.
 const SCRIPT: &str = include_str!("invited.sh");
-/// Bytes of `quelead` sent in one go.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// A key record that is not on disk by then lets nobody in.
+/// If the new key is not on disk by then, the machine is not admitted.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(super) fn router(shared: ServerState) -> Router {
-    Router::new()
-        .route("/join/{ticket}", get(script).post(admit))
-        .route("/join/{ticket}/quelead", get(quelead))
-        .fallback(|_: Request| async {
-            Refused(403, "without a certificate of this flock only an invite is taken".into())
-        })
-        .with_state(shared)
-}
 
 async fn check(shared: &ServerState, ticket: String) -> Result<(), Refused> {
     let invited =
@@ -41,29 +28,30 @@ async fn check(shared: &ServerState, ticket: String) -> Result<(), Refused> {
     invited.map_err(|(status, message)| Refused(status, message))
 }
 
-/// A word of a shell.
+/// Quotes a word for the shell.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// What `sh` is to say and end with.
+/// A script that prints an error and fails.
 fn refusal(message: &str) -> String {
     format!("echo {} >&2\nexit 1\n", quoted(&format!("quelea: {message}")))
 }
 
-async fn script(
+pub(super) async fn script(
     State(shared): State<ServerState>,
     Path(ticket): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    // `curl` shows no page that comes with an error. A machine that was let in already goes on by what it has.
+    // Errors are sent as scripts, because `curl` drops the body of an error response. A machine
+    // that was admitted already resumes with the files it has.
     let refused = match check(&shared, ticket.clone()).await {
         Ok(()) => String::new(),
         Err(Refused(409, message)) => message,
         Err(Refused(_, message)) => return refusal(&message).into_response(),
     };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    // It becomes a part of the script.
+    // The host is inserted into the script.
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
     let public = shared.trust.node(&shared.name).and_then(|own| own.public.try_into().ok());
     let (Some(public), true) = (public, !host.is_empty() && host.bytes().all(plain)) else {
@@ -84,7 +72,7 @@ async fn script(
 }
 
 /// The program that this node runs.
-async fn quelead(
+pub(super) async fn quelead(
     State(shared): State<ServerState>,
     Path(ticket): Path<String>,
 ) -> Result<Response, Refused> {
@@ -104,7 +92,7 @@ async fn quelead(
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             let read = (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
             let ends = !matches!(read, Ok(1..));
-            // The last one says how it ended.
+            // An error is sent as the last item.
             if sender.blocking_send(read.map(|_| Bytes::from(chunk))).is_err() || ends {
                 return;
             }
@@ -113,7 +101,10 @@ async fn quelead(
     Ok(([(header::CONTENT_LENGTH, length.to_string())], streamed(receiver)).into_response())
 }
 
-async fn admit(State(shared): State<ServerState>, Path(ticket): Path<String>) -> Answer<Admission> {
+pub(super) async fn admit(
+    State(shared): State<ServerState>,
+    Path(ticket): Path<String>,
+) -> Answer<Admission> {
     let admitted = shared.core.command(Admit { ticket }).await?;
     let (admission, durable) = admitted.map_err(|(status, message)| Refused(status, message))?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {

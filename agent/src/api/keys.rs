@@ -1,8 +1,6 @@
-//! The calls by which an operator rotates the gossip keys, node by node.
+//! Rotation of the gossip keys, which an operator drives node by node.
 
-use axum::Router;
 use axum::extract::State;
-use axum::routing::get;
 use axum::{Json, body::Body};
 use identity::rotation::{Stand, Step};
 
@@ -10,19 +8,15 @@ use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::Cluster;
 use crate::node::command::InstallKeys;
 
-/// One step at a time: it is planned on the core thread, written by this one, and taken over on the core thread.
+/// Serialises steps: each is planned on the core thread, written here, and installed on the core
+/// thread.
 static STEP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// The calls, for operators.
-pub(super) fn routes() -> Router<ServerState> {
-    Router::new().route("/v1/keys", get(stand).post(step))
-}
-
-async fn stand(State(shared): State<ServerState>) -> Answer<Stand> {
+pub(super) async fn stand(State(shared): State<ServerState>) -> Answer<Stand> {
     shared.core.read(|cluster: &Cluster| cluster.key_status()).await.map(Json)
 }
 
-async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
+pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
     let bytes = small_body(body).await?;
     // The error would show what was sent, and that holds a key.
     let step: Step = serde_json::from_slice(&bytes)

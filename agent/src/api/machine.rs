@@ -1,20 +1,19 @@
-//! Calls about machines: one node's view, cordon and drain, power, console, adoption, upgrades.
-//!
-//! `/v1/nodes/NAME` may be asked of any node; `/v1/node/…` is about the node that is asked.
+//! Nodes and machines: status, cordon and drain, power, console, adoption, upgrades.
 
 use std::io::Read as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Json;
-use axum::routing::{get, post, put};
-use axum::{Extension, Router};
 use client::types;
 use http_body_util::BodyExt as _;
 use records::Grants;
 use serde::de::DeserializeOwned;
+use setup::host;
 use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
@@ -23,27 +22,16 @@ use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::{
     AdoptMachine, EndMaintenance, RequestPower, SetAvailability, StartUpgrade,
 };
-use crate::node::{Cluster, Machine, views};
+use crate::node::{Cluster, LocalPods, Machine, Network, Outbox, Services, views};
 
-/// Bytes of the console that are told.
+/// The most of the kernel log that is returned.
 const CONSOLE_BYTES_MAX: usize = 64 * 1024;
-/// The largest record of the kernel's log, in bytes (`PRINTK_MESSAGE_MAX` with its dictionary).
+/// The largest record of the kernel log (`PRINTK_MESSAGE_MAX` with its dictionary).
 const RECORD_BYTES_MAX: usize = 8192;
-/// PID 1 refuses within this time, or it does as it was told.
-const REFUSAL: Duration = Duration::from_millis(700);
-/// An upload that sends nothing for this long is given up.
-const SILENCE: Duration = Duration::from_secs(20);
-
-pub(super) fn routes() -> Router<ServerState> {
-    Router::new()
-        .route("/v1/nodes/{name}", get(node))
-        .route("/v1/node/wish", put(wish))
-        .route("/v1/node/power", post(power))
-        .route("/v1/node/retry", post(retry))
-        .route("/v1/node/console", get(console))
-        .route("/v1/node/adopt", post(adopt))
-        .route("/v1/node/upgrade", post(upgrade))
-}
+/// If PID 1 has not refused a request by then, it has accepted it.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(700);
+/// An upload that sends nothing for this long is aborted.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refused> {
     let bytes = small_body(body).await?;
@@ -54,7 +42,40 @@ fn refused((status, message): (u16, String)) -> Refused {
     Refused(status, message)
 }
 
-async fn node(
+pub(super) async fn status(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<client::types::Status> {
+    let mut status = shared
+        .core
+        .read(
+            move |cluster: &Cluster,
+                  network: &Network,
+                  pods: &LocalPods,
+                  services: &Services,
+                  out: &Outbox| {
+                views::status(cluster, network, pods, services, out, &grants)
+            },
+        )
+        .await?;
+    (status.rss_bytes, status.own_bytes) = (host::rss_bytes(), host::own_bytes());
+    Ok(Json(status))
+}
+
+pub(super) async fn nodes(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<client::types::Nodes> {
+    let answered_by = shared.name.to_string();
+    let names = Arc::new(shared.core.read(views::member_names).await?);
+    let page = move |cluster: &Cluster, after: Option<&str>| {
+        views::nodes_page(cluster, &names, &grants, after)
+    };
+    let nodes = shared.core.list(page).await?;
+    Ok(Json(client::types::Nodes { answered_by, nodes }))
+}
+
+pub(super) async fn node(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Path(name): Path<String>,
@@ -69,7 +90,7 @@ fn no_such_node(name: &str) -> Refused {
     Refused(404, format!("no node {name} in this flock; see `quelea nodes`"))
 }
 
-async fn wish(
+pub(super) async fn wish(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::Wish>), Refused> {
@@ -79,33 +100,33 @@ async fn wish(
     Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
 }
 
-async fn power(
+pub(super) async fn power(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), Refused> {
     let order: types::PowerOrder = read(body).await?;
-    let told = shared.core.command(RequestPower { power: order.power.clone() }).await?;
-    unrefused(told.map_err(refused)?).await?;
+    let requested = shared.core.command(RequestPower { power: order.power.clone() }).await?;
+    await_refusal(requested.map_err(refused)?).await?;
     Ok((Extension(AuditAction::on(&shared.name, &order.power)), Json(order)))
 }
 
-/// Whether PID 1 does as it was told.
-async fn unrefused(refusal: oneshot::Receiver<String>) -> Result<(), Refused> {
-    match tokio::time::timeout(REFUSAL, refusal).await {
+/// Fails if PID 1 refuses the request in time.
+async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), Refused> {
+    match tokio::time::timeout(REFUSAL_TIMEOUT, refusal).await {
         Ok(Ok(reason)) => Err(Refused(409, format!("PID 1 refused: {reason}"))),
-        // Nothing was said: it is under way.
+        // No refusal: the request is under way.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
 }
 
-async fn retry(State(shared): State<ServerState>) -> Answer<types::Wish> {
+pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Wish> {
     shared.core.command(EndMaintenance {}).await?.map_err(refused)?;
     Ok(Json(types::Wish { wish: String::new() }))
 }
 
-async fn console() -> Answer<types::Console> {
+pub(super) async fn console() -> Answer<types::Console> {
     let (sender, receiver) = oneshot::channel();
-    // The kernel's log is not a file: reading it may take a while.
+    // Reading the kernel log may take a while.
     std::thread::spawn(move || sender.send(read_console()));
     let read = receiver.await.map_err(|_| Refused(500, "the console's reader ended".into()))?;
     read.map(Json).map_err(|error| Refused(500, format!("cannot read /dev/kmsg: {error}")))
@@ -123,7 +144,8 @@ fn read_console() -> std::io::Result<types::Console> {
             Ok(0) => break,
             Ok(len) => ring.take(record.get(..len).unwrap_or_default()),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
-            // Overwritten while it was read: the next read is at what is left (kernel, Documentation/ABI/testing/dev-kmsg).
+            // Records were overwritten; the next read continues with the oldest remaining one
+            // (Linux, Documentation/ABI/testing/dev-kmsg).
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ring.cut = true,
             Err(error) => return Err(error),
         }
@@ -140,7 +162,8 @@ struct Ring {
 }
 
 impl Ring {
-    /// One record: `PRIORITY,SEQUENCE,MICROSECONDS,FLAGS[,…];TEXT`, then lines of a dictionary that begin with a blank.
+    /// Adds a record: `PRIORITY,SEQUENCE,MICROSECONDS,FLAGS[,…];TEXT`, followed by indented
+    /// dictionary lines.
     fn take(&mut self, record: &[u8]) {
         let text = String::from_utf8_lossy(record);
         let Some((head, message)) = text.split_once(';') else { return };
@@ -162,13 +185,16 @@ impl Ring {
     }
 }
 
-async fn adopt(State(shared): State<ServerState>, body: Body) -> Answer<types::AdoptAnswer> {
+pub(super) async fn adopt(
+    State(shared): State<ServerState>,
+    body: Body,
+) -> Answer<types::AdoptAnswer> {
     let given: types::Adopt = read(body).await?;
     let kept = shared.core.command(AdoptMachine { given }).await?.map_err(refused)?;
     Ok(Json(types::AdoptAnswer { kept }))
 }
 
-async fn upgrade(
+pub(super) async fn upgrade(
     State(shared): State<ServerState>,
     mut body: Body,
 ) -> Answer<types::UpgradeResponse> {
@@ -180,9 +206,9 @@ async fn upgrade(
     let mut staging: UpgradeReceiver =
         shared.core.read(Machine::upgrade_receiver).await?.map_err(refused)?;
     loop {
-        let frame = tokio::time::timeout(SILENCE, body.frame())
+        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame())
             .await
-            .map_err(|_| Refused(408, format!("the upload was silent for {SILENCE:?}")))?;
+            .map_err(|_| Refused(408, format!("the upload was silent for {IDLE_TIMEOUT:?}")))?;
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
         if let Some(bytes) = frame.data_ref() {
@@ -191,9 +217,9 @@ async fn upgrade(
     }
     let (dir, order, by) = staging.finish().map_err(bad)?;
     let image = order.image();
-    let told = shared.core.command(StartUpgrade { dir, order, by }).await?;
-    let (boot, refusal) = told.map_err(refused)?;
-    unrefused(refusal).await?;
+    let requested = shared.core.command(StartUpgrade { dir, order, by }).await?;
+    let (boot, refusal) = requested.map_err(refused)?;
+    await_refusal(refusal).await?;
     Ok(Json(types::UpgradeResponse { image, boot }))
 }
 

@@ -4,7 +4,6 @@ use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
-use axum::routing::get;
 use client::history::{Range, Series};
 use client::types::{App, Event, HttpTraffic, IngressRoute, Only};
 use records::Grants;
@@ -13,25 +12,17 @@ use setup::host;
 use telemetry::exposition::{CONTENT_TYPE, Exposition};
 use telemetry::ring::Ring;
 
-use super::server::{self, Answer, Refused, ServerState};
+use super::server::{Answer, Refused, ServerState};
 use crate::monitor;
 use crate::node::metrics::{self, PodState};
 use crate::node::{Cluster, LocalPods, Outbox, Services};
 
-pub(super) fn routes() -> axum::Router<ServerState> {
-    axum::Router::new()
-        .route("/v1/metrics", get(scrape))
-        .route("/v1/metrics/targets", get(targets))
-        .route("/v1/history", get(history))
-        .route("/v1/history/events/{namespace}", get(events))
-}
-
-async fn scrape(
+pub(super) async fn scrape(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Result<Response, Refused> {
     let Json(mut coordinated) =
-        server::apps(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
+        super::apps::list(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
             .await?;
     coordinated.retain(|app| *app.coordinator == *shared.name);
     let read = move |cluster: &Cluster, pods: &LocalPods, services: &Services| {
@@ -143,8 +134,11 @@ fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
 }
 
 /// Prometheus's HTTP service discovery. Dead nodes stay, so that their `up` is 0.
-async fn targets(shared: State<ServerState>, grants: Extension<Grants>) -> Answer<Value> {
-    let nodes = server::nodes(shared, grants)
+pub(super) async fn targets(
+    shared: State<ServerState>,
+    grants: Extension<Grants>,
+) -> Answer<Value> {
+    let nodes = super::machine::nodes(shared, grants)
         .await?
         .0
         .nodes
@@ -157,7 +151,7 @@ async fn targets(shared: State<ServerState>, grants: Extension<Grants>) -> Answe
     Ok(Json(nodes.map(target).collect()))
 }
 
-async fn history(
+pub(super) async fn history(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(range): Query<Range>,
@@ -174,7 +168,7 @@ async fn history(
     Ok(Json(all))
 }
 
-async fn events(
+pub(super) async fn events(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Path(namespace): Path<String>,

@@ -1,27 +1,30 @@
-//! The API of a node: HTTP/1.1 over TLS on the network, and over a unix socket for root on the machine.
+//! The API of a node: HTTP/1.1 over TLS on the network, and over a unix socket for root. The routes
+//! are listed in [`client::routes`].
 //!
-//! Any node answers for the whole flock from what gossip told it. Only one pod's logs and programs, a node's usage and blobs need
-//! the node that has them: a client finds it with `GET /v1/pods` and speaks with it through the node that it reaches
-//! ([`relay`]).
+//! Any node answers for the whole flock from its replicated records. Logs, exec, usage and blobs
+//! need the node that has them; a client reaches that one through a [`relay`].
 
 pub(crate) mod access;
+mod apps;
 pub mod core;
+mod events;
 mod files;
 mod images;
 mod invited;
 mod keys;
+mod limiter;
 mod lookup;
 mod machine;
 mod metrics;
 mod net;
 pub mod netboot;
-mod places;
 mod pods;
 pub mod programs;
 pub mod pulls;
 mod records;
 pub mod relay;
 mod restore;
+pub(crate) mod router;
 pub mod server;
 mod shares;
 #[cfg(test)]

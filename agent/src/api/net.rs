@@ -1,4 +1,4 @@
-//! Packets of this node: peers, connections to services, and whose rule would drop one.
+//! This node's network: overlay peers, tracked connections, policy traces and the ingress.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -6,7 +6,6 @@ use std::net::Ipv4Addr;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Json;
-use axum::routing::get;
 use client::types::{Flow, IngressRoute, NetPeer, Trace};
 use netshim::names::Directory;
 use netshim::service::{self, ConnectionEntry, Place};
@@ -16,16 +15,7 @@ use serde::Deserialize;
 use super::server::{Answer, Refused, ServerState};
 use crate::node::{Cluster, Network, Services, ingress_authority};
 
-pub(super) fn routes() -> axum::Router<ServerState> {
-    axum::Router::new()
-        .route("/v1/net/peers", get(peers))
-        .route("/v1/net/flows", get(flows))
-        .route("/v1/net/trace", get(trace))
-        .route("/v1/net/ingress", get(ingress))
-        .route("/v1/net/ingress/authority", get(authority))
-}
-
-async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
+pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
     let read = |network: &Network| (network.overlay().peers(), network.overlay().narrow_paths());
     let (peers, narrow) = shared.core.read(read).await?;
     let narrow: BTreeMap<String, Option<u16>> = narrow.into_iter().collect();
@@ -40,7 +30,7 @@ async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
 }
 
 /// The flock's host names, with this node's state of each.
-async fn ingress(
+pub(super) async fn ingress(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<IngressRoute>> {
@@ -54,13 +44,13 @@ async fn ingress(
     ))
 }
 
-/// Whom browsers have to trust for names with `tls = "internal"`.
-async fn authority(State(shared): State<ServerState>) -> Answer<String> {
+/// The CA that browsers must trust for hosts with `tls = "internal"`.
+pub(super) async fn authority(State(shared): State<ServerState>) -> Answer<String> {
     let certificate = shared.core.read(ingress_authority).await?;
     Ok(Json(certificate.map_err(|reason| Refused(500, reason))?))
 }
 
-async fn flows(
+pub(super) async fn flows(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Flow>> {
@@ -69,7 +59,7 @@ async fn flows(
     };
     let (path, directory) = shared.core.read(asked).await?;
     let named = |place| named(&directory, &grants, place);
-    // Some MiB at most, in memory.
+    // The file is a few MiB at most, on a tmpfs.
     let read = std::fs::read(&path);
     let read = read.map_err(|error| Refused(500, format!("{}: {error}", path.display())))?;
     let view = |flow: ConnectionEntry| Flow {
@@ -85,14 +75,14 @@ async fn flows(
         .into(),
     };
     let mut flows: Vec<Flow> = service::kept(&read).into_iter().map(view).collect();
-    // A connection is the affair of whose app is at one of its ends.
+    // A connection is visible to readers of an app at either end.
     let own =
         |flow: &Flow| [&flow.client, &flow.asked, &flow.replica].iter().any(|e| e.contains('/'));
     flows.retain(|flow| grants.reads(None) || own(flow));
     Ok(Json(flows))
 }
 
-/// An address and port, with the app or the replica that has it, if the caller may read that.
+/// An address and port, by the name of its app or replica if the caller may read that.
 fn named(directory: &Directory, grants: &Grants, (ip, port): Place) -> String {
     let shown = directory.apps.iter().filter(|((namespace, _), _)| grants.reads(Some(namespace)));
     let name = shown.into_iter().find_map(|((namespace, app), entry)| {
@@ -107,15 +97,15 @@ fn named(directory: &Directory, grants: &Grants, (ip, port): Place) -> String {
 }
 
 #[derive(Deserialize)]
-struct Between {
+pub(super) struct TraceQuery {
     from: String,
     to: String,
 }
 
-async fn trace(
+pub(super) async fn trace(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
-    Query(Between { from, to }): Query<Between>,
+    Query(TraceQuery { from, to }): Query<TraceQuery>,
 ) -> Answer<Trace> {
     let traced = shared
         .core

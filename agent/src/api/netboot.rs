@@ -1,23 +1,22 @@
-//! The provisioning network of a node, for an operator who boots machines through it: sockets are carried, nothing is decided.
+//! Tunnels a node's provisioning network to an operator who network-boots machines through it.
 //!
 //! ```text
-//!  operator: `quelea boot serve --on NODE` ◀─ frames ─▶ node: UDP 67, 4011, 69 and one port a download of TFTP
-//!                                          ◀─ one stream a connection ─ node: TCP, the web server's port
+//!  `quelea boot serve --on NODE` ◀─ frames ─────────────────▶ node: UDP 67, 4011, 69, TFTP ports
+//!                                ◀─ a stream per connection ─ node: the web server's TCP port
 //! ```
 //!
-//! What is served, who is who and every key stay with the operator. The node opens these ports of one interface and no other,
-//! for one operator at a time, and closes them when the operator is gone or silent.
+//! The boot files, the decisions and all keys stay with the operator. The node opens only these
+//! ports of one interface, for one operator at a time, and closes them when the operator
+//! disconnects or times out.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Extension, Path, Query, Request, State};
 use axum::response::Response;
-use axum::routing::post;
-use client::netboot::{Frame, Hello, PATH, PORTS, PROTOCOL, Peer, SESSION_FIRST};
+use client::netboot::{Frame, Hello, PORTS, PROTOCOL, Peer, SESSION_FIRST};
 use hyper_util::rt::TokioIo;
 use identity::tls::Caller;
 use serde::Deserialize;
@@ -31,19 +30,19 @@ use super::server::{Refused, ServerState};
 use crate::node::Cluster;
 use crate::node::command::Report;
 
-/// An operator who is silent for so long is gone.
-const SILENCE: Duration = Duration::from_secs(20);
-/// Sockets with a peer at a time; further ones are not opened.
+/// An operator who sends nothing for this long is disconnected.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Concurrent connected UDP sockets; further ones are not opened.
 const SESSIONS_MAX: usize = 64;
-/// Connections that nobody has taken yet; the oldest goes when there are more.
+/// TCP connections that wait to be accepted; beyond that the oldest is dropped.
 const PENDING_MAX: usize = 64;
-/// Frames on their way to the operator; datagrams beyond are lost, as datagrams may be.
+/// Frames queued for the operator; further datagrams are dropped.
 const QUEUE_MAX: usize = 256;
 const DATAGRAM_BYTES_MAX: usize = 2048;
-/// Bytes carried in one go, each way.
+/// Per direction.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// What the calls share: one operator at a time, and connections that wait to be taken.
+/// The lock that admits one operator at a time, and the connections that wait to be accepted.
 pub struct NetbootSession {
     turn: Arc<Semaphore>,
     pending: Mutex<BTreeMap<u32, TcpStream>>,
@@ -61,21 +60,17 @@ impl NetbootSession {
     }
 }
 
-pub(super) fn routes() -> Router<ServerState> {
-    Router::new().route(PATH, post(open)).route("/v1/node/netboot/{number}", post(take))
-}
-
 #[derive(Deserialize)]
-struct Wanted {
-    /// The interface to the machines; the one with the node's address where absent.
+pub(super) struct NetbootQuery {
+    /// The provisioning interface; by default the one with the node's address.
     interface: Option<String>,
     /// The web server's port.
     http: u16,
 }
 
-async fn open(
+pub(super) async fn open(
     State(shared): State<ServerState>,
-    Query(wanted): Query<Wanted>,
+    Query(query): Query<NetbootQuery>,
     caller: Extension<Caller>,
     mut request: Request,
 ) -> Result<Response, Refused> {
@@ -84,22 +79,22 @@ async fn open(
             Refused(409, "an operator boots machines through this node already".into())
         })?;
     let own = shared.core.read(|cluster: &Cluster| cluster.config.address).await?;
-    let place = place(wanted.interface.as_deref(), own).map_err(|why| Refused(409, why))?;
-    let sockets = bind(&place, wanted.http).await.map_err(|why| Refused(409, why))?;
+    let link = find_interface(query.interface.as_deref(), own).map_err(|why| Refused(409, why))?;
+    let sockets = bind(&link, query.http).await.map_err(|why| Refused(409, why))?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let who = match caller.0 {
         Caller::Root => "root".to_owned(),
         Caller::Operator(peer) | Caller::Node(peer) => peer.name,
     };
-    let message = format!("{who} boots machines through {} of this node", place.interface);
+    let message = format!("{who} boots machines through {} of this node", link.interface);
     shared.core.command(Report { about: "machine", message }).await?;
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
-            let desk = shared.netboot.clone();
-            // Who goes away ends it.
-            let _ = carry(TokioIo::new(upgraded), &desk, place, sockets).await;
-            desk.pending().clear();
+            let state = shared.netboot.clone();
+            // An error only means that the operator has disconnected.
+            let _ = tunnel(TokioIo::new(upgraded), &state, link, sockets).await;
+            state.pending().clear();
         }
         let message = format!("{who} boots no more machines through this node");
         let _ = shared.core.patient().command(Report { about: "machine", message }).await;
@@ -108,7 +103,7 @@ async fn open(
     Ok(answer)
 }
 
-async fn take(
+pub(super) async fn take(
     State(shared): State<ServerState>,
     Path(number): Path<u32>,
     mut request: Request,
@@ -128,8 +123,8 @@ async fn take(
     Ok(answer)
 }
 
-/// The interface of this name, or the one with this address.
-fn place(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, String> {
+/// The interface with this name, or else the one with the address `own`.
+fn find_interface(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, String> {
     let all = nix::ifaddrs::getifaddrs().map_err(|e| format!("cannot list interfaces: {e}"))?;
     let mut seen = Vec::new();
     for item in all {
@@ -137,11 +132,11 @@ fn place(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, String> {
             a.as_ref().and_then(|a| a.as_sockaddr_in()).map(|a| a.ip())
         };
         let (Some(address), Some(mask)) = (ip(&item.address), ip(&item.netmask)) else { continue };
-        let meant = match name {
+        let matches = match name {
             Some(name) => item.interface_name == name,
             None => own == address,
         };
-        if meant {
+        if matches {
             let prefix = u8::try_from(u32::from(mask).count_ones()).unwrap_or(32);
             return Ok(Hello { interface: item.interface_name, address, prefix });
         }
@@ -158,43 +153,43 @@ struct Sockets {
     web: TcpListener,
 }
 
-async fn udp(place: &Hello, address: Ipv4Addr, port: u16) -> std::io::Result<UdpSocket> {
+async fn udp(link: &Hello, address: Ipv4Addr, port: u16) -> std::io::Result<UdpSocket> {
     let socket = UdpSocket::bind((address, port)).await?;
-    socket.bind_device(Some(place.interface.as_bytes()))?;
+    socket.bind_device(Some(link.interface.as_bytes()))?;
     socket.set_broadcast(true)?;
     Ok(socket)
 }
 
-async fn bind(place: &Hello, http: u16) -> Result<Sockets, String> {
+async fn bind(link: &Hello, http: u16) -> Result<Sockets, String> {
     let failed = |what: &str, port: u16, e: &std::io::Error| {
-        format!("cannot listen on {what} {port} of {}: {e}", place.interface)
+        format!("cannot listen on {what} {port} of {}: {e}", link.interface)
     };
     let mut sockets = Vec::new();
     for port in PORTS {
-        // Who has no address yet asks by broadcast.
-        let address = if port == 67 { Ipv4Addr::UNSPECIFIED } else { place.address };
-        let socket = udp(place, address, port).await.map_err(|e| failed("UDP", port, &e))?;
+        // A DHCP client has no address yet and broadcasts.
+        let address = if port == 67 { Ipv4Addr::UNSPECIFIED } else { link.address };
+        let socket = udp(link, address, port).await.map_err(|e| failed("UDP", port, &e))?;
         sockets.push(Arc::new(socket));
     }
-    let web = TcpListener::bind((place.address, http)).await;
+    let web = TcpListener::bind((link.address, http)).await;
     Ok(Sockets { udp: sockets, web: web.map_err(|e| failed("TCP", http, &e))? })
 }
 
-async fn carry(
+async fn tunnel(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    desk: &Arc<NetbootSession>,
-    place: Hello,
+    state: &Arc<NetbootSession>,
+    link: Hello,
     sockets: Sockets,
 ) -> std::io::Result<()> {
     let (mut from, mut to) = tokio::io::split(stream);
-    let (news, mut queue) = mpsc::channel::<Frame>(QUEUE_MAX);
-    // Ends with this function, and all in it.
+    let (frames, mut queue) = mpsc::channel::<Frame>(QUEUE_MAX);
+    // All tasks are aborted when this function returns.
     let mut tasks = JoinSet::new();
-    Frame::Hello(place.clone()).write(&mut to).await?;
+    Frame::Hello(link.clone()).write(&mut to).await?;
     for (number, socket) in (0u16..).zip(&sockets.udp) {
-        tasks.spawn(listen(number, socket.clone(), place.interface.clone(), news.clone()));
+        tasks.spawn(listen(number, socket.clone(), link.interface.clone(), frames.clone()));
     }
-    tasks.spawn(accept(sockets.web, desk.clone(), place.interface.clone(), news.clone()));
+    tasks.spawn(accept(sockets.web, state.clone(), link.interface.clone(), frames.clone()));
     let writer = tasks.spawn(async move {
         while let Some(frame) = queue.recv().await {
             if frame.write(&mut to).await.is_err() {
@@ -204,23 +199,23 @@ async fn carry(
     });
     let mut sessions: BTreeMap<u16, (Arc<UdpSocket>, AbortHandle)> = BTreeMap::new();
     while !writer.is_finished() {
-        let frame = tokio::time::timeout(SILENCE, Frame::read(&mut from)).await;
+        let frame = tokio::time::timeout(IDLE_TIMEOUT, Frame::read(&mut from)).await;
         match frame.map_err(|_| std::io::ErrorKind::TimedOut)?? {
             Frame::Datagram(number, peer, bytes) => {
                 let known = sockets.udp.get(usize::from(number));
                 let socket = match known.or(sessions.get(&number).map(|(socket, _)| socket)) {
                     Some(socket) => socket.clone(),
                     None if number >= SESSION_FIRST && sessions.len() < SESSIONS_MAX => {
-                        let socket = Arc::new(udp(&place, place.address, 0).await?);
+                        let socket = Arc::new(udp(&link, link.address, 0).await?);
                         socket.connect(SocketAddr::V4(peer.at)).await?;
-                        let (device, news) = (place.interface.clone(), news.clone());
-                        let task = tasks.spawn(listen(number, socket.clone(), device, news));
+                        let (device, frames) = (link.interface.clone(), frames.clone());
+                        let task = tasks.spawn(listen(number, socket.clone(), device, frames));
                         sessions.insert(number, (socket.clone(), task));
                         socket
                     }
                     None => continue,
                 };
-                // A peer that is not there is its own trouble.
+                // An unreachable peer must not end the session.
                 let _ = if number >= SESSION_FIRST {
                     socket.send(&bytes).await
                 } else {
@@ -240,18 +235,18 @@ async fn carry(
     Ok(())
 }
 
-async fn listen(number: u16, socket: Arc<UdpSocket>, device: String, news: mpsc::Sender<Frame>) {
+async fn listen(number: u16, socket: Arc<UdpSocket>, device: String, frames: mpsc::Sender<Frame>) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
         match socket.recv_from(&mut buffer).await {
             Ok((length, SocketAddr::V4(at))) => {
                 let peer = Peer { at, mac: neighbour(&device, *at.ip()) };
                 let bytes = buffer.get(..length).unwrap_or_default().to_vec();
-                // Full: it is lost, and its sender asks again.
-                let _ = news.try_send(Frame::Datagram(number, peer, bytes));
+                // If the queue is full the datagram is lost, and its sender retries.
+                let _ = frames.try_send(Frame::Datagram(number, peer, bytes));
             }
             Ok(_) => {}
-            // ICMP's word about an earlier datagram.
+            // An ICMP error for an earlier datagram.
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
@@ -259,9 +254,9 @@ async fn listen(number: u16, socket: Arc<UdpSocket>, device: String, news: mpsc:
 
 async fn accept(
     web: TcpListener,
-    desk: Arc<NetbootSession>,
+    state: Arc<NetbootSession>,
     device: String,
-    news: mpsc::Sender<Frame>,
+    frames: mpsc::Sender<Frame>,
 ) {
     let mut number = 0u32;
     loop {
@@ -271,14 +266,14 @@ async fn accept(
         };
         number = number.wrapping_add(1);
         {
-            let mut pending = desk.pending();
+            let mut pending = state.pending();
             while pending.len() >= PENDING_MAX {
                 pending.pop_first();
             }
             pending.insert(number, stream);
         }
         let peer = Peer { at, mac: neighbour(&device, *at.ip()) };
-        if news.send(Frame::Connection(number, peer)).await.is_err() {
+        if frames.send(Frame::Connection(number, peer)).await.is_err() {
             return;
         }
     }
@@ -328,18 +323,18 @@ mod tests {
     fn datagrams_and_connections_are_carried_until_the_operator_goes() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let place = place(None, [127, 0, 0, 1].into()).unwrap();
-            assert_eq!(place.interface, "lo");
+            let link = find_interface(None, [127, 0, 0, 1].into()).unwrap();
+            assert_eq!(link.interface, "lo");
             let local = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
             let socket = Arc::new(local().await.unwrap());
             let at = socket.local_addr().unwrap();
             let web = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             let web_at = web.local_addr().unwrap();
             let (ours, theirs) = tokio::io::duplex(1 << 16);
-            let desk = Arc::new(NetbootSession::default());
+            let state = Arc::new(NetbootSession::default());
             let sockets = Sockets { udp: vec![socket], web };
-            let shared = desk.clone();
-            let task = tokio::spawn(async move { carry(theirs, &shared, place, sockets).await });
+            let shared = state.clone();
+            let task = tokio::spawn(async move { tunnel(theirs, &shared, link, sockets).await });
             let (mut from, mut to) = tokio::io::split(ours);
             assert!(matches!(Frame::read(&mut from).await.unwrap(), Frame::Hello(_)));
 
@@ -363,7 +358,7 @@ mod tests {
 
             let _guest = TcpStream::connect(web_at).await.unwrap();
             assert!(matches!(Frame::read(&mut from).await.unwrap(), Frame::Connection(1, _)));
-            assert!(desk.pending().contains_key(&1));
+            assert!(state.pending().contains_key(&1));
 
             drop((from, to));
             assert!(task.await.unwrap().is_err(), "its end is the operator's");

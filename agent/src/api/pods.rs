@@ -1,30 +1,51 @@
-//! One pod over the API: what its containers do, and what they wrote. For operators, on the node that has it.
+//! The list of pods, and the details and logs of this node's pods.
 
 use std::time::Duration;
 
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
 use client::types::{PodDetail, TerminatedPod};
 use containers::log::Tail;
 use hyper::body::Bytes;
 use pods::ended;
+use records::Grants;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
 use super::server::{Answer, Refused, ServerState};
 use crate::node::command::RefreshPod;
-use crate::node::{Cluster, LocalPods};
+use crate::node::{Cluster, LocalPods, views};
 
-/// Pause between two looks at a followed log.
+/// The interval at which a followed log is polled.
 const FOLLOW_EVERY: Duration = Duration::from_millis(100);
-/// Bytes of a log sent in one go, about.
+/// The approximate size of one chunk of a log.
 const LOG_CHUNK_BYTES: usize = 64 * 1024;
-/// A shim that does not answer by then is shown as it was last seen.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// If a shim does not answer by then, its last known state is shown.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) type PodPath = Path<(String, String)>;
+
+pub(super) async fn list(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Query(only): Query<client::types::Only>,
+) -> Answer<Vec<client::types::Pod>> {
+    let mut pods =
+        shared.core.list(move |cluster, after| views::pods_page(cluster, &only, after)).await?;
+    pods.retain(|pod| grants.reads(Some(&pod.namespace)));
+    pods.sort_by(|a, b| {
+        let by = |pod: &client::types::Pod| slot(&pod.name);
+        (&a.namespace, &a.app, by(a), &a.name).cmp(&(&b.namespace, &b.app, by(b), &b.name))
+    });
+    Ok(Json(pods))
+}
+
+/// The slot in a pod's name, so that `web.10` sorts after `web.9`.
+fn slot(pod: &str) -> u32 {
+    pod.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
+}
 
 pub(super) async fn detail(
     State(shared): State<ServerState>,
@@ -33,8 +54,8 @@ pub(super) async fn detail(
     let look = RefreshPod { namespace: namespace.clone(), pod: pod.clone() };
     let asked = shared.core.command(look).await?;
     if let Some(answer) = asked.map_err(|message| Refused(404, message))? {
-        // One that ended meanwhile, or hangs, has been seen all the same.
-        let _ = tokio::time::timeout(LOOK_TIMEOUT, answer).await;
+        // If the shim has exited or hangs, the last known state is used.
+        let _ = tokio::time::timeout(REFRESH_TIMEOUT, answer).await;
     }
     let found = shared.core.read(move |pods: &LocalPods| pods.detail(&namespace, &pod)).await?;
     found.map(Json).map_err(|message| Refused(404, message))
@@ -44,15 +65,15 @@ pub(super) async fn detail(
 pub(super) struct LogQuery {
     container: Option<String>,
     tail: Option<usize>,
-    /// Lines written earlier are left out: RFC 3339 in UTC, as lines begin.
+    /// Skips earlier lines. RFC 3339 in UTC, like the lines' timestamps.
     since: Option<String>,
     #[serde(default)]
     follow: bool,
-    /// Of several replicas that had the name the one of this claim, also when it is gone.
+    /// Selects one of the replicas that had this name, even an ended one.
     claim: Option<String>,
 }
 
-/// The replicas of a name that are gone from this node, the last one first: their logs are kept.
+/// The ended replicas of this name whose logs this node has, newest first.
 pub(super) async fn ended(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
@@ -72,8 +93,8 @@ async fn ended_here(shared: &ServerState) -> Result<Vec<ended::TerminatedPod>, R
     Ok(ended::list(&run, &pods::logs::dir(&shared.state)))
 }
 
-/// Where the logs of a replica are that is gone: of that claim, else of the last one of the name.
-async fn logs_left(
+/// The logs of an ended replica: of that claim, or else of the newest one with the name.
+async fn ended_logs(
     shared: &ServerState,
     name: &str,
     claim: Option<&str>,
@@ -97,7 +118,7 @@ pub(super) async fn logs(
     let (dir, containers) = match found {
         Ok(found) => found,
         Err(message) => {
-            let left = logs_left(&shared, &name, query.claim.as_deref()).await?;
+            let left = ended_logs(&shared, &name, query.claim.as_deref()).await?;
             left.ok_or(Refused(404, message))?
         }
     };
@@ -119,11 +140,11 @@ pub(super) async fn logs(
         let mut since = query.since;
         loop {
             let mut bytes = Vec::new();
-            // Asked first: what was written before the directory went is still read.
+            // Checked before the read, so that the last lines before a removal are still sent.
             let there = dir.exists();
             let item = match tail.read(LOG_CHUNK_BYTES, &mut bytes) {
                 Ok(true) => Ok(Bytes::from(newer(bytes, &mut since))),
-                // The pod's directory goes when the pod goes.
+                // The directory is removed with the pod.
                 Ok(false) if !query.follow || sender.is_closed() || !there => return,
                 Ok(false) => {
                     tokio::time::sleep(FOLLOW_EVERY).await;
@@ -140,8 +161,8 @@ pub(super) async fn logs(
     Ok(([(header::CONTENT_TYPE, "text/plain")], streamed(receiver)).into_response())
 }
 
-/// Whole lines without those at their beginning that are older than `since`. Times are of one width and zone, so they compare
-/// as text; lines are in the order of their writing, so the first newer one ends the search.
+/// Drops leading lines that are older than `since`. Timestamps have one width and zone, so they
+/// compare as text. Lines are in order of writing, so the first newer one ends the search.
 fn newer(bytes: Vec<u8>, since: &mut Option<String>) -> Vec<u8> {
     let Some(from) = since else { return bytes };
     let mut at = 0;

@@ -1,4 +1,4 @@
-//! Programs in a pod over the API: run one, attach to one, connect to one. For operators, on the node that has the pod.
+//! Exec, attach and port forwarding, on the node that has the pod.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -21,18 +21,17 @@ use super::server::{Refused, ServerState, small_body};
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
 use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 
-/// A caller who has read the last frame closes the connection; so long is it waited for. One that is closed here while something of the caller's
-/// is on its way breaks off for both, and the exit code may be lost with it.
+/// How long the caller gets to close the connection after the last frame. Closing it here with the
+/// caller's data in flight would reset it, and the exit code could be lost.
 const LINGER: Duration = Duration::from_secs(5);
-/// Bytes carried in one go.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// What of a program is carried.
+/// The descriptors of a program.
 struct Streams {
     input: Option<OwnedFd>,
     output: OwnedFd,
     errors: Option<OwnedFd>,
-    /// Where its size is set.
+    /// The terminal to resize.
     terminal: Option<OwnedFd>,
 }
 
@@ -79,19 +78,19 @@ pub(super) async fn exec_in(
     let ExecSession { claim, exec: id, events } =
         started.map_err(|message| Refused(404, message))?;
     tokio::spawn(async move {
-        let carried = match upgrade.await {
-            Ok(upgraded) => carry_exec(TokioIo::new(upgraded), ours, events).await,
+        let result = match upgrade.await {
+            Ok(upgraded) => pump_exec(TokioIo::new(upgraded), ours, events).await,
             Err(error) => Err(std::io::Error::other(error)),
         };
-        // Nobody is there to see what it does: it goes with who asked for it.
-        if carried.is_err() {
+        // The program is killed when its caller disconnects.
+        if result.is_err() {
             let _ = shared.core.patient().command(ExecKill { claim, exec: id }).await;
         }
     });
     Ok(answer)
 }
 
-async fn carry_exec(
+async fn pump_exec(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     pipes: Option<Streams>,
     mut events: mpsc::Receiver<ExecEvent>,
@@ -115,7 +114,7 @@ async fn carry_exec(
             }
         },
     };
-    carry(from, to, streams, Some(events), None).await
+    pump(from, to, streams, Some(events), None).await
 }
 
 #[derive(Deserialize)]
@@ -131,9 +130,9 @@ pub(super) async fn attach(
 ) -> Result<Response, Refused> {
     let mut answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    let asked = Attach { namespace, pod, container: query.container };
+    let command = Attach { namespace, pod, container: query.container };
     let (claim, container, streams) =
-        shared.core.command(asked).await?.map_err(|message| Refused(404, message))?;
+        shared.core.command(command).await?.map_err(|message| Refused(404, message))?;
     let gone = || Refused(409, "the pod is gone".into());
     let attached = streams.await.map_err(|_| gone())?.map_err(|message| Refused(409, message))?;
     let AttachSession { input, output, errors, terminal } = attached;
@@ -156,8 +155,8 @@ pub(super) async fn attach(
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let (from, to) = tokio::io::split(TokioIo::new(upgraded));
-            // The program stays when its watcher goes.
-            let _ = carry(from, to, streams, None, Some(ended)).await;
+            // The program keeps running when an attached caller disconnects.
+            let _ = pump(from, to, streams, None, Some(ended)).await;
         }
     });
     Ok(answer)
@@ -170,8 +169,8 @@ pub(super) async fn forward(
 ) -> Result<Response, Refused> {
     let answer = upgraded(&request, FORWARD);
     let upgrade = hyper::upgrade::on(&mut request);
-    let asked = Connect { namespace, pod: pod.clone(), port };
-    let connected = shared.core.command(asked).await?;
+    let command = Connect { namespace, pod: pod.clone(), port };
+    let connected = shared.core.command(command).await?;
     let connected = connected.map_err(|message| Refused(404, message))?;
     let gone = || Refused(409, format!("{pod} is gone"));
     let socket = connected.await.map_err(|_| gone())?.map_err(|message| Refused(502, message))?;
@@ -188,7 +187,7 @@ pub(super) async fn forward(
     Ok(answer)
 }
 
-/// The last frame, from what the shim told.
+/// Sends the last frame.
 async fn finish(to: &mut (impl AsyncWrite + Unpin), ended: ExecEvent) -> std::io::Result<()> {
     match ended {
         ExecEvent::Exited(exit) => {
@@ -215,13 +214,13 @@ fn nonblocking(fd: OwnedFd) -> std::io::Result<OwnedFd> {
     Ok(fd)
 }
 
-/// A terminal is read and written as a pipe is.
+/// Terminals are read and written like pipes.
 fn reader(fd: OwnedFd) -> std::io::Result<pipe::Receiver> {
     pipe::Receiver::from_owned_fd_unchecked(nonblocking(fd)?)
 }
 
-/// Frames of the caller, to the program. Ends with the caller.
-async fn carry_input(
+/// Passes the caller's frames to the program until the caller disconnects.
+async fn pump_input(
     mut from: impl AsyncRead + Unpin,
     input: Option<OwnedFd>,
     terminal: Option<OwnedFd>,
@@ -236,7 +235,7 @@ async fn carry_input(
                     resize(terminal, columns, rows);
                 }
             }
-            // A terminal has no end of its own: a key says so.
+            // A terminal is not closed: its EOF is a key press.
             Kind::Stdin if bytes.is_empty() && terminal.is_none() => {
                 keys = None;
                 if let Some(ended) = ended.take() {
@@ -263,9 +262,9 @@ fn resize(terminal: &OwnedFd, columns: u16, rows: u16) {
     let _ = rustix::termios::tcsetwinsize(terminal, size);
 }
 
-/// Carries a program's streams until it has ended and they are empty; without events of it, until they end. An error: the
-/// caller went away before.
-async fn carry(
+/// Forwards a program's streams until it has exited and they are drained, or without `events` until
+/// they end. Fails if the caller disconnects first.
+async fn pump(
     from: impl AsyncRead + Unpin + Send + 'static,
     mut to: impl AsyncWrite + Unpin,
     streams: Streams,
@@ -276,15 +275,15 @@ async fn carry(
     let own_terminal = terminal.is_some() && events.is_some();
     let mut output = reader(output)?;
     let mut errors = errors.map(reader).transpose()?;
-    // Input has a task of its own, as reading a frame must not be interrupted half-way.
-    let mut input = tokio::spawn(carry_input(from, input, terminal, stdin_ended));
+    // Input has its own task, because reading a frame must not be cancelled half-way.
+    let mut input = tokio::spawn(pump_input(from, input, terminal, stdin_ended));
     let (mut out, mut err) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut open = true;
     let mut ended = None;
     while open || errors.is_some() || events.is_some() {
         tokio::select! {
             read = output.read(&mut out), if open => match read {
-                // EIO of a terminal: nobody has the other end open any more.
+                // A terminal returns EIO once its other end is closed.
                 Ok(0) | Err(_) => open = false,
                 Ok(n) => exec::write(&mut to, Kind::Stdout, out.get(..n).unwrap_or_default()).await?,
             },
@@ -292,11 +291,12 @@ async fn carry(
                 Ok(0) | Err(_) => errors = None,
                 Ok(n) => exec::write(&mut to, Kind::Stderr, err.get(..n).unwrap_or_default()).await?,
             },
-            said = said_or_wait(&mut events), if events.is_some() => {
-                ended = Some(said.unwrap_or_else(pod_gone));
+            event = event_or_wait(&mut events), if events.is_some() => {
+                ended = Some(event.unwrap_or_else(pod_gone));
                 events = None;
-                // What it left running may hold its terminal for ever: what is there now is all that is shown. The kernel is asked,
-                // not the runtime, which may not have heard yet that there is something.
+                // Background processes may hold the terminal for ever, so only the pending output
+                // is sent. It is read directly, since the runtime may not have seen its readiness
+                // yet.
                 while own_terminal && open && let Ok(n @ 1..) = nix::unistd::read(&output, &mut out) {
                     exec::write(&mut to, Kind::Stdout, out.get(..n).unwrap_or_default()).await?;
                 }
@@ -324,7 +324,7 @@ async fn read_or_wait(
     }
 }
 
-async fn said_or_wait(events: &mut Option<mpsc::Receiver<ExecEvent>>) -> Option<ExecEvent> {
+async fn event_or_wait(events: &mut Option<mpsc::Receiver<ExecEvent>>) -> Option<ExecEvent> {
     match events {
         Some(events) => events.recv().await,
         None => std::future::pending().await,
@@ -335,7 +335,8 @@ async fn said_or_wait(events: &mut Option<mpsc::Receiver<ExecEvent>>) -> Option<
 mod tests {
     use super::*;
 
-    /// Were it closed at once, what the caller still sends would break it off, and a node in between would lose the exit code.
+    /// If the node closed first, the caller's data would reset the connection, and a relay would
+    /// lose the exit code.
     #[tokio::test]
     async fn a_caller_closes_the_connection_once_it_has_the_exit_code() {
         for ended in [
@@ -345,7 +346,7 @@ mod tests {
             let (mut caller, ours) = tokio::io::duplex(1024);
             let (sender, events) = mpsc::channel(1);
             sender.send(ended).await.unwrap();
-            let node = tokio::spawn(carry_exec(ours, None, events));
+            let node = tokio::spawn(pump_exec(ours, None, events));
             let (_, code) = exec::read(&mut caller).await.unwrap().unwrap();
             assert!([3, 127].contains(&code[3]), "{code:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! Blobs that this node gets from a registry for others: it is its turn, see [`fetch::pull`].
+//! Blobs that this node pulls from a registry on behalf of other nodes; see [`fetch::pull`].
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use super::images::{Next, blob_ref, check_blob, hand_on};
 use super::server::{Refused, ServerState};
 use crate::node::command::RelayImage;
 
-/// A caller hears after this long how far it is, and asks again.
-const TELL: Duration = Duration::from_secs(2);
+/// After this long the caller gets a progress report and repeats its request.
+const PROGRESS_AFTER: Duration = Duration::from_secs(2);
 
-/// Hands on a blob once it is here. 202: it comes, ask again. 404: no signed spec or name that this node has heard of has it. 424: the
-/// registry refuses. 502: this node cannot get it, another may.
+/// Sends a blob once it is here. Status 202: still arriving, retry. 404: no signed spec or name
+/// known here has it. 424: the registry refuses. 502: this node cannot get it, but another may.
 pub(super) async fn pull(
     State(shared): State<ServerState>,
     Path((manifest, kind, digest)): Path<(String, String, String)>,
@@ -38,11 +38,11 @@ pub(super) async fn pull(
     if !shared.store.has(&blob) {
         let mut progress = shared.puller.start(&record, blob, &known);
         let over = async {
-            // What has begun to come is handed on as it comes.
+            // A blob is forwarded as soon as it starts to arrive.
             let over = progress.wait_for(|progress| !matches!(progress, Progress::Coming(0)));
             over.await.map(|state| state.clone())
         };
-        let state = match tokio::time::timeout(TELL, over).await {
+        let state = match tokio::time::timeout(PROGRESS_AFTER, over).await {
             Ok(Ok(state)) => state,
             Ok(Err(_)) => Progress::Failed(Failure::Here("its thread ended".into())),
             Err(_) => progress.borrow().clone(),
@@ -54,8 +54,8 @@ pub(super) async fn pull(
                 return Ok((StatusCode::ACCEPTED, Json(BlobProgress { come_bytes, ask: None }))
                     .into_response());
             }
-            Progress::Failed(Failure::Refused(words)) => return Err(Refused(424, words)),
-            Progress::Failed(Failure::Here(words)) => return Err(Refused(502, words)),
+            Progress::Failed(Failure::Refused(reason)) => return Err(Refused(424, reason)),
+            Progress::Failed(Failure::Here(reason)) => return Err(Refused(502, reason)),
         }
     }
     hand_on(&shared, &blob, &caller, &next).await

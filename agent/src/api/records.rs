@@ -1,4 +1,4 @@
-//! Signed records over the API: the one way in for everything that operators decide, and the way to read them as they were signed.
+//! Signed records: the only way in for operators' decisions, and reading them back as signed.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use crate::node::command::{Plan, Submit};
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Records in one answer.
 const RECORDS_MAX: usize = 1024;
-/// Bytes of their keys and bodies, but for the last one's.
+/// Their total size, not counting the last one.
 const RECORDS_BYTES_MAX: usize = 1 << 20;
 
-/// Says what a submission would change; nothing is changed.
+/// Reports what a submission would change.
 pub(super) async fn plan(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
@@ -44,7 +44,7 @@ pub(super) async fn plan(
     plan.map(Json).map_err(|message| Refused(400, message))
 }
 
-/// Takes a signed record.
+/// Stores a signed record.
 pub(super) async fn submit(
     State(shared): State<ServerState>,
     body: Body,
@@ -52,14 +52,14 @@ pub(super) async fn submit(
     let bytes = small_body(body).await?;
     let record = gossip::Record::decode(&bytes)
         .ok_or_else(|| Refused(400, "the request's body is no record of the map".into()))?;
-    let (deed, taken) = shared.core.command(Submit { record }).await?;
+    let (action, taken) = shared.core.command(Submit { record }).await?;
     let (accepted, durable) = taken.map_err(|(status, message)| Refused(status, message))?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {
             let mut response = Json(accepted).into_response();
-            // Who did not hear the answer asks again: that changes nothing.
-            if let Some(deed) = deed {
-                response.extensions_mut().insert(deed);
+            // The retry of a record that is stored already is not audited.
+            if let Some(action) = action {
+                response.extensions_mut().insert(action);
             }
             Ok(response)
         }
@@ -81,7 +81,7 @@ pub(super) struct Prefix {
     after: String,
 }
 
-/// What operators signed, and the key records.
+/// Lists records that operators signed, and key records.
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
@@ -153,7 +153,7 @@ pub(super) struct After {
     after: u64,
 }
 
-/// What operators changed through this node.
+/// This node's audit log.
 pub(super) async fn audit(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,

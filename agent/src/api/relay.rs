@@ -1,7 +1,8 @@
-//! Bytes between a caller and another node: the answer to a caller who reaches this node but not that one.
+//! Tunnels for callers that can reach this node but not the one they need.
 //!
-//! The caller speaks TLS with the owner through it, with its own certificate: this node sees ciphertext, and its own authority is
-//! never used. It connects to the API of nodes of the flock, to strangers that answered `strangers` a moment ago, and to nothing else.
+//! The caller runs TLS with the target through the tunnel, with its own certificate. This node sees
+//! only ciphertext and never uses its own authority. It connects only to the API of the flock's
+//! nodes and to unadopted machines that answered a recent search.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError};
@@ -20,16 +21,15 @@ use tokio::sync::Semaphore;
 use super::server::{Answer, Refused, ServerState};
 use crate::node::Cluster;
 
-/// Relays at once through one node; more are refused.
+/// Concurrent tunnels through one node; more are refused.
 pub const RELAYS_MAX: usize = 64;
-/// How long a stranger that answered can be reached through this node.
+/// How long an unadopted machine stays reachable after it answered a search.
 const SEEN_FOR: Duration = Duration::from_secs(600);
-/// How long the other node may take to take the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes carried in one go, each way.
+/// Per direction.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// Bounds [`RELAYS_MAX`].
+/// Enforces [`RELAYS_MAX`].
 #[must_use]
 pub fn slots() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(RELAYS_MAX))
@@ -40,13 +40,13 @@ pub(super) async fn relay(
     Path(node): Path<String>,
     mut request: Request,
 ) -> Result<Response, Refused> {
-    let asked = node.clone();
-    let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&asked)).await?;
+    let name = node.clone();
+    let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await?;
     let addr = addr.map_err(|message| Refused(404, message))?;
-    carry(&shared, &node, addr, &mut request).await
+    tunnel(&shared, &node, addr, &mut request).await
 }
 
-/// Who is there that no flock knows, on the links of this node.
+/// Searches this node's links for unadopted machines.
 pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<Card>> {
     let failed = |e: std::io::Error| Refused(500, format!("cannot search: {e}"));
     let found = strangers::search().await.map_err(failed)?;
@@ -58,7 +58,7 @@ pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<C
     Ok(Json(found))
 }
 
-/// The way to one of them.
+/// Tunnels to a machine that the search found.
 pub(super) async fn stranger(
     State(shared): State<ServerState>,
     Path(address): Path<IpAddr>,
@@ -73,12 +73,12 @@ pub(super) async fn stranger(
         ));
     }
     let addr = SocketAddr::new(address, API_PORT);
-    carry(&shared, "that machine", addr, &mut request).await
+    tunnel(&shared, "that machine", addr, &mut request).await
 }
 
-async fn carry(
+async fn tunnel(
     shared: &ServerState,
-    whom: &str,
+    target: &str,
     addr: SocketAddr,
     request: &mut Request,
 ) -> Result<Response, Refused> {
@@ -87,17 +87,17 @@ async fn carry(
     })?;
     let answer = upgraded(request, paths::RELAY_PROTOCOL);
     let upgrade = hyper::upgrade::on(request);
-    let failed = |why: String| Refused(502, format!("cannot reach {whom} at {addr}: {why}"));
+    let failed = |why: String| Refused(502, format!("cannot reach {target} at {addr}: {why}"));
     let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
         .await
         .map_err(|_| failed(format!("no answer within {CONNECT_TIMEOUT:?}")))?
         .map_err(|error| failed(error.to_string()))?;
-    // Latency only.
+    // A failure only costs latency.
     let _ = stream.set_nodelay(true);
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);
-            // Who goes away first ends it for both.
+            // When one side closes, the tunnel ends.
             let _ = tokio::io::copy_bidirectional_with_sizes(
                 &mut caller,
                 &mut stream,
@@ -111,7 +111,7 @@ async fn carry(
     Ok(answer)
 }
 
-/// The answer that leaves HTTP for a protocol of ours, in a version that the caller knows.
+/// The 101 response for one of Quelea's protocols, in a version that the caller knows.
 pub(super) fn upgraded(request: &Request, protocol: &str) -> Response {
     let offered = request.headers().get(header::UPGRADE).and_then(|value| value.to_str().ok());
     let protocol = exec::agreed(protocol, offered.unwrap_or_default());

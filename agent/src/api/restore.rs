@@ -1,5 +1,5 @@
-//! Images that come back from a backup, blob by blob and under the digests that signed specs name. An OCI layout would not do: a
-//! registry compresses layers, and the flock keeps them as they are mounted.
+//! Restoring images from a backup, blob by blob, under the digests that signed specs name. An OCI
+//! layout would change them: registries compress layers, while the flock stores them uncompressed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Json, Response};
-use client::paths;
+
 use client::types::RestoreResponse;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
@@ -20,17 +20,17 @@ use super::images::{blob_ref, room};
 use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::command::AddImage;
 
-/// An upload that sends nothing for so long is given up.
-const SILENCE: Duration = Duration::from_secs(60);
+/// An upload that sends nothing for this long is aborted.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Chunks of an upload that wait for the disk.
 const CHUNKS_MAX: usize = 4;
 
 /// Where a blob of a backup is sent.
 fn upload_path(blob: &BlobRef) -> String {
-    paths::blob(blob).replace("/v1/blobs/", "/v1/images/restore/")
+    client::routes::restore_blob(blob.kind, blob.digest, blob.size_bytes)
 }
 
-/// Takes an image as its record says, if all of it is here; else says what is missing.
+/// Registers an image if all its blobs are here; otherwise lists the missing ones.
 pub(super) async fn image(
     State(shared): State<ServerState>,
     body: Body,
@@ -46,17 +46,17 @@ pub(super) async fn image(
     let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
     let linked = linked.map_err(|error| Refused(500, format!("the store's thread: {error}")))?;
     let image = linked.map_err(|error| Refused(422, format!("image {name}: {error}")))?;
-    let told = shared.core.command(AddImage { image: image.record }).await?;
-    told.map_err(|(status, message)| Refused(status, message))?;
-    let deed = AuditAction {
+    let added = shared.core.command(AddImage { image: image.record }).await?;
+    added.map_err(|(status, message)| Refused(status, message))?;
+    let action = AuditAction {
         verb: "restore".into(),
         what: format!("image/{name}"),
         ..AuditAction::default()
     };
-    Ok((Extension(deed), Json(RestoreResponse::default())).into_response())
+    Ok((Extension(action), Json(RestoreResponse::default())).into_response())
 }
 
-/// Takes one blob, if it hashes to its name.
+/// Stores one blob if it matches its digest.
 pub(super) async fn blob(
     State(shared): State<ServerState>,
     Path((kind, digest, size)): Path<(String, String, u64)>,
@@ -66,17 +66,18 @@ pub(super) async fn blob(
     room(&shared, reserve::image_bytes(shared.store.stored_bytes(size))).await?;
     let (store, (sender, chunks)) = (shared.store.clone(), mpsc::channel::<Bytes>(CHUNKS_MAX));
     let (done, taken) = oneshot::channel();
-    // Hashing and writing take seconds for a large layer: on a thread of its own.
+    // Hashing and writing a large layer take seconds, so they get their own thread.
     std::thread::spawn(move || done.send(ingest(&store, blob, chunks)));
     loop {
-        let frame = tokio::time::timeout(SILENCE, body.frame()).await;
-        let frame = frame.map_err(|_| Refused(408, format!("silent for {SILENCE:?}: {name}")))?;
+        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
+        let frame =
+            frame.map_err(|_| Refused(408, format!("silent for {IDLE_TIMEOUT:?}: {name}")))?;
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
         if let Ok(chunk) = frame.into_data()
             && sender.send(chunk).await.is_err()
         {
-            // The thread has ended, and says why.
+            // The thread has failed, and reports why below.
             break;
         }
     }

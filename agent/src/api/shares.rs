@@ -1,4 +1,4 @@
-//! Keys of sealed values, handed on to nodes that joined after the values were sealed.
+//! Sharing the keys of secrets with nodes that joined after they were sealed.
 
 use axum::extract::{Extension, Path, State};
 use identity::tls::Caller;
@@ -6,7 +6,7 @@ use identity::tls::Caller;
 use super::server::{Refused, ServerState};
 use crate::node::Cluster;
 
-/// The key of a secret, wrapped for the node that asks.
+/// The key of a secret, wrapped for the calling node.
 pub(super) async fn share(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,

@@ -1,5 +1,5 @@
-//! What this node and its pods have used: counters, of which two readings make a rate. Read from the kernel's files when asked;
-//! nothing is read while nobody asks.
+//! Resource usage of this node and its pods, as cumulative counters. They are read from the kernel
+//! on request only.
 
 use std::path::Path;
 use std::time::Instant;
@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 use super::server::{Answer, Refused, ServerState};
 use crate::node::{Cluster, LocalPods, views};
 
-/// Pids looked at below one pod's cgroup until one tells of the pod's network.
+/// The most pids tried in one cgroup to find a pod's network namespace.
 const PIDS_MAX: usize = 64;
-/// Cgroups below one pod's that are looked through for them.
+/// The most cgroups searched below a pod's.
 const CGROUPS_MAX: usize = 64;
-/// Interfaces that carry what other interfaces carry, too.
+/// Interfaces whose traffic would be counted twice.
 const INNER: [&str; 2] = ["lo", netshim::podnet::HOST_INTERFACE];
 
 pub(super) async fn usage(
@@ -39,12 +39,12 @@ pub(super) async fn usage(
         .await?;
     pods.retain(|(pod, _)| grants.reads(Some(&pod.namespace)));
     let (sender, receiver) = oneshot::channel();
-    // A thousand small files for a hundred pods: on a thread of its own.
+    // A hundred pods mean a thousand small files, so this gets its own thread.
     std::thread::spawn(move || {
         let began = Instant::now();
         let mut usage = Usage { node: name, at_us, machine: machine(), pods: Vec::new() };
         usage.pods = pods.into_iter().map(|(known, dir)| pod(known, dir.as_deref())).collect();
-        // In the middle of the reading, so that the error of a rate is half of its duration at most.
+        // The midpoint of the reading halves the timing error of a rate.
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
         usage.at_us = usage.at_us.saturating_add(took_us / 2);
         let _ = sender.send(usage);
@@ -79,7 +79,7 @@ fn traffic_of(dir: &Path) -> Option<Traffic> {
     })
 }
 
-/// Looks into a pod through any process of its cgroup.
+/// Applies `look` to the processes of a pod's cgroup until it succeeds for one.
 pub(super) fn any_process<T>(dir: &Path, look: impl Fn(&str) -> Option<T>) -> Option<T> {
     let mut dirs = vec![dir.to_owned()];
     let mut looked = 0;
@@ -118,7 +118,8 @@ pub(crate) fn machine() -> NodeUsage {
     }
 }
 
-/// All that the CPUs did but idle and wait for disks: the first line of `/proc/stat`, in hundredths of a second (proc_stat(5)).
+/// CPU time other than idle and iowait, from the first line of `/proc/stat`, which counts
+/// hundredths of a second (proc_stat(5)).
 fn busy_us(stat: &str) -> u64 {
     let line = stat.lines().next().and_then(|line| line.strip_prefix("cpu "));
     let times: Vec<u64> =
@@ -128,7 +129,8 @@ fn busy_us(stat: &str) -> u64 {
     busy.map(|(_, ticks)| ticks).sum::<u64>().saturating_mul(10_000)
 }
 
-/// Sums over the interfaces that `counts` names: `NAME: rx_bytes 7 others tx_bytes …` (proc_pid_net(5)).
+/// Sums the interfaces that `counts` selects. A line reads `NAME: rx_bytes`, 7 other fields,
+/// `tx_bytes` (proc_pid_net(5)).
 fn traffic(text: &str, counts: impl Fn(&str) -> bool) -> Option<Traffic> {
     let mut total: Option<Traffic> = None;
     for (name, rest) in text.lines().filter_map(|line| line.split_once(':')) {
@@ -149,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files() {
+    fn proc_files_are_parsed() {
         assert_eq!(busy_us("cpu  1 2 3 1000 500 4 5 6 7 8\ncpu0 9 9\n"), 21 * 10_000);
         assert_eq!(busy_us(""), 0);
         let dev = "Inter-|   Receive\n face |bytes\n    lo:  7 1 0 0 0 0 0 0 7 1\n  eth0: 100 1 0 0 0 0 0 0 30 1\n mesh0:5 1 0 0 0 0 0 0 5 1\n";

@@ -1,4 +1,4 @@
-//! Files that outlive their pods on this node: listed, and moved or removed by an operator's word.
+//! The persistent volumes on this node: list, move, copy, restore and delete.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,7 +7,6 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
-use axum::routing::{get, post};
 use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
 use containers::beneath;
 use pods::grants;
@@ -23,18 +22,8 @@ use super::server::{Answer, Refused, ServerState};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, TakeFiles};
 use crate::node::{Cluster, LocalPods, Volumes, views};
 
-pub(super) fn routes() -> axum::Router<ServerState> {
-    axum::Router::new()
-        .route("/v1/volumes", get(list))
-        .route("/v1/volumes/{namespace}/{app}/{slot}", get(files_of).delete(remove))
-        .route("/v1/volumes/{namespace}/{app}/{slot}/restore", post(restore))
-        .route("/v1/nodes/{name}/files", get(only_on))
-        .route("/v1/volumes/{namespace}/{app}/{slot}/move", post(move_on))
-        .route("/v1/volumes/{namespace}/{app}/{slot}/copy", post(copy))
-}
-
 /// See [`Volume::state`].
-fn word(state: &mark::State, kept: bool) -> &'static str {
+fn state_name(state: &mark::State, kept: bool) -> &'static str {
     match state {
         mark::State::Live if kept => "superseded",
         mark::State::Live => "live",
@@ -70,7 +59,7 @@ fn copied(copied: BTreeMap<String, retention::LastCopy>) -> BTreeMap<String, Vol
         .collect()
 }
 
-async fn list(
+pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<Vec<Volume>> {
@@ -86,7 +75,7 @@ async fn list(
                 node: node.clone(),
                 volumes: data.volumes,
                 epoch: data.mark.epoch,
-                state: word(&data.mark.state, kept).into(),
+                state: state_name(&data.mark.state, kept).into(),
                 live: !kept && data.mark.state == mark::State::Live,
                 note: moving.unwrap_or_else(|| note(&data.mark.state)),
                 fault: failed.get(&hash).filter(|_| !kept).cloned().unwrap_or_default(),
@@ -108,7 +97,7 @@ async fn list(
     Ok(Json(found))
 }
 
-async fn move_on(
+pub(super) async fn move_on(
     State(shared): State<ServerState>,
     slot: Slot,
     body: Body,
@@ -119,7 +108,7 @@ async fn move_on(
     Ok(Json(types::MoveFiles { to: Some(to) }))
 }
 
-async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
+pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
     let types::CopyFiles { to, volume, whole } = read(body).await?;
     let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
     let copy = crate::moves::Copy { to, volume, run, whole, keep, by_hand };
@@ -127,20 +116,20 @@ async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answ
     ordered.map(Json).map_err(|reason| Refused(409, reason))
 }
 
-async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
+pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
     let owner = owner(slot)?;
     shared.core.read(move |cluster: &Cluster| views::files_of(cluster, &owner)).await.map(Json)
 }
 
-/// What would be lost with a node.
-async fn only_on(
+/// The slots whose volumes would be lost with a node.
+pub(super) async fn only_on(
     State(shared): State<ServerState>,
     Path(name): Path<String>,
 ) -> Answer<Vec<FilesOf>> {
     shared.core.read(move |cluster: &Cluster| views::files_only_on(cluster, &name)).await.map(Json)
 }
 
-async fn restore(
+pub(super) async fn restore(
     State(shared): State<ServerState>,
     slot: Slot,
     body: Body,
@@ -189,13 +178,13 @@ async fn restore(
 }
 
 #[derive(serde::Deserialize)]
-struct Removal {
-    /// Nothing is kept, older files neither.
+pub(super) struct Removal {
+    /// Delete at once, including older copies.
     #[serde(default)]
     now: bool,
 }
 
-async fn remove(
+pub(super) async fn remove(
     State(shared): State<ServerState>,
     slot: Slot,
     Query(Removal { now }): Query<Removal>,

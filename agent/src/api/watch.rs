@@ -1,4 +1,4 @@
-//! Changes of apps as they happen: `GET /v1/watch`.
+//! The watch stream: changes of apps as they happen.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use super::server::{Refused, ServerState};
 use crate::node::command::Watch;
 use crate::node::{Cluster, views};
 
-/// Changes of one moment are told together.
-const TOGETHER: Duration = Duration::from_millis(20);
-/// So often a line is sent although nothing has changed: who watches learns that the node lives, and the node that he does.
-const ALIVE: Duration = Duration::from_secs(15);
+/// Changes within this time are sent as one batch.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The interval of a line without changes, by which both ends detect a dead connection.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
 pub(super) struct Since {
     since: Option<String>,
 }
 
-type Sent = mpsc::Sender<std::io::Result<Bytes>>;
+type Lines = mpsc::Sender<std::io::Result<Bytes>>;
 
 pub(super) async fn watch(
     State(shared): State<ServerState>,
@@ -34,37 +34,38 @@ pub(super) async fn watch(
     Query(only): Query<Only>,
     Query(Since { since }): Query<Since>,
 ) -> Result<Body, Refused> {
-    let (agent, mut news) = shared.core.command(Watch {}).await?;
+    let (agent, mut changes) = shared.core.command(Watch {}).await?;
     let (sender, receiver) = mpsc::channel(2);
-    // A cursor of another node, or of an agent before this one, means nothing here.
+    // A cursor of another node or of an earlier agent is ignored.
     let own = since.as_deref().and_then(|cursor| cursor.strip_prefix(agent.as_str()));
     let mut cursor = own.and_then(|cursor| cursor.strip_prefix('.')?.parse().ok());
     tokio::spawn(async move {
         loop {
-            let told = tell(&shared, (&only, &grants), cursor, &sender).await;
-            let Ok(now) = told else { return };
+            let sent = send_changes(&shared, (&only, &grants), cursor, &sender).await;
+            let Ok(now) = sent else { return };
             if send(&sender, &News::Now { cursor: format!("{agent}.{now}") }).await.is_err() {
                 return;
             }
             cursor = Some(now);
-            let waited = tokio::time::timeout(ALIVE, news.wait_for(|next| *next > now)).await;
+            let waited =
+                tokio::time::timeout(KEEPALIVE, changes.wait_for(|next| *next > now)).await;
             let ended = matches!(waited, Ok(Err(_)));
             drop(waited);
             if ended {
                 return;
             }
-            tokio::time::sleep(TOGETHER).await;
+            tokio::time::sleep(BATCH_DELAY).await;
         }
     });
     Ok(streamed(receiver))
 }
 
-/// Tells what has changed since then; up to where that is.
-async fn tell(
+/// Sends the changes after `since`, and returns the new cursor.
+async fn send_changes(
     shared: &ServerState,
     (only, grants): (&Only, &Grants),
     since: Option<u64>,
-    sender: &Sent,
+    sender: &Lines,
 ) -> Result<u64, Refused> {
     let core = shared.core.patient();
     let (now, changed) =
@@ -80,10 +81,10 @@ async fn tell(
             all.into_iter().map(|app| (app.namespace, app.app)).chain(left).collect()
         }
     };
-    let meant = |(namespace, app): &(String, String)| {
+    let wanted = |(namespace, app): &(String, String)| {
         only.means(namespace, app) && grants.reads(Some(namespace))
     };
-    for (namespace, app) in apps.into_iter().filter(meant) {
+    for (namespace, app) in apps.into_iter().filter(wanted) {
         let one = Only { namespace: Some(namespace.clone()), app: Some(app.clone()) };
         let (of_app, of_pods) = (one.clone(), one);
         let summary = core
@@ -96,9 +97,9 @@ async fn tell(
     Ok(now)
 }
 
-async fn send(sender: &Sent, change: &News) -> Result<(), Refused> {
+async fn send(sender: &Lines, change: &News) -> Result<(), Refused> {
     let mut line = serde_json::to_vec(change).map_err(|error| Refused(500, error.to_string()))?;
     line.push(b'\n');
-    let gone = |_| Refused(499, "who watched is gone".into());
+    let gone = |_| Refused(499, "the client has disconnected".into());
     sender.send(Ok(line.into())).await.map_err(gone)
 }

@@ -63,7 +63,7 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused
     }
 }
 
-/// Also whether this node sends the flock's alerts: the first live one by name does.
+/// Also returns whether this node sends the flock's alerts: the first live one by name does.
 fn nodes_and_certificates(cluster: &Cluster, services: &Services) -> (bool, BTreeMap<Id, String>) {
     let mut problems = BTreeMap::new();
     for (name, state) in metrics::members(cluster).filter(|(_, state)| !state.is_live()) {
@@ -108,7 +108,7 @@ async fn body(shared: &ServerState, due: &Notification) -> Result<Value, Refused
     };
     let (flock, why) = shared.core.read(read).await?;
     let status = if due.is_firing { "firing" } else { "resolved" };
-    // Chat servers show `text` as markup, so the words of containers stay out of it.
+    // Chat servers render `text` as markup, so output of containers is kept out of it.
     let text = format!("[{status}] {flock}: {}", due.summary.trim_end());
     Ok(json!({
         "status": status, "alert": due.id.name, "subject": due.id.subject,

@@ -225,7 +225,7 @@ impl Network {
     }
 
     /// Gives the data thread its peers. Keys come from certified records and prefixes from claims,
-    /// never from a node's own record: a compromised node could otherwise attract another's packets.
+    /// never from a node's own record: a compromised node could attract another's packets.
     pub(super) fn update_peers(&mut self, cluster: &Cluster, out: &mut Outbox) {
         if !std::mem::take(&mut self.peers_stale) {
             return;

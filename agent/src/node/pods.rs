@@ -317,7 +317,7 @@ impl LocalPods {
         Some(pod.checkpoint)
     }
 
-    /// How long a stopping pod may drain its connections: 0 unless it is ready and others take over.
+    /// How long a stopping pod may drain connections: 0 unless it is ready and others take over.
     pub(super) fn drain_ms(&self, claim: &str, cluster: &Cluster) -> u64 {
         let Some(pod) = self.pods.get(claim).filter(|pod| pod.ready) else { return 0 };
         let record = pod.record();

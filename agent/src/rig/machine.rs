@@ -1,4 +1,4 @@
-//! What is left of a machine when its containers are not real.
+//! A fake machine: the worker, the fetcher and the shims, without containers.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -9,41 +9,41 @@ use fetch::FetchResult;
 use imagefs::ImageRecord;
 use pods::worker::{CHECKPOINT_NAME, Job, JobResult, Survey};
 
-/// It does as the node says, at once, unless the test wants otherwise.
+/// It completes every job at once, unless the test sets a failure.
 #[derive(Default)]
 pub(crate) struct FakeMachine {
     /// By claim.
     pub(crate) pods: BTreeMap<String, FakePod>,
-    /// Why the next pods cannot be made.
+    /// Failures for the next pods.
     pub(crate) refuses: Vec<pods::Failure>,
-    /// Why the next images cannot be fetched.
+    /// Failures for the next fetches.
     pub(crate) lacks: Vec<String>,
-    /// Images that were asked for.
+    /// The fetches so far.
     pub(crate) orders: Vec<fetch::Order>,
-    /// Bytes that have to be given back before the next image is fetched.
+    /// Space that has to be freed before the next fetch succeeds.
     pub(crate) lacks_bytes: u64,
-    /// Why the host leads no ports to apps.
+    /// The kernel's refusal of published ports.
     pub(crate) refuses_ports: Option<String>,
-    /// How often it was asked to.
+    /// The number of firewall updates.
     pub(crate) publishes: u32,
-    /// Ports that the host leads to apps.
+    /// The firewall's port mappings.
     pub(crate) published: Vec<netshim::nft::PortMapping>,
-    /// What pods were told of their peers last, by claim.
+    /// The last peers file of each claim.
     pub(crate) told: BTreeMap<String, String>,
-    /// Secrets and configs that pods were given anew: claim, container, name.
+    /// Updated secrets and configs: claim, container, name.
     pub(crate) given: Vec<(String, String, String)>,
     /// Images that were removed, by digest.
     pub(crate) collected: Vec<String>,
     /// Images in the store and when they were used last, in milliseconds since 1970.
     pub(crate) images: Vec<(ImageRecord, u64)>,
-    /// Containers do nothing by themselves, and do not end when they are told to.
+    /// Containers neither start nor stop unless the test makes them.
     pub(crate) by_hand: bool,
 }
 
 pub(crate) struct FakePod {
     shim: FakeShim,
     pub(crate) containers: Vec<String>,
-    /// What its shim was asked, but for how it is.
+    /// The requests to its shim, except those for its status.
     pub(crate) asked: Vec<(Request, Vec<OwnedFd>)>,
     pub(crate) phase: PodPhase,
     /// Its shim answers nothing.
@@ -128,7 +128,7 @@ impl FakeMachine {
         FetchResult { digest, received_bytes: 1, lacks_bytes, result }
     }
 
-    /// The shims answer; whether any did something.
+    /// Lets the shims answer. Returns true if any did.
     pub(super) fn play(&mut self) -> bool {
         let by_hand = self.by_hand;
         let busy: Vec<bool> = self.pods.values_mut().map(|pod| pod.play(by_hand)).collect();
@@ -141,7 +141,7 @@ impl FakePod {
         self.say_with(reply, &[]);
     }
 
-    /// Says something with descriptors beside it.
+    /// Sends a reply with descriptors.
     pub(crate) fn say_with(&mut self, reply: Reply, fds: &[&OwnedFd]) {
         let fds: Vec<BorrowedFd<'_>> = fds.iter().map(|fd| fd.as_fd()).collect();
         self.shim.say(&reply, &fds).unwrap();
@@ -215,7 +215,7 @@ impl FakePod {
         self.say(Reply::Stopped);
     }
 
-    /// The agent that was connected has ended.
+    /// Drops the connection to the agent.
     pub(super) fn lose_agent(&mut self) {
         self.shim.hang_up();
     }

@@ -1,5 +1,5 @@
-//! One whole node in a test: its sockets, its log and its addresses are real, in a network namespace of its own; containers are not.
-//! The test is the worker, the fetcher, the shims, the operator and the other nodes.
+//! A whole node for tests. Its sockets, log and addresses are real, in its own network namespace;
+//! containers are not. The test acts as worker, fetcher, shims, operator and peers.
 
 mod machine;
 mod peer;
@@ -32,7 +32,8 @@ use tokio::sync::Semaphore;
 use wiring::Shell as _;
 
 use crate::api::core::{CALLS_MAX, Call, Core};
-use crate::api::server::{ServerState, UPLOADS_MAX, router};
+use crate::api::router;
+use crate::api::server::{ServerState, UPLOADS_MAX};
 use crate::event_loop::{GOSSIP, Handler as _, INIT, WAKER, thread_cpu};
 use crate::moves;
 use crate::node::command::{Command, Submit};
@@ -43,7 +44,7 @@ use crate::node::{
 pub(crate) use machine::{FakeMachine, FakePod};
 pub(crate) use peer::FakePeer;
 
-/// What waits for a thread that is not there.
+/// The capacity of channels to the threads that the test replaces.
 const WAITING_MAX: usize = 64;
 /// Longer than anything takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -53,18 +54,18 @@ pub(crate) struct Rig {
     pub(crate) node: Node,
     pub(crate) operator: OperatorKey,
     pub(crate) shared: ServerState,
-    /// Files and disk looks that nobody does unless the test does.
+    /// Orders for moves and disk scans, which only the test serves.
     pub(crate) moves: Receiver<moves::Order>,
     pub(crate) layers: Receiver<Vec<Layer>>,
     pub(crate) machine: FakeMachine,
     pub(crate) peers: BTreeMap<String, FakePeer>,
-    /// PID 1's end, where this machine has ours.
+    /// PID 1's end of the link, if the node has one.
     pub(crate) init: Option<InitEnd>,
     pub(crate) dir: Dir,
     pub(crate) bundle: Bundle,
     file: NodeFile,
     queues: Queues,
-    /// CPU time that the node took at most to carry on and do what was due.
+    /// The longest CPU time of a dispatch and a tick.
     pub(crate) longest_tick: Duration,
     poll: mio::Poll,
 }
@@ -104,12 +105,12 @@ pub(crate) fn kv(more: &str) -> String {
         + "mounts = [{ volume = \"data\", path = \"/data\" }]\n"
 }
 
-/// What is out of the ordinary of a node.
+/// Deviations from the default node.
 #[derive(Default)]
 pub(crate) struct Options<'a> {
-    /// More of its configuration.
+    /// More lines for `node.toml`.
     pub(crate) config: &'a str,
-    /// Its PID 1 is ours.
+    /// Its PID 1 is Quelea's.
     pub(crate) init: bool,
     /// Why it serves no pods.
     pub(crate) maintenance: Option<&'a str>,
@@ -117,7 +118,7 @@ pub(crate) struct Options<'a> {
     pub(crate) boot: &'a str,
 }
 
-/// A directory that goes with its test, unless that fails.
+/// A directory that is removed unless the test fails.
 pub(crate) struct Dir(PathBuf);
 
 impl std::ops::Deref for Dir {
@@ -137,7 +138,7 @@ impl Drop for Dir {
 }
 
 impl Rig {
-    /// A node alone that has its addresses.
+    /// A single node with a pod prefix.
     pub(crate) fn new() -> Self {
         Self::with(&Options::default())
     }
@@ -158,7 +159,7 @@ impl Rig {
         std::fs::create_dir_all(file.run.join("pods")).unwrap();
         std::fs::create_dir_all(&file.state).unwrap();
         std::fs::write(file.run.join("boot"), options.boot).unwrap();
-        // As after a restart: a claim to a new prefix stands for a second before it is used.
+        // Saves a prefix as if after a restart, since a new claim would take a second.
         let prefix = bundle.info.pods().unwrap().node(3).unwrap();
         let remembered = format!("{{\"prefix4\":\"{prefix}\"}}");
         std::fs::write(file.state.join("network.json"), remembered).unwrap();
@@ -170,7 +171,7 @@ impl Rig {
         rig
     }
 
-    /// The agent ends without a word, and another one starts. `meanwhile` is what happens to the machine.
+    /// Kills the agent and starts another; `meanwhile` runs in between.
     pub(crate) fn restart(self, meanwhile: impl FnOnce(&mut FakeMachine)) -> Self {
         let Self { node, shared, mut machine, peers, dir, bundle, file, init, .. } = self;
         drop((node, shared, init));
@@ -211,7 +212,7 @@ impl Rig {
             poll.registry().register(&mut mio::unix::SourceFd(&fd), INIT, readable).unwrap();
         }
         let (adopted, remains) = std::thread::scope(|scope| {
-            // The shims answer while they are looked for.
+            // The shims have to answer during the search.
             let found = scope.spawn(|| find_pods(&config.run.join("pods"), None));
             while !found.is_finished() {
                 machine.play();
@@ -275,7 +276,7 @@ impl Rig {
         }
     }
 
-    /// Another node joins; `labels` are what it says of itself.
+    /// Adds a peer with these labels.
     pub(crate) fn peer(&mut self, name: &str, labels: &[(&str, &str)]) -> &mut FakePeer {
         let dir = self.dir.join(name);
         self.bundle.issue_node(name, &dir).unwrap();
@@ -288,7 +289,7 @@ impl Rig {
         self.peers.get_mut(name).unwrap()
     }
 
-    /// What a peer says of itself is told anew.
+    /// Publishes a peer's record and waits until the node has it.
     pub(crate) fn publish_peer(&mut self, name: &str) {
         self.peers.get_mut(name).unwrap().publish();
         self.until("it is known", |rig| {
@@ -301,7 +302,7 @@ impl Rig {
         });
     }
 
-    /// Turns the node, and all that is played around it, until something is so.
+    /// Runs the node and its fakes until a condition holds.
     pub(crate) fn until(&mut self, what: &str, mut so: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
         while !so(self) {
@@ -310,7 +311,7 @@ impl Rig {
         }
     }
 
-    /// Turns until nothing more follows from what was said. Timers of a later time are not waited for.
+    /// Runs until the node is idle, without waiting for later timers.
     pub(crate) fn settle(&mut self) {
         let mut quiet = 0;
         while quiet < 3 {
@@ -318,7 +319,7 @@ impl Rig {
         }
     }
 
-    /// One turn of the core thread's loop, as [`crate::event_loop::run`] does it; whether anything was done.
+    /// One turn of [`crate::event_loop::run`]. Returns true if there was work.
     pub(crate) fn turn(&mut self) -> bool {
         let mut ready = mio::Events::with_capacity(64);
         self.poll.poll(&mut ready, Some(Duration::from_millis(1))).unwrap();
@@ -377,7 +378,7 @@ impl Rig {
         }
     }
 
-    /// An operator signs a record and hands it in.
+    /// Signs and submits a record as the operator.
     pub(crate) fn put(&mut self, key: &str, body: Option<Vec<u8>>) -> Result<(), (u16, String)> {
         let last = self.cluster().signed_record(key);
         let record = self.operator.record(key, last.as_ref(), body);
@@ -443,31 +444,31 @@ impl Rig {
         views::pods_page(self.cluster(), &Default::default(), None).items
     }
 
-    /// What a pod's shim was asked, and what it says; `APP.SLOT` of the namespace `default`.
+    /// The fake pod `APP.SLOT` of the namespace `default`.
     pub(crate) fn pod(&mut self, name: &str) -> &mut FakePod {
         let claim = self.claim("default", name).unwrap();
         self.machine.pods.get_mut(&claim).unwrap()
     }
 
-    /// What happened, one line each.
+    /// All events, one per line.
     pub(crate) fn events(&self) -> String {
         let events = self.part::<Outbox>().events().since(0, &Default::default());
         events.iter().map(|event| format!("{}: {}\n", event.about, event.message)).collect()
     }
 
-    /// Root asks the API for something that is there.
+    /// A `GET` by root that has to succeed.
     pub(crate) fn json<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> T {
         let (status, body) = self.get(path);
         assert_eq!(status, 200, "{path}: {body}");
         serde_json::from_str(&body).unwrap()
     }
 
-    /// Root asks the API.
+    /// A `GET` by root.
     pub(crate) fn get(&mut self, path: &str) -> (u16, String) {
         self.call(Method::GET, path, Caller::Root, Vec::new())
     }
 
-    /// Somebody calls the API; the answer's status and body.
+    /// Calls the API, and returns status and body.
     pub(crate) fn call(
         &mut self,
         method: Method,
@@ -479,7 +480,7 @@ impl Rig {
         (status, String::from_utf8(body).unwrap())
     }
 
-    /// The same for an answer that is no text.
+    /// Like [`Self::call`], for a binary response.
     pub(crate) fn call_for_bytes(
         &mut self,
         method: Method,
@@ -489,7 +490,7 @@ impl Rig {
     ) -> (u16, Vec<u8>) {
         let request = Request::builder().method(method).uri(path).extension(caller);
         let request = request.body(Body::from(body)).unwrap();
-        let app = TowerToHyperService::new(router(self.shared.clone()));
+        let app = TowerToHyperService::new(router::members(self.shared.clone()));
         self.meanwhile(path, async move {
             let answer = hyper::service::Service::call(&app, request).await.unwrap();
             let status = answer.status().as_u16();
@@ -498,11 +499,11 @@ impl Rig {
         })
     }
 
-    /// An answer that does not end: what came of it so far, piece by piece.
+    /// The chunks of a streaming response.
     pub(crate) fn follow(&self, path: &str) -> crossbeam_channel::Receiver<String> {
         let request = Request::builder().uri(path).extension(Caller::Root);
         let request = request.body(Body::empty()).unwrap();
-        let app = TowerToHyperService::new(router(self.shared.clone()));
+        let app = TowerToHyperService::new(router::members(self.shared.clone()));
         let (sender, receiver) = bounded(WAITING_MAX);
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -520,7 +521,7 @@ impl Rig {
         receiver
     }
 
-    /// Turns the node until another thread has done this.
+    /// Runs the node until another thread has finished `work`.
     pub(crate) fn meanwhile<T: Send + 'static>(
         &mut self,
         what: &str,

@@ -1,4 +1,4 @@
-//! Another node of the flock: gossip and scheduler are real, its pods run as soon as they are wanted.
+//! A fake node with real gossip and a real scheduler. Its pods run at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,7 +22,7 @@ pub(crate) struct FakePeer {
     clock: Clock,
     todo: VecDeque<Todo>,
     shutdown: Shutdown,
-    /// What it says of itself; [`FakePeer::publish`] tells it anew.
+    /// Its node record; [`FakePeer::publish`] publishes changes.
     pub(crate) record: NodeRecord,
     pub(crate) pods: BTreeMap<String, sched::Claim>,
     /// Its next pods have addresses after this one.
@@ -99,7 +99,7 @@ impl FakePeer {
         }
     }
 
-    /// It writes a record, or says something to the others.
+    /// Steps its gossip, for example to write a record.
     pub(crate) fn says(&mut self, input: gossip::Input<'_>) {
         self.tell_gossip(input);
     }

@@ -1,17 +1,21 @@
-//! A machine that no flock knows: it has an address and no configuration, and waits for an operator to adopt it.
+//! An unadopted machine ("stranger"): it has an address but no configuration, and waits for an
+//! operator to adopt it.
 //!
 //! ```text
-//!  machine: makes a key, shows its fingerprint on the console, listens (TLS 1.3, its bare key)
-//!  operator: `quelea strangers` ─UDP─▶ who is there?      `quelea adopt ADDRESS --fingerprint F --name N` ─TLS─▶ name, labels, credentials
-//!  machine: checks them as a whole, writes them, listens no more; PID 1 starts the agent
+//!  machine:  makes a key, shows its fingerprint on the console, listens (TLS 1.3, raw key)
+//!  operator: `quelea strangers` finds it by UDP broadcast
+//!  operator: `quelea adopt ADDRESS --fingerprint F --name N` sends name, labels, credentials
+//!  machine:  validates and writes them, stops listening; PID 1 starts the agent
 //! ```
 //!
-//! **What is protected, and what is not.** The operator knows by the fingerprint which machine gets the credentials, and nobody else
-//! can read them on the way. The machine knows nobody: whoever reaches it first may adopt it, into a flock of theirs. Where
-//! that must not be, `quelea.adopt=off` on the kernel command line closes it; only what its state disk holds counts then.
+//! **Threat model.** The fingerprint tells the operator which machine gets the credentials, and
+//! nobody else can read them in transit. The machine trusts nobody in particular: whoever reaches
+//! it first may adopt it into their flock. `quelea.adopt=off` on the kernel command line prevents
+//! that; only its state disk counts then.
 //!
-//! Invariants: one adoption a machine; nothing of the network is parsed but requests of a bounded size after a TLS handshake, and
-//! one fixed datagram, answered by one that is no longer; no flock's state is touched by a stranger or by the search for one.
+//! Invariants: a machine is adopted once. It parses only bounded requests after a TLS handshake,
+//! and one fixed datagram, whose answer is no longer than it. Neither a stranger nor the search for
+//! one changes a flock's state.
 
 mod server;
 
@@ -31,10 +35,10 @@ use setup::adopt;
 use setup::boot_facts::{self, Boot, Net};
 use setup::config::NodeFile;
 
-/// Pause between two looks for an address.
-const LOOK: Duration = Duration::from_millis(200);
+/// The interval at which the machine is polled for an address.
+const ADDRESS_POLL: Duration = Duration::from_millis(200);
 
-/// What this machine tells of itself.
+/// This machine's description.
 fn card(fingerprint: Fingerprint, net: &Net, run: &Path) -> Card {
     let line = |path: String| boot_facts::read(path.as_ref()).trim().to_owned();
     let memory = line("/proc/meminfo".into());
@@ -48,7 +52,7 @@ fn card(fingerprint: Fingerprint, net: &Net, run: &Path) -> Card {
         uuid: Boot::read(run).uuid,
         cpus: std::thread::available_parallelism().map_or(1, usize::from),
         memory_mib: kib.unwrap_or(0u64) / 1024,
-        // Virtual ones have no device behind them.
+        // Virtual block devices have no `device` link.
         disks: blocks.filter(|b| b.path().join("device").exists()).count(),
         kernel: line("/proc/sys/kernel/osrelease".into()),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -79,27 +83,27 @@ impl Identity {
     }
 }
 
-/// Runs the role until it is adopted or told to end. PID 1 looks for the configuration again then. `file`: what the machine was
-/// given beside an adoption; an adoption's words count before it.
+/// Runs until the machine is adopted or told to stop; PID 1 then looks for the configuration again.
+/// `file` holds the settings that the machine already has, which an adoption overrides.
 ///
 /// # Errors
-/// What keeps it from listening.
+/// The machine cannot listen.
 pub fn run(config_path: &Path, file: &NodeFile) -> anyhow::Result<()> {
     let link = AgentEnd::from_env().context("PID 1's link")?;
-    // Adopted at an earlier boot: the disk kept it.
+    // An adoption at an earlier boot is on the disk.
     if adopt::install(file, config_path)? {
         tracing::info!("an operator has adopted this machine: its configuration is on its disk");
-        return tell(link.as_ref(), &ToInit::Retry);
+        return notify(link.as_ref(), &ToInit::Retry);
     }
     let closed = is_closed(&boot_facts::read("/proc/cmdline".as_ref()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let alive = beat(link.as_ref());
+        let alive = heartbeat(link.as_ref());
         tokio::select! {
             ended = alive => ended,
             adopted = serve(file, config_path, closed) => {
                 adopted?;
-                tell(link.as_ref(), &ToInit::Retry)
+                notify(link.as_ref(), &ToInit::Retry)
             }
         }
     })
@@ -111,21 +115,21 @@ fn is_closed(cmdline: &str) -> bool {
     words.filter_map(|word| word.strip_prefix("quelea.adopt=")).next_back() == Some("off")
 }
 
-fn tell(link: Option<&AgentEnd>, message: &ToInit) -> anyhow::Result<()> {
+fn notify(link: Option<&AgentEnd>, message: &ToInit) -> anyhow::Result<()> {
     if let Some(link) = link {
         link.send(message).context("PID 1's link")?;
     }
     Ok(())
 }
 
-/// Says to PID 1 that this runs, until PID 1 wants it to end.
-async fn beat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
+/// Sends heartbeats to PID 1 until it asks for a drain.
+async fn heartbeat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
     let mut every = tokio::time::interval(Duration::from_millis(link::ALIVE_EVERY_MS));
     loop {
         every.tick().await;
-        tell(link, &ToInit::Alive)?;
+        notify(link, &ToInit::Alive)?;
         if let Some(Ok(Some(ToAgent::Drain { .. }))) = link.map(AgentEnd::receive) {
-            return tell(link, &ToInit::Drained);
+            return notify(link, &ToInit::Drained);
         }
     }
 }
@@ -143,7 +147,7 @@ async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Res
         if net.address.is_some() {
             break net;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(ADDRESS_POLL).await;
     };
     let card = card(identity.fingerprint, &net, &file.run);
     server::serve(identity, card, file, config_path).await
@@ -154,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fingerprints_are_read_as_they_are_shown_and_as_people_type() {
+    fn fingerprints_are_parsed_as_shown_and_as_typed() {
         let one = Identity::fresh().unwrap().fingerprint;
         let text = one.to_string();
         assert_eq!((text.len(), text.matches('-').count()), (39, 7), "{text}");
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn adoption_is_closed_by_the_last_word() {
+    fn the_last_kernel_argument_decides_on_adoption() {
         for (line, closed) in [
             ("quiet panic=30", false),
             ("quelea.adopt=off", true),

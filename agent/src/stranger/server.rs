@@ -1,4 +1,4 @@
-//! The stranger's end: two calls over TLS, and the answer to who is there.
+//! The server of an unadopted machine: two routes over TLS, and the answer to discovery.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -23,18 +23,18 @@ use tokio::sync::{Notify, Semaphore};
 use super::Identity;
 use crate::api::server::{Answer, Refused, connection, small_body};
 
-/// Connections at a time; more wait.
+/// Concurrent connections; more wait.
 const CONNECTIONS_MAX: usize = 4;
-/// Longest that one lasts.
+/// The longest life of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long an adopted machine listens on, so that its answer arrives.
-const LAST_WORDS: Duration = Duration::from_millis(500);
-/// The least time between two answers to who is there.
+/// How long an adopted machine keeps listening, so that its response arrives.
+const LINGER: Duration = Duration::from_millis(500);
+/// The least time between two answers to discovery.
 const ANSWER_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-struct Desk {
+struct Adoption {
     card: Card,
     file: NodeFile,
     path: std::path::PathBuf,
@@ -42,7 +42,7 @@ struct Desk {
     adopted: Notify,
 }
 
-/// Listens until it is adopted.
+/// Listens until the machine is adopted.
 pub(super) async fn serve(
     identity: Identity,
     card: Card,
@@ -61,7 +61,7 @@ pub(super) async fn serve(
         card.address,
         card.fingerprint
     );
-    let desk = Arc::new(Desk {
+    let state = Arc::new(Adoption {
         card,
         file: file.clone(),
         path: path.into(),
@@ -69,10 +69,10 @@ pub(super) async fn serve(
         adopted: Notify::new(),
     });
     let tls = tokio_rustls::TlsAcceptor::from(identity.tls);
-    let app = router(Arc::clone(&desk));
+    let app = router(Arc::clone(&state));
     tokio::select! {
-        () = desk.adopted.notified() => {}
-        () = answer(&socket, &desk.card) => {}
+        () = state.adopted.notified() => {}
+        () = answer(&socket, &state.card) => {}
         () = accept(&listener, &tls, &app) => {}
     }
     Ok(())
@@ -84,7 +84,7 @@ async fn answer(socket: &UdpSocket, card: &Card) {
         if let Ok((length, from)) = socket.recv_from(&mut buffer).await
             && let Some(bytes) = buffer.get(..length).and_then(|b| strangers::answer(b, card))
         {
-            // Who asks asks again.
+            // If this is lost, the client repeats its question.
             let _ = socket.send_to(&bytes, from).await;
         }
         tokio::time::sleep(ANSWER_PAUSE).await;
@@ -99,22 +99,22 @@ async fn accept(listener: &TcpListener, tls: &tokio_rustls::TlsAcceptor, app: &R
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let talking = talk(stream, tls.clone(), app.clone());
+        let serving = serve_connection(stream, tls.clone(), app.clone());
         tokio::spawn(async move {
-            // Who is slow or goes away has lost nothing but time.
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, talking).await;
+            // A slow client is disconnected and can retry.
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
             drop(place);
         });
     }
 }
 
-async fn talk(stream: TcpStream, tls: tokio_rustls::TlsAcceptor, app: Router) {
+async fn serve_connection(stream: TcpStream, tls: tokio_rustls::TlsAcceptor, app: Router) {
     let Ok(stream) = tls.accept(stream).await else { return };
-    // The agent's own server, which is in the program anyway.
+    // Reuses the agent's HTTP server, which is in the binary anyway.
     connection(stream, app).await;
 }
 
-fn router(desk: Arc<Desk>) -> Router {
+fn router(state: Arc<Adoption>) -> Router {
     Router::new()
         .route(CARD_PATH, get(card))
         .route(ADOPT_PATH, post(adopt))
@@ -123,34 +123,34 @@ fn router(desk: Arc<Desk>) -> Router {
             let why = "this machine belongs to no flock; adopt it by `quelea adopt`";
             Refused(404, format!("{method} {path}: {why}"))
         })
-        .with_state(desk)
+        .with_state(state)
 }
 
-async fn card(State(desk): State<Arc<Desk>>) -> Json<Card> {
-    Json(desk.card.clone())
+async fn card(State(state): State<Arc<Adoption>>) -> Json<Card> {
+    Json(state.card.clone())
 }
 
-/// The first that is valid is the only one.
-async fn adopt(State(desk): State<Arc<Desk>>, body: Body) -> Answer<AdoptAnswer> {
+/// Only the first valid adoption succeeds.
+async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAnswer> {
     let bytes = small_body(body).await?;
     let given: Adopt =
         serde_json::from_slice(&bytes).map_err(|e| Refused(400, format!("no adoption: {e}")))?;
-    if desk.taken.load(Ordering::Relaxed) {
+    if state.taken.load(Ordering::Relaxed) {
         return Err(Refused(409, "this machine has just been adopted".into()));
     }
-    let disk = Boot::read(&desk.file.run).state == "disk";
-    // Nothing waits in between: two at once are one after the other.
-    let adopted = adopt::adopt(&given, &desk.file, &desk.path, None, disk).map_err(|error| {
+    let disk = Boot::read(&state.file.run).state == "disk";
+    // There is no await between the check and the store, so requests cannot interleave.
+    let adopted = adopt::adopt(&given, &state.file, &state.path, None, disk).map_err(|error| {
         let status = if matches!(error, identity::Error::Io { .. }) { 500 } else { 400 };
         Refused(status, error.to_string())
     })?;
-    desk.taken.store(true, Ordering::Relaxed);
+    state.taken.store(true, Ordering::Relaxed);
     let kept = adopted.words(!disk);
     tracing::info!("adopted as {}; {kept}", given.name);
-    let ended = Arc::clone(&desk);
+    let ended = Arc::clone(&state);
     tokio::spawn(async move {
-        // Time for the answer to leave.
-        tokio::time::sleep(LAST_WORDS).await;
+        // Leaves time for the response to be sent.
+        tokio::time::sleep(LINGER).await;
         ended.adopted.notify_one();
     });
     Ok(Json(AdoptAnswer { kept }))
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_knows_the_fingerprint_adopts_it_once() {
+    fn a_machine_is_adopted_once_by_its_fingerprint() {
         let dir = scratch::temp_dir("stranger");
         let bundle = Bundle::create(&dir.join("bundle"), "test", "alice").unwrap();
         bundle.issue_node("n7", &dir.join("n7")).unwrap();
@@ -185,7 +185,7 @@ mod tests {
         };
         let identity = Identity::fresh().unwrap();
         let fingerprint = identity.fingerprint;
-        let desk = Arc::new(Desk {
+        let state = Arc::new(Adoption {
             card: Card { fingerprint: fingerprint.to_string(), ..Card::default() },
             file,
             path: etc.join("node.toml"),
@@ -197,7 +197,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
             let tls = tokio_rustls::TlsAcceptor::from(identity.tls);
-            let app = router(Arc::clone(&desk));
+            let app = router(Arc::clone(&state));
             let accepting = tokio::spawn(async move { accept(&listener, &tls, &app).await });
             let of = |fingerprint| Endpoint::Stranger {
                 addr,
@@ -208,21 +208,23 @@ mod tests {
             assert!(wrong.is_err(), "another machine's key");
             let right = of(fingerprint);
             let card: Card = right.get(CARD_PATH).await.unwrap();
-            assert_eq!(card, desk.card);
-            let said = right.get::<Card>("/v1/nodes").await.unwrap_err().to_string();
-            assert!(said.contains("belongs to no flock"), "{said}");
+            assert_eq!(card, state.card);
+            let error = right.get::<Card>("/v1/nodes").await.unwrap_err().to_string();
+            assert!(error.contains("belongs to no flock"), "{error}");
             let mut short = given.clone();
             short.files.remove("node.key");
-            let said = right.post::<AdoptAnswer>(ADOPT_PATH, &short).await.unwrap_err().to_string();
-            assert!(said.contains("node.key"), "{said}");
+            let error =
+                right.post::<AdoptAnswer>(ADOPT_PATH, &short).await.unwrap_err().to_string();
+            assert!(error.contains("node.key"), "{error}");
             assert!(!etc.join("node.toml").exists(), "nothing has changed");
             let huge =
                 Adopt { name: "x".repeat(crate::api::server::BODY_BYTES_MAX), ..given.clone() };
             assert!(right.post::<AdoptAnswer>(ADOPT_PATH, &huge).await.is_err());
             right.post::<AdoptAnswer>(ADOPT_PATH, &given).await.unwrap();
-            desk.adopted.notified().await;
-            let said = right.post::<AdoptAnswer>(ADOPT_PATH, &given).await.unwrap_err().to_string();
-            assert!(said.contains("has just been adopted"), "{said}");
+            state.adopted.notified().await;
+            let error =
+                right.post::<AdoptAnswer>(ADOPT_PATH, &given).await.unwrap_err().to_string();
+            assert!(error.contains("has just been adopted"), "{error}");
             accepting.abort();
         });
         let now = NodeFile::open(&etc.join("node.toml")).unwrap();

@@ -1,4 +1,4 @@
-//! Who may call what, lists, questions about one thing, and what is answered where there is none.
+//! Authorization, lists, single objects and missing ones.
 
 use axum::http::Method;
 use client::types::{
@@ -19,7 +19,7 @@ fn certificates_of_evicted_nodes_are_refused() {
     let mut ask =
         |caller: &Caller, path: &str| rig.call(Method::GET, path, caller.clone(), vec![]).0;
     assert_eq!((ask(&alice, "/v1/pods"), ask(&alice, "/v1/status")), (200, 200));
-    // Nodes fetch blobs and look at each other, and no more.
+    // Nodes may fetch blobs and status, but not lists.
     assert_eq!((ask(&n2, "/v1/status"), ask(&n2, "/v1/pods")), (200, 403));
     let stale = |caller: &Caller| match caller.clone() {
         Caller::Operator(peer) => Caller::Operator(identity::tls::Peer { public: [7; 32], ..peer }),
@@ -203,7 +203,7 @@ fn gossip_keys_change_step_by_step_and_no_answer_holds_one() {
 }
 
 #[test]
-fn changes_are_written_down_with_who_made_them() {
+fn changes_are_audited_with_their_author() {
     let mut rig = Rig::new();
     let alice = rig.caller("alice");
     let wish = |rig: &mut Rig, caller: &Caller, wish: &str| {

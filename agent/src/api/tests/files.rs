@@ -1,4 +1,4 @@
-//! Files of a volume that come from another node, as that node sends them.
+//! The receiving side of volume transfers.
 
 use axum::http::Method;
 use identity::tls::Caller;
@@ -8,7 +8,7 @@ use storage::volumes::send::Sender;
 
 use crate::rig::{Rig, kv};
 
-/// n2 has the files of `kv.0`; the app is stopped, so that nobody else begins some.
+/// n2 has the volumes of `kv.0`. The app is stopped, so that no other node creates any.
 fn flock() -> (Rig, Caller) {
     let mut rig = Rig::new();
     let stopped = Submission { stopped: true, ..rig.submission(&kv("")) };
@@ -20,7 +20,7 @@ fn flock() -> (Rig, Caller) {
     (rig, n2)
 }
 
-/// What a directory with one file looks like on its way.
+/// The stream of a pass over a directory with one file.
 fn pass(rig: &Rig, sender: &mut Sender, text: &str) -> Vec<u8> {
     let dir = rig.dir.join("theirs");
     std::fs::create_dir_all(dir.join("data")).unwrap();
@@ -57,7 +57,7 @@ fn files_arrive_in_passes_and_count_once_they_are_taken() {
     assert!(!home.exists(), "they are still n2's");
     assert_eq!(step(&mut rig, &n2, Method::POST, "take?epoch=5", vec![]).0, 200);
     assert_eq!(std::fs::read_to_string(&home).unwrap(), "one and two");
-    // Who did not hear the answer says it again.
+    // The request is idempotent.
     assert_eq!(step(&mut rig, &n2, Method::POST, "take?epoch=5", vec![]).0, 200);
     rig.until("the flock knows", |rig| {
         rig.cluster().nodes.get("n1").is_some_and(|n1| n1.epochs == [5])
@@ -97,7 +97,7 @@ fn a_copy_stays_a_copy() {
     assert_eq!(own, [("n2".to_owned(), 4)].into(), "the slot's own files are n2's");
 }
 
-/// A dump of one volume is no statement about the others: their pod makes them as new ones are made.
+/// A copy of one volume leaves the others out, so that a restored pod creates them afresh.
 #[test]
 fn volumes_that_were_not_copied_are_not_among_the_files() {
     let (mut rig, n2) = flock();

@@ -1,4 +1,4 @@
-//! Images that are imported, handed on, verified and restored.
+//! Importing, serving, verifying and restoring images.
 
 use axum::http::Method;
 use client::types::{Image, RestoreResponse, VerifyResponse};
@@ -113,7 +113,7 @@ fn blobs_are_handed_to_nodes_and_an_image_comes_back_from_them() {
         bodies.push(body);
     }
 
-    // Another flock's first node, after a fire.
+    // The first node of a new flock, restored from a backup.
     let mut rig = Rig::new();
     let restore = |rig: &mut Rig| -> RestoreResponse {
         let (status, said) = post(rig, "/v1/images/restore", record.encode());
@@ -135,7 +135,7 @@ fn blobs_are_handed_to_nodes_and_an_image_comes_back_from_them() {
 }
 
 #[test]
-fn a_blob_that_no_signed_record_names_is_fetched_for_nobody() {
+fn a_blob_without_a_signed_record_is_not_pulled() {
     let mut rig = Rig::new();
     rig.peer("n2", &[]);
     let (n2, digest) = (rig.caller("n2"), Digest::of(b"x"));

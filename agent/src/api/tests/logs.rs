@@ -1,4 +1,4 @@
-//! What containers wrote, while they run and after.
+//! Logs of running and ended pods.
 
 use client::types::{PodDetail, TerminatedPod};
 
@@ -75,7 +75,7 @@ fn a_pod_is_shown_as_its_shim_says_now() {
     rig.up(&spec("web", ""), 1);
     let pod: PodDetail = rig.json("/v1/pods/default/web.0");
     assert_eq!((pod.containers.len(), pod.containers[0].state.as_str()), (1, "running"));
-    // A shim that hangs keeps nobody waiting for long.
+    // A hung shim delays the response only briefly.
     rig.machine.by_hand = true;
     let claim = pod.claim.clone();
     rig.machine.pods.get_mut(&claim).unwrap().hangs = true;

@@ -1,4 +1,4 @@
-//! An operator who is bound to a namespace reads what is there, and of the rest what placing needs.
+//! An operator who is bound to a namespace reads that, and of the rest only what placement needs.
 
 use axum::http::Method;
 use client::types::{App, Event, Node, Nodes, Pod, Records, Status, Usage, Volume};
@@ -40,8 +40,8 @@ fn ask<T: serde::de::DeserializeOwned>(rig: &mut Rig, caller: &Caller, path: &st
     serde_json::from_str(&body).unwrap()
 }
 
-/// Each list of the API, and how much of the namespace `shop` it tells this caller.
-fn told_of_shop(rig: &mut Rig, caller: &Caller) -> [usize; 6] {
+/// For each list of the API, how many entries of the namespace `shop` this caller gets.
+fn visible_of_shop(rig: &mut Rig, caller: &Caller) -> [usize; 6] {
     let apps: Vec<App> = ask(rig, caller, "/v1/apps");
     let pods: Vec<Pod> = ask(rig, caller, "/v1/pods");
     let usage: Usage = ask(rig, caller, "/v1/usage");
@@ -74,9 +74,9 @@ fn told_of_shop(rig: &mut Rig, caller: &Caller) -> [usize; 6] {
 fn lists_leave_out_what_is_in_other_namespaces() {
     let (mut rig, robot) = two_namespaces(false);
     let alice = rig.caller("alice");
-    assert_eq!(told_of_shop(&mut rig, &alice), [1; 6], "she has no bound");
-    assert_eq!(told_of_shop(&mut rig, &robot), [0; 6]);
-    // What placing needs is there for all.
+    assert_eq!(visible_of_shop(&mut rig, &alice), [1; 6], "she has no bound");
+    assert_eq!(visible_of_shop(&mut rig, &robot), [0; 6]);
+    // Everybody may read what placement needs.
     let nodes: Nodes = ask(&mut rig, &robot, "/v1/nodes");
     assert_eq!((nodes.nodes.len(), nodes.nodes[0].pods), (1, 2));
     let taken: Vec<String> = ask(&mut rig, &robot, "/v1/addresses");
@@ -92,9 +92,9 @@ fn lists_leave_out_what_is_in_other_namespaces() {
 }
 
 #[test]
-fn reading_of_all_can_be_granted_to_who_deploys_in_one_namespace() {
+fn read_all_can_be_granted_to_a_namespace_deployer() {
     let (mut rig, robot) = two_namespaces(true);
-    assert_eq!(told_of_shop(&mut rig, &robot), [1; 6]);
+    assert_eq!(visible_of_shop(&mut rig, &robot), [1; 6]);
     let (status, _) = rig.call(Method::GET, "/v1/apps/shop/db/why", robot.clone(), vec![]);
     assert_eq!(status, 200);
     let path = "/v1/pods/shop/db.0/exec";
@@ -136,7 +136,7 @@ fn conditions_of_nodes_name_no_app_of_another_namespace() {
 }
 
 #[test]
-fn who_deploys_in_a_namespace_plans_there() {
+fn planning_needs_the_deploy_grant_in_the_namespace() {
     let (mut rig, robot) = two_namespaces(false);
     for (app, status) in [("ci/web", 200), ("ci/new", 200), ("shop/db", 403)] {
         let document = spec(app, "replicas = 2").replace(&format!("{app}:1"), "hello:1");

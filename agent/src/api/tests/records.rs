@@ -28,7 +28,7 @@ fn a_record_is_acknowledged_once_it_is_on_the_disk() {
     assert_eq!(status, 200, "{said}");
     let accepted: SubmitResponse = serde_json::from_str(&said).unwrap();
     assert_eq!(accepted.node, "n1");
-    // Sent twice, written down once.
+    // A repeated submission is audited once.
     assert_eq!(post(&mut rig, "/v1/records", record).0, 200);
     rig.until("it is written down", |rig| !rig.json::<Vec<Change>>("/v1/audit").is_empty());
     let changes: Vec<Change> = rig.json("/v1/audit");
@@ -104,7 +104,7 @@ fn keys_of_secrets_are_handed_to_nodes_that_joined_later() {
     let sealed = SealedValue::decode(&sealed.encode()).unwrap();
     assert!(sealed.open(&[], &secret, &bind).is_err(), "it was sealed before n2 was there");
     assert_eq!(sealed.open(&[keys], &secret, &bind).unwrap().as_bytes(), b"hunter2");
-    // Operators have their own keys; nobody else is given any.
+    // Only nodes get keys; operators have their own.
     let (alice, n2) = (rig.caller("alice"), rig.caller("n2"));
     assert_eq!(rig.call(Method::GET, path, alice, vec![]).0, 403);
     assert_eq!(rig.call(Method::GET, "/v1/shares/default/nosuch", n2, vec![]).0, 404);

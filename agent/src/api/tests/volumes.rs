@@ -1,4 +1,4 @@
-//! Files that outlive their pods: listed, deleted, restored by an operator's word.
+//! Listing, deleting and restoring volumes.
 
 use axum::http::Method;
 use client::types::{FilesOf, RestoreFiles, Volume};
@@ -68,7 +68,7 @@ fn files_that_are_deleted_at_once_are_gone() {
 }
 
 #[test]
-fn names_that_lead_out_of_the_state_directory_name_nothing() {
+fn path_traversal_in_volume_names_is_refused() {
     let mut rig = Rig::new();
     for path in ["/v1/volumes/default/..%2F..%2Fetc/0", "/v1/volumes/%2E%2E/kv/0"] {
         let (status, said) = rig.call(Method::DELETE, path, Caller::Root, vec![]);
@@ -77,7 +77,7 @@ fn names_that_lead_out_of_the_state_directory_name_nothing() {
 }
 
 #[test]
-fn copies_and_moves_that_cannot_be_are_refused() {
+fn impossible_copies_and_moves_are_refused() {
     let mut rig = with_files();
     let mut post = |verb: &str, body: &str| {
         rig.call(Method::POST, &format!("{SLOT}/{verb}"), Caller::Root, body.as_bytes().to_vec())

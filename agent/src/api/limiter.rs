@@ -1,8 +1,9 @@
-//! Places for connections: how many there are, for whom, and who loses one to a newcomer.
+//! Connection limits, in total and per client address, and which connection is evicted for a new
+//! one.
 //!
-//! Bounded in all and for each client's address. A newcomer finds a place as long as one is held by a connection that nobody would
-//! miss: one whose TLS handshake is not finished, or one that serves no request. Of these the oldest goes, of the address that has the
-//! most: who takes places without end takes them from itself.
+//! A new connection is admitted as long as an idle one can be evicted: one that has not finished
+//! its TLS handshake, or serves no request. The oldest idle connection of the address with the most
+//! is evicted, so a flooding client evicts itself.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,27 +12,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, oneshot};
 
-/// How many places there are.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) all: usize,
-    /// For one client's address.
+    /// Per client address.
     pub(super) each: usize,
 }
 
 #[derive(Debug)]
-struct Held<T> {
-    /// It serves a request: it keeps its place.
+struct Entry<T> {
+    /// A connection that serves a request is not evicted.
     busy: bool,
-    /// How it is told to go.
+    /// Dropped to evict the connection.
     end: T,
 }
 
-/// Who has which place, by the order in which they came.
+/// The connections of each client, in order of arrival.
 #[derive(Debug)]
 struct Table<T> {
     bounds: Bounds,
-    clients: BTreeMap<IpAddr, BTreeMap<u64, Held<T>>>,
+    clients: BTreeMap<IpAddr, BTreeMap<u64, Entry<T>>>,
     taken: usize,
     next: u64,
 }
@@ -41,49 +41,50 @@ impl<T> Table<T> {
         Self { bounds, clients: BTreeMap::new(), taken: 0, next: 0 }
     }
 
-    /// Gives a newcomer a place, and says who has to go for it.
+    /// Admits a connection. Returns its id, and the `end` of the connection evicted for it.
     ///
     /// # Errors
-    /// Nobody can go: `end` comes back.
+    /// No connection can be evicted; `end` is handed back.
     fn enter(&mut self, client: IpAddr, end: T) -> Result<(u64, Option<T>), T> {
         let own = self.clients.get(&client).map_or(0, BTreeMap::len);
-        let loser = if own >= self.bounds.each {
+        let victim = if own >= self.bounds.each {
             self.oldest_idle(client).map(|id| (client, id))
         } else if self.taken >= self.bounds.all {
-            self.loser(client)
+            self.victim(client)
         } else {
             None
         };
         let full = own >= self.bounds.each || self.taken >= self.bounds.all;
-        let gone = loser.and_then(|(client, id)| self.leave(client, id));
+        let gone = victim.and_then(|(client, id)| self.leave(client, id));
         if full && gone.is_none() {
             return Err(end);
         }
         let id = self.next;
         self.next += 1;
         self.taken += 1;
-        self.clients.entry(client).or_default().insert(id, Held { busy: false, end });
+        self.clients.entry(client).or_default().insert(id, Entry { busy: false, end });
         Ok((id, gone))
     }
 
-    /// The oldest that can go, of the address that has the most. Among equals that is the newcomer's own: it is about to have one more.
-    fn loser(&self, newcomer: IpAddr) -> Option<(IpAddr, u64)> {
-        let idle = self.clients.iter().filter_map(|(client, held)| {
+    /// The oldest idle connection of the address with the most. In a tie the new connection's own
+    /// address loses, since it is about to have one more.
+    fn victim(&self, newcomer: IpAddr) -> Option<(IpAddr, u64)> {
+        let idle = self.clients.iter().filter_map(|(client, entries)| {
             let id = self.oldest_idle(*client)?;
-            Some(((held.len(), *client == newcomer, Reverse(id)), (*client, id)))
+            Some(((entries.len(), *client == newcomer, Reverse(id)), (*client, id)))
         });
-        idle.max().map(|(_, loser)| loser)
+        idle.max().map(|(_, victim)| victim)
     }
 
     fn oldest_idle(&self, client: IpAddr) -> Option<u64> {
-        self.clients.get(&client)?.iter().find(|(_, held)| !held.busy).map(|(id, _)| *id)
+        self.clients.get(&client)?.iter().find(|(_, entries)| !entries.busy).map(|(id, _)| *id)
     }
 
-    /// Gives a place back; nothing happens if its connection has lost it.
+    /// Frees a slot; does nothing if the connection was evicted.
     fn leave(&mut self, client: IpAddr, id: u64) -> Option<T> {
-        let held = self.clients.get_mut(&client)?;
-        let gone = held.remove(&id)?;
-        if held.is_empty() {
+        let entries = self.clients.get_mut(&client)?;
+        let gone = entries.remove(&id)?;
+        if entries.is_empty() {
             self.clients.remove(&client);
         }
         self.taken -= 1;
@@ -91,99 +92,99 @@ impl<T> Table<T> {
     }
 
     fn set_busy(&mut self, client: IpAddr, id: u64, busy: bool) {
-        let held = self.clients.get_mut(&client).and_then(|held| held.get_mut(&id));
-        if let Some(held) = held {
-            held.busy = busy;
+        let entries = self.clients.get_mut(&client).and_then(|entries| entries.get_mut(&id));
+        if let Some(entries) = entries {
+            entries.busy = busy;
         }
     }
 }
 
-/// The places of one listener.
+/// The connection limiter of one listener.
 #[derive(Clone, Debug)]
-pub(super) struct Places(Arc<Shared>);
+pub(super) struct Limiter(Arc<State>);
 
 #[derive(Debug)]
-struct Shared {
-    /// Who drops the sender ends the connection.
+struct State {
+    /// Dropping a sender ends its connection.
     table: Mutex<Table<oneshot::Sender<()>>>,
-    /// A place was given back, or its connection has nothing to do.
+    /// Notified when a connection closes or becomes idle.
     freed: Notify,
 }
 
-impl Shared {
+impl State {
     fn table(&self) -> MutexGuard<'_, Table<oneshot::Sender<()>>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Places {
+impl Limiter {
     pub(super) fn new(bounds: Bounds) -> Self {
         let table = Mutex::new(Table::new(bounds));
-        Self(Arc::new(Shared { table, freed: Notify::new() }))
+        Self(Arc::new(State { table, freed: Notify::new() }))
     }
 
-    /// A place, at the cost of who would miss it least; `None`: all that could go serve a request.
-    pub(super) fn enter(&self, client: IpAddr) -> Option<Place> {
-        let (end, lost) = oneshot::channel();
+    /// Admits a connection, evicting another if needed; `None` if all candidates are busy.
+    pub(super) fn enter(&self, client: IpAddr) -> Option<Permit> {
+        let (end, evicted) = oneshot::channel();
         let entered = self.0.table().enter(client, end);
         let (id, _gone) = entered.ok()?;
-        Some(Place { lost, seat: Seat { places: self.0.clone(), client, id } })
+        Some(Permit { evicted, slot: Slot { limiter: self.0.clone(), client, id } })
     }
 
-    /// As [`Places::enter`], and waits until there is one.
-    pub(super) async fn wait(&self, client: IpAddr) -> Place {
+    /// Like [`Limiter::enter`], but waits for a slot.
+    pub(super) async fn wait(&self, client: IpAddr) -> Permit {
         loop {
             let freed = self.0.freed.notified();
             let mut freed = std::pin::pin!(freed);
-            // From here on no news is missed.
+            // Enabled before the attempt, so that no notification is missed.
             freed.as_mut().enable();
-            if let Some(place) = self.enter(client) {
-                return place;
+            if let Some(permit) = self.enter(client) {
+                return permit;
             }
             freed.await;
         }
     }
 }
 
-/// A connection's place, given back when it is dropped.
+/// The admission of a connection.
 #[derive(Debug)]
-pub(super) struct Place {
-    /// Comes to an end when the connection has to go.
-    pub(super) lost: oneshot::Receiver<()>,
-    pub(super) seat: Seat,
+pub(super) struct Permit {
+    /// Resolves when the connection is evicted.
+    pub(super) evicted: oneshot::Receiver<()>,
+    pub(super) slot: Slot,
 }
 
-/// Which place it is.
+/// A connection's slot, freed on drop.
 #[derive(Debug)]
-pub(super) struct Seat {
-    places: Arc<Shared>,
+pub(super) struct Slot {
+    limiter: Arc<State>,
     client: IpAddr,
     id: u64,
 }
 
-impl Drop for Seat {
+impl Drop for Slot {
     fn drop(&mut self) {
-        self.places.table().leave(self.client, self.id);
-        self.places.freed.notify_waiters();
+        self.limiter.table().leave(self.client, self.id);
+        self.limiter.freed.notify_waiters();
     }
 }
 
-/// While this lives, its connection serves a request.
+/// Marks a connection as serving a request until it is dropped.
 #[derive(Debug)]
-pub(super) struct Busy(Arc<Seat>);
+pub(super) struct BusyGuard(Arc<Slot>);
 
-impl Busy {
-    pub(super) fn new(seat: Arc<Seat>) -> Self {
-        seat.places.table().set_busy(seat.client, seat.id, true);
-        Self(seat)
+impl BusyGuard {
+    pub(super) fn new(slot: Arc<Slot>) -> Self {
+        slot.limiter.table().set_busy(slot.client, slot.id, true);
+        Self(slot)
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
-        let Seat { places, client, id } = &*self.0;
-        places.table().set_busy(*client, *id, false);
-        places.freed.notify_waiters();
+        let Slot { limiter, client, id } = &*self.0;
+        limiter.table().set_busy(*client, *id, false);
+        limiter.freed.notify_waiters();
     }
 }
 
@@ -200,14 +201,14 @@ mod tests {
     const BOUNDS: Bounds = Bounds { all: 8, each: 4 };
 
     #[test]
-    fn who_floods_takes_places_from_itself() {
+    fn a_flooding_client_evicts_its_own_connections() {
         let mut table = Table::new(BOUNDS);
         let (operator, _) = table.enter(address(1), "operator").unwrap();
         for n in 0..100 {
             let (_, gone) = table.enter(address(2), "flood").unwrap();
             assert_eq!(gone, (n >= 4).then_some("flood"), "{n}");
         }
-        // Many addresses of few each: the oldest of those that have the most.
+        // With few connections per address, the oldest of the largest clients is evicted.
         for n in 3..100 {
             let (_, gone) = table.enter(address(n), "other").unwrap();
             assert_eq!(gone.is_some(), table.taken == 8 && n > 5, "{n}");
@@ -217,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn who_serves_a_request_keeps_its_place() {
+    fn a_busy_connection_is_not_evicted() {
         let mut table = Table::new(BOUNDS);
         let ids: Vec<u64> = (0..4).map(|n| table.enter(address(1), n).unwrap().0).collect();
         for id in &ids {
             table.set_busy(address(1), *id, true);
         }
         assert_eq!(table.enter(address(1), 9), Err(9));
-        assert!(table.enter(address(2), 9).is_ok(), "others are not held up by that");
+        assert!(table.enter(address(2), 9).is_ok(), "other clients are not blocked by that");
         table.set_busy(address(1), ids[2], false);
         assert_eq!(table.enter(address(1), 9).unwrap().1, Some(2));
     }
@@ -241,7 +242,7 @@ mod tests {
                     0 => drop(table.leave(client, id)),
                     1 => table.set_busy(client, id, id % 3 > 0),
                     _ => {
-                        let busy = |h: &BTreeMap<u64, Held<()>>| h.values().all(|h| h.busy);
+                        let busy = |h: &BTreeMap<u64, Entry<()>>| h.values().all(|h| h.busy);
                         let stuck = table.clients.get(&client).is_some_and(|h| h.len() >= BOUNDS.each && busy(h))
                             || table.taken >= BOUNDS.all && table.clients.values().all(busy);
                         prop_assert_eq!(table.enter(client, ()).is_err(), stuck);
@@ -250,7 +251,7 @@ mod tests {
                 let all: usize = table.clients.values().map(BTreeMap::len).sum();
                 prop_assert_eq!(all, table.taken);
                 prop_assert!(all <= BOUNDS.all);
-                prop_assert!(table.clients.values().all(|held| (1..=BOUNDS.each).contains(&held.len())));
+                prop_assert!(table.clients.values().all(|entries| (1..=BOUNDS.each).contains(&entries.len())));
             }
         }
     }

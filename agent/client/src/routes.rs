@@ -1,0 +1,357 @@
+//! The table of API routes. The router, the clients, the access checks, the audit log and
+//! `docs/api.md` all derive from it.
+//!
+//! Each row yields a [`Route`] and a function that builds its path, such as `app("shop", "web")`.
+//! Arguments are inserted as they are; see [`crate::escape`]. A new row does not compile until the
+//! agent has a handler for it.
+
+#[cfg(test)]
+mod page;
+
+use std::fmt::Display;
+
+use hyper::Method;
+use records::Verb;
+
+/// The callers that may use a route. Root on the unix socket passes every operator's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Nodes and operators. The handler restricts it further.
+    Member,
+    /// Any operator. The handler filters the response or checks the request by their grants.
+    Operator,
+    /// Like [`Self::Operator`], and also keys that may only scrape metrics.
+    Scraper,
+    /// Operators who may read the path's `namespace`, or the whole flock if it has none.
+    Read,
+    /// Operators with this grant in the path's `namespace`, or in the whole flock if it has none.
+    Grant(Verb),
+    /// Machines that present an invite instead of a certificate.
+    Invite,
+    /// Served by a machine that belongs to no flock yet.
+    Unadopted,
+}
+
+/// The audit log's entry for a successful request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audit {
+    Never,
+    /// The entry depends on the body, so the handler provides it.
+    ByHandler,
+    /// A verb and a subject. The subject may use the path's parameters, and `{self}` for the node.
+    Entry(&'static str, &'static str),
+}
+
+macro_rules! routes {
+    ($(
+        $section:literal {$(
+            #[doc = $doc:literal]
+            $route:ident, $function:ident($($parameter:ident),*): $method:ident $pattern:literal,
+            $access:expr, $audit:expr, $request:literal => $response:literal;
+        )*}
+    )*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Route {
+            $($(#[doc = $doc] $route,)*)*
+        }
+
+        impl Route {
+            pub const ALL: &[Self] = &[$($(Self::$route,)*)*];
+
+            #[must_use]
+            pub const fn method(self) -> Method {
+                match self { $($(Self::$route => Method::$method,)*)* }
+            }
+
+            /// The path, with its parameters in braces.
+            #[must_use]
+            pub const fn pattern(self) -> &'static str {
+                match self { $($(Self::$route => $pattern,)*)* }
+            }
+
+            #[must_use]
+            pub const fn access(self) -> Access {
+                use Access::*;
+                match self { $($(Self::$route => $access,)*)* }
+            }
+
+            #[must_use]
+            pub const fn audit(self) -> Audit {
+                use Audit::*;
+                match self { $($(Self::$route => $audit,)*)* }
+            }
+
+            /// Section, summary, request and response for `docs/api.md`.
+            #[cfg(test)]
+            fn documentation(self) -> [&'static str; 4] {
+                match self { $($(Self::$route => [$section, $doc, $request, $response],)*)* }
+            }
+        }
+
+        $($(
+            #[doc = $doc]
+            #[must_use]
+            #[allow(clippy::useless_format, reason = "some paths have no parameters")]
+            pub fn $function($($parameter: impl Display),*) -> String {
+                format!($pattern, $($parameter = $parameter),*)
+            }
+        )*)*
+    };
+}
+
+routes! {
+    "Apps and records" {
+        /// Lists apps.
+        Apps, apps(): GET "/v1/apps", Operator, Never, "?namespace ?app" => "[App]";
+        /// Returns an app with its spec.
+        App, app(namespace, app): GET "/v1/apps/{namespace}/{app}", Read, Never, "" => "AppDetail";
+        /// Explains why an app is not in its desired state.
+        Why, why(namespace, app): GET "/v1/apps/{namespace}/{app}/why", Read, Never, "" => "Why";
+        /// Lists the versions of an app that this node has, oldest first.
+        AppHistory, app_history(namespace, app): GET "/v1/apps/{namespace}/{app}/history",
+            Read, Never, "" => "Records";
+        /// Streams changes of apps, one JSON value per line, from the cursor `since`.
+        Watch, watch(): GET "/v1/watch", Operator, Never, "?namespace ?app ?since" => "News";
+        /// Lists the service addresses that are in use.
+        Addresses, addresses(): GET "/v1/addresses", Operator, Never, "" => "[string]";
+        /// Lists signed records whose keys begin with `prefix` and sort behind `after`.
+        Records, records(): GET "/v1/records", Operator, Never, "?prefix ?after" => "Records";
+        /// Stores a signed record. The signer's grants decide whether it is accepted.
+        Submit, submit(): POST "/v1/records",
+            Operator, ByHandler, "a signed record" => "SubmitResponse";
+        /// Reports what a submission would change. Needs `deploy` in its namespace.
+        Plan, plan(): POST "/v1/plan", Operator, Never, "a submission" => "the plan";
+    }
+    "Pods" {
+        /// Lists the pods of the flock.
+        Pods, pods(): GET "/v1/pods", Operator, Never, "?namespace ?app" => "[Pod]";
+        /// Returns a pod of this node with its containers.
+        Pod, pod(namespace, pod): GET "/v1/pods/{namespace}/{pod}", Read, Never, "" => "PodDetail";
+        /// Streams the logs of a pod of this node.
+        Logs, logs(namespace, pod): GET "/v1/pods/{namespace}/{pod}/logs",
+            Read, Never, "?container ?tail ?since ?follow ?claim" => "text";
+        /// Resolves a name as a pod of this node would.
+        Lookup, lookup(namespace, pod): GET "/v1/pods/{namespace}/{pod}/lookup",
+            Read, Never, "?name" => "Lookup";
+        /// Lists the ended pods of this name whose logs this node has, newest first.
+        EndedPods, ended_pods(namespace, pod): GET "/v1/ended/{namespace}/{pod}",
+            Read, Never, "" => "[TerminatedPod]";
+        /// Runs a program in a container of this node.
+        Exec, exec(namespace, pod): POST "/v1/pods/{namespace}/{pod}/exec",
+            Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"), "Exec" => "an upgrade";
+        /// Attaches to the streams of a container of this node.
+        Attach, attach(namespace, pod): POST "/v1/pods/{namespace}/{pod}/attach",
+            Grant(Verb::Exec), Entry("attach", "pod/{namespace}/{pod}"),
+            "?container" => "an upgrade";
+        /// Connects to a TCP port of a pod of this node.
+        Forward, forward(namespace, pod, port): POST "/v1/pods/{namespace}/{pod}/forward/{port}",
+            Grant(Verb::Exec), Entry("forward", "pod/{namespace}/{pod}"), "" => "an upgrade";
+    }
+    "Images" {
+        /// Lists images.
+        Images, images(): GET "/v1/images", Operator, Never, "" => "[Image]";
+        /// Imports an image into this node's store. It gets its name by a signed record.
+        ImportImage, import_image(): POST "/v1/images",
+            Grant(Verb::Image), Entry("import", "node/{self}"),
+            "?reference ?file a tar of an OCI layout or of `docker save`" => "Image";
+        /// Returns the image that a reference names.
+        ResolveImage, resolve_image(): GET "/v1/images/resolve",
+            Operator, Never, "?reference" => "Image";
+        /// Checks this node's copy of an image against its digests.
+        VerifyImage, verify_image(): POST "/v1/images/verify",
+            Grant(Verb::Image), Entry("verify", "node/{self}"), "?reference" => "VerifyResponse";
+        /// Restores an image from a backup, or lists its missing blobs.
+        RestoreImage, restore_image(): POST "/v1/images/restore",
+            Grant(Verb::Image), ByHandler, "an image record" => "RestoreResponse";
+        /// Uploads one blob of a backup.
+        RestoreBlob, restore_blob(kind, digest, size):
+            PUT "/v1/images/restore/{kind}/{digest}/{size}",
+            Grant(Verb::Image), Never, "the blob" => "RestoreResponse";
+        /// Downloads a blob. Status 202 names another node to download it from.
+        Blob, blob(kind, digest, size): GET "/v1/blobs/{kind}/{digest}/{size}",
+            Member, Never, "?next" => "the blob, or BlobProgress";
+        /// Has this node pull a blob from its registry. Status 202 reports progress.
+        Pull, pull(manifest, kind, digest): GET "/v1/pulls/{manifest}/{kind}/{digest}",
+            Member, Never, "?next" => "the blob, or BlobProgress";
+    }
+    "Volumes" {
+        /// Lists the volumes on this node.
+        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "" => "[Volume]";
+        /// Lists the nodes that have a slot's volumes.
+        Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
+            Read, Never, "" => "FilesOf";
+        /// Deletes a slot's volumes on this node. With `now`, no copy is kept.
+        DeleteVolume, delete_volume(namespace, app, slot):
+            DELETE "/v1/volumes/{namespace}/{app}/{slot}",
+            Grant(Verb::Deploy), Entry("delete", "volume/{namespace}/{app}.{slot}"), "?now" => "";
+        /// Starts moving a slot's volumes from this node to another.
+        MoveVolume, move_volume(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/move",
+            Grant(Verb::Deploy), Entry("move", "volume/{namespace}/{app}.{slot}"),
+            "MoveFiles" => "MoveFiles";
+        /// Starts copying a slot's volumes to a node or a host directory.
+        CopyVolume, copy_volume(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
+            Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),
+            "CopyFiles" => "";
+        /// Restores a slot's volumes from a copy on this node.
+        RestoreVolume, restore_volume(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/restore",
+            Grant(Verb::Deploy), Entry("restore", "volume/{namespace}/{app}.{slot}"),
+            "RestoreFiles" => "RestoreFiles";
+        /// Lists the slots whose volumes would be lost with a node.
+        NodeVolumes, node_volumes(name): GET "/v1/nodes/{name}/files",
+            Read, Never, "" => "[FilesOf]";
+    }
+    "Nodes" {
+        /// Lists nodes.
+        Nodes, nodes(): GET "/v1/nodes", Operator, Never, "" => "Nodes";
+        /// Returns one node.
+        Node, node(name): GET "/v1/nodes/{name}", Operator, Never, "" => "Node";
+        /// Returns this node's status.
+        Status, status(): GET "/v1/status", Member, Never, "" => "Status";
+        /// Cordons, drains or uncordons this node.
+        Availability, availability(): PUT "/v1/node/wish",
+            Grant(Verb::Node), ByHandler, "Wish" => "Wish";
+        /// Drains this machine, then powers it off, reboots or halts it.
+        Power, power(): POST "/v1/node/power",
+            Grant(Verb::Node), ByHandler, "PowerOrder" => "PowerOrder";
+        /// Ends this node's maintenance.
+        Retry, retry(): POST "/v1/node/retry",
+            Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Wish";
+        /// Returns the tail of this machine's kernel log.
+        Console, console(): GET "/v1/node/console", Read, Never, "" => "Console";
+        /// Gives this machine, which is in maintenance, its own name and credentials.
+        Adopt, adopt(): POST "/v1/node/adopt",
+            Grant(Verb::Node), Entry("adopt", "node/{self}"), "Adopt" => "AdoptAnswer";
+        /// Verifies a boot image and boots this machine into it.
+        Upgrade, upgrade(): POST "/v1/node/upgrade",
+            Grant(Verb::Node), Entry("upgrade", "node/{self}"),
+            "a signed boot image" => "UpgradeResponse";
+        /// Returns the state of this node's gossip keys, without secrets.
+        Keys, keys(): GET "/v1/keys", Read, Never, "" => "the key status";
+        /// Takes one step of a gossip key rotation on this node.
+        RotateKeys, rotate_keys(): POST "/v1/keys",
+            Grant(Verb::Node), Entry("rotate", "keys/{self}"), "the step" => "the key status";
+        /// Tunnels to another node. The caller's TLS ends there, where its grants are checked.
+        Relay, relay(node): POST "/v1/relay/{node}", Operator, Never, "" => "an upgrade";
+    }
+    "Network" {
+        /// Lists this node's overlay peers.
+        NetPeers, net_peers(): GET "/v1/net/peers", Operator, Never, "" => "[NetPeer]";
+        /// Lists the connections to services that this node tracks.
+        NetFlows, net_flows(): GET "/v1/net/flows", Operator, Never, "" => "[Flow]";
+        /// Reports whether network policy lets a connection pass.
+        NetTrace, net_trace(): GET "/v1/net/trace", Operator, Never, "?from ?to" => "Trace";
+        /// Lists published host names.
+        Ingress, ingress(): GET "/v1/net/ingress", Operator, Never, "" => "[IngressRoute]";
+        /// Returns the certificate of the flock's internal CA, in PEM.
+        IngressAuthority, ingress_authority(): GET "/v1/net/ingress/authority",
+            Operator, Never, "" => "string";
+    }
+    "Monitoring" {
+        /// Lists this node's events from the cursor `since`. With `wait`, waits up to 15 s for one.
+        Events, events(): GET "/v1/events", Operator, Never, "?since ?wait" => "[Event]";
+        /// Lists this node's events of one namespace and of the flock.
+        NamespaceEvents, namespace_events(namespace): GET "/v1/history/events/{namespace}",
+            Operator, Never, "" => "[Event]";
+        /// Lists this node's audit log behind the time `after`, oldest first.
+        AuditLog, audit_log(): GET "/v1/audit", Operator, Never, "?after" => "[Change]";
+        /// Returns the resource usage of this node and its pods.
+        Usage, usage(): GET "/v1/usage", Operator, Never, "" => "Usage";
+        /// Returns this node's samples of the last day.
+        History, history(): GET "/v1/history",
+            Operator, Never, "?since ?until ?step ?prefix" => "[Series]";
+        /// Returns this node's metrics.
+        Metrics, metrics(): GET "/v1/metrics", Scraper, Never, "" => "Prometheus text";
+        /// Lists the nodes as scrape targets.
+        MetricsTargets, metrics_targets(): GET "/v1/metrics/targets",
+            Scraper, Never, "" => "Prometheus HTTP service discovery";
+    }
+    "Adding machines" {
+        /// Searches this node's links for machines that belong to no flock.
+        Strangers, strangers(): GET "/v1/node/strangers", Read, Never, "" => "[Card]";
+        /// Tunnels to such a machine.
+        RelayToStranger, relay_to_stranger(address): POST "/v1/node/strangers/{address}",
+            Grant(Verb::Node), Entry("strangers", "node/{self}"), "" => "an upgrade";
+        /// Tunnels the DHCP, TFTP and HTTP ports of one of this node's interfaces.
+        Netboot, netboot(): POST "/v1/node/netboot",
+            Grant(Verb::Node), Entry("netboot", "node/{self}"), "?interface ?http" => "an upgrade";
+        /// Accepts a TCP connection that the netboot tunnel announced.
+        NetbootConnection, netboot_connection(number): POST "/v1/node/netboot/{number}",
+            Grant(Verb::Node), Entry("netboot", "node/{self}"), "" => "an upgrade";
+        /// Returns the shell script that installs `quelead` and joins.
+        JoinScript, join_script(ticket): GET "/join/{ticket}", Invite, Never, "" => "text";
+        /// Downloads this node's `quelead`.
+        JoinBinary, join_binary(ticket): GET "/join/{ticket}/quelead",
+            Invite, Never, "" => "the program";
+        /// Redeems an invite, once.
+        Join, join(ticket): POST "/join/{ticket}", Invite, Never, "" => "Admission";
+        /// Describes a machine that belongs to no flock.
+        StrangerCard, stranger_card(): GET "/v1/stranger", Unadopted, Never, "" => "Card";
+        /// Makes that machine a node.
+        AdoptStranger, adopt_stranger(): POST "/v1/adopt",
+            Unadopted, Never, "Adopt" => "AdoptAnswer";
+    }
+    "Between nodes" {
+        /// Returns a secret's key, wrapped for the calling node.
+        SecretKey, secret_key(namespace, name): GET "/v1/shares/{namespace}/{name}",
+            Member, Never, "" => "the wrapped key";
+        /// Announces a move or a copy of a slot's volumes.
+        ExpectFiles, expect_files(namespace, app, slot):
+            POST "/v1/files/{namespace}/{app}/{slot}/expect",
+            Member, Never, "?epoch ?bytes ?copy the volumes' history" => "";
+        /// Sends one pass over the files.
+        SendFiles, send_files(namespace, app, slot): PUT "/v1/files/{namespace}/{app}/{slot}/pass",
+            Member, Never, "?epoch a stream of files" => "";
+        /// Sends the final pass; the files are on disk when it returns.
+        SendLastFiles, send_last_files(namespace, app, slot):
+            PUT "/v1/files/{namespace}/{app}/{slot}/last",
+            Member, Never, "?epoch a stream of files" => "";
+        /// Makes the receiver the owner of the volumes.
+        TakeFiles, take_files(namespace, app, slot): POST "/v1/files/{namespace}/{app}/{slot}/take",
+            Member, Never, "?epoch" => "";
+        /// Has the receiver keep the volumes as a copy.
+        KeepFiles, keep_files(namespace, app, slot): POST "/v1/files/{namespace}/{app}/{slot}/keep",
+            Member, Never, "?epoch ?keep ?volume ?by_hand ?bytes" => "";
+    }
+}
+
+impl Route {
+    /// The parameters of `path`, which must match this route: each name with its braces, and its
+    /// value as sent.
+    pub fn parameters(self, path: &str) -> impl Iterator<Item = (&'static str, &str)> {
+        self.pattern().split('/').zip(path.split('/')).filter(|(name, _)| name.starts_with('{'))
+    }
+
+    /// The namespace that `path` names, if this route has one.
+    #[must_use]
+    pub fn namespace(self, path: &str) -> Option<&str> {
+        self.parameters(path).find(|(name, _)| *name == "{namespace}").map(|(_, value)| value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_built_and_taken_apart() {
+        let path = forward("shop", "web.0", 80);
+        assert_eq!(path, "/v1/pods/shop/web.0/forward/80");
+        assert_eq!(Route::Forward.namespace(&path), Some("shop"));
+        assert_eq!(Route::Node.namespace(&node("n1")), None);
+    }
+
+    #[test]
+    fn every_change_that_needs_a_grant_is_audited() {
+        for &route in Route::ALL {
+            let changes = matches!(route.access(), Access::Grant(_));
+            // The image is audited when its last blob has arrived.
+            let exempt = route == Route::RestoreBlob;
+            assert!(!changes || exempt || route.audit() != Audit::Never, "{route:?}");
+            let reads = matches!(route.access(), Access::Read | Access::Scraper);
+            assert!(!reads || route.method() == Method::GET, "{route:?}");
+        }
+    }
+}

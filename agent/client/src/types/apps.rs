@@ -1,0 +1,147 @@
+//! Apps, signed records and the audit log.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Pod;
+
+/// A filter for lists of apps and pods.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Only {
+    #[serde(default)]
+    pub namespace: Option<String>,
+    #[serde(default)]
+    pub app: Option<String>,
+}
+
+impl Only {
+    /// Whether an app passes the filter.
+    #[must_use]
+    pub fn means(&self, namespace: &str, app: &str) -> bool {
+        self.namespace.as_deref().is_none_or(|wanted| wanted == namespace)
+            && self.app.as_deref().is_none_or(|wanted| wanted == app)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct App {
+    pub namespace: String,
+    pub app: String,
+    /// `service` or `daemon`.
+    pub kind: String,
+    pub desired: u32,
+    pub ready: u32,
+    /// Counts the app's submissions.
+    pub generation: u64,
+    /// The revision of its record in the map.
+    pub rev: u64,
+    /// Whether an operator stopped it.
+    pub stopped: bool,
+    /// The next run of a cron app, such as `2026-12-19 03:00 UTC`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_run: Option<String>,
+    /// `placing`, `starting`, `rolling`, `steady`, `held`, `stopping` or `stopped`; after a failed
+    /// update `paused`, `undoing` or `undone`; `completed` or `failed` when all replicas have ended
+    /// for good.
+    pub phase: String,
+    /// An update is under way, and a failure would roll it back.
+    pub on_trial: bool,
+    /// How the newest generation failed; otherwise empty.
+    pub fault: String,
+    /// The update was rolled back; `ready` and `desired` refer to the previous generation.
+    pub undone: bool,
+    /// The node that coordinates it.
+    pub coordinator: String,
+    /// The operator who signed the spec.
+    pub operator: String,
+    /// Its service address.
+    pub address: String,
+}
+
+/// An app with its spec.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppDetail {
+    #[serde(flatten)]
+    pub summary: App,
+    /// The spec text as submitted.
+    pub document: String,
+    /// The manifest digest of each image reference.
+    pub images: BTreeMap<String, String>,
+}
+
+/// The acknowledgement of a signed record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SubmitResponse {
+    /// The revision that is now in the map.
+    pub rev: u64,
+    /// The node that accepted it.
+    pub node: String,
+}
+
+/// Signed records, including tombstones.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Records {
+    /// Each in its wire format, in hex. The reader verifies the signatures.
+    pub records: Vec<String>,
+    /// There are more: repeat with `after` set to the last key.
+    pub cut: bool,
+    /// Records of namespaces that the caller may not read were left out.
+    pub partial: bool,
+}
+
+/// An entry of a node's audit log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Change {
+    /// The node's clock in milliseconds since 1970; unique on that node.
+    pub at_ms: u64,
+    /// The node that accepted it.
+    pub node: String,
+    /// The signer, or the caller if nothing was signed.
+    pub who: String,
+    /// `run`, `stop`, `delete`, `exec`, `drain`, ...
+    pub verb: String,
+    /// `app/default/web`, `image/web:1`, `pod/default/web.0`, `node/n1`.
+    pub what: String,
+    /// The caller's address, and its name if somebody else signed.
+    pub from: String,
+    /// The app's generation before; 0 for none.
+    pub before: u64,
+    /// The app's generation after; 0 for none.
+    pub after: u64,
+}
+
+/// Why an app is not in its desired state.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Why {
+    /// The app's coordinator.
+    pub coordinator: String,
+    /// One or more lines of explanation.
+    pub text: String,
+}
+
+/// A line of a watch stream. Each change of an app is sent as its current state.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum News {
+    /// The cursor is unknown here. All apps follow; those that do not are deleted.
+    Resync,
+    /// An app and its replicas.
+    App {
+        namespace: String,
+        app: String,
+        /// `None` if the app is deleted.
+        summary: Option<Box<App>>,
+        pods: Vec<Pod>,
+    },
+    /// The stream has caught up.
+    Now {
+        /// Resumes the watch as `since`, at the same node.
+        cursor: String,
+    },
+}

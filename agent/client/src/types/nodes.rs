@@ -1,0 +1,168 @@
+//! Nodes and machines.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::PublishedPort;
+
+/// The flock as the answering node sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Nodes {
+    /// The answering node.
+    pub answered_by: String,
+    /// Sorted by name.
+    pub nodes: Vec<Node>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Node {
+    pub name: String,
+    /// `alive`, `suspect`, `dead` or `left`, as the answering node sees it.
+    pub state: String,
+    pub address: String,
+    /// Failure domains and other labels.
+    pub labels: BTreeMap<String, String>,
+    /// Thousandths of a CPU that pods may use.
+    pub cpu_milli: u64,
+    /// Thousandths of a CPU not yet claimed.
+    pub cpu_free_milli: u64,
+    /// Bytes that pods may use.
+    pub memory_bytes: u64,
+    /// Bytes not yet claimed.
+    pub memory_free_bytes: u64,
+    /// Pods running or starting there.
+    pub pods: u32,
+    /// Round trip time in microseconds; 0 for the node itself or where not measured.
+    pub rtt_us: u64,
+    pub api: String,
+    /// The pods' IPv4 prefix.
+    pub prefix: String,
+    pub version: String,
+    /// A drain has completed, or the machine is shutting down. `wish` has the operator's request.
+    pub draining: bool,
+    /// Node conditions, as messages.
+    pub conditions: Vec<String>,
+    /// The requested availability: empty, `cordon` or `drain`.
+    pub wish: String,
+    /// The boot counter of this record. A restarted node is a member before its new record arrives.
+    pub boot: u64,
+    /// The source of each label.
+    pub label_from: BTreeMap<String, String>,
+    /// The SMBIOS UUID or a substitute; empty if unknown.
+    pub uuid: String,
+    pub kernel: String,
+    /// Where its state is stored: `disk` or `memory`; empty if unknown.
+    pub boot_state: String,
+    /// When the kernel started, in milliseconds since 1970 by its clock; 0 where unknown.
+    pub booted_ms: u64,
+    /// PID 1's phase and the reason; empty if PID 1 is not Quelea's.
+    pub phase: String,
+    /// The boot image that an upgrade installed; otherwise empty.
+    pub image: String,
+    /// The running kernel is confirmed: the node has been healthy for long enough.
+    pub kept: bool,
+}
+
+/// The requested availability of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Wish {
+    /// Empty, `cordon` or `drain`.
+    pub wish: String,
+}
+
+/// How to stop a machine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PowerOrder {
+    /// `off`, `reboot` or `halt`.
+    pub power: String,
+}
+
+/// The tail of the kernel log, which includes PID 1's messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Console {
+    /// Lines `[SECONDS] TEXT`, the oldest first.
+    pub text: String,
+    /// Older lines were left out.
+    pub cut: bool,
+}
+
+/// The identity that a machine is given.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Adopt {
+    pub name: String,
+    /// Labels, added to those of its `node.toml`.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Seed addresses; if empty, the machine keeps its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub join: Vec<SocketAddr>,
+    /// Its credentials, by file name.
+    pub files: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdoptAnswer {
+    /// A message on where the identity was stored, and whether it survives a reboot.
+    pub kept: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UpgradeResponse {
+    /// The name that the node reports as `image` once it runs this boot image.
+    pub image: String,
+    /// The boot counter before the upgrade.
+    pub boot: u64,
+}
+
+/// The answering node itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub name: String,
+    pub version: String,
+    pub flock: String,
+    /// Boot counter.
+    pub boot: u64,
+    /// Whether it has joined: it knows at least one peer, or is the first.
+    pub joined: bool,
+    /// Whether its pods have addresses: the IPv4 prefix is claimed.
+    pub network_ready: bool,
+    /// Members alive, itself included.
+    pub alive: u32,
+    /// Records in the map, tombstones included.
+    pub records: u64,
+    /// The hash of the map; equal on nodes that are in sync.
+    pub map_root: String,
+    /// Resident memory of the agent, in bytes.
+    pub rss_bytes: u64,
+    /// The private part of that; the rest is program text, which is shared and reclaimable.
+    #[serde(default)]
+    pub own_bytes: u64,
+    /// Milliseconds since the agent started.
+    pub uptime_ms: u64,
+    /// CPU time of the event loop's longest turn: the longest that timers and gossip have waited.
+    pub longest_turn_us: u64,
+    /// Where writable layers are stored and how they are limited; empty in maintenance.
+    pub layers: String,
+    /// Node conditions, as messages.
+    pub conditions: Vec<String>,
+    /// Packet counters of the overlay.
+    pub overlay: BTreeMap<String, u64>,
+    /// The ports that are open on this node.
+    pub published: Vec<PublishedPort>,
+}
+
+/// An event on the answering node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Event {
+    /// Counts up by one on each node.
+    pub cursor: u64,
+    /// The node's clock, milliseconds since 1970.
+    pub at_ms: u64,
+    /// The subject, such as `node/n2`, `app/default/hello` or `pod/hello.3`.
+    pub about: String,
+    pub message: String,
+}

@@ -1,0 +1,102 @@
+//! Volumes, their moves and copies.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The persistent volumes of one slot on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    pub node: String,
+    pub namespace: String,
+    pub app: String,
+    pub slot: u32,
+    /// Names of the volumes.
+    pub volumes: Vec<String>,
+    /// Grows with each move or restore; the highest is current.
+    #[serde(default)]
+    pub epoch: u64,
+    /// Whether the slot starts from them.
+    #[serde(default)]
+    pub live: bool,
+    /// `live`, `arriving`, `moved`, `superseded`, `copy`, `deleted`, or `unknown` for a state of a
+    /// later build. Earlier builds leave it empty.
+    #[serde(default)]
+    pub state: String,
+    /// The current activity, or why they are not live.
+    #[serde(default)]
+    pub note: String,
+    /// Why the last move failed; cleared by the next one.
+    #[serde(default)]
+    pub fault: String,
+    /// The last write, in milliseconds since 1970.
+    #[serde(default)]
+    pub written_ms: u64,
+    /// Disk usage.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The id of a copy that is kept beside the live volumes.
+    #[serde(default)]
+    pub kept: Option<String>,
+    /// When they entered this state, in milliseconds since 1970.
+    #[serde(default)]
+    pub since_ms: u64,
+    /// By volume, the last copy made from here; the empty name stands for all volumes.
+    #[serde(default)]
+    pub copied: BTreeMap<String, VolumeCopy>,
+}
+
+/// A copy of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCopy {
+    /// When it was made, milliseconds since 1970.
+    pub at_ms: u64,
+    /// A node, or a directory of the host.
+    pub to: String,
+}
+
+/// The nodes that have volumes of a slot, including dead ones, with their epochs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesOf {
+    pub namespace: String,
+    pub app: String,
+    pub slot: u32,
+    /// The highest epoch of any; 0 where there are none.
+    pub newest: u64,
+    pub nodes: BTreeMap<String, u64>,
+}
+
+/// The copy from which a slot is restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreFiles {
+    /// The `kept` id of a copy; without one, the old copy left by a move.
+    #[serde(default)]
+    pub kept: Option<String>,
+    /// Alternatively, a copy in a host directory that the node grants.
+    #[serde(default)]
+    pub path: Option<String>,
+    /// In the response: the new epoch.
+    #[serde(default)]
+    pub epoch: u64,
+}
+
+/// A request to copy a slot's volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFiles {
+    /// A node or a host directory.
+    pub to: String,
+    /// Copy only this volume.
+    #[serde(default)]
+    pub volume: Option<String>,
+    /// The volume holds a consistent dump, so it may be copied while the replica runs.
+    #[serde(default)]
+    pub whole: bool,
+}
+
+/// A request to move a slot's volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveFiles {
+    /// The target; in the response, the node that was chosen.
+    #[serde(default)]
+    pub to: Option<String>,
+}

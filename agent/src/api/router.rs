@@ -1,0 +1,116 @@
+//! Binds each route of [`client::routes`] to its handler and its access check.
+
+use axum::extract::Request;
+use axum::routing::{MethodFilter, MethodRouter, on};
+use axum::{Router, middleware};
+use client::routes::{Access, Route};
+
+use super::server::{Refused, ServerState};
+use super::{
+    access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
+    pods, programs, pulls, records, relay, restore, shares, usage, volumes, watch,
+};
+
+/// `None` for the routes that a node does not serve.
+fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
+    let method = MethodFilter::try_from(route.method()).ok()?;
+    Some(match route {
+        Route::Apps => on(method, apps::list),
+        Route::App => on(method, apps::app),
+        Route::Why => on(method, apps::why),
+        Route::AppHistory => on(method, records::history),
+        Route::Watch => on(method, watch::watch),
+        Route::Addresses => on(method, apps::addresses),
+        Route::Records => on(method, records::list),
+        Route::Submit => on(method, records::submit),
+        Route::Plan => on(method, records::plan),
+        Route::Pods => on(method, pods::list),
+        Route::Pod => on(method, pods::detail),
+        Route::Logs => on(method, pods::logs),
+        Route::Lookup => on(method, lookup::lookup),
+        Route::EndedPods => on(method, pods::ended),
+        Route::Exec => on(method, programs::exec_in),
+        Route::Attach => on(method, programs::attach),
+        Route::Forward => on(method, programs::forward),
+        Route::Images => on(method, images::list),
+        Route::ImportImage => on(method, images::import),
+        Route::ResolveImage => on(method, images::resolve),
+        Route::VerifyImage => on(method, images::verify),
+        Route::RestoreImage => on(method, restore::image),
+        Route::RestoreBlob => on(method, restore::blob),
+        Route::Blob => on(method, images::blob),
+        Route::Pull => on(method, pulls::pull),
+        Route::Volumes => on(method, volumes::list),
+        Route::Volume => on(method, volumes::files_of),
+        Route::DeleteVolume => on(method, volumes::remove),
+        Route::MoveVolume => on(method, volumes::move_on),
+        Route::CopyVolume => on(method, volumes::copy),
+        Route::RestoreVolume => on(method, volumes::restore),
+        Route::NodeVolumes => on(method, volumes::only_on),
+        Route::Nodes => on(method, machine::nodes),
+        Route::Node => on(method, machine::node),
+        Route::Status => on(method, machine::status),
+        Route::Availability => on(method, machine::wish),
+        Route::Power => on(method, machine::power),
+        Route::Retry => on(method, machine::retry),
+        Route::Console => on(method, machine::console),
+        Route::Adopt => on(method, machine::adopt),
+        Route::Upgrade => on(method, machine::upgrade),
+        Route::Keys => on(method, keys::stand),
+        Route::RotateKeys => on(method, keys::step),
+        Route::Relay => on(method, relay::relay),
+        Route::NetPeers => on(method, net::peers),
+        Route::NetFlows => on(method, net::flows),
+        Route::NetTrace => on(method, net::trace),
+        Route::Ingress => on(method, net::ingress),
+        Route::IngressAuthority => on(method, net::authority),
+        Route::Events => on(method, events::list),
+        Route::NamespaceEvents => on(method, metrics::events),
+        Route::AuditLog => on(method, records::audit),
+        Route::Usage => on(method, usage::usage),
+        Route::History => on(method, metrics::history),
+        Route::Metrics => on(method, metrics::scrape),
+        Route::MetricsTargets => on(method, metrics::targets),
+        Route::Strangers => on(method, relay::strangers),
+        Route::RelayToStranger => on(method, relay::stranger),
+        Route::Netboot => on(method, netboot::open),
+        Route::NetbootConnection => on(method, netboot::take),
+        Route::JoinScript => on(method, invited::script),
+        Route::JoinBinary => on(method, invited::quelead),
+        Route::Join => on(method, invited::admit),
+        Route::SecretKey => on(method, shares::share),
+        Route::ExpectFiles => on(method, files::expect),
+        Route::SendFiles => on(method, files::pass),
+        Route::SendLastFiles => on(method, files::last),
+        Route::TakeFiles => on(method, files::take),
+        Route::KeepFiles => on(method, files::keep),
+        Route::StrangerCard | Route::AdoptStranger => return None,
+    })
+}
+
+/// The API for nodes, operators and root.
+pub(crate) fn members(state: ServerState) -> Router {
+    let mut router = Router::new();
+    for &route in Route::ALL.iter().filter(|route| route.access() != Access::Invite) {
+        let Some(handler) = handler(route) else { continue };
+        let guard = middleware::from_fn_with_state((state.clone(), route), access::guard);
+        router = router.route(route.pattern(), handler.route_layer(guard));
+    }
+    let unknown = |request: Request| async move {
+        Refused(404, format!("{} {}: no such call", request.method(), request.uri().path()))
+    };
+    router.fallback(unknown).with_state(state)
+}
+
+/// The API for callers without a certificate. Each handler checks the invite.
+pub(super) fn invitees(state: ServerState) -> Router {
+    let mut router = Router::new();
+    for &route in Route::ALL.iter().filter(|route| route.access() == Access::Invite) {
+        let Some(handler) = handler(route) else { continue };
+        router = router.route(route.pattern(), handler);
+    }
+    let unknown = || async {
+        Refused(403, "without a certificate of this flock only an invite is taken".into())
+    };
+    router.fallback(unknown).with_state(state)
+}
