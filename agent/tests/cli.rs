@@ -1,4 +1,4 @@
-//! What `quelead` says to wrong usage: what was wrong, and a code that is not zero.
+//! `quelead` explains wrong usage and exits with a code other than zero.
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 

@@ -1,4 +1,4 @@
-//! The threads that move and copy files, with a whole node behind them and real files before them.
+//! The move threads, with a whole node and real files.
 
 use containers::shim::Exit;
 use containers::shim::fake::{Reply, Request};
@@ -23,7 +23,7 @@ fn with_files(options: &Options<'_>) -> Rig {
     rig
 }
 
-/// The threads take what the node has ordered, until they have done all of it.
+/// Runs the move threads until all orders are done.
 fn run_orders(rig: &mut Rig) {
     let config = &rig.cluster().config;
     let tls = identity::tls::client(&config.credentials, "node").unwrap();
@@ -54,7 +54,7 @@ fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
 }
 
 #[test]
-fn a_running_pod_is_copied_after_the_program_that_makes_its_files_whole() {
+fn a_running_pod_is_copied_after_its_hook() {
     let backup = scratch::temp_dir("backup");
     let config = format!("[grants]\nhost_paths = [\"{}\"]", backup.display());
     let mut rig = with_files(&Options { config: &config, ..Options::default() });
@@ -85,7 +85,7 @@ fn a_running_pod_is_copied_after_the_program_that_makes_its_files_whole() {
         assert!(rig.events().contains(words), "{}", rig.events());
         assert_eq!(rig.pods()[0].reason.is_empty(), code == 0, "{}", rig.pods()[0].reason);
     }
-    // Without cgroups nothing can stand still: a copy of files that change is none.
+    // Without cgroups the pod cannot be frozen, so no consistent copy is possible.
     rig.command(CopyFiles { owner: owner(), copy: Copy { run: Vec::new(), ..copy() } }).unwrap();
     run_orders(&mut rig);
     assert!(rig.events().contains("files that are written meanwhile make no copy"));
@@ -106,7 +106,7 @@ fn a_running_pod_is_copied_after_the_program_that_makes_its_files_whole() {
 }
 
 #[test]
-fn files_of_a_double_are_kept_beside_and_old_copies_go() {
+fn superseded_volumes_are_set_aside_and_old_copies_removed() {
     let mut rig = with_files(&Options::default());
     let state = rig.dir.join("state");
     let send = |rig: &Rig, what| {
@@ -119,7 +119,7 @@ fn files_of_a_double_are_kept_beside_and_old_copies_go() {
     assert!(!home.exists());
     let kept = volumes::list_kept(&state);
     assert_eq!(std::fs::read_to_string(kept[0].dir.join("data/file")).unwrap(), "dear");
-    // What is deleted by itself was deleted by an operator before.
+    // The sweep removes only volumes that an operator has deleted.
     send(&rig, What::Sweep);
     assert_eq!(volumes::list_kept(&state).len(), 1);
     std::fs::create_dir_all(home.join("data")).unwrap();
@@ -132,7 +132,7 @@ fn files_of_a_double_are_kept_beside_and_old_copies_go() {
 }
 
 #[test]
-fn the_last_line_is_what_people_read() {
+fn a_failed_hook_reports_its_last_line() {
     let output = tempfile().unwrap();
     assert_eq!(last_line(&output).unwrap(), "");
     std::io::Write::write_all(&mut &output, &[b'x'; 2 * LINE_BYTES]).unwrap();

@@ -1,7 +1,7 @@
-//! What is run here and elsewhere: images, how they are asked for in the words of podman and of a spec, and what they say.
+//! The cases: images, their options for podman and for a spec, and their scripts.
 //!
-//! Each line of output is a behaviour: its first word is the name, the rest is compared. A behaviour is called
-//! `<group>/<case>/<name>`.
+//! Each line of output is a behaviour: its first word is the name, and the rest is compared. Its
+//! full name is `<group>/<case>/<name>`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
@@ -16,12 +16,12 @@ pub(crate) struct Case {
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
     pub env: Vec<String>,
-    /// Directories that the image wants kept.
+    /// The image's `VOLUME` directories.
     pub volumes: Vec<String>,
-    /// Options of `podman run`, and what stands behind the image.
+    /// Options of `podman run`, and the arguments behind the image.
     pub podman: Vec<String>,
     pub podman_args: Vec<String>,
-    /// Lines of `[[container]]` that ask for the same, and those above it.
+    /// The equivalent lines in and above `[[container]]`.
     pub spec: String,
     pub top: &'static str,
     /// It has a terminal.
@@ -115,7 +115,7 @@ pub(crate) fn fill(root: &Path) -> std::io::Result<()> {
     fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777))?;
     let zones = root.join("usr/share/zoneinfo");
     fs::create_dir_all(zones.join("Europe"))?;
-    // Time zone information format, version 1, of one zone that is two hours east: enough for what is asked of it.
+    // A minimal TZif file, version 1, of one zone at UTC+2.
     let mut zone = b"TZif".to_vec();
     zone.extend([0; 16]);
     for count in [0u32, 0, 0, 0, 1, 4] {
@@ -393,7 +393,7 @@ fn zones(list: &mut Vec<Case>) {
 }
 
 fn environments(list: &mut Vec<Case>) {
-    // Those that each runtime adds of itself are not compared.
+    // Variables that a runtime adds are not compared.
     let sum = "env | grep '^V' | sort | sha256sum | cut -c1-16 | sed 's/^/sum /'; echo count $(env | grep -c '^V')";
     let many = |n: usize, value: usize| {
         (0..n).map(|i| format!("V{i}={}", "x".repeat(value))).collect::<Vec<_>>()

@@ -1,4 +1,5 @@
-//! A container as this node runs it: the image in its store, mounted in layers; the spec read, planned and given to a shim.
+//! Runs a case as a node does: the image is stored and mounted, and the spec is planned and given
+//! to a shim.
 
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,9 @@
-//! What runs under podman runs here, and behaves the same: containers of one image, started by this node's own way from image and spec
-//! to a pod, and by crun and runc with the `config.json` that podman wrote (`tools/examples/record_podman.rs`).
+//! Containers behave as under podman. Each case runs through this node's own path from image and
+//! spec to pod, and under crun and runc with the `config.json` that podman wrote
+//! (`tools/examples/record_podman.rs`).
 //!
-//! `cargo xtask compat` runs it and prints all that was compared. A behaviour that neither of the two shows must stand in
-//! `docs/differences.md`, with the key that grants it or the hole that forbids it.
+//! `cargo xtask compat` runs it and prints all comparisons. A behaviour that differs from both must
+//! be listed in `docs/differences.md`, with the key that enables it or the risk that forbids it.
 
 mod cases;
 mod here;
@@ -12,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cases::Case;
 
-/// What a container said: behaviour → value.
+/// A container's output: the value of each behaviour.
 type Said = BTreeMap<String, String>;
 
-/// Different by design at most.
+/// The most behaviours that may differ by design.
 const DIFFERENT_MAX: usize = 12;
 
-/// The lines of an output: a name and a value each. How it ended is a behaviour, too.
+/// Parses lines of a name and a value. The exit code is a behaviour too.
 fn behaviours(case: &Case, output: &str, code: Option<i32>) -> Said {
     let lines = output.lines().map(|line| line.trim_end_matches('\r'));
     let pairs =
@@ -40,7 +41,7 @@ fn source(path: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// Rows of the table: the behaviours meant, `*` standing for anything.
+/// The behaviours in the table of differences; `*` matches anything.
 fn documented() -> Vec<String> {
     let text = source("../docs/differences.md");
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -92,7 +93,7 @@ fn containers_behave_as_podmans_do() {
     let cases = cases::all();
     let only = std::env::var("QUELEA_COMPAT").unwrap_or_default();
     let cases: Vec<Case> = cases.into_iter().filter(|case| case.name.starts_with(&only)).collect();
-    // The two halves keep a processor each busy.
+    // Each half keeps one processor busy.
     let (ours, peers) = std::thread::scope(|scope| {
         let peers = scope.spawn(|| {
             let bed = peer::Bed::new(&dir);

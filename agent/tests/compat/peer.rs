@@ -1,4 +1,4 @@
-//! The same container as crun and runc run it, told by the `config.json` that podman wrote.
+//! Runs a case under crun or runc, with the `config.json` that podman wrote.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,14 +33,14 @@ impl Bed {
         }
         let mut config = self.recorded["base"].clone();
         merge(&mut config, patch);
-        // A machine that gives less than podman's default gives that.
+        // Limits are capped at what this machine allows.
         for limit in config["process"]["rlimits"].as_array_mut().into_iter().flatten() {
             let own = own_limit(limit["type"].as_str().unwrap_or_default());
             for end in ["soft", "hard"] {
                 limit[end] = json!(limit[end].as_u64().unwrap_or(0).min(own));
             }
         }
-        // Of the image's own variables only their places were written down.
+        // The recording has only placeholders for the image's own variables.
         for pair in config["process"]["env"].as_array_mut()? {
             if let Some(own) = pair.as_u64().and_then(|at| case.env.get(usize::try_from(at).ok()?))
             {
@@ -70,8 +70,8 @@ impl Bed {
             fs::write(bundle.join("data").join(file), text).expect("bundle");
         }
         fs::write(bundle.join("config.json"), config.to_string()).expect("bundle");
-        // In a mount namespace without the second cgroup tree of a hybrid machine, on which crun refuses to run.
-        // Podman leaves its containers the limits of whoever starts it: here those that the kernel gives.
+        // crun refuses a hybrid machine's second cgroup tree, so that is unmounted in a mount
+        // namespace. Podman passes on its caller's limits; here they are the kernel's defaults.
         let script = format!(
             "ulimit -Sc 0; ulimit -Ss 8192; ulimit -l 8192 2>/dev/null; umount -l /sys/fs/cgroup/unified 2>/dev/null; cd {bundle} && mount -t tmpfs none work && mkdir work/u work/w && \
              mount -t overlay overlay -o xino=on,lowerdir={image},upperdir=work/u,workdir=work/w root && \
@@ -84,12 +84,12 @@ impl Bed {
         let mut command = Command::new("unshare");
         command.args(["-m", "sh", "-c"]);
         if case.terminal {
-            // A terminal to stand for podman's.
+            // `script` provides the terminal in place of podman.
             command.arg(format!("exec script -qec '{}' /dev/null", script.replace('\'', "'\\''")));
         } else {
             command.arg(script);
         }
-        // Whoever sits at a terminal does not hang up: the end of its input would be typed into it.
+        // Input stays open, since its end would be typed into the terminal.
         command.stdin(if case.terminal { Stdio::piped() } else { Stdio::null() });
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("unshare");
@@ -97,7 +97,7 @@ impl Bed {
         let out = child.wait_with_output().expect("unshare");
         drop(typing);
         let errors = String::from_utf8_lossy(&out.stderr);
-        // A runtime's own words, not the container's.
+        // Output of the runtime itself, not of the container.
         let refused = !out.status.success()
             && (errors.contains("runc run failed")
                 || errors.contains("crun")

@@ -1,11 +1,11 @@
-//! Whose an address is: of who runs, on each node, whatever had it before.
+//! Ownership of pod addresses, including reused ones.
 
 use std::net::Ipv4Addr;
 
 use crate::node::Services;
 use crate::rig::{Rig, spec};
 
-/// The app that the rules, the names and the traces of this node see behind an address.
+/// The app that policy, DNS and traces see behind an address.
 fn owner(rig: &Rig, ip: Ipv4Addr) -> Option<String> {
     let directory = rig.part::<Services>().directory();
     let has = |app: &netshim::names::directory::App| app.pods.iter().any(|pod| pod.ip == ip);
@@ -27,7 +27,7 @@ fn ip(rig: &Rig, app: &str) -> Ipv4Addr {
     rig.pods().iter().find(|pod| pod.app == app).unwrap().ip.parse().unwrap()
 }
 
-/// With a rule of some app, so that there are any.
+/// A node with one app that has rules, so that policy is active.
 fn with_rules() -> Rig {
     let mut rig = Rig::new();
     rig.up(&spec("db", "[allow]\nfrom = [\"app == job\"]"), 1);
@@ -72,7 +72,7 @@ fn the_address_of_an_ended_pod_is_not_given_again_by_the_next_agent() {
     }
 }
 
-/// A node that is back after its prefix went to another, or a stolen one.
+/// Such a claim comes from a compromised node, or from one whose prefix was reassigned.
 #[test]
 fn a_node_cannot_claim_an_address_of_another() {
     let mut rig = with_rules();

@@ -1,4 +1,5 @@
-//! Any commands in any order, drawn from a seed (time is real, so that two runs of one seed may differ): nothing panics, no file has two writers, and in the end everything can be ended.
+//! Random sequences of commands: nothing panics, no volume has two writers, and everything can be
+//! stopped in the end. Time is real, so two runs of one seed may differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
@@ -24,17 +25,17 @@ const APPS: [&str; 2] = ["web", "kv"];
 const NODES: [&str; 3] = ["n1", "n2", "n9"];
 const STEPS: usize = 150;
 
-/// Commands that follow each other as the threads that move files give them.
+/// The state of moves, so that their commands come in the order of the move threads.
 #[derive(Default)]
-struct Moving {
-    /// Those that the node has ordered.
+struct Moves {
+    /// Moves that the node has ordered.
     ordered: BTreeSet<Owner>,
     ended: BTreeMap<Owner, oneshot::Receiver<()>>,
     still: BTreeSet<Owner>,
 }
 
-impl Moving {
-    /// Files stand still once the node says that their pod has ended.
+impl Moves {
+    /// Checks that no pod writes once the node reports it stopped.
     fn look(&mut self, rig: &Rig) {
         for (owner, _) in self.ended.extract_if(.., |_, ended| ended.try_recv().is_ok()) {
             let writes = |(claim, pod): (&String, &FakePod)| {
@@ -61,8 +62,8 @@ fn null() -> OwnedFd {
     std::fs::File::open("/dev/null").unwrap().into()
 }
 
-/// Gives the node a command of this name. Its arguments fit or do not: the answer is its own affair.
-fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
+/// Runs the command of this name with random arguments, which may be invalid.
+fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
     let app = *APPS.choose(rng).unwrap();
     let (slot, node) = (rng.random_range(0..2), *NODES.choose(rng).unwrap());
     let (pod, namespace) = (format!("{app}.{slot}"), "default".to_owned());
@@ -202,7 +203,7 @@ fn give_any(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moving) {
                 result: Ok("copied".into()),
             });
         }
-        // It needs a PID 1 of ours, and a boot image that is signed.
+        // It needs Quelea's PID 1 and a signed boot image.
         "StartUpgrade" => {}
         other => panic!("{other} is not tried here"),
     }
@@ -251,13 +252,13 @@ fn any_commands_in_any_order() {
             rig.run(&document(&mut rng, app).replace("replicas = 0", "replicas = 1")).unwrap();
         }
         rig.until("something runs", |rig| rig.pods().iter().any(|pod| pod.ready));
-        let mut moving = Moving::default();
+        let mut moving = Moves::default();
         for _ in 0..STEPS {
             let moves = ["MoveFiles", "StopForMove", "HandOver"];
             let names = if rng.random_ratio(1, 3) { &moves[..] } else { ALL };
             let name = *names.choose(&mut rng).unwrap();
             println!("  {name}");
-            give_any(name, &mut rig, &mut rng, &mut moving);
+            run_random(name, &mut rig, &mut rng, &mut moving);
             check(&rig);
         }
         for slot in 0..2 {

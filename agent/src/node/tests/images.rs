@@ -1,4 +1,4 @@
-//! Images of this node: where they come from, and which go when nobody needs them.
+//! Fetching and garbage collection of images.
 
 use imagefs::Digest;
 use imagefs::oci::Platform;
@@ -8,10 +8,10 @@ use crate::node::Images;
 use crate::node::command::RelayImage;
 use crate::rig::{Rig, image, spec};
 
-/// Longer than any image is kept for nothing, in milliseconds.
+/// Longer than any unused image is kept.
 const MONTH_MS: u64 = 30 * 86_400_000;
 
-/// This image is in the store, and was used so long ago.
+/// Puts an image into the store that was last used `unused_ms` ago.
 fn has(rig: &mut Rig, name: &str, unused_ms: u64) -> String {
     let (record, used_ms) = (image(name), rig.cluster().clock.wall_ms() - unused_ms);
     let digest = record.manifest_digest.to_string();
@@ -20,7 +20,7 @@ fn has(rig: &mut Rig, name: &str, unused_ms: u64) -> String {
     digest
 }
 
-/// The next periodic look, and what follows from it.
+/// Runs the next periodic collection.
 fn look(rig: &mut Rig) {
     let now_us = rig.cluster().clock.now_us();
     rig.node.images.tick(now_us, &rig.node.cluster, &mut rig.node.out);
@@ -48,7 +48,7 @@ fn unused_images_are_collected_after_unused_hours() {
     assert_eq!(left, expected);
 }
 
-/// The only copy of what has a name: nobody could run it again.
+/// Without that copy nobody could run the image again.
 #[test]
 fn the_last_copy_of_a_named_image_stays() {
     let mut rig = Rig::new();
@@ -76,7 +76,7 @@ fn an_image_that_is_wanted_while_it_is_removed_is_fetched_again() {
 }
 
 #[test]
-fn a_disk_without_room_gives_up_what_nobody_needs_and_tries_again() {
+fn a_full_disk_collects_unused_images_and_retries() {
     let mut rig = Rig::new();
     let old = has(&mut rig, "old:1", 3_600_000);
     rig.machine.lacks_bytes = 1 << 30;
@@ -102,7 +102,7 @@ fn an_image_comes_from_the_nodes_that_say_they_have_it() {
 }
 
 #[test]
-fn a_node_with_more_images_than_it_can_tell_is_asked_last() {
+fn a_node_with_a_truncated_image_list_is_asked_last() {
     let mut rig = Rig::new();
     for name in ["n2", "n3", "n4"] {
         rig.peer(name, &[]);
@@ -119,7 +119,7 @@ fn a_node_with_more_images_than_it_can_tell_is_asked_last() {
     assert_eq!(holders, ["n4", "n2"]);
 }
 
-/// The spec is signed with the images of several platforms, the first of them for other machines than this one.
+/// The spec is signed with images for several platforms, and the first is not this machine's.
 #[test]
 fn a_node_fetches_the_image_for_its_own_platform() {
     let mut rig = Rig::new();
@@ -134,7 +134,7 @@ fn a_node_fetches_the_image_for_its_own_platform() {
     let asked: Vec<Digest> =
         rig.machine.orders.iter().map(|order| order.record.manifest_digest).collect();
     assert_eq!(asked, [own.manifest_digest]);
-    // Others get theirs through this node.
+    // Other nodes can pull their variants through this one.
     let others = [first.manifest_digest, own.manifest_digest].map(|digest| digest.to_string());
     assert!(
         others.iter().all(|digest| rig.command(RelayImage { digest: digest.to_owned() }).is_some())
@@ -149,7 +149,7 @@ fn a_node_fetches_the_image_for_its_own_platform() {
 }
 
 #[test]
-fn images_are_listed_with_who_has_and_who_uses_them() {
+fn images_are_listed_with_holders_and_users() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let name = Key::ImageName("web:1").to_string();
@@ -161,7 +161,7 @@ fn images_are_listed_with_who_has_and_who_uses_them() {
     assert_eq!((named.len(), named[0].reference.as_str()), (1, "web:1"));
     assert_eq!(named[0].used_by, ["default/web"]);
     assert!(rig.node.images.nameless_page(rig.cluster(), None).items.is_empty());
-    // Another image gets the name: the first is there without one.
+    // The name moves to another image, which leaves the first without one.
     let mut newer = image("web:2");
     newer.reference = "web:1".into();
     rig.put(&name, Some(newer.encode())).unwrap();

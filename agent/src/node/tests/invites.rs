@@ -23,7 +23,7 @@ fn an_invite_makes_one_machine_a_node() {
     let mut given = admission.given;
     assert_eq!((given.name.as_str(), given.labels["rack"].as_str()), ("n4", "r4"));
     assert_eq!(given.join, [rig.cluster().config.gossip_addr()]);
-    // The node that lets it in has half of its key.
+    // The admitting node knows only half of the key.
     assert!(!given.files.contains_key("node.key"));
     let half = hex::decode_array(&admission.half).unwrap();
     let key = identity::pkcs8(&invite::node_key(&invited.half, &half));
@@ -43,7 +43,7 @@ fn an_invite_makes_one_machine_a_node() {
 }
 
 #[test]
-fn an_invite_that_counts_no_more_is_refused_with_the_way_to_another() {
+fn an_invalid_invite_is_refused_with_advice() {
     let mut rig = Rig::new();
     let late = invite(&rig, "n4", 0);
     std::thread::sleep(std::time::Duration::from_millis(5));
@@ -59,7 +59,7 @@ fn an_invite_that_counts_no_more_is_refused_with_the_way_to_another() {
     rig.submit(gone).unwrap();
     rig.settle();
     assert!(refusal(&mut rig, &taken_back.ticket).contains("taken back"));
-    // A machine came by that name in another way.
+    // Another machine has taken the name.
     let named = invite(&rig, "n2", HOUR_MS);
     rig.peer("n2", &[]);
     refusal(&mut rig, &named.ticket);

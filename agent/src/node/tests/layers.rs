@@ -1,4 +1,4 @@
-//! What containers write, and what becomes of one that writes too much.
+//! Disk usage of containers, and its limits.
 
 use pods::worker::JobResult;
 use storage::disk::{Over, UsageScan};
@@ -14,7 +14,7 @@ fn measured(rig: &mut Rig, seen: UsageScan) {
 }
 
 #[test]
-fn each_container_that_runs_is_looked_at_one_look_at_a_time() {
+fn running_containers_are_measured_one_scan_at_a_time() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
     let mut layers = Vec::new();
@@ -46,7 +46,7 @@ fn each_container_that_runs_is_looked_at_one_look_at_a_time() {
 }
 
 #[test]
-fn a_container_that_holds_too_much_is_ended_with_the_figures_and_replaced() {
+fn a_container_over_its_disk_limit_is_replaced() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let claim = rig.pods()[0].claim.clone();
@@ -57,13 +57,13 @@ fn a_container_that_holds_too_much_is_ended_with_the_figures_and_replaced() {
     let events = rig.events();
     assert!(events.contains("main was ended: its layer holds 3Gi of 2Gi allowed"), "{events}");
     rig.until("another runs", |rig| rig.pods().iter().any(|pod| pod.ready && pod.claim != claim));
-    // A late answer about one that is gone ends nobody else.
+    // A late result for a removed pod does not affect its successor.
     measured(&mut rig, seen());
     assert!(rig.pods().iter().all(|pod| pod.ready));
 }
 
 #[test]
-fn notes_of_a_pod_are_shown_together_until_they_are_taken_back() {
+fn pod_notes_are_joined_until_cleared() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let claim = rig.pods()[0].claim.clone();
@@ -97,7 +97,7 @@ fn volume_without_a_size_takes_the_room_that_it_uses() {
         measured(&mut rig, UsageScan { open: vec![(claim.clone(), held)], ..UsageScan::default() });
         assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(before - held));
     }
-    // Its app is stopped, its files are there.
+    // The app is stopped, but its volume still takes space.
     measured(&mut rig, UsageScan::default());
     assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(before - (3 << 20)));
 }

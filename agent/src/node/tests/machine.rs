@@ -1,4 +1,4 @@
-//! The machine around a node: PID 1, operators' orders, maintenance, and the end.
+//! PID 1, cordon and drain, maintenance and shutdown.
 
 use initd::init::link::{ToAgent, ToInit};
 use initd::machine::Power;
@@ -15,7 +15,7 @@ fn with_init() -> Rig {
     Rig::with(&Options { init: true, ..Options::default() })
 }
 
-/// What PID 1 was told since, but for signs of life.
+/// New messages to PID 1, except heartbeats.
 fn told(rig: &mut Rig) -> Vec<ToInit> {
     let init = rig.init.as_ref().unwrap();
     let said = std::iter::from_fn(|| init.receive().unwrap());
@@ -38,7 +38,7 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
     let view = rig.node_view("n1").unwrap();
     assert!(view.draining && view.wish == "drain");
 
-    // It is remembered: a node that an operator drains does not come back with a new agent.
+    // A drain survives a restart of the agent.
     let mut rig = rig.restart(|_| {});
     rig.until("it still drains", |rig| rig.node_view("n1").unwrap().draining);
     rig.command(SetAvailability { wish: String::new() }).unwrap();
@@ -82,7 +82,7 @@ fn pods_end_before_the_machine_does() {
 }
 
 #[test]
-fn an_agent_that_is_told_to_end_leaves_its_pods() {
+fn sigterm_leaves_pods_running() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     rig.node.quit();
@@ -92,7 +92,7 @@ fn an_agent_that_is_told_to_end_leaves_its_pods() {
 }
 
 #[test]
-fn pid_1_hears_that_the_loop_turns_and_its_phase_is_shown() {
+fn pid_1_gets_heartbeats_and_its_phase_is_shown() {
     let mut rig = with_init();
     rig.until("it lives", |rig| {
         rig.init.as_ref().unwrap().receive().unwrap() == Some(ToInit::Alive)
@@ -104,7 +104,7 @@ fn pid_1_hears_that_the_loop_turns_and_its_phase_is_shown() {
     rig.until("it is shown", |rig| {
         rig.node_view("n1").unwrap().phase == "degraded: no clock: asked 3 servers"
     });
-    // PID 1 is another one now: the node goes on without.
+    // The node keeps running when the link to PID 1 is lost.
     rig.init = None;
     rig.until("it knows", |rig| rig.node.machine.link().is_none());
     assert!(rig.command(RequestPower { power: "off".into() }).is_err());
@@ -131,7 +131,7 @@ fn a_node_in_maintenance_serves_nothing_until_an_operator_ends_it() {
 }
 
 #[test]
-fn two_machines_with_one_identity_are_told_of() {
+fn a_duplicate_machine_identity_is_reported() {
     let uuid = "4c4c4544-0042-3510-8052-b9c04f4d4e32";
     let boot = format!("uuid={uuid}\nfault=netup: eth1 has no link\n");
     let mut rig = Rig::with(&Options { boot: &boot, ..Options::default() });
@@ -145,7 +145,7 @@ fn two_machines_with_one_identity_are_told_of() {
     rig.until("it is taken back", |rig| !rig.status().conditions.contains(&words));
 }
 
-/// Its agent carries no packets, whatever it or its peers wrote about its pods before.
+/// A node in maintenance forwards no packets, whatever the records say about its pods.
 #[test]
 fn pods_of_a_node_in_maintenance_are_not_ready() {
     let mut rig = Rig::new();

@@ -1,8 +1,8 @@
-//! What pods without a limit on their memory count for.
+//! Accounting of pods without a memory limit.
 
 use crate::rig::{Rig, spec};
 
-/// Bytes that pods hold on the node.
+/// The memory that pods count for on the node.
 fn held(rig: &Rig) -> u64 {
     let node = rig.node_view("n1").unwrap();
     node.memory_bytes - node.memory_free_bytes

@@ -1,4 +1,4 @@
-//! The whole node against a machine, peers and an operator that the tests play.
+//! The whole node, with a fake machine, fake peers and an operator.
 
 mod addresses;
 mod commands;

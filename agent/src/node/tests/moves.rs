@@ -1,4 +1,4 @@
-//! Files of slots: whose they are, where they go, and what is refused so that none is lost.
+//! Volume ownership and moves, and the refusals that keep data from being lost.
 
 use sched::record::data_hash;
 use storage::volumes::Owner;
@@ -21,7 +21,7 @@ fn copy(to: &str) -> Copy {
     Copy { to: to.into(), volume: None, run: Vec::new(), whole: false, keep: 3, by_hand: true }
 }
 
-/// The next order to the threads that move files.
+/// The next order to the move threads.
 fn ordered(rig: &mut Rig) -> What {
     let mut order = None;
     rig.until("something is ordered", |rig| {
@@ -33,7 +33,7 @@ fn ordered(rig: &mut Rig) -> What {
     what
 }
 
-/// `kv` runs here, and n2 could have it.
+/// `kv` runs here, and n2 could take it.
 fn flock() -> Rig {
     let mut rig = Rig::new();
     rig.up(&kv(""), 1);
@@ -41,7 +41,7 @@ fn flock() -> Rig {
     rig
 }
 
-/// A peer says that it has the files of `kv.0`.
+/// A peer publishes that it has the volumes of `kv.0`.
 fn has_files(rig: &mut Rig, node: &str, epoch: u64) {
     let record = &mut rig.peers.get_mut(node).unwrap().record;
     (record.data, record.epochs) = (vec![data_hash("default", "kv", 0)], vec![epoch]);
@@ -78,7 +78,7 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     assert!(rig.events().contains("volume/kv.0: its files were moved to n2"));
     let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert_eq!(moved, "the files of kv.0 were moved from n1 to n2");
-    // n2 has not said that it has them: it is told once more, and the old copy stays.
+    // n2 has not confirmed the move: it is notified again, and the old copy stays.
     assert!(matches!(ordered(&mut rig), What::Tell { to, epoch: 2 } if to == "n2"));
     rig.until("the flock knows", |rig| {
         rig.cluster().nodes.get("n1").is_some_and(|n1| n1.moved_to == ["n2"])
@@ -100,7 +100,7 @@ fn a_move_that_fails_leaves_files_and_pod_where_they_were() {
 }
 
 #[test]
-fn moves_and_copies_that_cannot_be_say_why() {
+fn impossible_moves_and_copies_give_a_reason() {
     let backup = scratch::temp_dir("backup").display().to_string();
     let config = format!("[grants]\nhost_paths = [\"{backup}\"]");
     let mut rig = Rig::with(&Options { config: &config, ..Options::default() });
@@ -125,7 +125,7 @@ fn moves_and_copies_that_cannot_be_say_why() {
 }
 
 #[test]
-fn files_of_a_slot_that_is_wanted_are_not_given_up() {
+fn volumes_of_a_wanted_slot_are_not_released() {
     let mut rig = flock();
     let runs = rig.command(ReleaseFiles { owner: owner() }).unwrap_err();
     assert!(runs.contains("kv.0 still runs here: `quelea stop default/kv` first"), "{runs}");
@@ -167,7 +167,7 @@ fn files_are_taken_only_from_the_node_that_has_the_newest() {
     rig.until("its image comes meanwhile", |rig| rig.machine.orders.len() == 1);
     rig.command(TakeFiles { owner: owner(), mark: Mark { epoch: 5, ..Mark::default() } });
     rig.until("the flock knows", |rig| views::files_of(rig.cluster(), &owner()).newest == 5);
-    // Who comes late with older ones changes nothing.
+    // A late arrival of an older epoch changes nothing.
     rig.command(TakeFiles { owner: owner(), mark: Mark { epoch: 3, ..Mark::default() } });
     assert_eq!(rig.node.volumes.files[&owner().hash()].epoch, 5);
 }
@@ -184,7 +184,7 @@ fn forget_lists_volumes_that_only_this_node_has() {
     assert!(views::files_only_on(rig.cluster(), "n1").is_empty());
 }
 
-/// The slot has been ready elsewhere for ten minutes: the old copy is one too many.
+/// The old copy is deleted once the slot has been ready elsewhere for ten minutes.
 #[test]
 fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let mut rig = flock();

@@ -1,4 +1,4 @@
-//! What pods of this node are told when they ask for a name.
+//! The DNS directory.
 
 use containers::shim::fake::Reply;
 use netshim::names::directory::Pod;
@@ -24,7 +24,7 @@ fn an_app_has_its_address_and_its_replicas() {
     let mut slots: Vec<&str> = web.pods.iter().map(|pod| pod.slot.as_str()).collect();
     slots.sort_unstable();
     assert_eq!(slots, ["0", "1"]);
-    // Only who asks from a pod's address is in a namespace.
+    // Only queries from a pod's address have a namespace.
     assert_eq!(rig.part::<Services>().directory().askers.len(), 2);
     rig.put("s/default/web", None).unwrap();
     rig.until("the name is gone", |rig| entry(rig, "web") == Default::default());
@@ -45,9 +45,9 @@ fn replicas_of_other_nodes_come_and_go_with_them_and_near_ones_are_known() {
     rig.until("its node is gone", |rig| entry(rig, "web").pods.len() == 2);
 }
 
-/// An address for apps that have names of their own, and for servers outside of the flock.
+/// A service can front other apps and external servers.
 #[test]
-fn a_service_lends_the_replicas_of_those_it_names() {
+fn a_service_fronts_the_replicas_that_it_selects() {
     let mut rig = Rig::new();
     rig.up(&spec("blue", ""), 1);
     rig.up(&spec("green", ""), 2);
@@ -85,7 +85,7 @@ fn a_replaced_replica_is_terminating_while_it_drains() {
     rig.until("none takes connections", |rig| states(rig) == [(false, false), (false, false)]);
 }
 
-/// Two apps of which each waits for the other, and a probe that asks the app's own name.
+/// Needed by two apps that wait for each other, and by a probe that resolves its own app.
 #[test]
 fn a_replica_that_runs_is_named_before_it_is_ready() {
     let mut rig = Rig::new();

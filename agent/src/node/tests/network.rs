@@ -1,4 +1,4 @@
-//! Addresses of this node's pods, and whom its packets go to.
+//! Pod addresses and overlay peers.
 
 use std::net::Ipv4Addr;
 
@@ -36,9 +36,9 @@ fn a_flock_without_free_prefixes_says_what_to_do() {
     assert!(conditions.contains("are claimed: forget dead nodes"), "{conditions}");
 }
 
-/// Keys are certified: what a node says of itself leads no packets to it.
+/// Overlay keys come from certified records, not from a node's own.
 #[test]
-fn packets_go_to_certified_nodes_where_they_say_they_are() {
+fn overlay_peers_need_a_certified_key() {
     let mut rig = Rig::new();
     rig.peer("n2", &[]);
     let known = |rig: &mut Rig| {

@@ -1,4 +1,4 @@
-//! From a claim to a pod, over the agent's own death, and back.
+//! The life of a pod, including across a crash of the agent.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ fn reason(rig: &Rig, pod: &str) -> String {
 }
 
 #[test]
-fn a_pod_that_the_machine_cannot_make_says_why_and_is_tried_again() {
+fn a_failed_pod_setup_is_reported_and_retried() {
     let mut rig = Rig::new();
     let refuses = |reason: &str| Failure { reason: reason.into(), retryable: true };
     rig.machine.refuses = vec![refuses("no loop device is free")];
@@ -25,7 +25,7 @@ fn a_pod_that_the_machine_cannot_make_says_why_and_is_tried_again() {
 }
 
 #[test]
-fn an_image_that_nobody_can_get_keeps_its_pod_from_starting() {
+fn an_unavailable_image_blocks_its_pod() {
     let mut rig = Rig::new();
     rig.machine.lacks = vec!["the registry says 401".into()];
     rig.run(&spec("web", "")).unwrap();
@@ -45,7 +45,7 @@ fn a_missing_config_is_named_with_the_command_that_makes_it() {
     rig.put("c/default/site", Some(b"one".to_vec())).unwrap();
     rig.until("it starts", |rig| rig.pods().iter().any(|pod| pod.ready));
 
-    // A new version goes to who runs, and its container is told.
+    // A running pod gets the new version, and its container is signalled.
     let claim = rig.pods()[0].claim.clone();
     rig.put("c/default/other", Some(b"of nobody".to_vec())).unwrap();
     assert_eq!(rig.machine.given, []);
@@ -86,7 +86,7 @@ fn pods_outlive_their_agent_with_their_addresses() {
         assert_eq!((old.started_ms, old.restarts), (new.started_ms, new.restarts));
     }
     assert!(!rig.events().contains("shim ended"), "{}", rig.events());
-    // They are its own, and not only seen.
+    // The new agent controls the adopted pods.
     rig.put("s/default/web", None).unwrap();
     rig.until("they end", |rig| rig.machine.pods.is_empty());
 }
@@ -129,13 +129,13 @@ fn peers_of_a_pod_are_the_replicas_of_its_app() {
 }
 
 #[test]
-fn a_replica_that_is_not_the_last_keeps_its_connections_for_a_while() {
+fn a_replica_drains_connections_only_if_others_take_over() {
     let mut rig = Rig::new();
     let drained = spec("web", "replicas = 2\ndrain = \"7s\"");
     rig.up(&drained, 2);
     let claim = rig.pods()[0].claim.clone();
     assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 7_000);
-    // One that never served has nobody to wait for.
+    // A pod that is not ready has no connections to drain.
     rig.node.pods.set_ready(&claim, false);
     assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 0);
     let stopped = records::Submission { stopped: true, ..rig.submission(&drained) };

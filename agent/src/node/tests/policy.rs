@@ -1,4 +1,4 @@
-//! Who may speak with whom, as `quelea net trace` tells it.
+//! Network policy, as `quelea net trace` reports it.
 
 use client::types::Trace;
 
@@ -30,7 +30,7 @@ fn each_step_names_its_rule() {
     assert_eq!(rules[0], "default/web has no `to` in [allow], nor has its namespace");
     assert_eq!(rules[1], "`from` in [allow] of default/db names default/web.0");
 
-    // The sender's own rule ends it: the receiver is never asked.
+    // The sender's rule drops it, so the receiver is not checked.
     let held = trace(&rig, "job", "db");
     assert!(!held.passes && held.steps.len() == 1, "{held:?}");
     assert!(
@@ -39,7 +39,8 @@ fn each_step_names_its_rule() {
     assert!(trace(&rig, "job", "192.0.2.7").passes);
     assert!(!trace(&rig, "job", "198.51.100.7").passes);
 
-    // A default of the namespace counts where an app says nothing, and closes what cannot be read.
+    // The namespace's default applies where an app has no rule. An unreadable one denies
+    // everything.
     rig.put("c/default/network", Some(b"from = []".to_vec())).unwrap();
     rig.until("it counts", |rig| !trace(rig, "db", "web").passes);
     let rule = trace(&rig, "db", "web").steps.pop().unwrap().rule;
@@ -50,7 +51,7 @@ fn each_step_names_its_rule() {
 }
 
 #[test]
-fn a_trace_of_nobody_says_how_names_read() {
+fn a_trace_of_an_unknown_endpoint_explains_the_syntax() {
     let rig = flock();
     for (from, to, words) in [
         ("nosuch", "db", "no replica of that name runs: \"nosuch\""),

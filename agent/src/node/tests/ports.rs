@@ -1,4 +1,4 @@
-//! Ports of this node that lead to apps.
+//! Published ports and host names.
 
 use records::Submission;
 
@@ -24,13 +24,13 @@ fn a_port_leads_to_its_app_until_the_app_stops() {
 }
 
 #[test]
-fn a_port_has_one_app_and_the_other_hears_which() {
+fn a_port_conflict_is_refused_and_names_the_owner() {
     let mut rig = Rig::new();
     rig.run(&spec("web", HTTP)).unwrap();
     let (status, words) = rig.run(&spec("api", HTTP)).unwrap_err();
     assert_eq!(status, 409);
     assert!(words.starts_with("80/tcp is published by default/web already"), "{words}");
-    // Another port, or nodes that are not the same, are no matter.
+    // Another port or disjoint nodes do not conflict.
     rig.run(&spec("api", &HTTP.replace("80\n", "81\n"))).unwrap();
     rig.until("both are open", |rig| rig.machine.published.len() == 2);
 }
@@ -63,7 +63,7 @@ fn of_two_apps_with_one_port_the_older_claim_has_it() {
 }
 
 #[test]
-fn a_port_that_a_program_of_this_machine_has_stays_its_own() {
+fn a_host_program_keeps_its_port() {
     let mut rig = Rig::new();
     let program = std::net::TcpListener::bind("0.0.0.0:80").unwrap();
     rig.run(&spec("web", HTTP)).unwrap();
@@ -109,18 +109,19 @@ fn a_thousand_ports_are_given_to_the_firewall_at_once() {
         machine.publishes = 0;
     });
     rig.until("they are open again", |rig| rig.machine.published.len() == 1_007);
-    // A first look may come before all specs are read.
+    // The first update may run before all specs are read.
     assert!(rig.machine.publishes <= 2, "{} times", rig.machine.publishes);
     rig.until("who has the other is told", |rig| {
         !rig.node.services.port_conflicts("default", "app0").is_empty()
     });
-    // One look at the sockets of a machine takes milliseconds: the core thread has none. This build is slow.
+    // Scanning the host's sockets takes milliseconds, so it must not run on the core thread. The
+    // bound allows for a debug build.
     assert!(rig.longest_tick < std::time::Duration::from_millis(200), "{:?}", rig.longest_tick);
     drop(program);
 }
 
 #[test]
-fn a_refusal_of_the_firewall_is_told_and_not_tried_without_end() {
+fn a_firewall_refusal_is_reported_and_backed_off() {
     let mut rig = Rig::new();
     rig.machine.refuses_ports = Some("No buffer space available".into());
     rig.run(&spec("web", HTTP)).unwrap();
@@ -132,7 +133,7 @@ fn a_refusal_of_the_firewall_is_told_and_not_tried_without_end() {
         rig.turn();
     }
     assert!(rig.machine.publishes <= before + 1, "{} times in 1 s", rig.machine.publishes - before);
-    // What has changed is tried at once.
+    // A change is applied without waiting for the backoff.
     rig.machine.refuses_ports = None;
     rig.run(&spec("web", &HTTP.replace("80\n", "81\n"))).unwrap();
     rig.until("it is open", |rig| rig.machine.published.iter().any(|port| port.port == 81));
@@ -164,7 +165,7 @@ fn a_range_is_published_as_one_and_a_program_keeps_its_port_of_it() {
 }
 
 #[test]
-fn what_others_take_from_the_hosts_network_is_put_right_and_told() {
+fn host_network_damage_is_repaired_and_reported() {
     let mut rig = Rig::new();
     rig.turn();
     let down = std::process::Command::new("ip").args(["link", "set", "mesh0", "down"]).status();
@@ -186,7 +187,7 @@ fn what_others_take_from_the_hosts_network_is_put_right_and_told() {
 }
 
 #[test]
-fn a_port_at_an_address_that_no_node_has_is_said_to_be_published_nowhere() {
+fn a_port_at_an_unknown_address_is_reported_unpublished() {
     let mut rig = Rig::new();
     let at = |address: &str| format!("[[publish]]\nport = 80\naddress = \"{address}\"");
     let told = |rig: &Rig| {
@@ -196,7 +197,7 @@ fn a_port_at_an_address_that_no_node_has_is_said_to_be_published_nowhere() {
     rig.run(&spec("web", &at("10.9.9.9"))).unwrap();
     let nowhere = "80/tcp is published nowhere: no node has 10.9.9.9";
     rig.until("it is told", |rig| told(rig).0.contains(nowhere));
-    // It may be there later: the firewall has it.
+    // The firewall gets the port, since the address may appear later.
     rig.until("the firewall is told", |rig| rig.machine.published.len() == 1);
     let (_, status) = told(&rig);
     assert_eq!(status.published, []);

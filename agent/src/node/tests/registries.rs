@@ -1,4 +1,4 @@
-//! Private images: whose login gets them, and who may run them.
+//! Private images: which login pulls them, and which namespaces may run them.
 
 use imagefs::ImageRecord;
 use records::registry::{RegistryRoute, login_name};
@@ -42,7 +42,7 @@ fn log_in(rig: &mut Rig, namespace: &str, rule: Rule) {
 }
 
 #[test]
-fn an_image_is_asked_for_by_the_routes_and_logins_that_cover_it() {
+fn an_image_is_pulled_with_matching_routes_and_logins() {
     let mut rig = Rig::new();
     log_in(&mut rig, "shop", Rule::Node("n1".into()));
     for prefix in ["ghcr.io", "docker.io"] {
@@ -80,7 +80,7 @@ fn only_nodes_that_can_read_the_login_ask_the_registry() {
 }
 
 #[test]
-fn an_image_that_one_namespace_paid_for_is_not_run_by_another() {
+fn a_private_image_is_denied_to_other_namespaces() {
     let mut rig = Rig::new();
     log_in(&mut rig, "shop", Rule::Node("n1".into()));
     submit(&mut rig, "shop/web").unwrap();
@@ -90,7 +90,7 @@ fn an_image_that_one_namespace_paid_for_is_not_run_by_another() {
     log_in(&mut rig, "lab", Rule::Node("n1".into()));
     submit(&mut rig, "lab/web").unwrap();
 
-    // What has a name in the flock is everybody's.
+    // Every namespace may use a named image.
     let mut rig = Rig::new();
     log_in(&mut rig, "shop", Rule::Node("n1".into()));
     submit(&mut rig, "shop/web").unwrap();

@@ -1,4 +1,4 @@
-//! Programs, streams and connections that are asked of a pod's shim.
+//! Exec, attach and port forwarding.
 
 use std::os::fd::OwnedFd;
 
@@ -25,7 +25,7 @@ fn program(pod: &str, argv: &[&str]) -> ExecRequest {
     }
 }
 
-/// The last thing that the shim of `web.0` was asked, and how many descriptors came with it.
+/// The last request to the shim of `web.0`, and its number of descriptors.
 fn asked(rig: &mut Rig) -> (Request, usize) {
     rig.until("its shim is asked", |rig| !rig.pod("web.0").asked.is_empty());
     let (request, fds) = rig.pod("web.0").asked.pop().unwrap();
@@ -44,7 +44,7 @@ fn a_program_gets_its_streams_and_its_caller_the_exit_code() {
     rig.until("it is told", |_| !running.events.is_empty());
     let Ok(ExecEvent::Exited(told)) = running.events.try_recv() else { panic!("no end") };
     assert_eq!(told, exit);
-    // It is over: nobody kills what may have its number now.
+    // The exec has ended: its id may be reused, so a kill is ignored.
     rig.command(ExecKill { claim: running.claim.clone(), exec: running.exec });
     rig.settle();
     assert!(rig.pod("web.0").asked.is_empty());
@@ -89,7 +89,7 @@ fn a_terminal_has_the_size_of_its_callers() {
 }
 
 #[test]
-fn streams_and_connections_are_handed_to_who_asked() {
+fn attach_and_connect_answers_reach_their_callers() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let null: OwnedFd = std::fs::File::open("/dev/null").unwrap().into();
@@ -155,9 +155,9 @@ fn exec_in_an_unknown_pod_or_container_says_what_there_is() {
     assert_eq!(none, "web.0 has no container side; it has main");
 }
 
-/// While an update runs two pods have one name: the one that stays is meant, once it runs.
+/// During an update two pods share a name.
 #[test]
-fn of_two_pods_with_one_name_the_newer_is_meant_once_it_runs() {
+fn a_pod_name_resolves_to_the_newer_pod_once_it_runs() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let old = rig.claim("default", "web.0").unwrap();

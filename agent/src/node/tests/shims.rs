@@ -1,4 +1,4 @@
-//! What shims say, as operators read it.
+//! How events of shims appear to operators.
 
 use containers::launch::Step;
 use containers::shim::fake::Reply;
@@ -13,14 +13,14 @@ fn exited(code: Option<i32>, signal: Option<i32>, oom: bool, restart_in_ms: Opti
     Reply::Exited { container: MAIN.into(), exit: Exit { code, signal, oom }, restart_in_ms }
 }
 
-/// The state of the only container of `web.0`, and the reason beside it.
+/// The state and reason of the only container of `web.0`.
 fn container(rig: &Rig) -> (String, String) {
     let detail = rig.part::<LocalPods>().detail("default", "web.0").unwrap();
     (detail.containers[0].state.clone(), detail.containers[0].reason.clone())
 }
 
 #[test]
-fn a_container_that_falls_says_how_what_it_said_last_and_when_it_starts_again() {
+fn a_crash_reports_exit_last_line_and_restart_delay() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let line = Reply::LastLine { container: MAIN.into(), text: "no route to db".into() };
@@ -39,14 +39,14 @@ fn a_container_that_falls_says_how_what_it_said_last_and_when_it_starts_again() 
     rig.pod("web.0").say(ready);
     rig.until("it runs again", |rig| rig.pods()[0].ready);
     assert_eq!(rig.pods()[0].restarts, 1);
-    // What it said of that life is not told of the next.
+    // The last line of one run is not reported for the next.
     rig.pod("web.0").say(exited(None, Some(9), true, Some(0)));
     rig.until("it is seen", |rig| container(rig).1.contains("OOM"));
     assert!(!container(&rig).1.contains("no route to db"), "{}", container(&rig).1);
 }
 
 #[test]
-fn a_container_that_its_probe_gave_up_has_failed_however_it_ends() {
+fn a_failed_liveness_probe_fails_the_container_whatever_its_exit() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let text = "its `live` probe: HTTP status 500".to_owned();
@@ -60,7 +60,7 @@ fn a_container_that_its_probe_gave_up_has_failed_however_it_ends() {
 }
 
 #[test]
-fn what_a_probe_got_is_told_until_the_container_is_ready() {
+fn a_probe_failure_is_noted_until_the_container_is_ready() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     let ready = |ready| Reply::Ready { container: MAIN.into(), ready, pod_ready: ready };
@@ -76,7 +76,7 @@ fn what_a_probe_got_is_told_until_the_container_is_ready() {
 }
 
 #[test]
-fn a_program_that_cannot_start_is_told_with_what_to_do() {
+fn a_start_failure_is_reported_with_advice() {
     let mut rig = Rig::new();
     rig.machine.by_hand = true;
     rig.run(&spec("web", "")).unwrap();
@@ -93,13 +93,13 @@ fn a_program_that_cannot_start_is_told_with_what_to_do() {
     let reason = container(&rig).1;
     assert!(reason.contains("set `command` to a program of the image; tried again in 0.2 s"));
 
-    // For good: the slot gets another pod, and people read why.
+    // A permanent failure: the slot gets another pod, and the reason is shown.
     rig.pod("web.0").say(failed(None));
     rig.until("it is told", |rig| rig.pods()[0].reason.contains("no program \"serve\""));
 }
 
 #[test]
-fn output_that_its_log_lacks_is_a_note_at_the_pod() {
+fn dropped_log_output_is_noted_on_the_pod() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
     rig.pod("web.0").say(Reply::Remark { container: MAIN.into(), remark: Remark::LogDropped });
@@ -108,7 +108,7 @@ fn output_that_its_log_lacks_is_a_note_at_the_pod() {
 }
 
 #[test]
-fn work_that_ends_is_over_and_its_exit_code_says_whether_well() {
+fn a_job_completes_or_fails_by_its_exit_code() {
     let mut rig = Rig::new();
     for (app, code, state) in [("good", 0, "completed"), ("bad", 3, "failed")] {
         rig.up(&(spec(app, "") + "restart = \"never\"\n"), 1);

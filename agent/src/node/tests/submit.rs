@@ -1,4 +1,4 @@
-//! What operators hand in, and why it is refused.
+//! Admission of signed records.
 
 use records::{Key, NodeLabels, Submission};
 
@@ -7,13 +7,13 @@ use crate::rig::{Rig, image, spec};
 
 const APP: &str = "s/default/web";
 
-/// The status and the words of a refusal.
+/// The status and message of a refusal.
 fn refused(result: Result<(), (u16, String)>) -> (u16, String) {
     result.unwrap_err()
 }
 
 #[test]
-fn a_record_from_the_future_is_refused_and_who_is_asked_says_both_times() {
+fn a_record_from_the_future_is_refused_with_both_clocks() {
     let mut rig = Rig::new();
     let body = rig.submission(&spec("web", "")).encode();
     let mut record = rig.operator.record(APP, None, Some(body));
@@ -53,7 +53,7 @@ fn submitting_twice_is_idempotent_and_a_stale_record_is_refused() {
     assert_eq!(first.rev, second.rev);
     assert!(at_once.try_recv().is_ok(), "it is on the disk already");
 
-    // Somebody else was quicker: the older one must not undo that.
+    // An older record must not replace one that was stored in the meantime.
     let newer = rig.submission(&spec("web", "replicas = 2")).encode();
     rig.put(APP, Some(newer)).unwrap();
     let stale = rig.operator.record_at(record.rev - 1, APP, None, record.body.map(|b| b.to_vec()));
@@ -74,7 +74,7 @@ fn malformed_records_are_refused_with_the_reason() {
         ("s/shop/web", good.encode(), 400, "it is for default/web, not shop/web"),
         ("t/web:1", image("db:1").encode(), 400, "the record is of db:1, not web:1"),
         ("n/n1", vec![1], 400, "n/n1 is nothing that an operator writes"),
-        ("q/of-a-later-build", vec![1], 400, "nothing that an operator writes"),
+        ("zz/of-a-later-build", vec![1], 400, "nothing that an operator writes"),
     ] {
         let (is, said) = refused(rig.put(key, Some(body)));
         assert!(is == status && said.contains(words), "{key}: {is} {said}");
@@ -112,7 +112,7 @@ fn the_last_name_of_an_image_stays_while_an_app_needs_it() {
 }
 
 #[test]
-fn labels_that_operators_give_count_before_those_of_the_file() {
+fn operator_labels_override_those_of_the_file() {
     let mut rig = Rig::new();
     let labels = |pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));

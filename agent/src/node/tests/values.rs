@@ -17,7 +17,7 @@ fn fall(rig: &mut Rig) {
     rig.pod("web.0").say(reply);
 }
 
-/// How often the pod of `web.0` was made.
+/// How often `web.0` was created.
 fn made(rig: &Rig) -> usize {
     rig.events().matches("another pod begins with it").count() + 1
 }
@@ -27,7 +27,7 @@ fn is_up_again(rig: &mut Rig, pods: usize) {
 }
 
 #[test]
-fn a_corrected_config_reaches_a_pod_that_falls_because_of_it() {
+fn a_corrected_config_replaces_a_crashing_pod() {
     for given in ["path = \"/etc/site.conf\"", "env = \"SITE\""] {
         let mut rig = Rig::new();
         rig.put("c/default/site", Some(b"wrong".to_vec())).unwrap();
@@ -41,7 +41,7 @@ fn a_corrected_config_reaches_a_pod_that_falls_because_of_it() {
         rig.put("c/default/site", Some(b"right".to_vec())).unwrap();
         is_up_again(&mut rig, 2);
 
-        // One that serves goes on with what it has, until it falls.
+        // A running container keeps its values until it crashes.
         std::thread::sleep(std::time::Duration::from_millis(5));
         rig.put("c/default/site", Some(b"better".to_vec())).unwrap();
         assert_eq!(made(&rig), 2);
@@ -55,7 +55,7 @@ fn a_corrected_config_reaches_a_pod_that_falls_because_of_it() {
 }
 
 #[test]
-fn a_long_config_counts_once_all_of_it_is_there() {
+fn a_chunked_config_applies_once_complete() {
     let mut rig = Rig::new();
     let site = "c/default/site";
     rig.put(site, Some(vec![b'a'; 1 << 20])).unwrap();
@@ -65,7 +65,7 @@ fn a_long_config_counts_once_all_of_it_is_there() {
     let mut records = rig.operator.in_chunks(new);
     let index = records.last().cloned().unwrap();
     assert_eq!(rig.submit(index).unwrap_err().0, 409, "nothing is taken that lacks a part");
-    // By gossip they come in any order.
+    // Gossip delivers chunks in any order.
     records.reverse();
     let last = records.pop().unwrap();
     for record in records {
@@ -79,7 +79,7 @@ fn a_long_config_counts_once_all_of_it_is_there() {
 }
 
 #[test]
-fn a_long_spec_keeps_its_way_back_over_a_restart() {
+fn a_chunked_spec_keeps_its_rollback_across_a_restart() {
     let mut rig = Rig::new();
     let long = |rig: &Rig, fill: &str| {
         let document = spec("web", "") + &format!("env = {{ A = \"{}\" }}\n", fill.repeat(60_000));
@@ -97,7 +97,7 @@ fn a_long_spec_keeps_its_way_back_over_a_restart() {
 }
 
 #[test]
-fn what_takes_several_records_waits_for_the_upgrade_of_all_nodes() {
+fn chunked_records_need_all_nodes_upgraded() {
     let mut rig = Rig::new();
     rig.peer("n2", &[]);
     let (status, words) = rig.put("c/default/site", Some(vec![7; 20_000])).unwrap_err();
