@@ -1,5 +1,8 @@
 //! This node's recent events, for `quelea events` and `quelea why`.
 
+#[cfg(test)]
+mod page;
+
 use std::collections::VecDeque;
 
 use client::types::Event;
