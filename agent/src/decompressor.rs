@@ -1,4 +1,6 @@
-//! `quelead decompress`: gzip and zstd from standard input to standard output, in a sandbox.
+//! `quelead decompress`: the sandbox in which layers are decompressed, parsed and indexed.
+//!
+//! The work is [`imagefs::sandbox_main`]; this module drops the privileges.
 
 use std::io;
 use std::process::Command;
@@ -7,13 +9,15 @@ use containers::sandbox::{self, Helper};
 use containers::seccomp::table::Verdict;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// Its first argument.
+/// The first argument of `quelead` that selects this role.
 pub const ROLE: &str = "decompress";
-/// Room for zstd's largest common window, 128 MiB, while its buffer doubles.
+/// Room for zstd's largest common window, 128 MiB, while its buffer doubles, or for the tree of a
+/// layer with a million files.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
-/// Its three pipes and memory: no file, socket or process.
-const CALLS: [&str; 10] = [
+/// Enough for the three standard streams and for memory. It can open no file or socket.
+const CALLS: [&str; 11] = [
     "read",
+    "pread64",
     "write",
     "writev",
     "brk",
@@ -42,5 +46,6 @@ pub fn main() -> i32 {
             &sandbox::profile(CALLS.map(|call| (call, Verdict::Allow))),
         )
     };
-    imagefs::decompress_stdio(confine).inspect_err(|error| eprintln!("{error}")).map_or(1, |()| 0)
+    let job: Vec<String> = std::env::args().skip(2).collect();
+    imagefs::sandbox_main(&job, confine).inspect_err(|error| eprintln!("{error}")).map_or(1, |()| 0)
 }

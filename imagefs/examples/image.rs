@@ -34,7 +34,10 @@ fn main() {
             });
             store.import(path(1), None, &mut |_| {}).unwrap();
         }
-        "decompress" => imagefs::decompress_stdio(|| Ok(())).unwrap(),
+        "decompress" => {
+            let job: Vec<String> = std::env::args().skip(2).collect();
+            imagefs::sandbox_main(&job, || Ok(())).unwrap();
+        }
         "large" => {
             let tree = path(1).with_extension("tree");
             make_tree(&tree, 350);

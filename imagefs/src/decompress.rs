@@ -1,16 +1,12 @@
 //! gzip, zstd or plain, told apart by the first bytes: media types are wrong often enough (Docker's `tar.gzip` on plain
 //! tars), and the digests decide anyway.
 
-mod process;
-
 use std::io::{self, BufRead, Read, Result};
-use std::process::Command;
 
 use flate2::{Decompress, FlushDecompress, Status};
 use ruzstd::decoding::StreamingDecoder;
 
-use process::Process;
-pub use process::decompress_stdio;
+use crate::sandbox::{Decompressor, SandboxCommand};
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -22,7 +18,7 @@ pub(crate) enum Decoder<R: BufRead> {
     Plain(R),
     Gzip(Gzip<R>),
     Zstd(Zstd<R>),
-    Process(Process<R>),
+    Sandbox(Decompressor<R>),
 }
 
 impl<R: BufRead> Decoder<R> {
@@ -39,12 +35,12 @@ impl<R: BufRead> Decoder<R> {
     }
 
     /// Leaves a compressed stream to a child process, if there is a command for one.
-    pub(crate) fn isolated(inner: R, command: Option<fn() -> Command>) -> Result<Decoder<R>> {
+    pub(crate) fn isolated(inner: R, command: Option<SandboxCommand>) -> Result<Decoder<R>> {
         match (Decoder::new(inner)?, command) {
             (
                 Decoder::Gzip(Gzip { inner, .. }) | Decoder::Zstd(Zstd::Between(inner)),
                 Some(command),
-            ) => Process::spawn(command(), inner).map(Decoder::Process),
+            ) => Decompressor::spawn(command(), inner).map(Decoder::Sandbox),
             (decoder, _) => Ok(decoder),
         }
     }
@@ -56,14 +52,14 @@ impl<R: BufRead> Decoder<R> {
             Decoder::Gzip(r) => Some(&r.inner),
             Decoder::Zstd(Zstd::Between(r)) => Some(r),
             Decoder::Zstd(Zstd::Frame(r)) => Some(r.get_ref()),
-            Decoder::Process(r) => Some(&r.source),
+            Decoder::Sandbox(r) => Some(&r.source),
             Decoder::Zstd(Zstd::Ended) => None,
         }
     }
 }
 
 /// What the buffer holds, at least one byte unless at the end. Readers here buffer far more than a magic number.
-fn peek<R: BufRead>(r: &mut R) -> Result<&[u8]> {
+pub(crate) fn peek<R: BufRead>(r: &mut R) -> Result<&[u8]> {
     loop {
         match r.fill_buf() {
             Ok(_) => return r.fill_buf(),
@@ -79,7 +75,7 @@ impl<R: BufRead> Read for Decoder<R> {
             Decoder::Plain(r) => r.read(out),
             Decoder::Gzip(r) => r.read(out),
             Decoder::Zstd(r) => r.read(out),
-            Decoder::Process(r) => r.read(out),
+            Decoder::Sandbox(r) => r.read(out),
         }
     }
 }
@@ -233,7 +229,7 @@ impl<R: BufRead> Zstd<R> {
     }
 }
 
-fn invalid(e: impl ToString) -> io::Error {
+pub(crate) fn invalid(e: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, e.to_string())
 }
 

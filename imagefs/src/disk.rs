@@ -5,7 +5,8 @@
 //! is never retried (the page cache may have dropped what it could not write), the whole piece of work fails instead.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
@@ -13,50 +14,70 @@ use crate::error::{Error, Result};
 /// Zeros of this length, at a multiple of it, are left out of a sparse file. Shorter holes would only scatter it.
 const BLOCK_BYTES: u64 = 64 << 10;
 
+/// Writeback starts after this many bytes, so that the final fsync has little left to wait for.
+const WRITEBACK_BYTES: u64 = 8 << 20;
+
 /// A file being written.
 #[derive(Debug)]
 pub(crate) struct NewFile {
     file: File,
     path: PathBuf,
+    size_bytes: u64,
+    /// Writeback has been started up to this offset.
+    flushed_bytes: u64,
 }
 
 impl NewFile {
     pub(crate) fn create(path: PathBuf) -> Result<NewFile> {
         log::op(|| log::Op::Create(path.clone()))?;
         let file = File::create_new(&path).map_err(|e| Error::io("create", &path, e))?;
-        Ok(NewFile { file, path })
+        Ok(NewFile { file, path, size_bytes: 0, flushed_bytes: 0 })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<()> {
         log::op(|| log::Op::Write(self.path.clone(), bytes.to_vec()))?;
-        self.file.write_all(bytes).map_err(|e| Error::io("write", &self.path, e))
+        let written = self.file.write_all_at(bytes, self.size_bytes);
+        self.size_bytes += bytes.len() as u64;
+        written.map_err(|e| Error::io("write", &self.path, e))
     }
 
     /// Writes, but leaves holes where whole blocks are zero: these take no room. Returns the bytes that do.
     pub(crate) fn write_sparse(&mut self, bytes: &[u8]) -> Result<u64> {
         log::op(|| log::Op::Write(self.path.clone(), bytes.to_vec()))?;
         let error = |e| Error::io("write", &self.path, e);
-        let mut at = self.file.stream_position().map_err(error)?;
-        let (mut rest, mut written, mut hole) = (bytes, 0, false);
-        while !rest.is_empty() {
-            // The first block may have begun in the write before.
-            let left = (BLOCK_BYTES - at % BLOCK_BYTES) as usize;
-            let (block, more) = rest.split_at(left.min(rest.len()));
-            at += block.len() as u64;
-            hole = block.iter().all(|byte| *byte == 0);
-            if hole {
-                self.file.seek(SeekFrom::Start(at)).map_err(error)?;
-            } else {
-                self.file.write_all(block).map_err(error)?;
-                written += block.len() as u64;
+        let offset = self.size_bytes;
+        // `bytes[start..end]` is the current run of blocks with data; a run is one write.
+        let (mut start, mut end, mut written) = (0, 0, 0);
+        let mut write = |start: usize, end: usize| {
+            written += (end - start) as u64;
+            self.file.write_all_at(&bytes[start..end], offset + start as u64).map_err(error)
+        };
+        while end < bytes.len() {
+            // The first block may have begun in the previous write.
+            let left = (BLOCK_BYTES - (offset + end as u64) % BLOCK_BYTES) as usize;
+            let next = bytes.len().min(end + left);
+            if bytes[end..next].iter().all(|byte| *byte == 0) {
+                write(start, end)?;
+                start = next;
             }
-            rest = more;
+            end = next;
         }
-        if hole {
-            // Who reads along finds all that has come.
-            self.file.set_len(at).map_err(error)?;
+        write(start, end)?;
+        self.size_bytes += bytes.len() as u64;
+        if start == end {
+            // Readers of a partial layer must find a trailing hole too.
+            self.file.set_len(self.size_bytes).map_err(error)?;
         }
         Ok(written)
+    }
+
+    /// Starts writing completed stretches to disk, for a large file that will be synced.
+    pub(crate) fn start_writeback(&mut self) {
+        let end = self.size_bytes - self.size_bytes % WRITEBACK_BYTES;
+        if end > self.flushed_bytes {
+            crate::sys::start_writeback(&self.file, self.flushed_bytes, end - self.flushed_bytes);
+            self.flushed_bytes = end;
+        }
     }
 
     pub(crate) fn sync(self) -> Result<()> {

@@ -19,7 +19,7 @@ const BLOCK_BITS: u8 = 9;
 /// A chunk, and with it a file, has at most 2^31 blocks.
 pub(crate) const TAR_BYTES_MAX: u64 = 1 << 40;
 /// The index of the most members a tree may have stays below this; nids of inodes then fit any field.
-const INDEX_BYTES_MAX: u64 = 4 << 30;
+pub(crate) const INDEX_BYTES_MAX: u64 = 4 << 30;
 
 const SUPER_OFFSET: usize = 1024;
 const SLOT_OFFSET: usize = SUPER_OFFSET + 128;

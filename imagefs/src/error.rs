@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::digest::Digest;
 use crate::record::BlobKind;
-use crate::tarfmt::TarFault;
+use crate::tarfmt::{TarError, TarFault};
 
 /// Short form used everywhere in this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -58,6 +58,8 @@ pub enum Error {
         /// What is wrong with it.
         fault: TarFault,
     },
+    /// The sandbox process that parses a tar did not start, crashed or sent invalid output.
+    Scanner { path: PathBuf, detail: String },
     /// A compressed stream is corrupt or cut short.
     Compression {
         /// The file or blob.
@@ -164,6 +166,13 @@ impl Error {
     }
 }
 
+impl From<TarError> for Error {
+    fn from(e: TarError) -> Error {
+        let path = String::from_utf8_lossy(&e.path).chars().take(300).collect();
+        Error::Tar { offset: e.offset, path, fault: e.fault }
+    }
+}
+
 /// What can become an errno.
 pub(crate) trait IntoErrno {
     fn into_errno(self) -> Errno;
@@ -199,6 +208,7 @@ impl fmt::Display for Error {
             Error::Tar { offset, path, fault } => {
                 write!(f, "layer tar, header at byte {offset}, member {path:?}: {fault}")
             }
+            Error::Scanner { path, detail } => write!(f, "parse {}: {detail}", path.display()),
             Error::Compression { what, detail } => write!(f, "decompress {what}: {detail}"),
             Error::TooBig { what, limit, found } => {
                 write!(f, "{what}: {found} is over the limit of {limit}")

@@ -21,7 +21,7 @@ use crate::store::{LayerWriter, Store};
 use source::{Blob, Source};
 
 /// Bytes decompressed at a time.
-const CHUNK_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: usize = crate::sandbox::SLOT_BYTES;
 /// Compressed bytes between two progress reports.
 const PROGRESS_BYTES: u64 = 4 << 20;
 
@@ -234,7 +234,7 @@ impl Store {
         let mut writer = LayerWriter::new(self, diff_id)?;
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut next_report = PROGRESS_BYTES;
-        let mut decoder = Decoder::isolated(&mut counted, self.decompressor).map_err(bad)?;
+        let mut decoder = Decoder::isolated(&mut counted, self.sandbox).map_err(bad)?;
         loop {
             let n = decoder.read(&mut buffer).map_err(bad)?;
             if n == 0 {

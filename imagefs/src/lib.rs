@@ -59,12 +59,13 @@ pub mod oci;
 mod pack;
 pub mod quota;
 mod record;
+mod sandbox;
+mod scan;
 mod store;
 mod sys;
 mod tarfmt;
 mod tree;
 
-pub use decompress::decompress_stdio;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use import::Progress;
@@ -72,6 +73,7 @@ pub use mount::{LayerBackend, Mounts, Rootfs, Swept, Upper, namespace_is_private
 pub use name::{DOCKER, Remote, reference};
 pub use pack::{PackOptions, PackSummary, pack};
 pub use record::{BlobKind, BlobRef, Image, ImageRecord, LayerRecord, Says};
+pub use sandbox::sandbox_main;
 pub use store::{GcReport, Ingest, Limits, PartialLayer, Pin, Store};
 pub use sys::give_memory_back;
 pub use tarfmt::TarFault;

@@ -37,7 +37,7 @@ pub use arriving::PartialLayer;
 pub use gc::{GcReport, Pin};
 pub use ingest::Ingest;
 pub(crate) use ingest::IngestDir;
-pub(crate) use layer::{LayerFiles, LayerWriter, tar_error};
+pub(crate) use layer::{LayerFiles, LayerWriter};
 
 use crate::digest::Digest;
 use crate::disk;
@@ -45,6 +45,7 @@ use crate::error::{Error, Result};
 use crate::name::reference;
 use crate::oci::{CONFIG_BYTES_MAX, Config, Document, MANIFEST_BYTES_MAX, Manifest, Platform};
 use crate::record::{BlobKind, BlobRef, Image, ImageRecord, LayerRecord, Says};
+use crate::sandbox::SandboxCommand;
 
 /// Largest reference file read.
 const REF_BYTES_MAX: u64 = 64 << 10;
@@ -102,7 +103,7 @@ impl Limits {
 #[derive(Debug, Clone)]
 pub struct Store {
     shared: Arc<Shared>,
-    pub(crate) decompressor: Option<fn() -> Command>,
+    pub(crate) sandbox: Option<SandboxCommand>,
 }
 
 #[derive(Debug)]
@@ -175,15 +176,15 @@ impl Store {
             arriving: Mutex::default(),
             unpacks: AtomicBool::new(false),
         };
-        let store = Store { shared: Arc::new(shared), decompressor: None };
+        let store = Store { shared: Arc::new(shared), sandbox: None };
         store.note_boot()?;
         Ok(store)
     }
 
-    /// Decompresses in children that run [`crate::decompress_stdio`].
+    /// Decompresses and parses layers and archives in children that run [`crate::sandbox_main`].
     #[must_use]
     pub fn with_decompressor(self, command: fn() -> Command) -> Store {
-        Store { decompressor: Some(command), shared: self.shared.clone() }
+        Store { sandbox: Some(command), shared: self.shared.clone() }
     }
 
     /// Finds out whether the machine went down with the store open, and marks it open.

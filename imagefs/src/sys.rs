@@ -1,4 +1,5 @@
-//! System calls that rustix lacks: mount_setattr(2), the ioctls of loop devices (loop(4)), projects and quotactl_fd(2).
+//! System calls that rustix lacks: mount_setattr(2), the ioctls of loop devices (loop(4)), projects and quotactl_fd(2),
+//! sync_file_range(2); and memory that is shared with a sandbox process.
 
 #![allow(unsafe_code)]
 
@@ -6,6 +7,7 @@ use std::fs::File;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::PathBuf;
 
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::Errno;
 
 fn last_errno() -> Errno {
@@ -228,6 +230,63 @@ pub(crate) fn set_quota(
         )
     };
     if r == 0 { Ok(()) } else { Err(last_errno()) }
+}
+
+/// Starts writing a range of a file to disk without waiting for it. Errors show up at fsync.
+pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {
+    let (fd, flags) = (file.as_raw_fd(), libc::SYNC_FILE_RANGE_WRITE);
+    // SAFETY: the fd is open, and the call touches no memory of this process.
+    unsafe { libc::sync_file_range(fd, offset as i64, length as i64, flags) };
+}
+
+/// A mapping that another process may write at any time. It is only ever copied from and to, never
+/// borrowed.
+pub(crate) struct SharedMemory {
+    start: *mut u8,
+    length: usize,
+}
+
+impl SharedMemory {
+    /// Creates the file to be mapped. Its size is sealed, so the peer cannot cause a SIGBUS.
+    pub(crate) fn create_file(length: usize) -> std::io::Result<File> {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let file = File::from(memfd_create("quelea-decompress", flags)?);
+        file.set_len(length as u64)?;
+        fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
+        Ok(file)
+    }
+
+    /// Maps a file that [`create_file`](Self::create_file) made with this length.
+    pub(crate) fn map(file: &File, length: usize) -> Result<SharedMemory, Errno> {
+        let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+        // SAFETY: the kernel chooses an unused address, so no existing memory is affected.
+        let start =
+            unsafe { libc::mmap(std::ptr::null_mut(), length, access, libc::MAP_SHARED, fd, 0) };
+        if start == libc::MAP_FAILED {
+            return Err(last_errno());
+        }
+        Ok(SharedMemory { start: start.cast(), length })
+    }
+
+    pub(crate) fn read(&self, offset: usize, out: &mut [u8]) {
+        assert!(offset <= self.length && out.len() <= self.length - offset);
+        // SAFETY: the range is within the mapping, which `out` cannot overlap. A concurrent write by
+        // the peer only changes which bytes are copied, and all values are valid.
+        unsafe { self.start.add(offset).copy_to_nonoverlapping(out.as_mut_ptr(), out.len()) };
+    }
+
+    pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) {
+        assert!(offset <= self.length && bytes.len() <= self.length - offset);
+        // SAFETY: the range is within the mapping, which `bytes` cannot overlap.
+        unsafe { self.start.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
+    }
+}
+
+impl Drop for SharedMemory {
+    fn drop(&mut self) {
+        // SAFETY: this value owns the mapping, and no reference into it exists.
+        unsafe { libc::munmap(self.start.cast(), self.length) };
+    }
 }
 
 /// Gives free memory back to the machine, which glibc would keep for the next time.

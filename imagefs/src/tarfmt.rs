@@ -9,6 +9,8 @@ mod pax;
 mod raw;
 mod write;
 
+use serde::{Deserialize, Serialize};
+
 pub use fault::TarFault;
 use raw::Raw;
 pub(crate) use write::{Header, header};
@@ -19,7 +21,7 @@ pub(crate) const BLOCK: usize = 512;
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 
 /// What a member is.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     File,
     Dir,
@@ -31,7 +33,7 @@ pub(crate) enum Kind {
 }
 
 /// One member, told when its header is complete and before its data.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// Where its own header starts, bytes.
     pub(crate) offset: u64,
@@ -56,7 +58,7 @@ pub(crate) struct Member {
 }
 
 /// A refusal and where.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TarError {
     pub(crate) offset: u64,
     pub(crate) path: Vec<u8>,
@@ -174,20 +176,13 @@ impl Parser {
         }
     }
 
-    /// Bytes from here on that are only passed over; a caller that can seek may [`skip`](Self::skip) them.
-    pub(crate) fn skippable(&self) -> u64 {
-        match self.state {
-            State::Skip(left) => left,
-            _ => 0,
-        }
-    }
-
-    /// Passes over all [`skippable`](Self::skippable) bytes.
-    pub(crate) fn skip(&mut self) {
-        if let State::Skip(left) = self.state {
-            self.offset += left;
-            self.state = State::Header;
-        }
+    /// Skips up to `max` bytes of a member's data without being fed them, and returns how many.
+    pub(crate) fn skip(&mut self, max: u64) -> u64 {
+        let State::Skip(left) = self.state else { return 0 };
+        let skipped = left.min(max);
+        self.offset += skipped;
+        self.state = if skipped == left { State::Header } else { State::Skip(left - skipped) };
+        skipped
     }
 
     /// To be called after the last byte.

@@ -10,6 +10,8 @@ mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::tarfmt::{Kind, Member, TarFault};
 use names::Names;
 
@@ -32,7 +34,7 @@ pub(crate) type NodeId = u32;
 pub(crate) const ROOT: NodeId = 0;
 
 /// Attributes every inode has.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attrs {
     /// Permission bits with setuid, setgid, sticky.
     pub(crate) mode: u16,
@@ -51,9 +53,10 @@ impl Attrs {
 }
 
 /// What an inode is.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Body {
-    Dir(Box<Dir>),
+    /// Serialised without its contents, which follow as [`crate::scan::Entry`]s.
+    Dir(#[serde(skip)] Box<Dir>),
     /// Where its data lies in the tar.
     File {
         offset: u64,
@@ -71,7 +74,7 @@ pub(crate) enum Body {
     Fifo,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Dir {
     pub(crate) entries: Names,
     pub(crate) parent: NodeId,
@@ -86,18 +89,11 @@ pub(crate) struct Dir {
 
 impl Dir {
     fn new(parent: NodeId, declared: bool) -> Box<Dir> {
-        Box::new(Dir {
-            entries: Names::default(),
-            parent,
-            declared,
-            opaque: false,
-            cleared: false,
-            whiteouts: BTreeSet::new(),
-        })
+        Box::new(Dir { parent, declared, ..Dir::default() })
     }
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Node {
     pub(crate) attrs: Attrs,
     pub(crate) body: Body,

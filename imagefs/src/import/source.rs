@@ -11,11 +11,10 @@ use crate::decompress::Decoder;
 use crate::disk::NewFile;
 use crate::error::{Error, Result};
 use crate::oci::Platform;
+use crate::scan::Tar;
 use crate::store::{IngestDir, Store};
-use crate::tarfmt::{BLOCK, Kind, Parser, TarFault};
+use crate::tarfmt::{Kind, TarFault};
 
-/// Most members of an archive that holds an image; images have three per layer.
-const ARCHIVE_MEMBERS_MAX: usize = 10_000;
 /// Links followed to find a layer in an old `docker save` archive.
 const LINKS_MAX: usize = 4;
 
@@ -126,10 +125,10 @@ impl Archive {
             None => Error::Compression { what: path.display().to_string(), detail: e.to_string() },
         };
         let mut reader = BufReader::with_capacity(128 << 10, &file);
-        let mut decoder = Decoder::isolated(&mut reader, store.decompressor).map_err(bad)?;
+        let mut decoder = Decoder::isolated(&mut reader, store.sandbox).map_err(bad)?;
         if matches!(decoder, Decoder::Plain(_)) {
             drop(decoder);
-            return Archive::scan(Arc::new(file), size, path, None);
+            return Archive::list(store, file, size, path, None);
         }
         // Blobs are read out of order, so a compressed archive is unpacked beside the layers first.
         let spool = store.ingest_dir()?;
@@ -156,53 +155,41 @@ impl Archive {
             }
         }
         let file = File::open(&to).map_err(|e| Error::io("open", &to, e))?;
-        Archive::scan(Arc::new(file), total, path, Some(spool))
+        Archive::list(store, file, total, path, Some(spool))
     }
 
-    /// Lists the members, seeking over their data.
-    fn scan(file: Arc<File>, size: u64, path: &Path, spool: Option<IngestDir>) -> Result<Archive> {
+    fn list(
+        store: &Store,
+        file: File,
+        size_bytes: u64,
+        path: &Path,
+        spool: Option<IngestDir>,
+    ) -> Result<Archive> {
         let mut members = BTreeMap::new();
-        let mut parser = Parser::new();
-        let mut at = 0;
-        let mut block = [0; BLOCK];
-        while at < size {
-            let want = BLOCK.min(usize::try_from(size - at).unwrap_or(BLOCK));
-            let part = block.get_mut(..want).unwrap_or_default();
-            file.read_exact_at(part, at).map_err(|e| Error::io("read", path, e))?;
-            at += want as u64;
-            let fed = parser.feed(part, &mut |m| {
-                if members.len() >= ARCHIVE_MEMBERS_MAX {
-                    return Err(TarFault::TooMany);
-                }
-                let Ok(name) = String::from_utf8(m.path) else { return Ok(()) };
-                let name = normal(&name);
-                let link = String::from_utf8(m.link).unwrap_or_default();
-                let member = match m.kind {
-                    Kind::File => Some(Member::Data { offset: m.data_offset, size: m.size }),
-                    Kind::Symlink => resolve(&name, &link).map(Member::Link),
-                    Kind::Hardlink => Some(Member::Link(normal(&link))),
-                    _ => None,
-                };
-                if let Some(member) = member {
-                    members.insert(name, member);
-                }
-                Ok(())
-            });
-            if let Err(e) = fed {
-                if e.offset == 0 && e.fault == TarFault::Checksum {
-                    let why = "neither a directory nor a tar (plain, gzip or zstd)";
-                    return Err(Error::NotAnImage { path: path.into(), why });
-                }
-                return Err(crate::store::tar_error(e));
+        let tar = Tar { file: &file, path, size_bytes, sandbox: store.sandbox };
+        let listed = tar.members(&mut |m| {
+            let Ok(name) = String::from_utf8(m.path) else { return };
+            let name = normal(&name);
+            let link = String::from_utf8(m.link).unwrap_or_default();
+            let member = match m.kind {
+                Kind::File => Some(Member::Data { offset: m.data_offset, size: m.size }),
+                Kind::Symlink => resolve(&name, &link).map(Member::Link),
+                Kind::Hardlink => Some(Member::Link(normal(&link))),
+                _ => None,
+            };
+            if let Some(member) = member {
+                members.insert(name, member);
             }
-            at += parser.skippable();
-            parser.skip();
-        }
-        if at > size || parser.finish().is_err() {
-            let why = "the tar is cut short";
-            return Err(Error::NotAnImage { path: path.into(), why });
-        }
-        Ok(Archive { file, members, _spool: spool })
+        });
+        let why = match listed {
+            Ok(()) => return Ok(Archive { file: Arc::new(file), members, _spool: spool }),
+            Err(Error::Tar { offset: 0, fault: TarFault::Checksum, .. }) => {
+                "neither a directory nor a tar (plain, gzip or zstd)"
+            }
+            Err(Error::Tar { fault: TarFault::Truncated, .. }) => "the tar is cut short",
+            Err(other) => return Err(other),
+        };
+        Err(Error::NotAnImage { path: path.into(), why })
     }
 
     fn get(&self, name: &str) -> Option<Blob> {

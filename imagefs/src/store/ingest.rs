@@ -75,7 +75,7 @@ impl Ingest {
         }
     }
 
-    /// The next bytes, in order. Fails as soon as they cannot be right: too many, or a malformed tar.
+    /// The next bytes, in order. Fails if they exceed the announced size.
     /// After an error the ingest is to be dropped.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let found = self.received_bytes() + bytes.len() as u64;

@@ -1,8 +1,8 @@
-//! One layer: written in one pass, verified again after an unclean end.
+//! A layer on disk: written and hashed, then indexed; verified again after an unclean shutdown.
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,9 @@ use crate::digest::{Digest, Hasher};
 use crate::disk::{self, NewFile};
 use crate::error::{Error, Result};
 use crate::record::BlobKind;
-use crate::tarfmt::{Parser, TarError, TarFault};
-use crate::{erofs, tree};
+use crate::sandbox::SandboxCommand;
+use crate::scan::Tar;
+use crate::tree;
 
 /// The index's name carries its format: another format is another file beside it.
 const INDEX: &str = "idx.v1";
@@ -77,66 +78,36 @@ pub(crate) struct LayerFiles {
     pub(crate) meta: Meta,
 }
 
-/// Everything that is computed from a layer's bytes, without IO.
-#[derive(Debug)]
-struct Scan {
-    parser: Parser,
-    tree: tree::Builder,
-    sha: Hasher,
-    size: u64,
+/// A layer's tar, open for reading.
+pub(super) struct TarFile {
+    pub(super) file: File,
+    path: PathBuf,
+    size_bytes: u64,
+    sandbox: Option<SandboxCommand>,
 }
 
-/// What a [`Scan`] found.
-pub(super) struct Scanned {
-    pub(super) diff_id: Digest,
-    size: u64,
-    pub(super) tree: tree::Tree,
-}
+impl TarFile {
+    fn open(path: &Path, sandbox: Option<SandboxCommand>) -> Result<TarFile> {
+        let file = File::open(path).map_err(|e| Error::io("open", path, e))?;
+        let size_bytes = file.metadata().map_err(|e| Error::io("stat", path, e))?.len();
+        Ok(TarFile { file, path: path.into(), size_bytes, sandbox })
+    }
 
-impl Scanned {
-    /// Writes the index; what is to be remembered of the layer.
+    pub(super) fn scanner(&self) -> Tar<'_> {
+        let TarFile { file, path, size_bytes, sandbox } = self;
+        Tar { file, path, size_bytes: *size_bytes, sandbox: *sandbox }
+    }
+
+    /// Passes the index to `sink` and returns the layer's metadata.
     fn index(&self, sink: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<Meta> {
-        let mut sha = Hasher::new();
-        let mut sink = |piece: &[u8]| {
+        let (mut sha, mut index_bytes) = (Hasher::new(), 0);
+        let inherit = self.scanner().index(&mut |piece| {
             sha.update(piece);
+            index_bytes += piece.len() as u64;
             sink(piece)
-        };
-        let index_bytes = erofs::write_to(&self.tree, self.size, &mut sink)?;
-        let too_large =
-            || TarError { offset: self.size, path: Vec::new(), fault: TarFault::TooLarge };
-        Ok(Meta {
-            size_bytes: self.size,
-            unused: Digest([0; 32]),
-            index_bytes: index_bytes.ok_or_else(|| tar_error(too_large()))?,
-            index_digest: sha.finish(),
-            inherit: self.tree.inherit.clone(),
-        })
-    }
-}
-
-pub(crate) fn tar_error(e: TarError) -> Error {
-    let path = String::from_utf8_lossy(&e.path).chars().take(300).collect();
-    Error::Tar { offset: e.offset, path, fault: e.fault }
-}
-
-impl Scan {
-    fn new() -> Scan {
-        Scan { parser: Parser::new(), tree: tree::Builder::new(), sha: Hasher::new(), size: 0 }
-    }
-
-    fn update(&mut self, bytes: &[u8]) -> Result<()> {
-        let tree = &mut self.tree;
-        self.parser.feed(bytes, &mut |m| tree.add(m)).map_err(tar_error)?;
-        self.sha.update(bytes);
-        self.size += bytes.len() as u64;
-        Ok(())
-    }
-
-    fn finish(self) -> Result<Scanned> {
-        self.parser.finish().map_err(tar_error)?;
-        let whole = |fault| tar_error(TarError { offset: self.size, path: Vec::new(), fault });
-        let tree = self.tree.finish().map_err(whole)?;
-        Ok(Scanned { diff_id: self.sha.finish(), size: self.size, tree })
+        })?;
+        let (size_bytes, index_digest) = (self.size_bytes, sha.finish());
+        Ok(Meta { size_bytes, unused: Digest([0; 32]), index_bytes, index_digest, inherit })
     }
 }
 
@@ -146,7 +117,8 @@ pub(crate) struct LayerWriter {
     store: Store,
     dir: IngestDir,
     tar: NewFile,
-    scan: Scan,
+    sha: Hasher,
+    size: u64,
     diff_id: Digest,
     next_space_check: u64,
     stored: u64,
@@ -162,7 +134,8 @@ impl LayerWriter {
             store: store.clone(),
             dir,
             tar,
-            scan: Scan::new(),
+            sha: Hasher::new(),
+            size: 0,
             diff_id,
             next_space_check: 0,
             stored: 0,
@@ -171,7 +144,7 @@ impl LayerWriter {
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.scan.size
+        self.size
     }
 
     /// Bytes that take room: holes of sparse files do not.
@@ -181,7 +154,7 @@ impl LayerWriter {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let limit = self.store.shared.limits.image_bytes_max;
-        let found = self.scan.size + bytes.len() as u64;
+        let found = self.size + bytes.len() as u64;
         if found > limit {
             return Err(Error::TooBig { what: "uncompressed layer, bytes", limit, found });
         }
@@ -189,26 +162,25 @@ impl LayerWriter {
             self.store.check_space(bytes.len() as u64)?;
             self.next_space_check = found + SPACE_CHECK_BYTES;
         }
-        self.scan.update(bytes)?;
+        self.sha.update(bytes);
+        self.size = found;
         self.stored += self.tar.write_sparse(bytes)?;
-        self.shown.come(self.scan.size);
+        self.shown.come(self.size);
+        self.tar.start_writeback();
         Ok(())
     }
 
     /// Verifies, indexes, syncs, renames.
     pub(crate) fn commit(self) -> Result<LayerRecord> {
-        let LayerWriter { store, dir, tar, scan, diff_id, shown, .. } = self;
-        let found = scan.finish()?;
-        if found.diff_id != diff_id {
-            return Err(Error::DigestMismatch {
-                kind: BlobKind::Layer,
-                expected: diff_id,
-                found: found.diff_id,
-            });
+        let LayerWriter { store, dir, tar, sha, diff_id, shown, .. } = self;
+        let found = sha.finish();
+        if found != diff_id {
+            return Err(Error::DigestMismatch { kind: BlobKind::Layer, expected: diff_id, found });
         }
         shown.whole();
+        let verified = TarFile::open(&dir.path.join("tar"), store.sandbox)?;
         let mut index = NewFile::create(dir.path.join(INDEX))?;
-        let meta = found.index(&mut |piece| index.write(piece))?;
+        let meta = verified.index(&mut |piece| index.write(piece))?;
         index.sync()?;
         disk::write_file(dir.path.join(META), &meta.encode())?;
         tar.sync()?;
@@ -227,9 +199,8 @@ impl LayerWriter {
         lock(&store.shared.suspect).remove(&diff_id);
         if store.unpacks() && !store.has_unpacked(&diff_id) {
             // The layer is here all the same: its first mount tries again, and says why it cannot be.
-            let _ = store.make_directory(&diff_id, &found.tree);
+            let _ = store.make_directory(&diff_id, &verified);
         }
-        drop(found);
         if meta.index_bytes > LARGE_INDEX_BYTES {
             crate::sys::give_memory_back();
         }
@@ -286,29 +257,21 @@ impl Store {
         // Two blocks of zeros end a tar; a page of them is what memory maps.
         let bytes = [0; 4096];
         disk::write_file(tar.clone(), &bytes)?;
-        let mut scan = Scan::new();
-        scan.update(&bytes)?;
         let mut file = NewFile::create(index.clone())?;
-        let meta = scan.finish()?.index(&mut |piece| file.write(piece))?;
+        let meta = TarFile::open(&tar, None)?.index(&mut |piece| file.write(piece))?;
         Ok(LayerFiles { tar, index, meta })
     }
 
-    /// Reads a layer again. None: it is no tar that could have been kept.
-    pub(super) fn scan_layer(&self, diff_id: &Digest) -> Result<Option<Scanned>> {
-        let path = self.layer_dir(diff_id).join("tar");
-        let mut file = File::open(&path).map_err(|e| Error::io("open", &path, e))?;
-        let mut scan = Scan::new();
-        let mut buffer = vec![0; READ_BYTES];
+    /// Hashes a layer's tar again. `None`: it does not match its digest.
+    pub(super) fn verified_tar(&self, diff_id: &Digest) -> Result<Option<TarFile>> {
+        let mut tar = TarFile::open(&self.layer_dir(diff_id).join("tar"), self.sandbox)?;
+        let (mut sha, mut buffer) = (Hasher::new(), vec![0; READ_BYTES]);
         loop {
-            let n = file.read(&mut buffer).map_err(|e| Error::io("read", &path, e))?;
-            if n == 0 {
-                break;
-            }
-            if scan.update(buffer.get(..n).unwrap_or_default()).is_err() {
-                return Ok(None);
+            match tar.file.read(&mut buffer).map_err(|e| Error::io("read", &tar.path, e))? {
+                0 => return Ok((sha.finish() == *diff_id).then_some(tar)),
+                n => sha.update(buffer.get(..n).unwrap_or_default()),
             }
         }
-        Ok(scan.finish().ok())
     }
 
     /// Reads a layer again and compares everything that is kept of it.
@@ -318,15 +281,12 @@ impl Store {
 
     /// Whether a layer's tar and index, and whether the directory made of it, are as they should be.
     fn check_layer(&self, diff_id: &Digest) -> Result<(bool, bool)> {
-        let Some(found) = self.scan_layer(diff_id)?.filter(|found| found.diff_id == *diff_id)
-        else {
-            return Ok((false, false));
-        };
-        let unpacked = self.unpacked_is_sound(diff_id, &found.tree)?;
+        let Some(tar) = self.verified_tar(diff_id)? else { return Ok((false, false)) };
+        let unpacked = self.unpacked_is_sound(diff_id, &tar)?;
         let index = self.layer_dir(diff_id).join(INDEX);
         let Ok(mut file) = File::open(&index) else { return Ok((false, unpacked)) };
         let (mut there, mut same) = (Vec::new(), true);
-        let meta = found.index(&mut |piece| {
+        let meta = tar.index(&mut |piece| {
             there.resize(piece.len(), 0);
             same &= file.read_exact(&mut there).is_ok() && there == piece;
             Ok(())

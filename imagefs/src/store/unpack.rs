@@ -15,11 +15,13 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use super::layer::TarFile;
 use super::{Store, lock};
 use crate::digest::Digest;
 use crate::disk;
 use crate::error::{Error, Result};
-use crate::tree::{Body, Node, NodeId, ROOT, Tree};
+use crate::scan::Entry;
+use crate::tree::{Body, Node, NodeId};
 
 /// Bytes copied or compared at a time; zeros of this length become a hole.
 const PIECE_BYTES: usize = 64 << 10;
@@ -55,11 +57,9 @@ impl Store {
     pub(crate) fn unpacked(&self, diff_id: &Digest) -> Result<PathBuf> {
         let at = self.unpacked_dir(diff_id);
         if !at.is_dir() {
-            match self.scan_layer(diff_id)? {
-                Some(found) if found.diff_id == *diff_id => {
-                    self.make_directory(diff_id, &found.tree)?
-                }
-                _ => {
+            match self.verified_tar(diff_id)? {
+                Some(tar) => self.make_directory(diff_id, &tar)?,
+                None => {
                     self.discard_layer(diff_id)?;
                     return Err(self.missing_layer(diff_id));
                 }
@@ -69,8 +69,7 @@ impl Store {
     }
 
     /// Makes the directory of a layer whose tar is here.
-    pub(super) fn make_directory(&self, diff_id: &Digest, tree: &Tree) -> Result<()> {
-        let tar = self.layer_dir(diff_id).join("tar");
+    pub(super) fn make_directory(&self, diff_id: &Digest, tar: &TarFile) -> Result<()> {
         let new = self.ingest_dir()?;
         let make = |name: &str| {
             let path = new.path.join(name);
@@ -79,20 +78,13 @@ impl Store {
                 .map_err(|e| Error::io("open", &path, e))
         };
         let (files, links) = (make("files")?, make("links")?);
-        let mut writer = Writer {
-            store: self,
-            tree,
-            tar: File::open(&tar).map_err(|e| Error::io("open", &tar, e))?,
-            links,
-            piece: vec![0; PIECE_BYTES],
-            written: 0,
-        };
-        writer.fill(ROOT, &files, Path::new("/"))?;
+        let piece = vec![0; PIECE_BYTES];
+        let mut writer = Writer { store: self, tar: &tar.file, links, piece, written: 0 };
+        let mut open = Vec::new();
+        tar.scanner().entries(&mut |entry| writer.add(&files, &mut open, entry))?;
+        close_dirs(&mut open, 0)?;
         let path = new.path.join("files");
         let fail = |e| Error::io("unpack a layer into", &path, e);
-        if let Some(root) = tree.node(ROOT) {
-            set_attributes(&files, b".", root).map_err(fail)?;
-        }
         // One wait for all files, before the name says that they are there.
         syncfs(&files).map_err(fail)?;
         match disk::rename(&path, &self.unpacked_dir(diff_id)) {
@@ -103,16 +95,19 @@ impl Store {
     }
 
     /// Whether the files of an unpacked layer are those in its tar. True for one that is not unpacked.
-    pub(super) fn unpacked_is_sound(&self, diff_id: &Digest, tree: &Tree) -> Result<bool> {
+    pub(super) fn unpacked_is_sound(&self, diff_id: &Digest, tar: &TarFile) -> Result<bool> {
         let at = self.unpacked_dir(diff_id);
         let root = match open_dir(rustix::fs::CWD, at.as_os_str().as_bytes()) {
             Ok(root) => root,
             Err(Errno::NOENT) => return Ok(true),
             Err(e) => return Err(Error::io("open", &at, e)),
         };
-        let tar = self.layer_dir(diff_id).join("tar");
-        let tar = File::open(&tar).map_err(|e| Error::io("open", &tar, e))?;
-        Ok(same(tree, ROOT, &root, &tar).unwrap_or(false))
+        let (mut dirs, mut sound) = (vec![root], true);
+        tar.scanner().entries(&mut |entry| {
+            sound = sound && matches_entry(&mut dirs, &entry, &tar.file).unwrap_or(false);
+            Ok(())
+        })?;
+        Ok(sound)
     }
 
     /// Removes the directory of a layer, unless a container may use it.
@@ -133,35 +128,54 @@ impl Store {
 
 struct Writer<'a> {
     store: &'a Store,
-    tree: &'a Tree,
-    tar: File,
+    tar: &'a File,
     /// Files with several names are made here, under their number, and linked from there.
     links: OwnedFd,
     piece: Vec<u8>,
     written: u64,
 }
 
+/// A directory that is being filled.
+struct OpenDir {
+    fd: OwnedFd,
+    node: Node,
+    /// Within the layer; for error messages.
+    path: PathBuf,
+}
+
+/// Closes all but the first `depth` directories. Their attributes are set only now, because filling a
+/// directory changes its time.
+fn close_dirs(open: &mut Vec<OpenDir>, depth: usize) -> Result<()> {
+    while open.len() > depth
+        && let Some(dir) = open.pop()
+    {
+        set_attributes(&dir.fd, b".", &dir.node).map_err(|e| Error::io("unpack", &dir.path, e))?;
+    }
+    Ok(())
+}
+
 impl Writer<'_> {
-    /// Makes what a directory has in it; `path` is for errors. A directory's own attributes come last, since this changes its time.
-    fn fill(&mut self, id: NodeId, dir: &OwnedFd, path: &Path) -> Result<()> {
-        let tree = self.tree;
-        let Some(Body::Dir(entries)) = tree.node(id).map(|n| &n.body) else { return Ok(()) };
-        for (name, child) in entries.entries.iter() {
-            let Some(node) = tree.node(child) else { continue };
-            let path = path.join(OsStr::from_bytes(name));
-            let fail = |e| Error::io("unpack", &path, e);
-            match &node.body {
-                Body::Dir(_) => {
-                    mkdirat(dir, name, Mode::RWXU).map_err(fail)?;
-                    let made = open_dir(dir, name).map_err(fail)?;
-                    self.fill(child, &made, &path)?;
-                    set_attributes(dir, name, node).map_err(fail)?;
-                }
-                _ if node.nlink > 1 => self.link(child, node, dir, name, &path)?,
-                _ => self.make(node, dir, name, &path)?,
+    /// Creates the next entry. `open` holds the directories on the path to the previous one.
+    fn add(&mut self, root: &OwnedFd, open: &mut Vec<OpenDir>, entry: Entry) -> Result<()> {
+        let Entry { depth, name, id, node } = entry;
+        close_dirs(open, depth)?;
+        let Some(parent) = open.last() else {
+            let fd = open_dir(root, b".").map_err(|e| Error::io("unpack", "/", e))?;
+            open.push(OpenDir { fd, node, path: "/".into() });
+            return Ok(());
+        };
+        let path = parent.path.join(OsStr::from_bytes(&name));
+        match node.body {
+            Body::Dir(_) => {
+                let made = mkdirat(&parent.fd, &name, Mode::RWXU);
+                let fd = made.and_then(|()| open_dir(&parent.fd, &name));
+                let fd = fd.map_err(|e| Error::io("unpack", &path, e))?;
+                open.push(OpenDir { fd, node, path });
+                Ok(())
             }
+            _ if node.nlink > 1 => self.link(id, &node, &parent.fd, &name, &path),
+            _ => self.make(&node, &parent.fd, &name, &path),
         }
-        Ok(())
     }
 
     fn link(
@@ -260,25 +274,26 @@ fn set_attributes(dir: &OwnedFd, name: &[u8], node: &Node) -> Result<(), Errno> 
     utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW)
 }
 
-/// Whether all files of a directory have the bytes that the tar has for them. What else there is about them the file system's own
-/// journal keeps.
-fn same(tree: &Tree, id: NodeId, dir: &OwnedFd, tar: &File) -> std::io::Result<bool> {
-    let Some(Body::Dir(entries)) = tree.node(id).map(|n| &n.body) else { return Ok(false) };
-    for (name, child) in entries.entries.iter() {
-        let whole = match tree.node(child).map(|n| &n.body) {
-            Some(Body::Dir(_)) => same(tree, child, &open_dir(dir, name)?, tar)?,
-            Some(Body::File { offset, size }) => {
-                let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-                let file = File::from(openat(dir, name, flags, Mode::empty())?);
-                file.metadata()?.len() == *size && same_bytes(&file, tar, *offset, *size)?
-            }
-            _ => rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).is_ok(),
-        };
-        if !whole {
-            return Ok(false);
-        }
+/// Whether an entry exists and, if it is a file, has the tar's bytes. Attributes are not compared:
+/// the file system's journal protects them. `dirs` holds the path to the previous entry.
+fn matches_entry(dirs: &mut Vec<OwnedFd>, entry: &Entry, tar: &File) -> std::io::Result<bool> {
+    if entry.depth == 0 {
+        return Ok(true);
     }
-    Ok(true)
+    dirs.truncate(entry.depth);
+    let (Some(dir), name) = (dirs.last(), &entry.name[..]) else { return Ok(false) };
+    match entry.node.body {
+        Body::Dir(_) => {
+            dirs.push(open_dir(dir, name)?);
+            Ok(true)
+        }
+        Body::File { offset, size } => {
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let file = File::from(openat(dir, name, flags, Mode::empty())?);
+            Ok(file.metadata()?.len() == size && same_bytes(&file, tar, offset, size)?)
+        }
+        _ => Ok(rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()),
+    }
 }
 
 fn same_bytes(file: &File, tar: &File, offset: u64, size: u64) -> std::io::Result<bool> {

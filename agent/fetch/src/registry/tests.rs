@@ -304,7 +304,7 @@ fn a_layer_that_stands_still_breaks_off_or_lies_is_not_kept() {
         ("silent", "silent for 1s"),
         ("resets", "close_notify"),
         ("stops", "broke off 10 times"),
-        ("lies", "layer tar"),
+        ("lies", "the bytes hash to"),
         ("forgot", "not its blob"),
     ] {
         let said = get(repository).unwrap_err();
