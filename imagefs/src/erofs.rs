@@ -10,6 +10,8 @@
 //! | zeros | super block | device slot | inodes, xattrs, chunks, tails | full blocks of directories and symlinks |
 //! ```
 
+use abi::crc32c;
+
 use crate::error::{Error, Result};
 use crate::tree::{Body, Dir, NodeId, ROOT, Tree};
 
@@ -458,18 +460,6 @@ fn super_block(
     let sum = crc32c(&block);
     block.get_mut(4..8)?.copy_from_slice(&sum.to_le_bytes());
     out.put(SUPER_OFFSET as u64, &block)
-}
-
-/// CRC-32C without the final inversion, as the kernel's crc32c(~0, …).
-fn crc32c(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(!0, |crc, b| {
-        (0..8).fold(
-            crc ^ u32::from(*b),
-            |c, _| {
-                if c & 1 == 1 { c >> 1 ^ 0x82F6_3B78 } else { c >> 1 }
-            },
-        )
-    })
 }
 
 /// Little-endian fields into a zero-padded record.

@@ -238,6 +238,22 @@ impl From<Imported> for ImageRecord {
 }
 
 impl ImageRecord {
+    /// A linux/amd64 image without layers, for tests and the simulator. None of its blobs exists.
+    #[must_use]
+    pub fn sample(reference: &str, digest: Digest) -> ImageRecord {
+        ImageRecord {
+            reference: reference.to_owned(),
+            manifest_digest: digest,
+            manifest_bytes: 1,
+            config_digest: digest,
+            config_bytes: 1,
+            platform: "linux/amd64".into(),
+            layers: Vec::new(),
+            origin: String::new(),
+            says: Says::default(),
+        }
+    }
+
     /// Versioned binary form, under 16 KiB for every image within the limits.
     ///
     /// The version stays: a node that does not know it could not run the image. What later builds say more stands behind the rest as numbered
@@ -474,15 +490,10 @@ mod tests {
     fn record(platform: &str, variant: &str) -> ImageRecord {
         let digest = Digest::of(format!("{platform}{variant}").as_bytes());
         ImageRecord {
-            reference: "web:1".into(),
-            manifest_digest: digest,
-            manifest_bytes: 1,
-            config_digest: digest,
-            config_bytes: 1,
             platform: platform.into(),
-            layers: Vec::new(),
             origin: "r.example/web".into(),
             says: Says { variant: variant.into(), ..Says::default() },
+            ..ImageRecord::sample("web:1", digest)
         }
     }
 

@@ -64,9 +64,7 @@ impl Holder {
         // Serialising plain data into a growing vector has no failure.
         out.extend(postcard::to_stdvec(&wire).unwrap_or_default());
         let to = self.path(dir);
-        let tmp = to.with_extension("new");
-        std::fs::write(&tmp, &out).map_err(|e| Error::io("write", &tmp, e))?;
-        std::fs::rename(&tmp, &to).map_err(|e| Error::io("rename", &to, e))
+        abi::file::replace(&to, &out).map_err(|e| Error::io("write", &to, e))
     }
 
     pub(super) fn forget(&self, dir: &Path) -> Result<()> {
