@@ -4,17 +4,18 @@
 use std::time::{Duration, SystemTime};
 
 use client::escape;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Method, header};
 use serde::Deserialize;
 
 use super::hosts::{IDENTITY, Target};
 use super::wire::{Url, Wire};
-use super::{Fault, WORDS_BYTES_MAX};
+use super::{Fault, WORDS_BYTES_MAX, read_body};
 
 /// The specification's minimum, also of a token that does not say how long it lasts.
 const LASTS_MIN: Duration = Duration::from_secs(60);
+/// A longer `expires_in` is cut to this, so that adding it to an `Instant` cannot overflow.
+const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 /// A token is renewed so much before its end.
 const LASTS_LESS: Duration = Duration::from_secs(10);
 /// A clock that differs by more makes tokens invalid.
@@ -180,8 +181,7 @@ pub(super) async fn answer(
     };
     let answer = sent.map_err(unreachable)?;
     let (status, retry_s) = (answer.status(), retry_after(answer.headers()));
-    let body = Limited::new(answer.into_body(), 4 * WORDS_BYTES_MAX).collect().await;
-    let body = body.map_err(|e| unreachable(e.to_string()))?.to_bytes();
+    let body = read_body(answer, 4 * WORDS_BYTES_MAX).await.map_err(unreachable)?;
     if status.is_server_error() {
         return Err(unreachable(format!("answers {status}")));
     }
@@ -193,7 +193,8 @@ pub(super) async fn answer(
     let read: Token = serde_json::from_slice(&body)
         .map_err(|e| wrong(format!("its token server's answer is no token: {e}")))?;
     let token = if read.token.is_empty() { read.access_token } else { read.token };
-    let lasts = read.expires_in.map_or(LASTS_MIN, Duration::from_secs).max(LASTS_MIN);
+    let lasts = read.expires_in.map_or(LASTS_MIN, Duration::from_secs);
+    let lasts = lasts.clamp(LASTS_MIN, TOKEN_LIFETIME_MAX);
     Ok(Fresh { header: format!("Bearer {token}"), lasts: lasts - LASTS_LESS })
 }
 

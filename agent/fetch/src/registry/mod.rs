@@ -322,7 +322,7 @@ impl Client {
                 }
                 _ => return Err(fault),
             };
-            waited += wait;
+            waited = waited.saturating_add(wait);
             if waited > PATIENCE {
                 return Err(fault);
             }
@@ -435,8 +435,8 @@ async fn refused(
     let header = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
     let retry_s = auth::retry_after(answer.headers());
     let clock = header(header::DATE).and_then(auth::clock_words);
-    let body = Limited::new(answer.into_body(), WORDS_BYTES_MAX).collect().await;
-    let said = body.map(|body| auth::error_words(&body.to_bytes())).unwrap_or_default();
+    let body = read_body(answer, WORDS_BYTES_MAX).await;
+    let said = body.map(|body| auth::error_words(&body)).unwrap_or_default();
     let host = target.base.host();
     let hint = match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if clock.is_some() && asked => {
@@ -479,14 +479,16 @@ async fn read_small(
     answer: Response<Incoming>,
     max: u64,
 ) -> Result<Vec<u8>, Fault> {
-    let limit = usize::try_from(max).unwrap_or(usize::MAX);
-    let read =
-        tokio::time::timeout(wire::SILENCE, Limited::new(answer.into_body(), limit).collect());
-    let failed = |words: String| Fault::Unreachable { origin: remote.origin(), words };
-    let body = read.await.map_err(|_| failed(format!("silent for {:?}", wire::SILENCE)))?;
-    let body =
-        body.map_err(|e| failed(format!("the answer broke off or has over {max} bytes: {e}")))?;
-    Ok(body.to_bytes().to_vec())
+    let body = read_body(answer, usize::try_from(max).unwrap_or(usize::MAX)).await;
+    body.map(Vec::from).map_err(|words| Fault::Unreachable { origin: remote.origin(), words })
+}
+
+/// Reads a whole body of at most `max` bytes, within the idle timeout.
+async fn read_body(answer: Response<Incoming>, max: usize) -> Result<Bytes, String> {
+    let read = tokio::time::timeout(wire::SILENCE, Limited::new(answer.into_body(), max).collect());
+    let body = read.await.map_err(|_| format!("silent for {:?}", wire::SILENCE))?;
+    let body = body.map_err(|e| format!("the answer broke off or has over {max} bytes: {e}"))?;
+    Ok(body.to_bytes())
 }
 
 fn verified(

@@ -24,6 +24,9 @@ impl Asked {
     }
 }
 
+/// After a response that ends with this, the server waits for the client to close the connection.
+const STALL: &[u8] = b"stall";
+
 type Handler = dyn Fn(&Asked) -> Vec<u8> + Send + Sync;
 
 /// An authority and a server certificate for `localhost` that it signed.
@@ -83,6 +86,9 @@ impl Keys {
                     }
                     let stream = stream.get_mut();
                     let _ = stream.write_all(&answer);
+                    if answer.ends_with(STALL) {
+                        let _ = stream.flush().and_then(|()| stream.read(&mut [0]));
+                    }
                     stream.conn.send_close_notify();
                     let _ = stream.flush();
                 });
@@ -561,4 +567,48 @@ fn a_name_is_resolved_for_all_machines_and_not_pulled_again_while_it_means_the_s
     assert!(!means(&both), "another image has the name");
     let path = "HEAD /v2/acme/web/manifests/1".to_owned();
     assert_eq!(asked.lock().unwrap()[begun..], [path.clone(), path.clone(), path]);
+}
+
+/// A 401 that names `/token` on the same server.
+fn bearer_challenge(request: &Asked) -> Vec<u8> {
+    let host = request.head.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
+    let header = format!("WWW-Authenticate: Bearer realm=\"https://{host}/token\"\r\n");
+    answer("401 Unauthorized", &header, b"")
+}
+
+fn get_manifest(keys: &Keys, host: &str) -> Result<Vec<u8>, Fault> {
+    let remote = Remote::parse(&format!("{host}/a/b:1")).unwrap();
+    runtime().block_on(keys.client(host, false).manifest(&remote, "1"))
+}
+
+#[test]
+fn the_largest_expires_in_and_retry_after_do_not_overflow() {
+    let keys = Keys::new();
+    let host = keys.serve(|request| match request.path.starts_with("/token") {
+        true => answer("200 OK", "", br#"{"token":"t","expires_in":18446744073709551615}"#),
+        false if request.has("Bearer t") => answer("200 OK", "", b"{}"),
+        false => bearer_challenge(request),
+    });
+    assert_eq!(get_manifest(&keys, &host).unwrap(), b"{}");
+    let (host, _) = counting(&keys, |_, times| {
+        let seconds = if times == 1 { 1 } else { u64::MAX };
+        answer("429 Too Many Requests", &format!("Retry-After: {seconds}\r\n"), b"")
+    });
+    assert!(matches!(get_manifest(&keys, &host), Err(Fault::Refused { status: 429, .. })));
+}
+
+#[test]
+fn stalled_error_and_token_bodies_time_out() {
+    let stalled = |status: &str| {
+        [format!("HTTP/1.1 {status}\r\nContent-Length: 99\r\n\r\n").as_bytes(), STALL].concat()
+    };
+    let keys = Keys::new();
+    let host = keys.serve(move |_| stalled("404 Not Found"));
+    assert!(matches!(get_manifest(&keys, &host), Err(Fault::Refused { status: 404, .. })));
+    let host = keys.serve(move |request| match request.path.starts_with("/token") {
+        true => stalled("200 OK"),
+        false => bearer_challenge(request),
+    });
+    let error = get_manifest(&keys, &host).unwrap_err().to_string();
+    assert!(error.contains("token server") && error.contains("silent for"), "{error}");
 }
