@@ -5,9 +5,8 @@
 //! image large LAYOUT                 makes an image with one layer of 367 MB, 213 MB gzipped
 //! image many FILES LAYOUT            makes an image with so many small files
 //! image measure PROGRAM ARGUMENT…    {"wall_s","cpu_s","peak_mib"} of a program
-//! image start LAYOUT DIR UNPACKED    {"here_ms","there_ms","first_kib","second_kib","files","different"}: Python's cold start
-//!                                    on the layers and in a directory; the page cache that a first and a second container take; how
-//!                                    many files there are, and what differs between both trees
+//! image start LAYOUT DIR UNPACKED    compares the mounted layers with a plain directory: Python's
+//!                                    cold start, the page cache of two containers, and the files
 //! ```
 
 #![allow(clippy::unwrap_used)]
@@ -126,7 +125,8 @@ fn measure(command: &[OsString]) {
     let wall_s = start.elapsed().as_secs_f64();
     assert!(status.success(), "{command:?}: {status}");
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-    // SAFETY: getrusage(2) fills the struct it is given, which is zeroed before and plain numbers throughout.
+    // SAFETY: getrusage(2) fills the struct it is given, which is zeroed before and plain numbers
+    // throughout.
     let usage = unsafe {
         libc::getrusage(libc::RUSAGE_CHILDREN, usage.as_mut_ptr());
         usage.assume_init()
@@ -140,7 +140,8 @@ fn measure(command: &[OsString]) {
 /// Starts that are compared.
 const STARTS: usize = 15;
 
-/// What differs between two trees: kind, mode, owner, time, links, devices, extended attributes, content.
+/// What differs between two trees: kind, mode, owner, time, links, devices, extended attributes,
+/// content.
 fn differences(one: &Path, two: &Path, path: &str, found: &mut Vec<String>) -> usize {
     use std::os::unix::fs::MetadataExt as _;
     // Each container has a file of its own there, put into this directory as it was assembled.

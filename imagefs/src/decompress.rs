@@ -1,5 +1,5 @@
-//! gzip, zstd or plain, told apart by the first bytes: media types are wrong often enough (Docker's `tar.gzip` on plain
-//! tars), and the digests decide anyway.
+//! Decompresses gzip, zstd or plain input, detected by its first bytes. Media types are often wrong
+//! (Docker labels plain tars `tar.gzip`), and the digest is verified anyway.
 
 use std::io::{self, BufRead, Read, Result};
 
@@ -13,7 +13,7 @@ const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// 16 magic numbers of skippable frames, which zstd:chunked layers carry; RFC 8878 section 3.1.2.
 const ZSTD_SKIPPABLE: [u8; 3] = [0x2a, 0x4d, 0x18];
 
-/// Decompresses to the very end of `inner`; anything that is no part of the format there is an error.
+/// Reads `inner` to its end; trailing bytes that are not part of the format are an error.
 pub(crate) enum Decoder<R: BufRead> {
     Plain(R),
     Gzip(Gzip<R>),
@@ -26,7 +26,7 @@ impl<R: BufRead> Decoder<R> {
         let head = peek(&mut inner)?;
         let skippable = head.get(1..4) == Some(&ZSTD_SKIPPABLE) && head[0] & 0xf0 == 0x50;
         Ok(if head.starts_with(&GZIP) {
-            Decoder::Gzip(Gzip { inner, inflate: Decompress::new(false), within: false })
+            Decoder::Gzip(Gzip { inner, inflate: Decompress::new(false), in_member: false })
         } else if head.starts_with(&ZSTD) || skippable {
             Decoder::Zstd(Zstd::Between(inner))
         } else {
@@ -34,7 +34,7 @@ impl<R: BufRead> Decoder<R> {
         })
     }
 
-    /// Leaves a compressed stream to a child process, if there is a command for one.
+    /// Like [`new`](Self::new), but with a `command` compressed input goes to a sandbox process.
     pub(crate) fn isolated(inner: R, command: Option<SandboxCommand>) -> Result<Decoder<R>> {
         match (Decoder::new(inner)?, command) {
             (
@@ -45,7 +45,7 @@ impl<R: BufRead> Decoder<R> {
         }
     }
 
-    /// The reader underneath, where the decoder in use shows it.
+    /// The underlying reader; `None` after the end of a zstd stream.
     pub(crate) fn get_ref(&self) -> Option<&R> {
         match self {
             Decoder::Plain(r) => Some(r),
@@ -58,7 +58,7 @@ impl<R: BufRead> Decoder<R> {
     }
 }
 
-/// What the buffer holds, at least one byte unless at the end. Readers here buffer far more than a magic number.
+/// `fill_buf`, retried on `EINTR`. Callers buffer far more than a magic number.
 pub(crate) fn peek<R: BufRead>(r: &mut R) -> Result<&[u8]> {
     loop {
         match r.fill_buf() {
@@ -80,13 +80,13 @@ impl<R: BufRead> Read for Decoder<R> {
     }
 }
 
-/// Any number of gzip members (RFC 1952). Their CRC-32 is not computed, which would be a seventh of an import: whoever reads this
-/// compares the whole with a SHA-256.
+/// Any number of gzip members (RFC 1952). CRC-32 is skipped: it would take a seventh of an import,
+/// and the caller verifies a SHA-256.
 pub(crate) struct Gzip<R: BufRead> {
     inner: R,
     inflate: Decompress,
     /// Between a member's header and its trailer.
-    within: bool,
+    in_member: bool,
 }
 
 const HEADER_CRC: u8 = 1 << 1;
@@ -101,7 +101,7 @@ impl<R: BufRead> Gzip<R> {
     fn read(&mut self, out: &mut [u8]) -> Result<usize> {
         let mut filled = 0;
         while let Some(rest) = out.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            if !self.within {
+            if !self.in_member {
                 if peek(&mut self.inner)?.is_empty() {
                     break;
                 }
@@ -151,7 +151,7 @@ impl<R: BufRead> Gzip<R> {
             self.pass(2)?;
         }
         self.inflate.reset(false);
-        self.within = true;
+        self.in_member = true;
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl<R: BufRead> Gzip<R> {
         if u64::from(u32::from_le_bytes([a, b, c, d])) != self.inflate.total_out() & 0xffff_ffff {
             return Err(invalid("a gzip member has another length than it says"));
         }
-        self.within = false;
+        self.in_member = false;
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl<R: BufRead> Gzip<R> {
     }
 }
 
-/// Any number of frames, skippable ones passed over.
+/// Any number of zstd frames; skippable frames are ignored.
 pub(crate) enum Zstd<R: BufRead> {
     Between(R),
     Frame(Box<StreamingDecoder<R, ruzstd::decoding::FrameDecoder>>),
@@ -183,7 +183,7 @@ pub(crate) enum Zstd<R: BufRead> {
 }
 
 impl<R: BufRead> Zstd<R> {
-    /// Starts the next frame; false at the end.
+    /// Starts the next frame, or returns `Ended`.
     fn next_frame(mut inner: R) -> Result<Zstd<R>> {
         loop {
             if peek(&mut inner)?.is_empty() {
@@ -214,7 +214,8 @@ impl<R: BufRead> Zstd<R> {
                 Zstd::Between(inner) => *self = Zstd::next_frame(inner)?,
                 Zstd::Frame(mut frame) => {
                     let n = frame.read(out)?;
-                    // The frame's own checksum is not looked at: the whole is compared with its digest.
+                    // The frame's own checksum is not looked at: the whole is compared with its
+                    // digest.
                     *self = if n == 0 && !out.is_empty() {
                         Zstd::Between(frame.into_inner())
                     } else {

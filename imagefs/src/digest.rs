@@ -1,4 +1,4 @@
-//! `sha256:` digests, the only kind this crate speaks.
+//! SHA-256 digests, the only algorithm supported.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,14 +8,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::error::Error;
 
-/// A SHA-256 digest. Text form `sha256:<64 hex>`; in binary serde formats 32 bytes, in textual ones the text form.
+/// A SHA-256 digest. Text form `sha256:<64 hex>`; in binary serde formats 32 bytes, in textual ones
+/// the text form.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 impl Digest {
-    /// Of `bytes`.
     pub fn of(bytes: &[u8]) -> Digest {
         from_ring(&digest(&SHA256, bytes))
     }
@@ -35,7 +35,8 @@ impl Digest {
         let hex: &[u8; 64] = hex.as_bytes().try_into().ok()?;
         let mut out = [0; 32];
         for (byte, pair) in out.iter_mut().zip(hex.chunks_exact(2)) {
-            // Upper case is not canonical (OCI image spec, descriptor.md) and would give one blob two names.
+            // Upper case is not canonical (OCI image spec, descriptor.md) and would give one blob
+            // two names.
             let digit = |c: u8| HEX.iter().position(|h| *h == c);
             let (hi, lo) = (digit(pair[0])?, digit(pair[1])?);
             *byte = (hi as u8) << 4 | lo as u8;
@@ -43,15 +44,15 @@ impl Digest {
         Some(Digest(out))
     }
 
-    /// The first 8 bytes: what a node's record carries for each image it holds.
+    /// The first 8 bytes, by which a node's record lists its images.
     pub fn prefix(&self) -> [u8; 8] {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         [a, b, c, d, e, f, g, h]
     }
 }
 
-/// SHA-256 of a stream. By ring and not sha2: most servers in racks have no SHA extensions, and there its assembly is
-/// twice as fast.
+/// Incremental SHA-256. It uses ring, whose assembly is twice as fast as sha2 on the many servers
+/// without SHA extensions.
 #[derive(Clone)]
 pub(crate) struct Hasher(Context);
 

@@ -1,8 +1,8 @@
-//! The few disk operations the store is made of, each with its error and, in tests, in a log that is replayed as power
-//! cuts between any two of them.
+//! The store's disk operations. Tests log them and replay a power cut between any two.
 //!
-//! The rule they serve: write, fsync the file, fsync its directory, rename, fsync the target's directory; a failed fsync
-//! is never retried (the page cache may have dropped what it could not write), the whole piece of work fails instead.
+//! The order for durability is: write, fsync the file, fsync its directory, rename, fsync the
+//! target directory. A failed fsync is never retried, because the page cache may have dropped the
+//! data; the whole operation fails instead.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
 
-/// Zeros of this length, at a multiple of it, are left out of a sparse file. Shorter holes would only scatter it.
+/// Zeros of this length, at a multiple of it, are left out of a sparse file. Shorter holes would
+/// only scatter it.
 const BLOCK_BYTES: u64 = 64 << 10;
 
 /// Writeback starts after this many bytes, so that the final fsync has little left to wait for.
@@ -41,7 +42,7 @@ impl NewFile {
         written.map_err(|e| Error::io("write", &self.path, e))
     }
 
-    /// Writes, but leaves holes where whole blocks are zero: these take no room. Returns the bytes that do.
+    /// Appends, leaving holes for blocks of zeros. Returns the bytes actually written.
     pub(crate) fn write_sparse(&mut self, bytes: &[u8]) -> Result<u64> {
         log::op(|| log::Op::Write(self.path.clone(), bytes.to_vec()))?;
         let error = |e| Error::io("write", &self.path, e);
@@ -106,7 +107,7 @@ pub(crate) fn read_file(path: &Path, what: &'static str, max: u64) -> Result<Opt
     if found > max { Err(Error::TooBig { what, limit: max, found }) } else { Ok(Some(bytes)) }
 }
 
-/// Makes a directory; one that is there already is fine.
+/// Creates a directory unless it exists.
 pub(crate) fn make_dir(path: &Path) -> Result<()> {
     match fs::create_dir(path) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
@@ -141,7 +142,7 @@ pub(crate) fn remove_file(path: &Path) -> Result<bool> {
     }
 }
 
-/// Removes a directory and what is in it, never following a link out of it; what is not there is fine.
+/// Removes a tree without following symlinks. A missing one is not an error.
 pub(crate) fn remove_tree(path: &Path) -> Result<()> {
     log::op(|| log::Op::Remove(path.into()))?;
     match fs::remove_dir_all(path) {

@@ -1,13 +1,14 @@
 //! Writing the index of a layer: an EROFS image with metadata only, whose file data lie in the tar.
 //!
-//! Block size 512, so that every tar member is block-aligned. Two devices: the index itself and the tar, named by a
-//! one-slot device table. A file is one chunk on the tar device; directories and symlinks lie in the index with their
-//! tails inline behind the inode where they fit. Format: Documentation/filesystems/erofs.rst and fs/erofs/erofs_fs.h of
-//! Linux 6.12. The bytes depend on nothing but the tree.
+//! Block size 512, so that every tar member is block-aligned. Two devices: the index itself and the
+//! tar, named by a one-slot device table. A file is one chunk on the tar device; directories and
+//! symlinks lie in the index with their tails inline behind the inode where they fit. Format:
+//! Documentation/filesystems/erofs.rst and fs/erofs/erofs_fs.h of Linux 6.12. The bytes depend on
+//! nothing but the tree.
 //!
 //! ```text
 //! 0        1024         1152          1536                          data
-//! | zeros | super block | device slot | inodes, xattrs, chunks, tails | full blocks of directories and symlinks |
+//! | zeros | super block | device slot | inodes, xattrs, chunks, tails | directory, symlink blocks |
 //! ```
 
 use abi::crc32c;
@@ -20,7 +21,8 @@ pub(crate) const BLOCK: usize = 512;
 const BLOCK_BITS: u8 = 9;
 /// A chunk, and with it a file, has at most 2^31 blocks.
 pub(crate) const TAR_BYTES_MAX: u64 = 1 << 40;
-/// The index of the most members a tree may have stays below this; nids of inodes then fit any field.
+/// The index of the most members a tree may have stays below this; nids of inodes then fit any
+/// field.
 pub(crate) const INDEX_BYTES_MAX: u64 = 4 << 30;
 
 const SUPER_OFFSET: usize = 1024;
@@ -54,7 +56,7 @@ pub(crate) fn xattr_name(name: &[u8]) -> Option<(u8, &[u8])> {
     ((1..=255).contains(&rest.len()) && !rest.contains(&0)).then_some((index, rest))
 }
 
-/// Where an inode's parts went.
+/// The location of an inode and its data in the index.
 #[derive(Debug, Clone, Copy, Default)]
 struct Place {
     nid: u32,
@@ -82,21 +84,22 @@ impl Place {
     }
 }
 
-/// Bytes that are handed on at a time.
+/// Bytes passed to the sink at a time.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What is written, in order and in pieces: an index may have as many megabytes as a node has to spare.
-struct Out<'a> {
+/// Streams the index to a sink in pieces: it may be too large for a small node's memory.
+struct Output<'a> {
     /// Where the end of `piece` lies.
     at: u64,
     piece: Vec<u8>,
     sink: &'a mut dyn FnMut(&[u8]) -> Result<()>,
-    /// Why the sink takes no more.
+    /// The sink's first error.
     failed: Option<Error>,
 }
 
-impl Out<'_> {
-    /// Writes at a place behind all that is written; zeros lie between. None: the sink has failed.
+impl Output<'_> {
+    /// Writes at an offset past everything written so far, filling the gap with zeros. `None`: the
+    /// sink failed.
     fn put(&mut self, at: u64, mut bytes: &[u8]) -> Option<()> {
         if bytes.is_empty() {
             return Some(());
@@ -118,20 +121,20 @@ impl Out<'_> {
         Some(())
     }
 
-    /// Hands a full piece on.
+    /// Flushes the piece if it is full.
     fn full(&mut self) -> Option<()> {
-        if self.piece.len() < PIECE_BYTES { Some(()) } else { self.hand_on() }
+        if self.piece.len() < PIECE_BYTES { Some(()) } else { self.flush() }
     }
 
-    fn hand_on(&mut self) -> Option<()> {
+    fn flush(&mut self) -> Option<()> {
         self.failed = (self.sink)(&self.piece).err();
         self.piece.clear();
         self.failed.is_none().then_some(())
     }
 }
 
-/// Writes the index of a tree whose tar is `tar_bytes` long, and returns its length. None: larger than the format can address (the
-/// tree's own limits keep every real layer far below).
+/// Writes the index of a tree whose tar is `tar_bytes` long, and returns its length. None: larger
+/// than the format can address (the tree's own limits keep every real layer far below).
 ///
 /// # Errors
 /// Only the sink's.
@@ -140,7 +143,7 @@ pub(crate) fn write_to(
     tar_bytes: u64,
     sink: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<Option<u64>> {
-    let mut out = Out { at: 0, piece: Vec::with_capacity(PIECE_BYTES), sink, failed: None };
+    let mut out = Output { at: 0, piece: Vec::with_capacity(PIECE_BYTES), sink, failed: None };
     let length = write_all(&mut out, tree, tar_bytes);
     out.failed.map_or(Ok(length), Err)
 }
@@ -156,7 +159,7 @@ pub(crate) fn write(tree: &Tree, tar_bytes: u64) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn write_all(out: &mut Out<'_>, tree: &Tree, tar_bytes: u64) -> Option<u64> {
+fn write_all(out: &mut Output<'_>, tree: &Tree, tar_bytes: u64) -> Option<u64> {
     if tar_bytes > TAR_BYTES_MAX {
         return None;
     }
@@ -178,7 +181,7 @@ fn write_all(out: &mut Out<'_>, tree: &Tree, tar_bytes: u64) -> Option<u64> {
     if out.at < end {
         out.put(end - 1, &[0])?;
     }
-    out.hand_on()?;
+    out.flush()?;
     Some(end)
 }
 
@@ -270,7 +273,8 @@ fn xattr_body(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// A directory's entries with `.` and `..` in byte order, which is the order of the binary search in the kernel.
+/// A directory's entries with `.` and `..` in byte order, which is the order of the binary search
+/// in the kernel.
 fn dirents(dir: &Dir) -> impl Iterator<Item = (&[u8], Option<NodeId>)> {
     // None stands for the directory itself, which does not know its id.
     let dots = [(&b"."[..], None), (&b".."[..], Some(dir.parent))];
@@ -363,7 +367,7 @@ fn data(tree: &Tree, id: NodeId, places: &[Place]) -> Option<Vec<u8>> {
 }
 
 fn write_inode(
-    out: &mut Out<'_>,
+    out: &mut Output<'_>,
     tree: &Tree,
     id: NodeId,
     place: &Place,
@@ -428,7 +432,7 @@ fn write_inode(
 }
 
 fn super_block(
-    out: &mut Out<'_>,
+    out: &mut Output<'_>,
     root_nid: u32,
     inodes: u64,
     end: u64,

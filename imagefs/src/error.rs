@@ -1,4 +1,4 @@
-//! The one error of this crate.
+//! The error type of this crate.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use crate::digest::Digest;
 use crate::record::BlobKind;
 use crate::tarfmt::{TarError, TarFault};
 
-/// Short form used everywhere in this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What went wrong, on what, and whether anything was changed.
+/// A failed operation, with its subject and cause.
 ///
-/// Unless a variant says otherwise nothing durable was changed: half-written files live below `ingest/` and go with the
-/// value that was writing them, or at the next [`Store::open`](crate::Store::open).
+/// Unless a variant says otherwise, nothing durable was changed: partial files are below `ingest/`
+/// and are removed when their writer is dropped, or at the next
+/// [`Store::open`](crate::Store::open).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -28,20 +28,13 @@ pub enum Error {
         /// Mount point or source.
         path: PathBuf,
         errno: Errno,
-        /// The kernel's own words from the filesystem context, often empty.
+        /// The kernel's messages from the filesystem context, often empty.
         log: String,
     },
-    /// Bytes do not have the digest they were named by: a broken source or a lying peer.
-    DigestMismatch {
-        /// What the bytes were to be.
-        kind: BlobKind,
-        expected: Digest,
-        /// What the bytes hash to.
-        found: Digest,
-    },
+    /// A blob does not match its digest: the source is corrupt or malicious.
+    DigestMismatch { kind: BlobKind, expected: Digest, found: Digest },
     /// More or fewer bytes than announced.
     SizeMismatch {
-        /// What the bytes were to be.
         kind: BlobKind,
         digest: Digest,
         /// Announced, bytes.
@@ -55,7 +48,6 @@ pub enum Error {
         offset: u64,
         /// The member's path as written, lossy.
         path: String,
-        /// What is wrong with it.
         fault: TarFault,
     },
     /// The sandbox process that parses a tar did not start, crashed or sent invalid output.
@@ -64,7 +56,6 @@ pub enum Error {
     Compression {
         /// The file or blob.
         what: String,
-        /// What the decoder said.
         detail: String,
     },
     /// A size or ratio limit was exceeded.
@@ -72,10 +63,10 @@ pub enum Error {
         what: &'static str,
         /// The limit, in the unit `what` names (bytes where it names none).
         limit: u64,
-        /// What was found, at least.
+        /// A lower bound of the actual value.
         found: u64,
     },
-    /// Not enough free space for what is being written, keeping the reserve.
+    /// The write would use up the disk's reserve.
     NoSpace {
         path: PathBuf,
         /// Bytes free for us now.
@@ -88,26 +79,22 @@ pub enum Error {
     /// A media type that this crate does not know.
     MediaType { found: String },
     /// A path that holds no image in a format known here.
-    NotAnImage {
-        path: PathBuf,
-        /// What was looked for and missed.
-        why: &'static str,
-    },
+    NotAnImage { path: PathBuf, why: &'static str },
     /// The index has nothing for this machine.
     NoPlatform {
         /// `os/arch` wanted.
         wanted: String,
-        /// `os/arch` on offer.
+        /// The `os/arch` values in the index.
         have: Vec<String>,
     },
     /// The source holds several images, or none of that name.
     WhichImage {
         /// The name asked for, if any.
         wanted: Option<String>,
-        /// The names on offer.
+        /// The names in the source.
         have: Vec<String>,
     },
-    /// A blob that an image needs is not here.
+    /// A blob of the image is missing.
     MissingBlob {
         kind: BlobKind,
         digest: Digest,
@@ -150,7 +137,8 @@ impl Error {
         Error::Json { what: what.into(), detail: e.to_string() }
     }
 
-    /// Whether the source of the bytes (a peer, a registry, a file) is to blame rather than this machine.
+    /// Whether the source of the bytes (a peer, a registry, a file) is to blame rather than this
+    /// machine.
     pub fn is_source_fault(&self) -> bool {
         matches!(
             self,
@@ -173,7 +161,7 @@ impl From<TarError> for Error {
     }
 }
 
-/// What can become an errno.
+/// Conversion of IO errors to an errno.
 pub(crate) trait IntoErrno {
     fn into_errno(self) -> Errno;
 }

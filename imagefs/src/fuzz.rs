@@ -1,6 +1,6 @@
-//! What a fuzzer calls: plain functions over bytes, one per boundary. They panic if an invariant breaks.
+//! The bodies of the fuzz targets, one per input boundary. They panic if an invariant breaks.
 //!
-//! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth keeping.
+//! `tests/corpus.rs` replays the corpus in `fuzz/`.
 
 use std::io::{BufReader, Read};
 
@@ -26,8 +26,8 @@ fn members(tar: &[u8], chunk: usize) -> Result<Vec<Member>, TarError> {
     Ok(found)
 }
 
-/// Any bytes as a layer: the same members however it is cut; they make a tree and an index of whole blocks, or a fault
-/// that has a place. Once as they are, and once with the checksums of all header blocks put right.
+/// Checks that chunking does not change the parsed members, and that they yield an index of whole
+/// blocks or an error with an offset. Runs again with all header checksums corrected.
 pub fn layer(bytes: &[u8]) {
     checked(bytes);
     let mut tar = bytes.to_vec();
@@ -41,7 +41,7 @@ pub fn layer(bytes: &[u8]) {
 
 fn checked(tar: &[u8]) {
     let whole = members(tar, tar.len());
-    // An error's offset is that of the step it came in, which the cut decides.
+    // An error's offset depends on the chunking, so it is not compared.
     let found = |result: &Result<Vec<Member>, TarError>| match result {
         Ok(found) => Ok(found.clone()),
         Err(error) => Err((error.fault, error.path.clone())),
@@ -66,7 +66,7 @@ fn checked(tar: &[u8]) {
     }
 }
 
-/// Any bytes as a compressed layer: an end, or an error, and the members of what came out.
+/// Checks that decompression terminates, and parses its output as a tar.
 pub fn compressed(bytes: &[u8]) {
     let Ok(decoder) = Decoder::new(BufReader::new(bytes)) else { return };
     let mut out = Vec::new();
@@ -75,7 +75,7 @@ pub fn compressed(bytes: &[u8]) {
     let _ = members(&out, 4096);
 }
 
-/// Any bytes as a manifest, an index, a config, a record of the map or a reference.
+/// Parses the bytes as a manifest, an index, a config, an image record and a reference.
 pub fn document(bytes: &[u8]) {
     for kind in ["", media::INDEX, media::MANIFEST, media::DOCKER_INDEX, media::DOCKER_MANIFEST] {
         match Document::parse(bytes, kind) {

@@ -1,7 +1,7 @@
-//! Images from files: OCI layouts (directory or tar) and `docker save` archives.
+//! Imports images from OCI layouts (directory or tar) and `docker save` archives.
 //!
-//! Each layer goes through one pass: read, hash, decompress, hash, index, write. Nothing is extracted, and nothing is
-//! visible before all of the image is here.
+//! Each layer is read, hashed, decompressed, hashed again and written in one pass, then indexed. An
+//! image becomes visible only when it is complete.
 
 mod source;
 
@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = crate::sandbox::SLOT_BYTES;
 /// Compressed bytes between two progress reports.
 const PROGRESS_BYTES: u64 = 4 << 20;
 
-/// What an import tells while it runs.
+/// Progress events of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Progress {
@@ -36,27 +36,22 @@ pub enum Progress {
         /// How many layers it has.
         layers: usize,
     },
-    /// A layer is being read; told every few MiB and at its end.
+    /// A layer is being read; reported every few MiB and at its end.
     Layer {
-        /// Which, from 0, lowest first.
+        /// Position in the image; 0 is the lowest layer.
         index: usize,
         diff_id: Digest,
         /// Compressed bytes read.
         done_bytes: u64,
         of_bytes: u64,
     },
-    /// A layer was here already.
-    LayerPresent {
-        /// Which, from 0.
-        index: usize,
-        diff_id: Digest,
-    },
+    /// The store already has the layer.
+    LayerPresent { index: usize, diff_id: Digest },
 }
 
-/// An image found in a source.
-struct Found {
+struct SourceImage {
     name: String,
-    /// Absent in a `docker save` archive of old.
+    /// Old `docker save` archives have none.
     manifest: Option<(Digest, Vec<u8>)>,
     config_bytes: Vec<u8>,
     config: Config,
@@ -66,26 +61,26 @@ struct Found {
 struct LayerSource {
     /// Name within the source.
     name: String,
-    /// Digest and size of the blob as it lies there, where a manifest states them.
+    /// The blob's digest and size, if a manifest states them.
     stated: Option<(Digest, u64)>,
 }
 
 impl Store {
-    /// Imports an image from an OCI layout directory, an OCI layout in a tar, or a `docker save` tar (each plain, gzip or
-    /// zstd). `reference` picks among several images in the source, or names the only one anew; without it the source's
-    /// own name is taken. On error no reference is written; layers that were complete stay until the next
-    /// [`gc`](Store::gc), so that a second try does not start over.
+    /// Imports an OCI layout directory, an OCI layout in a tar, or a `docker save` tar (plain, gzip
+    /// or zstd). `name` selects among several images or renames the only one; by default the
+    /// source's own name is used. On error no reference is written. Completed layers stay until the
+    /// next [`gc`](Store::gc), so a retry can reuse them.
     pub fn import(
         &self,
         source: &Path,
         name: Option<&str>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<ImageRecord> {
-        let called = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        self.import_called(source, called, name, progress)
+        let file_name = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        self.import_called(source, file_name, name, progress)
     }
 
-    /// As [`import`](Store::import), of the image for machines of another architecture than this one's.
+    /// Like [`import`](Store::import), but selects the image for the given architecture.
     pub fn import_for(
         &self,
         architecture: &str,
@@ -93,24 +88,24 @@ impl Store {
         name: Option<&str>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<ImageRecord> {
-        let called = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let file_name = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let mut source = Source::open(self, source)?;
-        called.clone_into(&mut source.called);
+        file_name.clone_into(&mut source.file_name);
         source.architecture = [architecture.to_owned()];
         self.import_from(source, name, progress)
     }
 
-    /// As [`import`](Store::import), of a source whose file name was another one, `called`, where it came from: an image that has only
-    /// a tag is named by it.
+    /// Like [`import`](Store::import), for an upload whose original file name was `file_name`. An
+    /// image that has only a tag is named after that file.
     pub fn import_called(
         &self,
         source: &Path,
-        called: &str,
+        file_name: &str,
         name: Option<&str>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<ImageRecord> {
         let mut source = Source::open(self, source)?;
-        called.clone_into(&mut source.called);
+        file_name.clone_into(&mut source.file_name);
         self.import_from(source, name, progress)
     }
 
@@ -153,7 +148,7 @@ impl Store {
         Ok(record)
     }
 
-    fn finish_import(&self, found: Found, layers: Vec<LayerRecord>) -> Result<ImageRecord> {
+    fn finish_import(&self, found: SourceImage, layers: Vec<LayerRecord>) -> Result<ImageRecord> {
         let config_digest = Digest::of(&found.config_bytes);
         let (manifest_digest, manifest) = match found.manifest {
             Some(m) => m,
@@ -193,15 +188,16 @@ impl Store {
         let mut report = |done_bytes| {
             progress(Progress::Layer { index, diff_id, done_bytes, of_bytes });
         };
-        let packed = Packed { name: &layer.name, of_bytes, digest: layer.stated.map(|(d, _)| d) };
+        let packed = BlobInfo { name: &layer.name, of_bytes, digest: layer.stated.map(|(d, _)| d) };
         self.unpack_from(blob, &packed, diff_id, &mut report)
     }
 
-    /// Takes a layer as a registry has it, compressed or not: the blob must hash to `layer.blob`, what is in it to `layer.diff_id`.
-    /// `report` is told the compressed bytes read, every few MiB.
+    /// Stores a layer from its registry blob, compressed or not. The blob must hash to `layer.blob`
+    /// and its contents to `layer.diff_id`. `report` receives the compressed bytes read, every few
+    /// MiB.
     ///
     /// # Errors
-    /// The source failed or lies, or there is no room. Nothing is kept then.
+    /// The source failed, a digest does not match, or the disk is full. Nothing is stored.
     pub fn unpack(
         &self,
         layer: &LayerRecord,
@@ -209,14 +205,14 @@ impl Store {
         report: &mut dyn FnMut(u64),
     ) -> Result<LayerRecord> {
         let (name, digest) = (layer.blob.to_string(), Some(layer.blob));
-        let packed = Packed { name: &name, of_bytes: layer.blob_bytes, digest };
+        let packed = BlobInfo { name: &name, of_bytes: layer.blob_bytes, digest };
         self.unpack_from(source, &packed, layer.diff_id, report)
     }
 
     fn unpack_from(
         &self,
         source: impl Read,
-        packed: &Packed<'_>,
+        packed: &BlobInfo<'_>,
         diff_id: Digest,
         report: &mut dyn FnMut(u64),
     ) -> Result<LayerRecord> {
@@ -229,7 +225,7 @@ impl Store {
         };
         // An uncompressed layer is hashed once, as it is written.
         let sha = packed.digest.filter(|digest| *digest != diff_id).map(|_| Hasher::new());
-        let hashing = Hashing { inner: source, sha, read: 0 };
+        let hashing = HashReader { inner: source, sha, read: 0 };
         let mut counted = BufReader::with_capacity(CHUNK_BYTES, hashing);
         let mut writer = LayerWriter::new(self, diff_id)?;
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -260,23 +256,22 @@ impl Store {
     }
 }
 
-/// A layer's blob, as it is said to be.
-struct Packed<'a> {
+/// The expected size and digest of a layer's blob.
+struct BlobInfo<'a> {
     name: &'a str,
     of_bytes: u64,
-    /// Where a manifest states one.
+    /// `None` without a manifest.
     digest: Option<Digest>,
 }
 
-/// Counts and hashes what passes.
-struct Hashing<R> {
+struct HashReader<R> {
     inner: R,
-    /// Only where there is a digest to compare with, and nobody else does.
+    /// `None` if there is no digest to check, or if the layer writer checks the same one.
     sha: Option<Hasher>,
     read: u64,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashReader<R> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let n = self.inner.read(out)?;
         if let Some(sha) = &mut self.sha {
@@ -287,8 +282,8 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-impl<R> Hashing<R> {
-    fn verify(self, packed: &Packed<'_>) -> Result<()> {
+impl<R> HashReader<R> {
+    fn verify(self, packed: &BlobInfo<'_>) -> Result<()> {
         let Some(expected) = packed.digest else { return Ok(()) };
         let (kind, size) = (BlobKind::Layer, packed.of_bytes);
         if self.read != size {
@@ -304,7 +299,8 @@ impl<R> Hashing<R> {
     }
 }
 
-/// A manifest for an archive that has none. Its layers are the uncompressed tars, as they are kept here.
+/// A manifest for an archive that has none. Its layers are the uncompressed tars, as they are kept
+/// here.
 fn synthesize(
     config: &[u8],
     config_digest: Digest,
@@ -332,7 +328,7 @@ fn blob_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
-fn locate(source: &mut Source, wanted: Option<&str>) -> Result<Found> {
+fn locate(source: &mut Source, wanted: Option<&str>) -> Result<SourceImage> {
     if let Some(index) = source.read("index.json", "index.json, bytes", MANIFEST_BYTES_MAX)? {
         return locate_oci(source, &index, wanted);
     }
@@ -345,16 +341,17 @@ fn locate(source: &mut Source, wanted: Option<&str>) -> Result<Found> {
     })
 }
 
-/// A name from an index, completed: a bare word is a tag (OCI image-layout.md) of something named like the file.
+/// Completes a name from an index. A bare word is a tag (OCI image-layout.md); the file name
+/// supplies the repository.
 fn full_name(source: &Source, name: &str) -> Option<String> {
     if name.contains([':', '/', '@']) {
         return reference(name).ok();
     }
-    let stem = source.called.split('.').next()?.to_lowercase();
+    let stem = source.file_name.split('.').next()?.to_lowercase();
     reference(&format!("{stem}:{name}")).ok()
 }
 
-fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result<Found> {
+fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result<SourceImage> {
     let Document::Index(index) = Document::parse(index, media::INDEX)? else {
         return Err(Error::NotAnImage {
             path: source.path().into(),
@@ -405,11 +402,11 @@ fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result
         .iter()
         .map(|l| LayerSource { name: blob_name(&l.digest), stated: Some((l.digest, l.size)) })
         .collect();
-    Ok(Found { name, manifest: Some((digest, bytes)), config_bytes, config, layers })
+    Ok(SourceImage { name, manifest: Some((digest, bytes)), config_bytes, config, layers })
 }
 
-/// The manifest that an exported image had, so that specs that name its digest find it. It has to be of the same config, and with that of
-/// the same layers.
+/// Returns the manifest that an image had before it was exported, so that specs with its digest
+/// still find it. It must name the same config, and thereby the same layers.
 fn original(
     source: &mut Source,
     all: &[Descriptor],
@@ -461,7 +458,7 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-fn locate_docker(source: &mut Source, list: &[u8], wanted: Option<&str>) -> Result<Found> {
+fn locate_docker(source: &mut Source, list: &[u8], wanted: Option<&str>) -> Result<SourceImage> {
     let mut images: Vec<DockerImage> =
         serde_json::from_slice(list).map_err(|e| Error::json("manifest.json", &e))?;
     let tags = |i: &DockerImage| i.repo_tags.clone().unwrap_or_default();
@@ -498,7 +495,7 @@ fn locate_docker(source: &mut Source, list: &[u8], wanted: Option<&str>) -> Resu
     let (digest, layers) = (Digest::of(&config_bytes), image.layers.len());
     let config = Config::parse_for(&digest, &config_bytes, layers, &source.architecture)?;
     let layers = image.layers.into_iter().map(|name| LayerSource { name, stated: None }).collect();
-    Ok(Found { name, manifest: None, config_bytes, config, layers })
+    Ok(SourceImage { name, manifest: None, config_bytes, config, layers })
 }
 
 impl Source {

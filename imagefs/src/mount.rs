@@ -1,17 +1,18 @@
-//! Layers mounted once each, root filesystems assembled over them.
+//! Mounts each layer once and assembles containers' root filesystems over them.
 //!
 //! ```text
-//! <run_dir>/layers/<diff_id>/   one mount a layer, however many containers use it: EROFS, or its unpacked directory
-//!           held/<id>           who holds what: written before anything is mounted, removed last
+//! <run_dir>/layers/<diff_id>/   one mount per layer: EROFS, or its unpacked directory
+//!           held/<id>           a container's layers: written before mounting, removed last
 //!           empty/              lower of an image without layers
 //! <ctr_dir>/rootfs/             the overlay
 //!           upper/              tmpfs, when the upper is in memory
-//!           l/<n>/              idmapped copies of the layers, only while the overlay is being made
+//!           l/<n>/              idmapped copies of the layers, while the overlay is being mounted
 //! ```
 //!
-//! What is mounted is read from mountinfo, who holds it from `held/`; neither is believed alone. A holder whose overlay
-//! is not mounted (the node lost power, or died half-way through an assemble) is a leftover for [`Mounts::sweep`], unless the
-//! caller knows better: processes use mounts of other namespaces, which mountinfo does not show.
+//! State is recovered from both mountinfo and the holder files in `held/`. A holder whose overlay
+//! is not mounted (after a power cut, or a crash during assembly) is a leftover for
+//! [`Mounts::sweep`], unless the caller knows that its container runs in another mount namespace,
+//! which mountinfo does not show.
 
 mod base;
 mod fs;
@@ -42,7 +43,7 @@ pub enum Upper {
     Disk {
         /// Emptied first; removed at release. [`Store::upper_dir`] gives one beside the layers.
         dir: PathBuf,
-        /// What it may hold, where its file system bounds that.
+        /// Its quota, if the file system supports that.
         quota: Option<Quota>,
     },
     Tmpfs {
@@ -54,8 +55,8 @@ pub enum Upper {
 /// An assembled root filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rootfs {
-    /// The mounted overlay, `<ctr_dir>/rootfs`. `nodev`; has `/proc /sys /dev /tmp /run /etc` and the files
-    /// `/etc/hosts /etc/hostname /etc/resolv.conf`.
+    /// The mounted overlay, `<ctr_dir>/rootfs`. `nodev`; has `/proc /sys /dev /tmp /run /etc` and
+    /// the files `/etc/hosts /etc/hostname /etc/resolv.conf`.
     pub path: PathBuf,
 }
 
@@ -73,9 +74,8 @@ pub enum LayerBackend {
     Unpacked,
 }
 
-/// What [`Mounts::sweep`] did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepReport {
     pub released: Vec<PathBuf>,
     pub layers: usize,
 }
@@ -91,17 +91,18 @@ pub struct Mounts {
     /// Holders without an overlay.
     stale: BTreeMap<PathBuf, Holder>,
     backing: Option<LayerBackend>,
-    /// Files are not tried.
+    /// Use loop devices without trying file-backed mounts.
     loops: bool,
     /// Layers are not mounted, but unpacked.
     unpack: bool,
-    /// Unpacked layers in use: removing their files would take them from containers that run.
+    /// Pins of unpacked layers in use: removing their files would break running containers.
     pins: BTreeMap<Digest, Pin>,
 }
 
 impl Mounts {
-    /// Takes over whatever an earlier agent left mounted below `run_dir`, by mountinfo and the holder files there.
-    /// Changes nothing but making `run_dir`; leftovers go with [`sweep`](Self::sweep).
+    /// Takes over whatever an earlier agent left mounted below `run_dir`, by mountinfo and the
+    /// holder files there. Changes nothing but making `run_dir`; leftovers go with
+    /// [`sweep`](Self::sweep).
     pub fn new(run_dir: impl AsRef<Path>) -> Result<Mounts> {
         let run_dir = run_dir.as_ref();
         std::fs::create_dir_all(run_dir).map_err(|e| Error::io("mkdir", run_dir, e))?;
@@ -145,12 +146,13 @@ impl Mounts {
         self.loops = true;
     }
 
-    /// Finds out, by trying, how this machine mounts the store's layers. Where it mounts none from files (before Linux 6.12), or is told
-    /// to `unpack`, the store unpacks each layer as it comes. What containers of before use stays as it is; of other unpacked layers
-    /// none is left where they are not needed.
+    /// Probes how this machine can mount layers. If it cannot mount them from files (before Linux
+    /// 6.12), or `unpack` is set, the store unpacks each layer on arrival. Otherwise unpacked
+    /// layers are removed, except those that running containers use.
     pub fn choose(&mut self, store: &Store, unpack: bool) -> Result<LayerBackend> {
         let tried = if unpack { None } else { self.try_layer(store)? };
-        // Loop devices are for stores in memory, where a second copy of each layer would be dearest, and for those who ask for them.
+        // Loop devices are used on request, and for stores in memory, where a second copy of each
+        // layer costs most.
         let loops = self.loops || disk::is_in_memory(store.root());
         let backing = tried.filter(|backing| loops || *backing != LayerBackend::Loop);
         self.unpack = backing.is_none();
@@ -166,7 +168,7 @@ impl Mounts {
         Ok(backing.unwrap_or(LayerBackend::Unpacked))
     }
 
-    /// Mounts a layer with nothing in it. None: there is no way.
+    /// Tries to mount an empty layer. `None`: no backend works.
     fn try_layer(&self, store: &Store) -> Result<Option<LayerBackend>> {
         let (dir, at) = (store.ingest_dir()?, self.run_dir.join("trial"));
         disk::make_dir(&at)?;
@@ -181,9 +183,10 @@ impl Mounts {
         &self.run_dir
     }
 
-    /// Assembles `image` at `<ctr_dir>/rootfs`. With `idmap` (a user namespace) everything in it appears shifted by that
-    /// namespace's map: the layers by idmapped mounts, what is made in the upper layer by its owners, so that the
-    /// container's root owns what the image's root owns. `Busy` if one is there already. On error nothing stays mounted.
+    /// Assembles `image` at `<ctr_dir>/rootfs`. With `idmap` (a user namespace) everything in it
+    /// appears shifted by that namespace's map: the layers by idmapped mounts, what is made in the
+    /// upper layer by its owners, so that the container's root owns what the image's root owns.
+    /// `Busy` if one is there already. On error nothing stays mounted.
     pub fn assemble(
         &mut self,
         store: &Store,
@@ -205,7 +208,7 @@ impl Mounts {
         let mut held = Vec::new();
         let made = self.assemble_held(store, &holder, &upper, idmap, &mut held);
         if made.is_err() {
-            // The first error is the one to tell; what a failing clean-up leaves is found by the next sweep.
+            // Report the first error; the next sweep removes what a failed clean-up leaves.
             for diff_id in held {
                 let _ = self.put_layer(&diff_id);
             }
@@ -296,16 +299,16 @@ impl Mounts {
         std::fs::remove_dir(&path).map_err(|e| Error::io("rmdir", &path, e))
     }
 
-    /// Takes everything of a holder down but its layers, and its record last.
+    /// Unmounts and removes everything of a holder except its layers; its record goes last.
     fn take_down(&self, holder: &Holder) -> Result<()> {
         overlay::take_down(holder)?;
         holder.forget(&self.run_dir.join("held"))
     }
 
-    /// Takes a root filesystem down and its upper with it; layers nobody else uses are unmounted. Unknown directories
-    /// are no error. After an error it can be called again.
+    /// Takes a root filesystem down and its upper with it; layers nobody else uses are unmounted.
+    /// Unknown directories are no error. After an error it can be called again.
     pub fn release(&mut self, ctr_dir: &Path) -> Result<()> {
-        // A directory that is gone can still be known by the name it had.
+        // A deleted directory cannot be canonicalised, but may still be known under this path.
         let ctr_dir = ctr_dir.canonicalize().unwrap_or_else(|_| ctr_dir.to_path_buf());
         if let Some(holder) = self.stale.get(&ctr_dir) {
             self.take_down(holder)?;
@@ -327,25 +330,25 @@ impl Mounts {
         self.layers.iter().map(|(d, n)| (d, *n))
     }
 
-    /// Container directories at or below these whose root filesystem is not mounted in this namespace. Where their containers run, it
-    /// is in another one.
+    /// Container directories at or below `running` whose root filesystem is not mounted in this
+    /// namespace. If their containers run, they do so in another one.
     pub fn hidden(&self, running: &[PathBuf]) -> Vec<PathBuf> {
         let running = canonical(running);
         self.stale.keys().filter(|dir| is_below(dir, &running)).cloned().collect()
     }
 
-    /// Releases every container directory that is not at or below one of `keep`, and every layer nobody holds. What is kept stays as it
-    /// is, also if this namespace does not show its mounts.
-    pub fn sweep(&mut self, keep: &[PathBuf]) -> Result<Swept> {
+    /// Releases every container directory that is not at or below one of `keep`, and every layer
+    /// nobody holds. What is kept stays as it is, also if this namespace does not show its mounts.
+    pub fn sweep(&mut self, keep: &[PathBuf]) -> Result<SweepReport> {
         let keep = canonical(keep);
-        let mut swept = Swept::default();
+        let mut swept = SweepReport::default();
         let before = self.layers.len();
         let all = self.holders.keys().chain(self.stale.keys()).filter(|dir| !is_below(dir, &keep));
         for ctr_dir in all.cloned().collect::<Vec<_>>() {
             self.release(&ctr_dir)?;
             swept.released.push(ctr_dir);
         }
-        // Removing a mount point takes away what is mounted there in other namespaces.
+        // Removing a mount point also detaches its mounts in other namespaces.
         let hidden: BTreeSet<Digest> =
             self.stale.values().flat_map(|holder| holder.layers.iter().copied()).collect();
         let unused = self.layers.iter().filter(|(d, n)| **n == 0 && !hidden.contains(*d));
@@ -370,7 +373,7 @@ impl Mounts {
     }
 }
 
-/// As holders name them.
+/// Holders store canonical paths.
 fn canonical(dirs: &[PathBuf]) -> Vec<PathBuf> {
     dirs.iter().map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone())).collect()
 }
@@ -379,8 +382,8 @@ fn is_below(dir: &Path, any: &[PathBuf]) -> bool {
     any.iter().any(|above| dir.starts_with(above))
 }
 
-/// The layers, topmost first. Of a layer that is in an image twice only the topmost matters: it has all that the lower
-/// one has and hides all that it hides. (Overlay refuses one directory twice.)
+/// The distinct layers, topmost first. Overlayfs refuses duplicates, and the topmost occurrence
+/// adds and hides everything that a lower one does.
 fn distinct_top_first(image: &Image) -> Vec<Digest> {
     let mut seen = BTreeSet::new();
     image.record.layers.iter().rev().map(|l| l.diff_id).filter(|d| seen.insert(*d)).collect()

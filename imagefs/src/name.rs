@@ -1,4 +1,4 @@
-//! Names of images: as people write them, as the flock keeps them, and where a registry has them.
+//! Image references: their normal form and their location in a registry.
 //!
 //! ```text
 //! docker.io/library/nginx, nginx ─▶ nginx:latest ─▶ registry-1.docker.io, library/nginx, latest
@@ -17,16 +17,17 @@ const DOCKER_ALSO: [&str; 3] = ["docker.io/", "index.docker.io/", "registry-1.do
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 
-/// Checks a reference and gives it its one spelling: without a tag or digest it gets `:latest`, and what everybody means by `redis`
-/// (`docker.io/library/redis`) is written so.
+/// Validates and normalises a reference: `:latest` is added if it has no tag or digest, and
+/// `docker.io/library/redis` is shortened to `redis`.
 ///
-/// `[host[:port]/]path[:tag][@sha256:…]`, path components of lower-case letters, digits and inner `. _ -`.
+/// `[host[:port]/]path[:tag][@sha256:…]`, path components of lower-case letters, digits and inner
+/// `. _ -`.
 pub fn reference(text: &str) -> Result<String> {
     let bad = |why| Err(Error::BadReference { reference: text.chars().take(200).collect(), why });
     if text.is_empty() {
         return bad("it is empty");
     }
-    // Names of hosts are the same in capitals.
+    // Host names are case-insensitive.
     let lowered = match text.split_once('/') {
         Some((host, rest)) if is_host(host) => format!("{}/{rest}", host.to_ascii_lowercase()),
         _ => text.to_owned(),
@@ -74,7 +75,8 @@ pub fn reference(text: &str) -> Result<String> {
     Ok(if tag.is_none() && digest.is_none() { format!("{short}:latest") } else { short.into() })
 }
 
-/// Whether the first part of a name is a registry's host: it has a dot or a port, or is `localhost`.
+/// Whether the first part of a name is a registry's host: it has a dot or a port, or is
+/// `localhost`.
 fn is_host(part: &str) -> bool {
     part.contains(['.', ':']) || part == "localhost"
 }
@@ -89,7 +91,7 @@ fn is_ipv6(host: &str) -> bool {
     })
 }
 
-/// A name without the registry and the folder that it means anyway.
+/// Strips the default registry and its `library/` prefix.
 fn familiar(text: &str) -> &str {
     let rest = DOCKER_ALSO.iter().find_map(|host| text.strip_prefix(host)).unwrap_or(text);
     let short = rest.strip_prefix("library/").filter(|name| !name.contains('/')).unwrap_or(rest);
@@ -100,7 +102,7 @@ fn familiar(text: &str) -> &str {
     }
 }
 
-/// Where a registry has an image.
+/// The location of an image in a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
     /// The registry's host, with its port where one is given; `docker.io` for short names.
@@ -136,7 +138,8 @@ impl Remote {
         Ok(Remote { host: host.to_owned(), repository, version })
     }
 
-    /// `HOST/REPOSITORY`: what an image record names as its origin, and what logins and mirrors are chosen by.
+    /// `HOST/REPOSITORY`: what an image record names as its origin, and what logins and mirrors are
+    /// chosen by.
     #[must_use]
     pub fn origin(&self) -> String {
         format!("{}/{}", self.host, self.repository)

@@ -1,6 +1,7 @@
-//! The OCI and Docker documents of an image: the fields this crate acts on, everything else ignored.
+//! OCI and Docker manifests, indexes and configs. Fields that are not used are ignored.
 //!
-//! Hand-written: `oci-spec` brings builders, getters and derive macros for documents of which five fields matter here.
+//! `oci-spec` is not used: it adds builders and macros for documents of which few fields matter
+//! here.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::digest::Digest;
 use crate::error::{Error, Result};
 
-/// Largest manifest or index read; the OCI distribution spec's floor for registries is the same 4 MiB.
+/// Largest manifest or index read; the OCI distribution spec's floor for registries is the same 4
+/// MiB.
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 /// Largest image config read.
 pub const CONFIG_BYTES_MAX: u64 = 8 << 20;
@@ -36,14 +38,15 @@ pub mod media {
     pub const DOCKER_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar";
     /// Docker layer, zstd (written by buildkit).
     pub const DOCKER_LAYER_ZSTD: &str = "application/vnd.docker.image.rootfs.diff.tar.zstd";
-    /// Layers that were not to be passed on, as base images of some makers had them: layers like others.
+    /// Non-distributable layers; they are treated like any other.
     pub(crate) const FOREIGN_LAYERS: [&str; 4] = [
         "application/vnd.oci.image.layer.nondistributable.v1.tar",
         "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip",
         "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd",
         "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip",
     ];
-    /// What registries and builders of old called a config (distribution issue 1621); Docker takes them, too.
+    /// Config types of old registries and builders (distribution issue 1621); Docker accepts them
+    /// too.
     pub(crate) const OLD_CONFIGS: [&str; 4] =
         ["application/octet-stream", "application/json", "text/html", ""];
 }
@@ -51,13 +54,13 @@ pub mod media {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// What the blob is; old registries leave out that of a config.
+    /// Old registries omit it for configs.
     #[serde(default)]
     pub media_type: String,
     pub digest: Digest,
     /// Its size, bytes.
     pub size: u64,
-    /// For which machine, in an index.
+    /// Only in an index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
     /// Annotations; the reference name of an image in a layout is one.
@@ -69,8 +72,8 @@ pub struct Descriptor {
 pub const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// The annotation by which containerd and Docker name an image in full.
 pub const CONTAINERD_NAME: &str = "io.containerd.image.name";
-/// Annotation of `quelea image export`: the digest of the manifest that the image had before its layers were unpacked. It is in the layout,
-/// too.
+/// Set by `quelea image export`: the digest of the image's original manifest, which names
+/// compressed layers. The layout contains that manifest too.
 pub const ORIGINAL: &str = "quelea.original";
 
 impl Descriptor {
@@ -96,12 +99,12 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// Of this machine: its variant is the newest that its CPU runs.
+    /// This machine's platform, with the newest variant that its CPU supports.
     pub fn here() -> Platform {
         Platform { variant: cpu_level().map(|level| format!("v{level}")), ..Platform::plain() }
     }
 
-    /// Of every machine that this was compiled for, whatever its CPU.
+    /// This binary's architecture, without a variant.
     pub fn plain() -> Platform {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -111,12 +114,12 @@ impl Platform {
         Platform::of(architecture)
     }
 
-    /// Of all machines of an architecture, as Go names it.
+    /// An architecture (by its Go name), without a variant.
     pub fn of(architecture: &str) -> Platform {
         Platform { architecture: architecture.into(), os: "linux".into(), variant: None }
     }
 
-    /// Of those machines of an architecture whose CPUs run whatever is built for it.
+    /// An architecture with a CPU that supports every variant.
     pub fn newest(architecture: &str) -> Platform {
         Platform { variant: Some("v99".into()), ..Platform::of(architecture) }
     }
@@ -136,7 +139,7 @@ impl Platform {
         Some(Platform { os, architecture, variant: parts.next().map(str::to_owned) })
     }
 
-    /// The least that an image for this platform wants of a CPU: 1 for the architecture as it began.
+    /// The variant's major number; by default that of the baseline architecture.
     fn level(&self) -> u32 {
         let base = if self.architecture == "arm64" { 8 } else { 1 };
         // `v8`, `v8.2`
@@ -144,7 +147,7 @@ impl Platform {
         major.and_then(|major| major.parse().ok()).unwrap_or(base)
     }
 
-    /// How far an image is from the best one for this machine; none, if it does not run here.
+    /// How well an image fits this machine, 0 being best. `None`: it cannot run here.
     pub fn distance(&self, image: &Platform) -> Option<u32> {
         if !image.os.is_empty() && image.os != self.os {
             return None;
@@ -152,7 +155,7 @@ impl Platform {
         match (self.architecture.as_str(), image.architecture.as_str()) {
             (_, "") => Some(OTHER_ARCHITECTURE),
             (here, there) if here == there => self.level().checked_sub(image.level()),
-            // As containerd has it: these CPUs run those programs, too.
+            // As in containerd, amd64 also runs 386 images.
             ("amd64", "386") => Some(OTHER_ARCHITECTURE),
             _ => None,
         }
@@ -162,7 +165,8 @@ impl Platform {
 /// More than the levels of any architecture.
 const OTHER_ARCHITECTURE: u32 = 100;
 
-/// The x86-64 level of this CPU (System V ABI, "Micro-Architecture Levels"); none on other architectures, whose variants say little.
+/// The x86-64 level of this CPU (System V ABI, "Micro-Architecture Levels"); none on other
+/// architectures, whose variants say little.
 fn cpu_level() -> Option<u32> {
     #[cfg(target_arch = "x86_64")]
     {
@@ -232,7 +236,8 @@ pub struct RootfsConfig {
     pub diff_ids: Vec<Digest>,
 }
 
-/// How an image wants to be run. Docker writes `null` for empty fields; that is the default here.
+/// The runtime settings of a config. `null`, which Docker writes for empty fields, gives the
+/// default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RunConfig {
@@ -267,7 +272,7 @@ pub struct RunConfig {
     pub healthcheck: Option<Healthcheck>,
 }
 
-/// How an image's maker finds out whether it works.
+/// An image's HEALTHCHECK.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Healthcheck {
@@ -288,7 +293,7 @@ where
     Ok(Option::<T>::deserialize(d)?.unwrap_or_default())
 }
 
-/// What a manifest-like blob turned out to be.
+/// A parsed manifest or index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Document {
     /// A list of images.
@@ -297,7 +302,8 @@ pub enum Document {
 }
 
 impl Document {
-    /// Parses a manifest or index. `media_type` is the descriptor's; where it is empty the body's own decides.
+    /// Parses a manifest or index. `media_type` is the descriptor's; where it is empty the body's
+    /// own decides.
     pub fn parse(bytes: &[u8], media_type: &str) -> Result<Document> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -333,17 +339,18 @@ impl Document {
     }
 }
 
-/// Those entries of an index that are images or indexes of images: others may stand there, and are no error.
+/// Keeps the manifests and indexes. Entries of other media types are allowed and ignored.
 pub(crate) fn images(mut entries: Vec<Descriptor>) -> Vec<Descriptor> {
     let known = [media::MANIFEST, media::INDEX, media::DOCKER_MANIFEST, media::DOCKER_INDEX, ""];
     entries.retain(|entry| known.contains(&entry.media_type.as_str()));
     entries
 }
 
-/// Of the manifests of an index those that machines of these architectures run: for each architecture that for the oldest CPU first.
+/// Selects the manifests that machines of these architectures can run, for each architecture the
+/// oldest variant first.
 ///
 /// # Errors
-/// There is none; the platforms that there are.
+/// No manifest fits; the error lists the available platforms.
 pub fn pick(manifests: Vec<Descriptor>, architectures: &[String]) -> Result<Vec<Descriptor>> {
     let (have, manifests) = (platforms(&manifests), images(manifests));
     let mut chosen: Vec<Descriptor> = Vec::new();
@@ -357,7 +364,7 @@ pub fn pick(manifests: Vec<Descriptor>, architectures: &[String]) -> Result<Vec<
         let mut fitting: Vec<(u32, &Descriptor)> =
             manifests.iter().filter_map(|d| Some((distance(d)?, d))).collect();
         let nearest = fitting.iter().map(|(distance, _)| *distance).min().unwrap_or_default();
-        // Variants of the architecture itself, else one of another that these machines run, too.
+        // Keep all variants of the architecture itself; failing that, one compatible architecture.
         fitting.retain(|(distance, _)| *distance < OTHER_ARCHITECTURE || *distance == nearest);
         fitting.sort_by_key(|(distance, _)| std::cmp::Reverse(*distance));
         if nearest >= OTHER_ARCHITECTURE {
@@ -433,7 +440,8 @@ impl Config {
         Ok(c)
     }
 
-    /// Parses the config of a manifest with so many layers, and checks that it is for one of these architectures.
+    /// Parses the config of a manifest with so many layers, and checks that it is for one of these
+    /// architectures.
     pub fn parse_for(
         manifest: &Digest,
         bytes: &[u8],
@@ -459,7 +467,6 @@ impl Config {
         Ok(config)
     }
 
-    /// For which machines it says that it is.
     pub(crate) fn platform(&self) -> Platform {
         Platform {
             architecture: self.architecture.clone(),
@@ -485,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_runs_what_its_cpu_does() {
+    fn variants_match_by_cpu_level() {
         for (machine, image, distance) in [
             ("linux/amd64", "linux/amd64", Some(0)),
             ("linux/amd64/v3", "linux/amd64/v2", Some(1)),
@@ -522,12 +529,24 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_no_images_are_passed_over() {
+    fn index_entries_of_other_types_are_ignored() {
         let mut entries = index(&["linux/amd64", "?"]);
         entries[1].media_type = "application/vnd.example.notes".into();
         assert_eq!(images(entries.clone()).len(), 1);
         entries.remove(0);
         assert!(pick(entries, &["amd64".into()]).is_err());
+    }
+
+    #[test]
+    fn an_unknown_rootfs_type_is_refused() {
+        let parse = |kind: &str| {
+            let config = serde_json::json!({
+                "architecture": "amd64", "os": "linux", "rootfs": { "type": kind },
+            });
+            Config::parse(config.to_string().as_bytes())
+        };
+        assert!(parse("layers").is_ok());
+        assert!(parse("other").unwrap_err().to_string().contains("not layers"));
     }
 
     #[test]

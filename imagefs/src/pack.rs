@@ -1,7 +1,7 @@
-//! A directory as a one-layer OCI image, the same bytes every time.
+//! Packs a directory into a reproducible one-layer OCI image.
 //!
-//! Members are sorted, times are fixed, owners are root unless asked otherwise, gzip has no name and no time. So two
-//! machines with equal trees and equal versions of this crate get one digest.
+//! Members are sorted, times are fixed, owners are root unless asked otherwise, gzip has no name
+//! and no time. So two machines with equal trees and equal versions of this crate get one digest.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -24,7 +24,7 @@ use crate::oci::{
 use crate::tarfmt::{Header, header, padding};
 use crate::tree::{DEPTH_MAX, MEMBERS_MAX};
 
-/// How the packed image wants to be run, and its name.
+/// The name and runtime settings of the packed image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PackOptions {
     /// Name in the layout's index, `hello:latest`.
@@ -64,8 +64,8 @@ pub struct PackSummary {
     pub compressed_bytes: u64,
 }
 
-/// Packs `dir` into an OCI layout at `out` (made if absent; other images in it are kept, one of the same name is
-/// replaced). Sockets are left out. The root directory is always 0755.
+/// Packs `dir` into an OCI layout at `out` (made if absent; other images in it are kept, one of the
+/// same name is replaced). Sockets are left out. The root directory is always 0755.
 pub fn pack(dir: &Path, out: &Path, options: &PackOptions) -> Result<PackSummary> {
     let name = reference(&options.reference)?;
     if !fs::metadata(dir).map_err(|e| Error::io("open", dir, e))?.is_dir() {
@@ -320,7 +320,7 @@ impl<W: Write> Packer<'_, W> {
             uid: owner(meta.uid()),
             gid: owner(meta.gid()),
             size,
-            // Programs take a time of 0 for none: cron reads no file that has it.
+            // Some programs treat an mtime of 0 as unset: cron ignores such files.
             mtime_s: self.options.mtime_s.max(1),
             major: if device { major } else { 0 },
             minor: if device { minor } else { 0 },

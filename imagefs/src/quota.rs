@@ -1,7 +1,6 @@
-//! Project quotas (quotactl(2)): the kernel bounds what is below a directory, at the write that would be too much.
+//! Project quotas (quotactl(2)): the kernel fails writes that would exceed a directory's limit.
 //!
-//! The file system has to count for projects: ext4 with the features `project` and `quota`, mounted with `prjquota`, or XFS
-//! mounted with it.
+//! This needs ext4 with the features `project` and `quota`, or XFS, mounted with `prjquota`.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
@@ -11,29 +10,29 @@ use rustix::io::Result;
 
 use crate::sys;
 
-/// What a directory and all below it may hold.
+/// The limits of a directory tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quota {
-    /// The project's number: one for each directory that is bounded, not 0.
+    /// Project id: unique per limited directory, not 0.
     pub project: u32,
-    /// Bytes on disk; 0 bounds nothing.
+    /// Bytes on disk; 0 is unlimited.
     pub bytes: u64,
-    /// Files and directories; 0 bounds nothing.
+    /// Inodes; 0 is unlimited.
     pub files: u64,
 }
 
-/// Bounds an empty directory; what is made in it later counts for it.
+/// Sets the quota of an empty directory; files created in it later are counted.
 ///
 /// # Errors
-/// The file system has no projects (`ENOTTY`, `EOPNOTSUPP`), no quotas (`ESRCH`, `ENOSYS`), or cannot keep them. Where it only
-/// counts and does not refuse, there is none.
+/// The file system has no projects (`ENOTTY`, `EOPNOTSUPP`) or no quotas (`ESRCH`, `ENOSYS`).
+/// Quotas that are counted but not enforced give no error.
 pub fn set(dir: &Path, quota: Quota) -> Result<()> {
     let fd = open(dir)?;
     sys::set_project(fd.as_fd(), quota.project)?;
     sys::set_quota(fd.as_fd(), quota.project, quota.bytes, quota.files)
 }
 
-/// Bounds a directory that may be bounded already, and full of files: these go on counting for the project that it has.
+/// Sets or changes a quota. An existing project id is kept, because its files are counted under it.
 ///
 /// # Errors
 /// As [`set`].
@@ -44,23 +43,23 @@ pub fn renew(dir: &Path, quota: Quota) -> Result<()> {
     }
 }
 
-/// Whether a directory counts for a project.
+/// Whether a directory has a project id.
 #[must_use]
 pub fn is_bounded(dir: &Path) -> bool {
     project(dir) != 0
 }
 
-/// The project that a directory counts for; 0 for none.
+/// A directory's project id; 0 for none.
 pub(crate) fn project(dir: &Path) -> u32 {
     open(dir).and_then(|fd| sys::project(fd.as_fd())).unwrap_or(0)
 }
 
-/// Forgets a project, once nothing counts for it any more. `beside` is on the same file system.
+/// Clears the limits of a project that has no files left. `beside` is any path on its file system.
 pub(crate) fn forget(beside: &Path, project: u32) {
     if project != 0
         && let Ok(fd) = open(beside)
     {
-        // What is left is a bound of nothing; the next user of the number sets its own.
+        // A stale limit is harmless: the next user of the id sets its own.
         let _ = sys::set_quota(fd.as_fd(), project, 0, 0);
     }
 }

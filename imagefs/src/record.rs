@@ -1,4 +1,4 @@
-//! What is said about an image: blob references and the replicated record.
+//! Blob references and the image record that is replicated through the flock.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::name::reference;
 use crate::oci::{Config, Descriptor, Document, LAYERS_MAX, Platform, RunConfig};
 
-/// What a blob is; decides where it lies and how it is verified.
+/// Determines where a blob is stored and how it is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlobKind {
@@ -30,13 +30,13 @@ impl fmt::Display for BlobKind {
     }
 }
 
-/// One thing to fetch or serve.
+/// Identifies a blob to fetch or serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobRef {
     pub kind: BlobKind,
-    /// Its digest; of a layer the diff_id.
+    /// For a layer, the `diff_id`.
     pub digest: Digest,
-    /// Its exact size, bytes; 0 of a layer that nobody has unpacked yet.
+    /// 0 for a layer that no node has decompressed yet.
     pub size_bytes: u64,
 }
 
@@ -45,29 +45,29 @@ pub struct BlobRef {
 pub struct LayerRecord {
     /// SHA-256 of the uncompressed tar.
     pub diff_id: Digest,
-    /// Length of the uncompressed tar; 0 before anybody has unpacked it: registries tell only the compressed one.
+    /// Length of the uncompressed tar; 0 until a node has decompressed it, since registries only
+    /// give the compressed size.
     pub size_bytes: u64,
     /// The blob as the manifest names it, compressed or not; all zero where it is not known.
     #[serde(default)]
     pub blob: Digest,
-    /// Its size, bytes.
     #[serde(default)]
     pub blob_bytes: u64,
 }
 
 impl LayerRecord {
-    /// A layer as it lies in a store.
+    /// A layer whose registry blob is unknown.
     pub(crate) fn unpacked(diff_id: Digest, size_bytes: u64) -> LayerRecord {
         LayerRecord { diff_id, size_bytes, blob: Digest::default(), blob_bytes: 0 }
     }
 
-    /// The same, with what a manifest says of it.
+    /// Adds the blob's digest and size from a manifest.
     #[must_use]
     pub fn packed_as(self, blob: &Descriptor) -> LayerRecord {
         LayerRecord { blob: blob.digest, blob_bytes: blob.size, ..self }
     }
 
-    /// Whether both may be said of one layer: what one does not know contradicts nothing.
+    /// Whether both can describe the same layer; unknown values match anything.
     fn agrees(&self, other: &LayerRecord) -> bool {
         let sizes = |a, b| a == b || a == 0 || b == 0;
         self.diff_id == other.diff_id
@@ -77,58 +77,57 @@ impl LayerRecord {
     }
 }
 
-/// What the flock knows of an image: the body of `i/<reference>`.
+/// An image as the flock knows it: the body of the record `i/<reference>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRecord {
     /// Normalised name, `hello:latest`.
     pub reference: String,
     pub manifest_digest: Digest,
-    /// Its size, bytes.
     pub manifest_bytes: u64,
     pub config_digest: Digest,
-    /// Its size, bytes.
     pub config_bytes: u64,
     /// `os/arch`.
     pub platform: String,
     pub layers: Vec<LayerRecord>,
-    /// Where a registry has its blobs, see [`Remote::origin`](crate::Remote::origin); empty if it was imported.
+    /// The repository to pull from ([`Remote::origin`](crate::Remote::origin)); empty for an
+    /// imported image.
     #[serde(default)]
     pub origin: String,
-    /// What its maker says of how it is to be run.
     #[serde(default)]
     pub says: Says,
 }
 
-/// What an image says of itself that a spec may have forgotten.
+/// Hints from the image's config that a spec may have overlooked, and the record's extension
+/// fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Says {
     /// Paths whose files are meant to outlive a container (VOLUME).
     pub volumes: Vec<String>,
     /// `8080/tcp` (EXPOSE).
     pub ports: Vec<String>,
-    /// The words of its check (HEALTHCHECK): `CMD-SHELL` and a line, or `CMD` and a program with its arguments.
+    /// HEALTHCHECK: `CMD-SHELL` and a line, or `CMD` and a program with its arguments.
     pub healthcheck: Vec<String>,
-    /// The least that the index it was chosen from says of its CPU (`v3`), where its own config says less; else empty.
+    /// The CPU variant (`v3`) from the index entry, which the config may omit; else empty.
     #[serde(skip)]
     pub variant: String,
-    /// The same name for machines of other platforms; these name no others.
+    /// The images of this name for other platforms. They have no `others` themselves.
     #[serde(skip)]
     pub others: Vec<ImageRecord>,
-    /// What was asked for and what the name meant then, hashed: see [`ImageRecord::is_meant`].
+    /// Hash of the resolved digest and the requested architectures: see [`ImageRecord::is_meant`].
     #[serde(skip)]
     pub meaning: Digest,
-    /// Numbered fields of a later build, as they came: see [`ImageRecord::encode`].
+    /// Extension fields of a later version, kept verbatim: see [`ImageRecord::encode`].
     #[serde(skip)]
     pub unknown: Vec<u8>,
 }
 
-/// Numbers of the fields behind a record.
+/// Tags of the extension fields.
 const MEANING: u32 = 1;
 const VARIANT: u32 = 2;
 const OTHER: u32 = 3;
 
 impl Says {
-    /// Of a config; what no image of good faith has is cut off, for records have a bound.
+    /// Extracts the hints. Overlong lists are truncated, because records have a size limit.
     pub(crate) fn of(config: &RunConfig) -> Says {
         let cut = |words: &mut dyn Iterator<Item = &String>| -> Vec<String> {
             let mut left = LIST_BYTES_MAX;
@@ -141,7 +140,7 @@ impl Says {
         let test = config.healthcheck.as_ref().map(|check| check.test.as_slice());
         let test = test.filter(|test| test.first().is_some_and(|kind| kind != "NONE"));
         let mut left = LIST_BYTES_MAX;
-        // A line that is too long is cut, and still says what is checked.
+        // A truncated command still shows what is checked.
         let shorten = |word: &String| {
             let end = word.floor_char_boundary(left.min(word.len()));
             left -= end;
@@ -156,7 +155,7 @@ impl Says {
         }
     }
 
-    /// The numbered fields behind a record.
+    /// Encodes the extension fields.
     fn fields(&self) -> Vec<u8> {
         let mut fields: Vec<(u32, Vec<u8>)> = Vec::new();
         if self.meaning != Digest::default() {
@@ -173,8 +172,8 @@ impl Says {
         out
     }
 
-    /// Reads [`fields`](Self::fields); those of later builds are kept as they are. Records of other platforms are read where none has been
-    /// read before.
+    /// Decodes [`fields`](Self::fields) and keeps unknown ones verbatim. Records of other platforms
+    /// are decoded at the top level only, which bounds the recursion.
     fn read_fields(&mut self, mut rest: &[u8], is_first: bool) {
         while !rest.is_empty() {
             let Ok(((number, bytes), after)) = postcard::take_from_bytes::<(u32, &[u8])>(rest)
@@ -195,21 +194,21 @@ impl Says {
     }
 }
 
-/// Words of a check.
+/// Arguments of a health check.
 const WORDS_MAX: usize = 64;
-/// All volumes, all ports, all words of a check, each.
+/// Limit for each of the lists of volumes, ports and health check arguments.
 const LIST_BYTES_MAX: usize = 1_024;
 
 /// Longest origin: as long as a name, with the parts that it leaves out.
 const ORIGIN_BYTES_MAX: usize = crate::name::NAME_BYTES_MAX + 20;
-/// A compressed layer takes so many times its size, about.
-const UNPACKED: u64 = 3;
+/// Estimates the size of a layer that no node has decompressed yet.
+const COMPRESSION_RATIO: u64 = 3;
 /// First byte of the binary form.
 const RECORD_VERSION: u8 = 2;
 
-/// The record of version 1, which knew no registries.
+/// Version 1 of the record, without registry fields.
 #[derive(Serialize, Deserialize)]
-struct Imported {
+struct RecordV1 {
     reference: String,
     manifest_digest: Digest,
     manifest_bytes: u64,
@@ -220,8 +219,8 @@ struct Imported {
     layers: Vec<(Digest, u64, Digest)>,
 }
 
-impl From<Imported> for ImageRecord {
-    fn from(old: Imported) -> ImageRecord {
+impl From<RecordV1> for ImageRecord {
+    fn from(old: RecordV1) -> ImageRecord {
         let layers = old.layers.into_iter();
         ImageRecord {
             reference: old.reference,
@@ -256,8 +255,9 @@ impl ImageRecord {
 
     /// Versioned binary form, under 16 KiB for every image within the limits.
     ///
-    /// The version stays: a node that does not know it could not run the image. What later builds say more stands behind the rest as numbered
-    /// fields (number, length, bytes), also what they say of layers: a list with an entry for each. Others skip it and pass it on.
+    /// The version must not change, or older nodes could not run the image. New data goes into
+    /// extension fields (tag, length, bytes) after the body; per-layer data as a list with one
+    /// entry per layer. Older nodes skip and forward them.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![RECORD_VERSION];
         // Serialising plain data into a growing vector has no failure.
@@ -274,9 +274,9 @@ impl ImageRecord {
     fn read(bytes: &[u8], is_first: bool) -> Result<ImageRecord> {
         let bad = |detail: String| Error::Json { what: "image record".into(), detail };
         let read = match bytes.split_first() {
-            Some((1, body)) => postcard::take_from_bytes::<Imported>(body).map(|(r, _)| r.into()),
+            Some((1, body)) => postcard::take_from_bytes::<RecordV1>(body).map(|(r, _)| r.into()),
             Some((&RECORD_VERSION, body)) => {
-                // Three empty lists for a record that was written before they were.
+                // The padding decodes as three empty lists in records from before `says` existed.
                 let padded = [body, &[0; 3]].concat();
                 postcard::take_from_bytes(&padded).map(|(mut record, rest): (ImageRecord, _)| {
                     let fields = rest.strip_suffix(&[0; 3]).unwrap_or_default();
@@ -297,7 +297,7 @@ impl ImageRecord {
         Ok(record)
     }
 
-    /// Whether both may be said of one image, whatever it is called and wherever it came from.
+    /// Whether both can describe the same image, ignoring name and origin.
     pub(crate) fn agrees(&self, other: &ImageRecord) -> bool {
         let same = |r: &ImageRecord| {
             (r.manifest_digest, r.manifest_bytes, r.config_digest, r.config_bytes, r.layers.len())
@@ -313,7 +313,7 @@ impl ImageRecord {
         std::iter::once(self).chain(&self.says.others)
     }
 
-    /// Of the records of this name the best one for a machine; none: it has no image that runs there.
+    /// The best of this name's images for a machine; `None` if none runs there.
     #[must_use]
     pub fn for_machine(&self, machine: &Platform) -> Option<&ImageRecord> {
         let distance = |record: &&ImageRecord| {
@@ -327,7 +327,8 @@ impl ImageRecord {
         fitting.min_by_key(distance)
     }
 
-    /// One record for a name from those of its platforms; none where there is none. The first is what builds run that know no others.
+    /// Combines the records of a name's platforms; `None` if there are none. Versions without
+    /// multi-platform support run the first.
     #[must_use]
     pub fn of_platforms(
         mut records: Vec<ImageRecord>,
@@ -348,8 +349,8 @@ impl ImageRecord {
         Some(first)
     }
 
-    /// Whether its name, which has this digest at its registry now, still means this for these architectures. Then nothing of it need be read
-    /// again.
+    /// Whether this record was resolved from the digest `named` for these architectures, so that
+    /// the manifest need not be pulled again.
     #[must_use]
     pub fn is_meant(&self, named: &Digest, architectures: &[String]) -> bool {
         self.says.meaning == meaning(named, architectures)
@@ -368,16 +369,16 @@ impl ImageRecord {
         out
     }
 
-    /// Sum of the layers' sizes, bytes; of those that nobody has unpacked yet the compressed ones.
+    /// Sum of the layers' sizes, using the compressed size where the other is unknown.
     pub fn size_bytes(&self) -> u64 {
         let size = |l: &LayerRecord| if l.size_bytes > 0 { l.size_bytes } else { l.blob_bytes };
         self.layers.iter().fold(0, |sum, l| sum.saturating_add(size(l)))
     }
 
-    /// Bytes that some of its blobs will take here, about.
+    /// Estimated disk space for some of its blobs.
     pub fn room_for(&self, blobs: &[BlobRef]) -> u64 {
         let size = |b: &BlobRef| match b.size_bytes {
-            0 => self.packed_bytes(b).saturating_mul(UNPACKED),
+            0 => self.packed_bytes(b).saturating_mul(COMPRESSION_RATIO),
             known => known,
         };
         blobs.iter().fold(0, |sum, b| sum.saturating_add(size(b)))
@@ -394,7 +395,8 @@ impl ImageRecord {
         }
     }
 
-    /// The record of an image from its own documents, as a registry has them. The sizes of its layers are not known yet.
+    /// Builds a record from a registry's manifest and config. Uncompressed layer sizes are still
+    /// unknown.
     ///
     /// # Errors
     /// They contradict each other, or it is for none of these architectures.
@@ -428,17 +430,14 @@ impl ImageRecord {
     }
 }
 
-/// What a name with this digest is for these architectures.
 fn meaning(named: &Digest, architectures: &[String]) -> Digest {
     Digest::of(format!("{named} {}", architectures.join(" ")).as_bytes())
 }
 
-/// An image that is completely here.
+/// An image that is complete in the local store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
-    /// What it consists of.
     pub record: ImageRecord,
-    /// How it wants to be run.
     pub config: RunConfig,
 }
 
@@ -543,9 +542,9 @@ mod tests {
     }
 
     #[test]
-    fn records_of_before_are_read() {
+    fn version_1_records_are_decoded() {
         let d = Digest([7; 32]);
-        let old = Imported {
+        let old = RecordV1 {
             reference: "hello:latest".into(),
             manifest_digest: d,
             manifest_bytes: 5,

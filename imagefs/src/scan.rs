@@ -68,7 +68,8 @@ pub(crate) struct Entry {
     pub(crate) node: Node,
 }
 
-/// A tar file to be parsed. A malformed one gives [`Error::Tar`], a failed scanner [`Error::Scanner`].
+/// A tar file to be parsed. A malformed one gives [`Error::Tar`], a failed scanner
+/// [`Error::Scanner`].
 pub(crate) struct Tar<'a> {
     /// Open for reading only: the sandbox process gets this descriptor.
     pub(crate) file: &'a File,

@@ -1,21 +1,21 @@
-//! The store: blobs, layers and references of one node on disk.
+//! A node's blobs, layers and references on disk.
 //!
 //! ```text
-//! <root>/lock  state                               one process; boot id of an unclean end
+//! <root>/lock  state                               flock; the boot id while the store is open
 //!        blobs/sha256/<hex>                        manifests and configs
 //!        layers/<diff_id>/{tar,idx.v1,meta.v1}
 //!        refs/<name>                               ImageRecord as JSON, written last
 //!        ingest/<n>/  trash/<n>/                   dropped at open
 //!        up/<name>/                                upper directories of containers
-//!        unpacked/<diff_id>/                       layers as directories, where the kernel mounts none from files
+//!        unpacked/<diff_id>/                       unpacked layers, for kernels before 6.12
 //! ```
 //!
 //! Every name outside `ingest/` and `trash/` appears by a rename after an fsync of what it names.
 
-mod arriving;
 mod gc;
 mod ingest;
 mod layer;
+mod partial;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -33,11 +33,11 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-pub use arriving::PartialLayer;
 pub use gc::{GcReport, Pin};
 pub use ingest::Ingest;
 pub(crate) use ingest::IngestDir;
 pub(crate) use layer::{LayerFiles, LayerWriter};
+pub use partial::PartialLayer;
 
 use crate::digest::Digest;
 use crate::disk;
@@ -50,19 +50,18 @@ use crate::sandbox::SandboxCommand;
 /// Largest reference file read.
 const REF_BYTES_MAX: u64 = 64 << 10;
 
-/// One part in so many of a filesystem must stay free, ...
+/// The reserve is the file system's size divided by this.
 const RESERVE_PART: u64 = 20;
-/// ... at least this, ...
 const RESERVE_BYTES_MIN: u64 = 64 << 20;
-/// ... no more than this, ...
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
-/// ... and of a small one no more than one part in so many.
+/// On a small file system the reserve is at most its size divided by this.
 const RESERVE_SHARE: u64 = 8;
 
-/// What a store accepts.
+/// Size limits, against decompression bombs and full disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// A compressed stream may grow to `ratio_slack_bytes` plus this many times its own length, holes of sparse files not counted.
+    /// A compressed stream may grow to `ratio_slack_bytes` plus this many times its own length,
+    /// holes of sparse files not counted.
     pub ratio_max: u64,
     /// Growth that is always allowed, bytes.
     pub ratio_slack_bytes: u64,
@@ -89,8 +88,8 @@ impl Limits {
         Limits { reserve_bytes: Self::reserve_of(size_bytes), ..Limits::default() }
     }
 
-    /// What must stay free of a filesystem of this size, so that its machine can still write down what it must: 5 %, at least
-    /// 64 MiB, at most 1 GiB; and no more than leaves a small one (half the memory of a diskless machine of 128 MiB) of use.
+    /// The space to keep free so that the node can still write its state: 5 %, between 64 MiB and 1
+    /// GiB, but at most an eighth. The cap keeps the 64 MiB of a small diskless machine usable.
     #[must_use]
     pub fn reserve_of(size_bytes: u64) -> u64 {
         let part = (size_bytes / RESERVE_PART).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
@@ -98,16 +97,16 @@ impl Limits {
     }
 }
 
-/// The store of one node: a handle, cheap to clone and to send to other threads. The store stays locked against other
-/// processes until the last handle, [`Ingest`] and [`Pin`] is gone.
+/// The store of one node: a handle, cheap to clone and to send to other threads. The store stays
+/// locked against other processes until the last handle, [`Ingest`] and [`Pin`] is gone.
 #[derive(Debug, Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<Inner>,
     pub(crate) sandbox: Option<SandboxCommand>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     root: PathBuf,
     limits: Limits,
     /// Held for its flock.
@@ -116,21 +115,21 @@ struct Shared {
     /// Held while references are written and while garbage is collected.
     gate: Mutex<()>,
     pins: Mutex<gc::Pins>,
-    /// Layers that were here when the machine went down uncleanly; rehashed before use.
+    /// Layers that existed at an unclean shutdown; they are rehashed before use.
     suspect: Mutex<BTreeSet<Digest>>,
     arriving: Mutex<BTreeMap<Digest, PartialLayer>>,
     /// Layers are unpacked as they come in.
     unpacks: AtomicBool,
 }
 
-/// A poisoned lock only says that a panic happened elsewhere; the data behind ours are consistent at every step.
+/// Ignores poisoning: the data behind these locks is consistent at every step.
 fn lock<T>(m: &Mutex<T>) -> MutexGuard<'_, T> {
     m.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Store {
-    /// Opens or makes a store with the default [`Limits`], takes its lock and drops what an earlier process left in
-    /// `ingest/` and `trash/`.
+    /// Opens or makes a store with the default [`Limits`], takes its lock and drops what an earlier
+    /// process left in `ingest/` and `trash/`.
     pub fn open(root: impl AsRef<Path>) -> Result<Store> {
         let root = root.as_ref();
         std::fs::create_dir_all(root).map_err(|e| Error::io("mkdir", root, e))?;
@@ -142,7 +141,8 @@ impl Store {
     pub fn open_with(root: impl AsRef<Path>, limits: Limits) -> Result<Store> {
         let root = root.as_ref();
         std::fs::create_dir_all(root).map_err(|e| Error::io("mkdir", root, e))?;
-        // Uppers hold what containers write, setuid files too: no local user but root may reach them.
+        // Uppers hold what containers write, setuid files too: no local user but root may reach
+        // them.
         std::fs::set_permissions(root, Permissions::from_mode(0o700))
             .map_err(|e| Error::io("chmod", root, e))?;
         let root = root.canonicalize().map_err(|e| Error::io("canonicalize", root, e))?;
@@ -165,7 +165,7 @@ impl Store {
         }
         disk::sync_dir(&root.join("blobs"))?;
         disk::sync_dir(&root)?;
-        let shared = Shared {
+        let shared = Inner {
             root,
             limits,
             _lock: lock,
@@ -187,7 +187,7 @@ impl Store {
         Store { sandbox: Some(command), shared: self.shared.clone() }
     }
 
-    /// Finds out whether the machine went down with the store open, and marks it open.
+    /// Detects an unclean shutdown by the boot id in `state`, and records the current one.
     fn note_boot(&self) -> Result<()> {
         let path = self.shared.root.join("state");
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -205,7 +205,7 @@ impl Store {
         disk::rename(&new.path.join("state"), &path)
     }
 
-    /// Where it is, absolute.
+    /// The store's absolute path.
     pub fn root(&self) -> &Path {
         &self.shared.root
     }
@@ -214,13 +214,15 @@ impl Store {
         &self.shared.limits
     }
 
-    /// A place for a container's upper directory beside the layers; `name` is one path component of the caller's.
+    /// A place for a container's upper directory beside the layers; `name` is one path component of
+    /// the caller's.
     pub fn upper_dir(&self, name: &str) -> PathBuf {
         self.shared.root.join("up").join(name.replace(['/', '\0'], "_").trim_start_matches('.'))
     }
 
-    /// Removes upper directories left from before a reboot: all below `up/` but those in `keep`, which are paths that
-    /// [`upper_dir`](Self::upper_dir) gave. Returns how many went. To be called when no other container runs.
+    /// Removes upper directories left from before a reboot: all below `up/` but those in `keep`,
+    /// which are paths that [`upper_dir`](Self::upper_dir) gave. Returns how many went. To be
+    /// called when no other container runs.
     pub fn sweep_uppers(&self, keep: &[PathBuf]) -> Result<usize> {
         let up = self.shared.root.join("up");
         let mut removed = 0;
@@ -245,7 +247,7 @@ impl Store {
         if name.len() > REF_NAME_BYTES_MAX {
             let digest = Digest::of(name.as_bytes());
             name.truncate(REF_NAME_BYTES_MAX - 65);
-            // Two of these are in no reference.
+            // No valid reference contains `//`, so this cannot collide with a short name.
             name = format!("{name}%%{}", digest.hex());
         }
         self.shared.root.join("refs").join(name)
@@ -271,15 +273,15 @@ impl Store {
         Ok(Some(bytes))
     }
 
-    /// The image whose manifest has this digest, if all of it is here. Its record has the digest as reference where no
-    /// reference of this store names it.
+    /// Looks up a complete image by its manifest digest. If no reference names it, the digest
+    /// serves as its reference.
     pub fn get(&self, manifest: &Digest) -> Result<Option<Image>> {
         let named = self.list()?.into_iter().find(|r| r.manifest_digest == *manifest);
         let name = named.map_or_else(|| manifest.to_string(), |r| r.reference);
         self.load(manifest, name)
     }
 
-    /// The image a reference names here, if all of it is here.
+    /// Looks up a complete image by reference.
     pub fn resolve(&self, name: &str) -> Result<Option<Image>> {
         let name = reference(name)?;
         match self.read_ref(&self.ref_path(&name))? {
@@ -324,7 +326,7 @@ impl Store {
         serde_json::from_slice(&bytes).map(Some).map_err(bad)
     }
 
-    /// All references, sorted. A reference file that cannot be read is passed over: it names nothing that can run.
+    /// All references, sorted. Unreadable reference files are skipped.
     pub fn list(&self) -> Result<Vec<ImageRecord>> {
         let dir = self.shared.root.join("refs");
         let mut out: Vec<_> = disk::names(&dir)?
@@ -335,7 +337,6 @@ impl Store {
         Ok(out)
     }
 
-    /// Whether a blob is here.
     pub fn has(&self, blob: &BlobRef) -> bool {
         match blob.kind {
             BlobKind::Layer => {
@@ -346,13 +347,12 @@ impl Store {
         }
     }
 
-    /// What is still to be fetched for this image, manifest and config first. Empty when [`link`](Self::link) would
-    /// find everything.
+    /// The blobs still to be fetched, manifest and config first.
     pub fn missing(&self, record: &ImageRecord) -> Vec<BlobRef> {
         record.blobs().into_iter().filter(|b| !self.has(b)).collect()
     }
 
-    /// Opens a blob to serve it: exactly the bytes its digest is of, and their length.
+    /// Opens a blob for serving, and returns its length too.
     pub fn open_blob(&self, blob: &BlobRef) -> Result<(File, u64)> {
         let path = match blob.kind {
             BlobKind::Layer => self.layer_dir(&blob.digest).join("tar"),
@@ -367,11 +367,11 @@ impl Store {
         Ok((file, len))
     }
 
-    /// Reads all of an image again; what is not as its digest says. A layer among it is removed when it is to be mounted next, and got
-    /// anew.
+    /// Rehashes an image and returns its corrupt blobs. A corrupt layer is removed before its next
+    /// mount, and then fetched again.
     ///
     /// # Errors
-    /// Something of it is not here.
+    /// A blob is missing.
     pub fn damaged(&self, record: &ImageRecord) -> Result<Vec<BlobRef>> {
         let mut damaged = Vec::new();
         for blob in record.blobs() {
@@ -395,8 +395,7 @@ impl Store {
         Ok(damaged)
     }
 
-    /// Checks that everything in `record` is here and consistent, and writes its reference. Until then no reference
-    /// names the image.
+    /// Checks that the image is complete and matches `record`, then writes its reference.
     pub fn link(&self, record: &ImageRecord) -> Result<Image> {
         let name = reference(&record.reference)?;
         let _gate = lock(&self.shared.gate);
@@ -458,10 +457,11 @@ impl Store {
     }
 }
 
-/// Longest reference that is a file name as it is; behind a longer one's beginning stands its digest.
+/// Longer references are truncated and followed by their digest to make a file name.
 const REF_NAME_BYTES_MAX: usize = 180;
 
-/// Times the lock is tried, 10 ms apart: a child of the last owner holds a copy of it between its fork and its exec.
+/// Times the lock is tried, 10 ms apart: a child of the last owner holds a copy of it between its
+/// fork and its exec.
 const LOCK_TRIES_MAX: u32 = 30;
 
 fn take_lock(lock: &File, root: &Path, lock_path: &Path) -> Result<()> {
@@ -475,9 +475,10 @@ fn take_lock(lock: &File, root: &Path, lock_path: &Path) -> Result<()> {
     Err(Error::StoreInUse { path: root.into() })
 }
 
-impl Drop for Shared {
+impl Drop for Inner {
     fn drop(&mut self) {
-        // Closed in order: the next open need not distrust the layers. Not durable, not needed: the worst is a rehash.
+        // After a clean close the next open can trust the layers. No fsync: at worst they are
+        // rehashed.
         let _ = std::fs::remove_file(self.root.join("state"));
     }
 }

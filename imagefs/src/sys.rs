@@ -1,5 +1,5 @@
-//! System calls that rustix lacks: mount_setattr(2), the ioctls of loop devices (loop(4)), projects and quotactl_fd(2),
-//! sync_file_range(2); and memory that is shared with a sandbox process.
+//! System calls that rustix lacks: mount_setattr(2), the ioctls of loop devices (loop(4)), projects
+//! and quotactl_fd(2), sync_file_range(2); and memory that is shared with a sandbox process.
 
 #![allow(unsafe_code)]
 
@@ -34,15 +34,15 @@ pub(crate) fn idmap(tree: BorrowedFd<'_>, userns: BorrowedFd<'_>) -> Result<(), 
     set_mount(tree, &MountAttr { attr_set: MOUNT_ATTR_IDMAP, userns_fd, ..MountAttr::default() })
 }
 
-/// Gives a detached copy of a directory's mount what a layer's own mount has: nobody writes there, nor mounts anything that others see.
+/// Makes a detached bind mount read-only, nosuid, nodev and private, like a mounted layer.
 pub(crate) fn as_layer(tree: BorrowedFd<'_>) -> Result<(), Errno> {
     let propagation = libc::MS_PRIVATE;
     set_mount(tree, &MountAttr { attr_set: MOUNT_ATTR_LAYER, propagation, ..MountAttr::default() })
 }
 
 fn set_mount(tree: BorrowedFd<'_>, attr: &MountAttr) -> Result<(), Errno> {
-    // SAFETY: both fds are open for the call; the path is a NUL-terminated empty string; `attr` is a mount_attr of the
-    // size given, and the kernel only reads it.
+    // SAFETY: both fds are open for the call; the path is a NUL-terminated empty string; `attr` is
+    // a mount_attr of the size given, and the kernel only reads it.
     let r = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -88,11 +88,11 @@ struct LoopConfig {
     reserved: [u64; 8],
 }
 
-/// Tries for a free loop device before giving up; somebody else may take it between the two calls.
+/// Attempts to get a loop device; another process may take it between the two ioctls.
 const LOOP_TRIES_MAX: usize = 32;
 
-/// Attaches a file read-only to a free loop device. The device is freed by the kernel when the returned file and every
-/// mount of it are gone.
+/// Attaches a file read-only to a free loop device. The device is freed by the kernel when the
+/// returned file and every mount of it are gone.
 pub(crate) fn attach_loop(file: &File) -> Result<(File, PathBuf), Errno> {
     let open = |path: &str| {
         File::options()
@@ -133,7 +133,8 @@ pub(crate) fn attach_loop(file: &File) -> Result<(File, PathBuf), Errno> {
             },
             reserved: [0; 8],
         };
-        // SAFETY: `config` is a loop_config that outlives the call; the fd in it is open; the kernel only reads it.
+        // SAFETY: `config` is a loop_config that outlives the call; the fd in it is open; the
+        // kernel only reads it.
         let r = unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, &raw const config) };
         if r == 0 {
             return Ok((device, PathBuf::from(path)));
@@ -174,7 +175,7 @@ pub(crate) fn project(dir: BorrowedFd<'_>) -> Result<u32, Errno> {
     Ok(fs_xattr(dir)?.projid)
 }
 
-/// Makes a directory, and what is made in it from now on, count for a project.
+/// Assigns a directory to a project; new files in it inherit the project.
 pub(crate) fn set_project(dir: BorrowedFd<'_>, project: u32) -> Result<(), Errno> {
     let mut attr = fs_xattr(dir)?;
     attr.projid = project;
@@ -199,14 +200,14 @@ struct DqBlk {
     valid: u32,
 }
 
-/// Limits count in blocks of so many bytes (`QIF_DQBLKSIZE`), on every file system.
+/// The unit of block limits on every file system (`QIF_DQBLKSIZE`).
 const QUOTA_BLOCK_BYTES: u64 = 1024;
 /// `QCMD(Q_SETQUOTA, PRJQUOTA)`.
 const SET_PROJECT_QUOTA: u32 = 0x80_0008 << 8 | 2;
-/// `QIF_LIMITS`: only the limits are meant.
+/// `QIF_LIMITS`: only the limit fields are valid.
 const LIMITS: u32 = 1 | 4;
 
-/// Bounds a project of the file system that `on` is on (quotactl_fd(2), Linux 5.14).
+/// Sets a project's limits on the file system of `on` (quotactl_fd(2), Linux 5.14).
 pub(crate) fn set_quota(
     on: BorrowedFd<'_>,
     project: u32,
@@ -270,8 +271,8 @@ impl SharedMemory {
 
     pub(crate) fn read(&self, offset: usize, out: &mut [u8]) {
         assert!(offset <= self.length && out.len() <= self.length - offset);
-        // SAFETY: the range is within the mapping, which `out` cannot overlap. A concurrent write by
-        // the peer only changes which bytes are copied, and all values are valid.
+        // SAFETY: the range is within the mapping, which `out` cannot overlap. A concurrent write
+        // by the peer only changes which bytes are copied, and all values are valid.
         unsafe { self.start.add(offset).copy_to_nonoverlapping(out.as_mut_ptr(), out.len()) };
     }
 
@@ -289,10 +290,10 @@ impl Drop for SharedMemory {
     }
 }
 
-/// Gives free memory back to the machine, which glibc would keep for the next time.
+/// Returns free heap memory to the kernel; glibc would keep it.
 pub fn give_memory_back() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: takes a number; what is in use stays.
+    // SAFETY: malloc_trim takes no pointer and leaves allocated memory alone.
     unsafe {
         libc::malloc_trim(0);
     }

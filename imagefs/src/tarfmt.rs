@@ -1,8 +1,8 @@
 //! The tar format: an incremental, strict parser and a small deterministic writer.
 //!
-//! Own and not the `tar` crate because layers arrive in pieces from peers (push, not pull) and because every place where
-//! real tar readers differ (data after a hard link, mixed GNU and PAX names, lone zero blocks) is a refusal here: a
-//! layer that two readers see differently is no layer. Sources: POSIX pax(1), the GNU tar manual "Basic Tar Format".
+//! The `tar` crate does not fit: this parser is fed in pieces, and refuses every construct on which
+//! real tar readers disagree (mixed GNU and PAX names, data after the end marker), so that a layer
+//! means the same to every reader. Sources: POSIX pax(1); the GNU tar manual, "Basic Tar Format".
 
 mod fault;
 mod pax;
@@ -20,7 +20,6 @@ pub(crate) const BLOCK: usize = 512;
 /// Largest PAX header or GNU long name read. Larger is refused.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 
-/// What a member is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     File,
@@ -32,7 +31,7 @@ pub(crate) enum Kind {
     Fifo,
 }
 
-/// One member, told when its header is complete and before its data.
+/// A tar member, reported once its header is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// Where its own header starts, bytes.
@@ -57,7 +56,7 @@ pub(crate) struct Member {
     pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// A refusal and where.
+/// A fault with the offset and path of the member that has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TarError {
     pub(crate) offset: u64,
@@ -113,8 +112,8 @@ impl Parser {
         }
     }
 
-    /// Consumes all of `bytes`, telling `sink` each member whose header completes in it. After an error the parser is
-    /// not to be fed again.
+    /// Consumes all of `bytes` and calls `sink` for each completed header. Do not feed the parser
+    /// after an error.
     pub(crate) fn feed(
         &mut self,
         mut bytes: &[u8],
@@ -265,7 +264,7 @@ impl Parser {
             _ => None,
         };
         if let Some(what) = extension {
-            // Nobody needs its owner and times, but some readers stop at a bad one.
+            // An extension's owner and times are unused, but some readers reject malformed ones.
             raw.attributes().map_err(fail)?;
             // GNU and PAX extensions on one member, or one twice: readers disagree on which wins.
             let clash = match what {
@@ -289,7 +288,8 @@ impl Parser {
         self.apply_extensions(&mut member).map_err(fail)?;
         let path = member.path.clone();
         if member.kind != Kind::File {
-            // Readers agree that a link or a directory has no data, whatever its header says, but for a directory of the V7 format.
+            // Readers agree that a link or a directory has no data, whatever its header says, but
+            // for a directory of the V7 format.
             if member.size > 0 && kind == 0 {
                 return Err(TarError { offset: start, path, fault: TarFault::UnexpectedData });
             }

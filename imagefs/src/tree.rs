@@ -1,10 +1,11 @@
 //! From tar members to the tree of one layer, with OCI whiteouts turned into overlayfs' own.
 //!
-//! The result is what overlayfs needs to see in *this* layer so that the stack looks as if the tars had been extracted
-//! one over the other (OCI image spec, layer.md): `.wh.x` is a character device 0:0, `.wh..wh..opq` an opaque mark, and a
-//! directory that was removed and made again in one layer is opaque. Members may come in any order; the last of two of
-//! one name wins. Parents that no member declares exist with default attributes and are told apart, because in the
-//! stack they take the attributes of the layers below ([`Tree::inherit`]).
+//! The tree holds what overlayfs must see in *this* layer for the stack to look as if the tars had
+//! been extracted over each other (OCI image spec, layer.md). `.wh.x` becomes a character device
+//! 0:0 and `.wh..wh..opq` the opaque attribute; a directory that one layer removes and recreates is
+//! opaque. Members may come in any order, and the last of a name wins. Implicit parent directories
+//! get default attributes and are listed in [`Tree::inherit`], because in the stack they must show
+//! the attributes of the layers below.
 
 mod names;
 
@@ -20,7 +21,8 @@ pub(crate) const DEPTH_MAX: usize = 256;
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Longest symlink target (Linux PATH_MAX less the NUL).
 pub(crate) const LINK_BYTES_MAX: usize = 4095;
-/// Most inodes of a layer, and most members of its tar. About 130 bytes of memory each while a layer is read.
+/// Most inodes of a layer, and most members of its tar. About 130 bytes of memory each while a
+/// layer is read.
 pub(crate) const MEMBERS_MAX: usize = 1 << 20;
 /// Largest value of one extended attribute; EROFS counts it in 16 bits.
 pub(crate) const XATTR_VALUE_BYTES_MAX: usize = u16::MAX as usize;
@@ -52,7 +54,6 @@ impl Attrs {
     }
 }
 
-/// What an inode is.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Body {
     /// Serialised without its contents, which follow as [`crate::scan::Entry`]s.
@@ -78,9 +79,9 @@ pub(crate) enum Body {
 pub(crate) struct Dir {
     pub(crate) entries: Names,
     pub(crate) parent: NodeId,
-    /// A member of the tar, not just somebody's parent.
+    /// The tar has a member for it; otherwise it is an implicit parent.
     declared: bool,
-    /// Hides what lower layers have in it.
+    /// Hides the contents of this directory in lower layers.
     pub(crate) opaque: bool,
     /// Was removed and made again in this layer: opaque, and takes no attributes from below either.
     cleared: bool,
@@ -105,7 +106,8 @@ pub(crate) struct Node {
 #[derive(Debug, Clone)]
 pub(crate) struct Tree {
     pub(crate) nodes: Vec<Node>,
-    /// Directories (paths without a leading slash, the root is empty) that take their attributes from the layers below.
+    /// Directories (paths without a leading slash, the root is empty) that take their attributes
+    /// from the layers below.
     pub(crate) inherit: Vec<Vec<u8>>,
 }
 
@@ -121,7 +123,7 @@ pub(crate) struct Builder {
     nodes: Vec<Node>,
     members: usize,
     text_bytes: usize,
-    /// Files that AUFS kept for hard links alone, by their path: links in the layer lead to them.
+    /// Files in AUFS's `.wh..wh.plnk/`, by path. They are only reachable as hard link targets.
     hidden: BTreeMap<Vec<u8>, NodeId>,
 }
 
@@ -217,7 +219,8 @@ impl Builder {
         Ok(())
     }
 
-    /// AUFS' own bookkeeping (`.wh..wh.plnk/` and friends): every tool drops it, but for the files that links lead to.
+    /// Drops AUFS metadata (`.wh..wh.plnk/` and the like) as other tools do, but keeps its files as
+    /// hard link targets.
     fn hide(&mut self, path: &[&[u8]], m: &Member) -> Result<(), TarFault> {
         if m.kind == Kind::File {
             let body = file(m)?;
@@ -229,13 +232,13 @@ impl Builder {
         Ok(())
     }
 
-    /// The directory at this path, its missing parts made.
+    /// Returns the directory at this path, creating missing components.
     fn parents(&mut self, path: &[&[u8]]) -> Result<NodeId, TarFault> {
         self.walk(path, true)?.ok_or(TarFault::ThroughNonDir)
     }
 
-    /// The directory at this path. Symlinks of this layer are followed within its root, as containerd does. None: it is not there, and
-    /// is not to be made.
+    /// Resolves a directory path. Symlinks of this layer are followed within its root, as
+    /// containerd does. `None`: it does not exist and `make` is false.
     fn walk(&mut self, path: &[&[u8]], make: bool) -> Result<Option<NodeId>, TarFault> {
         let mut todo: Vec<Vec<u8>> = path.iter().rev().map(|part| part.to_vec()).collect();
         let (mut at, mut depth, mut links, mut steps) = (ROOT, 0_usize, 0, 0);
@@ -410,8 +413,8 @@ impl Builder {
             }
         }
         if made && let Some(node) = self.nodes.get_mut(id as usize) {
-            // Overlay looks for whiteouts while listing a directory that only one layer has only where this mark says
-            // that there was something below.
+            // When listing a directory that exists in one layer only, overlayfs filters whiteouts
+            // only if this attribute is set.
             node.attrs.xattrs.push((b"trusted.overlay.origin".to_vec(), Vec::new()));
         }
         Ok(())
@@ -477,11 +480,13 @@ fn attrs(m: &Member) -> Result<Attrs, TarFault> {
     let mut xattrs = Vec::new();
     let mut bytes = 0;
     for (name, value) in &m.xattrs {
-        // Overlay's own would let an image redirect a path anywhere; SELinux labels are the host's business.
+        // Overlay attributes would let an image redirect a path anywhere; SELinux labels are set by
+        // the host.
         if name.starts_with(b"trusted.overlay.") || name == b"security.selinux" {
             continue;
         }
-        // Of other systems (`com.apple.provenance`): Linux has no place for them, and every tool leaves them out.
+        // Linux cannot store attributes of other systems (`com.apple.provenance`); all tools drop
+        // them.
         let is_ours = [&b"user."[..], b"trusted.", b"security.", b"system.posix_acl_"]
             .iter()
             .any(|prefix| name.starts_with(prefix));

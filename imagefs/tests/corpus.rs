@@ -1,4 +1,5 @@
-//! What the fuzzer has found worth keeping, run again: each file of `fuzz/corpus/TARGET` through the target's function.
+//! What the fuzzer has found worth keeping, run again: each file of `fuzz/corpus/TARGET` through
+//! the target's function.
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 const MUTANTS: u32 = 8;

@@ -1,8 +1,8 @@
-//! Images blob by blob, each verified before it counts.
+//! Fetches images blob by blob and verifies each blob.
 //!
-//! Peers that hold the whole image come first, the nearest of them at first. What they cannot give is asked for at its registry, through
-//! the node whose turn it is: see [`pull`]. A peer is asked over TLS and must be the node that it is asked as; what it sends
-//! must hash to the digest that the signed spec names, so a lying peer costs time and nothing else.
+//! Peers that have the whole image are tried first, nearest first. Remaining blobs are pulled from
+//! the registry through one elected node: see [`pull`]. Peers are authenticated by TLS, and each
+//! blob must hash to the digest in the signed spec, so a malicious peer can only waste time.
 
 pub mod chain;
 pub mod pull;
@@ -29,44 +29,42 @@ use crate::pull::{Failure, Progress, Puller, rank};
 use crate::registry::known::RegistryAccess;
 
 /// A peer that sends nothing for this long is given up.
-const SILENCE: Duration = Duration::from_secs(10);
-/// A node that gets a blob from a registry and has no more of it after this long is passed over.
-const STANDSTILL: Duration = Duration::from_secs(40);
-/// A node may hear of a new spec later than this one, by so much.
-const HEARSAY: Duration = Duration::from_secs(5);
-/// Pause before a node that had not heard of it is asked again.
-const AGAIN: Duration = Duration::from_millis(100);
-/// Nodes that try a registry for one blob, one after the other.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node whose registry pull makes no progress for this long is skipped.
+const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// How much later than this node a peer may learn of a new spec.
+const GOSSIP_DELAY_MAX: Duration = Duration::from_secs(5);
+/// Delay before retrying a peer that does not know the spec yet.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Nodes that try the registry for one blob, in turn.
 const PULLERS_MAX: usize = 4;
-/// Blobs of one image that are on their way at once.
-const AT_ONCE: usize = 3;
+const PARALLEL_BLOBS_MAX: usize = 3;
 
-/// Orders that may wait.
+/// Capacity of the queue of fetch orders.
 pub const ORDERS_MAX: usize = 128;
 
-/// One image to get.
+/// A request to fetch one image.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// What it consists of.
     pub record: ImageRecord,
-    /// Who should have it, and the address of its API; the nearest first.
+    /// Names and API addresses of the nodes that have it, nearest first.
     pub holders: Vec<(String, SocketAddr)>,
-    /// Living nodes that may ask its registry; this one has no address. Empty for an image without one.
+    /// Live nodes that may pull from its registry; the local node has no address. Empty for an
+    /// imported image.
     pub pullers: Vec<(String, Option<SocketAddr>)>,
-    /// What the flock knows of its registry.
+    /// Mirrors and logins for its registry.
     pub known: RegistryAccess,
 }
 
-/// What became of an order.
 #[derive(Clone, Debug)]
 pub struct FetchResult {
     /// The image's manifest digest.
     pub digest: String,
-    /// Its bytes were received from others; 0 if all of it was here.
+    /// 0 if the image was already complete.
     pub received_bytes: u64,
-    /// Bytes that had to be given back first, where that is why it is not here.
+    /// If the disk was too full: the bytes to free first.
     pub lacks_bytes: u64,
-    /// Where it came from, or where it was looked for and what happened there.
+    /// The source on success; otherwise each source that was tried, with its error.
     pub result: Result<String, String>,
 }
 
@@ -75,7 +73,7 @@ pub struct Fetcher {
     store: Arc<Store>,
     tls: Arc<ClientConfig>,
     puller: Arc<Puller>,
-    /// Where others may ask this node for what it is getting.
+    /// This node's API address, at which peers can stream the layers that it is receiving.
     own: SocketAddr,
 }
 
@@ -90,11 +88,11 @@ impl Fetcher {
         Self { store, tls, puller, own }
     }
 
-    /// Gets one image; returns when all of it is here and linked, or nobody could give it.
+    /// Fetches one image. Returns once it is complete and linked, or all sources have failed.
     pub fn run(&self, order: &Order) -> FetchResult {
         let digest = order.record.manifest_digest.to_string();
         let missing = self.store.missing(&order.record);
-        // What is all here takes no more room.
+        // A complete image needs no more space.
         if !missing.is_empty()
             && let Err(lacks) = reserve::check(
                 self.store.root(),
@@ -106,14 +104,14 @@ impl Fetcher {
         }
         let received = AtomicU64::new(0);
         let result = self.fetch(order, &received);
-        // What connections and their keys took is not held until the next image comes.
+        // Release the memory of connections and TLS sessions until the next fetch.
         imagefs::give_memory_back();
         FetchResult { digest, received_bytes: received.into_inner(), lacks_bytes: 0, result }
     }
 
     fn fetch(&self, order: &Order, received: &AtomicU64) -> Result<String, String> {
         let record = &order.record;
-        // Nothing that is half here may be collected as garbage in the meantime.
+        // Protect the blobs from garbage collection until the image is linked.
         let _pin = self.store.pin(record);
         let failed = |e: &dyn std::fmt::Display| format!("image {}: {e}", record.reference);
         let runtime = runtime().map_err(|e| failed(&e))?;
@@ -155,8 +153,8 @@ impl Fetcher {
             let response = endpoint.send(Method::GET, &self.next(&path), empty()).await;
             let mut response = response.map_err(|e| e.to_string())?;
             if response.status() == StatusCode::ACCEPTED {
-                let told = coming(response).await?;
-                if self.take_before(told.ask, *blob, received).await {
+                let progress = read_progress(response).await?;
+                if self.fetch_from_predecessor(progress.ask, *blob, received).await {
                     continue;
                 }
                 let direct = endpoint.send(Method::GET, &path, empty()).await;
@@ -167,21 +165,26 @@ impl Fetcher {
         Ok(())
     }
 
-    /// A path with which this node offers to hand on what it gets.
+    /// Adds this node's offer to forward the blob to the next requester: see [`chain`].
     fn next(&self, path: &str) -> String {
         format!("{path}?next={}", self.own)
     }
 
-    /// Takes a layer from the node that asked for it before this one, as it comes there. False: that one cannot give it.
-    async fn take_before(&self, before: Option<Link>, blob: BlobRef, received: &AtomicU64) -> bool {
+    /// Streams a layer from the previous node in the chain. Returns false if that fails.
+    async fn fetch_from_predecessor(
+        &self,
+        before: Option<Link>,
+        blob: BlobRef,
+        received: &AtomicU64,
+    ) -> bool {
         let Some(Link { node, addr }) = before else { return false };
         let (endpoint, began) = (self.endpoint(&node, addr), Instant::now());
         loop {
             match endpoint.send(Method::GET, &paths::blob(&blob), empty()).await {
                 Ok(response) => return self.take(blob, response, received).await.is_ok(),
-                // It has asked, and has nothing yet.
-                Err(Error::Refused { status: 404, .. }) if began.elapsed() < HEARSAY => {
-                    tokio::time::sleep(AGAIN).await;
+                // It has requested the layer but received nothing yet.
+                Err(Error::Refused { status: 404, .. }) if began.elapsed() < GOSSIP_DELAY_MAX => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(_) => return false,
             }
@@ -192,7 +195,7 @@ impl Fetcher {
         Endpoint::Https { addr, node: node.to_owned(), tls: self.tls.clone() }
     }
 
-    /// Takes a blob as it comes from a peer.
+    /// Stores the blob in a peer's response.
     async fn take(
         &self,
         blob: BlobRef,
@@ -202,9 +205,9 @@ impl Fetcher {
         let mut ingest = self.store.ingest(blob).map_err(|e| e.to_string())?;
         let mut body = response.into_body();
         loop {
-            let frame = tokio::time::timeout(SILENCE, body.frame())
+            let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame())
                 .await
-                .map_err(|_| format!("silent for {SILENCE:?}"))?;
+                .map_err(|_| format!("silent for {IDLE_TIMEOUT:?}"))?;
             let Some(frame) = frame else { break };
             let frame = frame.map_err(|e| e.to_string())?;
             if let Some(bytes) = frame.data_ref() {
@@ -217,7 +220,7 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Gets blobs that no holder of the whole image gave, some at once; through whom they came.
+    /// Pulls blobs from the registry, several in parallel. Returns a description of the source.
     fn pull_all(
         &self,
         order: &Order,
@@ -238,9 +241,9 @@ impl Fetcher {
             }
         };
         let failed = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..AT_ONCE).map(|_| scope.spawn(work)).collect();
+            let threads: Vec<_> = (0..PARALLEL_BLOBS_MAX).map(|_| scope.spawn(work)).collect();
             let ended = threads.into_iter().map(|thread| thread.join());
-            // All are waited for; what one of them got stays for the next try.
+            // Join all threads; blobs that succeeded are kept for the next attempt.
             let ended = ended.map(|end| end.unwrap_or_else(|_| Err("a fetch thread ended".into())));
             let results: Vec<Result<(), String>> = ended.collect();
             results.into_iter().find_map(Result::err)
@@ -248,12 +251,12 @@ impl Fetcher {
         let mut through = done.into_inner().unwrap_or_else(PoisonError::into_inner);
         through.sort();
         match failed {
-            Some(words) => Err(words),
+            Some(message) => Err(message),
             None => Ok(format!("{} through {}", order.record.origin, through.join(", "))),
         }
     }
 
-    /// Gets one blob through the node whose turn it is, or through the next where that one cannot.
+    /// Pulls one blob through the highest-ranked node that can, and returns that node's name.
     async fn pull(
         &self,
         order: &Order,
@@ -269,8 +272,8 @@ impl Fetcher {
             };
             match result {
                 Ok(()) => return Ok(name),
-                Err(Failure::Refused(words)) => return Err(words),
-                Err(Failure::Here(words)) => tried.push(format!("{name}: {words}")),
+                Err(Failure::Refused(message)) => return Err(message),
+                Err(Failure::Here(message)) => tried.push(format!("{name}: {message}")),
             }
         }
         Err(format!("{} {} did not come through {}", blob.kind, blob.digest, tried.join("; ")))
@@ -310,25 +313,27 @@ impl Fetcher {
         let path = paths::pull(&order.record.manifest_digest, &blob);
         let endpoint = self.endpoint(node, addr);
         let began = Instant::now();
-        let (mut come, mut moved) = (0, Instant::now());
+        let (mut received_bytes, mut moved) = (0, Instant::now());
         let mut asked = self.next(&path);
         loop {
             match endpoint.send(Method::GET, &asked, empty()).await {
                 Ok(response) if response.status() == StatusCode::ACCEPTED => {
-                    let told = coming(response).await.map_err(Failure::Here)?;
-                    if told.ask.is_some() {
-                        if self.take_before(told.ask, blob, received).await {
+                    let progress = read_progress(response).await.map_err(Failure::Here)?;
+                    if progress.ask.is_some() {
+                        if self.fetch_from_predecessor(progress.ask, blob, received).await {
                             return Ok(());
                         }
                         asked.clone_from(&path);
                         continue;
                     }
-                    if told.come_bytes > come {
-                        (come, moved) = (told.come_bytes, Instant::now());
+                    if progress.come_bytes > received_bytes {
+                        (received_bytes, moved) = (progress.come_bytes, Instant::now());
                     }
-                    if moved.elapsed() > STANDSTILL {
-                        let words = format!("it got no more than {come} bytes in {STANDSTILL:?}");
-                        return Err(Failure::Here(words));
+                    if moved.elapsed() > PULL_STALL_TIMEOUT {
+                        let message = format!(
+                            "it got no more than {received_bytes} bytes in {PULL_STALL_TIMEOUT:?}"
+                        );
+                        return Err(Failure::Here(message));
                     }
                 }
                 Ok(response) => {
@@ -337,8 +342,8 @@ impl Fetcher {
                 Err(Error::Refused { status: 424, message }) => {
                     return Err(Failure::Refused(message));
                 }
-                Err(Error::Refused { status: 404, .. }) if began.elapsed() < HEARSAY => {
-                    tokio::time::sleep(AGAIN).await;
+                Err(Error::Refused { status: 404, .. }) if began.elapsed() < GOSSIP_DELAY_MAX => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(Failure::Here(error.to_string())),
             }
@@ -346,8 +351,8 @@ impl Fetcher {
     }
 }
 
-/// What a node says that does not send a blob now.
-async fn coming(response: Response<Incoming>) -> Result<BlobProgress, String> {
+/// Parses the body of a 202 response.
+async fn read_progress(response: Response<Incoming>) -> Result<BlobProgress, String> {
     let bytes = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_default())
 }

@@ -1,15 +1,15 @@
-//! One node asks a registry for a blob, the others take it from there.
+//! Pulls each blob from its registry once per flock; the other nodes fetch it from the puller.
 //!
 //! ```text
-//!  who lacks a blob ─▶ rank(): the same node for all ─▶ itself? ask the registry
-//!                                                   └─▶ another? GET /v1/pulls/…: it asks the registry and hands the blob on
-//!                                                       it is gone, stands still or reaches no registry ─▶ the next of the rank
+//!  rank() ─▶ this node?     pull from the registry
+//!         └▶ another node?  GET /v1/pulls/…: it pulls the blob and forwards it;
+//!                           if it is down, stalls or cannot reach the registry, try the next
 //! ```
 //!
-//! No message elects it: all rank the living nodes by the same hash, another one for each blob, so that the layers of an image arrive
-//! through several nodes at once. A blob is asked for once however many want it; what a registry refused is not asked for again before its
-//! time (`refusals`), unless operators say something new of the registry. Only blobs of images that an operator signed are
-//! ever asked for.
+//! The puller is chosen without messages, by rendezvous hashing of the live nodes per blob, so an
+//! image's layers arrive through several nodes in parallel. Concurrent requests share one pull. A
+//! refused request is not repeated before its backoff ends (`refusals`), unless the registry's
+//! settings change. Only blobs of images that an operator signed are pulled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -24,42 +24,40 @@ use crate::refusals::{Refusals, Versions};
 use crate::registry::known::RegistryAccess;
 use crate::registry::{Blob, Client, Fault, Settings};
 
-/// Blobs that one node gets at once; more wait.
+/// Concurrent pulls on one node; more are queued.
 const PULLS_MAX: usize = 3;
-/// Blobs whose end is remembered; they are in the store, or their refusal is kept apart.
-const FLIGHTS_MAX: usize = 512;
-/// What a pull needs beside its buffers: decoders and TLS call deep.
+/// Above this, finished pulls are forgotten: their blob is in the store, or their refusal is
+/// cached.
+const TRACKED_PULLS_MAX: usize = 512;
+/// Decoders and TLS need a deep stack.
 const STACK_BYTES: usize = 2 << 20;
 
-/// How far a blob is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// On its way; so many bytes have come.
+    /// In progress, with the bytes received.
     Coming(u64),
     /// It is in the store.
     Here,
-    /// It does not come.
     Failed(Failure),
 }
 
-/// Why a blob does not come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The registry will not give it to this flock: asking through another node changes nothing.
+    /// The registry refuses; another node would get the same answer.
     Refused(String),
-    /// Not through this node.
+    /// This node failed; another may succeed.
     Here(String),
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused(words) | Self::Here(words) => f.write_str(words),
+            Self::Refused(message) | Self::Here(message) => f.write_str(message),
         }
     }
 }
 
-/// The nodes of `names` in the order in which they are to ask a registry for a blob: the same for whoever sees the same nodes.
+/// Sorts nodes in the order in which they should pull a blob. The order is the same on every node.
 #[must_use]
 pub fn rank<T>(blob: &Digest, mut nodes: Vec<(String, T)>) -> Vec<(String, T)> {
     let weight = |name: &str| sched::hash::stable(&[b"pull", &blob.0, name.as_bytes()]);
@@ -78,24 +76,24 @@ struct Job {
 struct State {
     waiting: VecDeque<Job>,
     workers: usize,
-    flights: BTreeMap<Digest, watch::Receiver<Progress>>,
+    pulls: BTreeMap<Digest, watch::Receiver<Progress>>,
     refusals: Refusals,
-    /// The last one; it has tokens that still count.
-    client: Option<Arc<Way>>,
+    /// The most recent client, reused for its tokens.
+    client: Option<Arc<CachedClient>>,
 }
 
-/// How a registry is asked.
-struct Way {
+/// A registry client and the versions of the settings that it was built from.
+struct CachedClient {
     client: Client,
     versions: Versions,
-    /// Why logins cannot be used here.
-    lacks: Vec<String>,
+    /// Why some logins cannot be decrypted on this node.
+    login_errors: Vec<String>,
 }
 
 /// Gets blobs from registries into a store, each once.
 pub struct Puller {
     store: Arc<Store>,
-    /// What this node's own file says.
+    /// From node.toml.
     settings: Settings,
     opener: Arc<Opener>,
     state: Mutex<State>,
@@ -108,7 +106,7 @@ impl fmt::Debug for Puller {
 }
 
 impl Puller {
-    /// One that goes by these settings, and opens logins with the node's key.
+    /// `opener` decrypts logins with the node's key.
     #[must_use]
     pub fn new(store: Arc<Store>, settings: Settings, opener: Arc<Opener>) -> Arc<Self> {
         Arc::new(Self { store, settings, opener, state: Mutex::default() })
@@ -118,21 +116,22 @@ impl Puller {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client for what the flock knows now.
-    fn way(&self, known: &RegistryAccess) -> Arc<Way> {
+    /// Returns a client for the current settings.
+    fn cached(&self, known: &RegistryAccess) -> Arc<CachedClient> {
         let versions = known.versions();
         let last = self.lock().client.clone();
         if let Some(last) = last.filter(|last| last.versions == versions) {
             return last;
         }
-        // Opening may wait for other nodes.
-        let (settings, lacks) = known.settings(&self.settings, &self.opener);
-        let way = Arc::new(Way { client: Client::new(settings), versions, lacks });
-        self.lock().client = Some(way.clone());
-        way
+        // Decrypting may wait for other nodes, so the lock is not held.
+        let (settings, login_errors) = known.settings(&self.settings, &self.opener);
+        let cached =
+            Arc::new(CachedClient { client: Client::new(settings), versions, login_errors });
+        self.lock().client = Some(cached.clone());
+        cached
     }
 
-    /// Gets a blob, or joins those who wait for it.
+    /// Starts pulling a blob, or joins a pull in progress.
     pub fn start(
         self: &Arc<Self>,
         record: &ImageRecord,
@@ -140,20 +139,20 @@ impl Puller {
         known: &RegistryAccess,
     ) -> watch::Receiver<Progress> {
         let mut state = self.lock();
-        if let Some(flight) = state.flights.get(&blob.digest)
-            && matches!(*flight.borrow(), Progress::Coming(_))
+        if let Some(receiver) = state.pulls.get(&blob.digest)
+            && matches!(*receiver.borrow(), Progress::Coming(_))
         {
-            return flight.clone();
+            return receiver.clone();
         }
         let (versions, now) = (known.versions(), Instant::now());
-        if let Some(words) = state.refusals.find(&record.origin, &blob.digest, &versions, now) {
-            return watch::channel(Progress::Failed(Failure::Refused(words))).1;
+        if let Some(message) = state.refusals.find(&record.origin, &blob.digest, &versions, now) {
+            return watch::channel(Progress::Failed(Failure::Refused(message))).1;
         }
-        let (progress, flight) = watch::channel(Progress::Coming(0));
-        if state.flights.len() >= FLIGHTS_MAX {
-            state.flights.retain(|_, flight| matches!(*flight.borrow(), Progress::Coming(_)));
+        let (progress, receiver) = watch::channel(Progress::Coming(0));
+        if state.pulls.len() >= TRACKED_PULLS_MAX {
+            state.pulls.retain(|_, receiver| matches!(*receiver.borrow(), Progress::Coming(_)));
         }
-        state.flights.insert(blob.digest, flight.clone());
+        state.pulls.insert(blob.digest, receiver.clone());
         let known = known.clone();
         state.waiting.push_back(Job { record: record.clone(), blob, known, progress });
         if state.workers < PULLS_MAX {
@@ -162,18 +161,18 @@ impl Puller {
             match thread.spawn(move || puller.work()) {
                 Ok(_) => state.workers += 1,
                 Err(error) if state.workers == 0 => {
-                    let words = format!("no thread to get it with: {error}");
+                    let message = format!("no thread to get it with: {error}");
                     if let Some(job) = state.waiting.pop_back() {
-                        job.progress.send_replace(Progress::Failed(Failure::Here(words)));
+                        job.progress.send_replace(Progress::Failed(Failure::Here(message)));
                     }
                 }
                 Err(_) => {}
             }
         }
-        flight
+        receiver
     }
 
-    /// Gets what waits, one after the other, until nothing does.
+    /// Runs queued jobs until there are none.
     fn work(&self) {
         loop {
             let job = {
@@ -184,7 +183,7 @@ impl Puller {
                 };
                 job
             };
-            let result = self.pull(&job, &self.way(&job.known));
+            let result = self.pull(&job, &self.cached(&job.known));
             let progress = match result {
                 Ok(()) => {
                     let (origin, digest) = (&job.record.origin, &job.blob.digest);
@@ -197,9 +196,9 @@ impl Puller {
         }
     }
 
-    fn pull(&self, job: &Job, way: &Way) -> Result<(), Failure> {
-        let client = &way.client;
-        // What is half here may not be collected as garbage in the meantime.
+    fn pull(&self, job: &Job, cached: &CachedClient) -> Result<(), Failure> {
+        let client = &cached.client;
+        // Protect the image's blobs from garbage collection during the pull.
         let _pin = self.store.pin(&job.record);
         if self.store.has(&job.blob) {
             return Ok(());
@@ -225,30 +224,30 @@ impl Puller {
                 let unpacked = self.store.unpack(layer, &mut blob, &mut report);
                 return match (unpacked, blob.fault) {
                     (Ok(_), _) => Ok(()),
-                    (Err(_), Some(fault)) => Err(self.failed((origin, &digest), fault, way)),
+                    (Err(_), Some(fault)) => Err(self.failed((origin, &digest), fault, cached)),
                     (Err(error), None) => Err(here(&error)),
                 };
             }
         };
-        let bytes = bytes.map_err(|fault| self.failed((origin, &digest), fault, way))?;
+        let bytes = bytes.map_err(|fault| self.failed((origin, &digest), fault, cached))?;
         let mut ingest = self.store.ingest(job.blob).map_err(|e| here(&e))?;
         ingest.write(&bytes).and_then(|()| ingest.commit()).map_err(|e| here(&e))
     }
 
-    fn failed(&self, blob: (&str, &Digest), fault: Fault, way: &Way) -> Failure {
-        let mut words = fault.to_string();
-        let Fault::Refused { status, retry_s, .. } = fault else { return Failure::Here(words) };
-        if !way.lacks.is_empty() {
+    fn failed(&self, blob: (&str, &Digest), fault: Fault, cached: &CachedClient) -> Failure {
+        let mut message = fault.to_string();
+        let Fault::Refused { status, retry_s, .. } = fault else { return Failure::Here(message) };
+        if !cached.login_errors.is_empty() {
             // Another node may be able to read them.
-            words.push_str(&format!(
+            message.push_str(&format!(
                 "; logins that are not for this node: {}",
-                way.lacks.join("; ")
+                cached.login_errors.join("; ")
             ));
-            return Failure::Here(words);
+            return Failure::Here(message);
         }
-        let (answer, versions) = ((status, retry_s), way.versions.clone());
-        self.lock().refusals.insert(blob, answer, words.clone(), versions, Instant::now());
-        Failure::Refused(words)
+        let (answer, versions) = ((status, retry_s), cached.versions.clone());
+        self.lock().refusals.insert(blob, answer, message.clone(), versions, Instant::now());
+        Failure::Refused(message)
     }
 }
 
@@ -257,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_choose_the_same_node_and_each_blob_another() {
+    fn ranking_is_stable_and_spreads_blobs_over_nodes() {
         let nodes =
             |names: &[&str]| names.iter().map(|n| ((*n).to_owned(), ())).collect::<Vec<_>>();
         let mut first = BTreeMap::new();

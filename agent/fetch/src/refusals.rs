@@ -1,6 +1,7 @@
-//! What registries refused, and until when nobody asks for it again. Pure: a time goes in.
+//! A negative cache of registry errors with exponential backoff. No IO; the caller passes the time.
 //!
-//! A refusal reaches as far as its status: 404 is about one digest, 401 and 403 are about a repository, 429 is about the registry.
+//! The status sets the scope: 404 covers one digest, 401 and 403 a repository, 429 the whole
+//! registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,39 +9,36 @@ use std::time::{Duration, Instant};
 
 use imagefs::Digest;
 
-/// A refusal lasts for this long where the registry names no time, and each further one for twice as long, ...
-const LASTS_MIN: Duration = Duration::from_secs(15);
-/// ... up to this.
-const LASTS_MAX: Duration = Duration::from_secs(900);
-/// A time that the registry names counts up to this.
-const NAMED_MAX: Duration = Duration::from_secs(86_400);
-/// Refusals remembered; the one that ends first goes.
+/// The first backoff without a `Retry-After`; each further refusal doubles it.
+const BACKOFF_MIN: Duration = Duration::from_secs(15);
+const BACKOFF_MAX: Duration = Duration::from_secs(900);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
+/// When full, the entry that expires first is dropped.
 const REFUSALS_MAX: usize = 256;
 
-/// The records that a client is made of, with their revisions.
+/// Keys and revisions of the records that a client's settings come from.
 pub(crate) type Versions = Vec<(Arc<str>, u64)>;
 
 #[derive(Debug)]
 struct Refusal {
     until: Instant,
-    lasts: Duration,
-    words: String,
-    /// With another login or route the answer may be another one.
+    backoff: Duration,
+    message: String,
+    /// The entry is ignored once a login or route has changed.
     versions: Versions,
 }
 
-/// The refusals that still count.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals(BTreeMap<String, Refusal>);
 
-/// What a refusal may be about, for a blob of a repository: the registry, the repository, the blob.
-fn subjects(origin: &str, blob: &Digest) -> [String; 3] {
+/// The cache keys for a blob: its registry, its repository and itself.
+fn scopes(origin: &str, blob: &Digest) -> [String; 3] {
     let host = origin.split('/').next().unwrap_or(origin);
     [host.to_owned(), origin.to_owned(), format!("{origin}@{blob}")]
 }
 
 impl Refusals {
-    /// Why a blob is not asked for now.
+    /// Returns the cached error for a blob, if its backoff has not ended.
     pub(crate) fn find(
         &self,
         origin: &str,
@@ -48,32 +46,32 @@ impl Refusals {
         versions: &Versions,
         now: Instant,
     ) -> Option<String> {
-        let known = subjects(origin, blob).into_iter().filter_map(|subject| self.0.get(&subject));
+        let known = scopes(origin, blob).into_iter().filter_map(|scope| self.0.get(&scope));
         let holds = |refusal: &&Refusal| refusal.until > now && refusal.versions == *versions;
         let refusal = known.filter(holds).max_by_key(|refusal| refusal.until)?;
         let wait_s = refusal.until.duration_since(now).as_secs() + 1;
-        Some(format!("{}; it is asked again in {wait_s} s", refusal.words))
+        Some(format!("{}; it is asked again in {wait_s} s", refusal.message))
     }
 
-    /// A registry refused a blob with this status; `retry_s` is when it may be asked again, where it says so.
+    /// Records a refusal; `retry_s` is the response's `Retry-After`.
     pub(crate) fn insert(
         &mut self,
         (origin, blob): (&str, &Digest),
         (status, retry_s): (u16, Option<u64>),
-        words: String,
+        message: String,
         versions: Versions,
         now: Instant,
     ) {
-        let [registry, repository, one] = subjects(origin, blob);
-        let subject = match status {
+        let [registry, repository, one] = scopes(origin, blob);
+        let scope = match status {
             429 => registry,
             401 | 403 => repository,
             _ => one,
         };
-        let doubled = self.0.get(&subject).map_or(LASTS_MIN, |before| before.lasts * 2);
-        let lasts = match retry_s {
-            Some(named_s) => Duration::from_secs(named_s).min(NAMED_MAX),
-            None => doubled.clamp(LASTS_MIN, LASTS_MAX),
+        let doubled = self.0.get(&scope).map_or(BACKOFF_MIN, |before| before.backoff * 2);
+        let backoff = match retry_s {
+            Some(named_s) => Duration::from_secs(named_s).min(RETRY_AFTER_MAX),
+            None => doubled.clamp(BACKOFF_MIN, BACKOFF_MAX),
         };
         if self.0.len() >= REFUSALS_MAX
             && let Some(first) = self.0.iter().min_by_key(|(_, refusal)| refusal.until)
@@ -81,12 +79,12 @@ impl Refusals {
             let first = first.0.clone();
             self.0.remove(&first);
         }
-        self.0.insert(subject, Refusal { until: now + lasts, lasts, words, versions });
+        self.0.insert(scope, Refusal { until: now + backoff, backoff, message, versions });
     }
 
-    /// A blob came: what stood against it is over. A registry that was asked too often still wants its pause.
+    /// Clears the entries for a blob after a successful pull. A rate limit still runs to its end.
     pub(crate) fn remove(&mut self, origin: &str, blob: &Digest, now: Instant) {
-        let [registry, repository, one] = subjects(origin, blob);
+        let [registry, repository, one] = scopes(origin, blob);
         self.0.remove(&repository);
         self.0.remove(&one);
         if self.0.get(&registry).is_some_and(|refusal| refusal.until <= now) {
@@ -109,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_reaches_as_far_as_its_status() {
+    fn the_status_sets_the_scope_of_a_refusal() {
         let (gone, other) = (Digest::of(b"gone"), Digest::of(b"other"));
         for (status, same_repository, same_registry) in
             [(404, false, false), (401, true, false), (403, true, false), (429, true, true)]
@@ -124,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_is_asked_again_at_the_time_that_it_names() {
+    fn retry_after_sets_the_backoff() {
         let blob = Digest::of(b"any");
         for (retry_s, until_s) in [(Some(1), 1), (Some(7_200), 7_200), (None, 15)] {
             let (refusals, now) = refused(429, retry_s);
@@ -136,15 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn refusals_without_a_time_last_longer_each_time_until_the_blob_comes() {
+    fn backoff_doubles_until_a_pull_succeeds() {
         let (mut refusals, now) = refused(404, None);
         let gone = Digest::of(b"gone");
         for _ in 0..10 {
             refusals.insert((SHOP, &gone), (404, None), "no".into(), vec![], now);
         }
         let held = |refusals: &Refusals, at: Instant| refusals.find(SHOP, &gone, &vec![], at);
-        assert!(held(&refusals, now + LASTS_MAX / 2).is_some());
-        assert!(held(&refusals, now + LASTS_MAX).is_none());
+        assert!(held(&refusals, now + BACKOFF_MAX / 2).is_some());
+        assert!(held(&refusals, now + BACKOFF_MAX).is_none());
         let login = vec![("x/default/registry.r".into(), 2)];
         assert!(refusals.find(SHOP, &gone, &login, now).is_none(), "another login");
         refusals.remove(SHOP, &gone, now);

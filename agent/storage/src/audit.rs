@@ -1,6 +1,8 @@
-//! What operators changed through this node: one line each, JSON, in two files that take turns.
+//! The audit log: changes that operators made through this node, as JSON lines in two rotating
+//! files.
 //!
-//! The API thread hands lines over and goes on; the thread that writes them may block. The agent's own log has each line too.
+//! The journal thread writes it, so the API never blocks on the disk. The agent's log has each line
+//! too.
 
 use std::path::Path;
 
@@ -9,21 +11,20 @@ use identity::Error;
 
 use crate::lines::{self, Lines};
 
-/// Bytes of one of the two files; then the other one is begun anew.
+/// The file is rotated at this size.
 pub const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Lines in one answer: the newest.
+/// A response has at most this many lines, the newest.
 pub const LINES_MAX: usize = 1000;
 
 const NAME: &str = "audit.log";
 
-/// The log, being written.
 pub struct Log {
     lines: Lines,
     last_ms: u64,
 }
 
 impl Log {
-    /// Goes on with the log in a directory, which is made if absent.
+    /// Opens the log for appending, creating the directory if needed.
     ///
     /// # Errors
     /// It cannot be read or written.
@@ -37,10 +38,10 @@ impl Log {
         Ok(Self { lines: Lines::open(&dir.join(NAME), bytes_max)?, last_ms })
     }
 
-    /// Appends a line. No two have the same time: who follows the log asks for what came after the last that it has seen.
+    /// Appends a line. Timestamps are made unique, because followers use them as cursors.
     ///
     /// # Errors
-    /// It is not written.
+    /// The write failed.
     pub fn add(&mut self, mut change: Change) -> Result<(), Error> {
         change.at_ms = change.at_ms.max(self.last_ms + 1);
         self.last_ms = change.at_ms;
@@ -52,10 +53,10 @@ impl Log {
     }
 }
 
-/// What stands in [`Change::verb`] in place of lines that this build cannot read: what is missing is said, not left out.
+/// The [`Change::verb`] of a placeholder for lines that this version cannot parse.
 pub const UNREADABLE: &str = "unreadable";
 
-/// What was changed after a moment, the oldest first; of more than `max` lines the newest.
+/// The changes after `after_ms`, oldest first; at most the newest `max`.
 ///
 /// # Errors
 /// The log cannot be read.
@@ -66,7 +67,8 @@ pub fn read(dir: &Path, after_ms: u64, max: usize) -> Result<Vec<Change>, Error>
         let change = match run {
             [Some(change)] => change.clone(),
             gap => {
-                // With the time of the line before: who follows the log has that one already.
+                // Use the previous line's time, so that followers do not receive the placeholder
+                // again.
                 let before = found.last();
                 Change {
                     at_ms: before.map_or(0, |last| last.at_ms),

@@ -1,8 +1,9 @@
-//! What a container may write beside its image: the bound, and what it holds of it.
+//! Limits and measures what containers write to their writable layers.
 //!
-//! Where the layer lies in memory it is a file system of its own with that size, and the program gets ENOSPC. On a disk with project
-//! quotas it gets EDQUOT. On any other disk it is measured from time to time, and a pod that holds more is ended and torn down,
-//! which gives the disk back. A layer that is full, where that does not end its pod, is told in `ps` and `why`.
+//! A layer in memory is a tmpfs of the allowed size, and writes fail with ENOSPC. On a disk with
+//! project quotas they fail with EDQUOT. On other disks the layer is measured periodically, and a
+//! pod over its limit is stopped and torn down, which frees the space. A full layer whose pod keeps
+//! running is reported in `ps` and `why`.
 //!
 //! Not counted: files that are deleted and still open.
 
@@ -19,39 +20,38 @@ use sched::spec::units::show_size;
 
 pub mod open;
 
-/// Bytes of a container whose spec says nothing, unless the disk is small.
+/// The default limit of a container's layer, unless the disk is small.
 pub const DEFAULT_BYTES: u64 = 10 << 30;
-/// Without a word in the spec a container gets no more than one part in so many of the disk.
+/// The default limit is at most the disk's size divided by this.
 const DEFAULT_PART: u64 = 4;
-/// Files and directories of one layer: a bound for the walk, and for inodes, which bytes do not count.
+/// Files and directories of one layer: a bound for the walk, and for inodes, which bytes do not
+/// count.
 pub const ENTRIES_MAX: u64 = 1 << 20;
-/// Looks that are asked for at once: the next is due only some time after the last is done.
+/// Capacity of the scan queue: the next scan is scheduled only after the last has finished.
 pub const LOOKS_MAX: usize = 1;
-/// Directories inside each other; each costs a descriptor while a layer is walked.
+/// Deepest nesting; each level takes a file descriptor during a walk.
 pub const DEPTH_MAX: usize = 128;
-/// From one look to the next, in microseconds.
-const EVERY_US: u64 = 10_000_000;
-/// A look is followed by at least so many times its own length of rest.
-const REST: u64 = 20;
-/// Layers are walked at least this often, whatever the disk says.
-const WALK_EVERY: Duration = Duration::from_secs(30);
+const SCAN_INTERVAL_US: u64 = 10_000_000;
+/// The pause after a scan is at least this many times its duration.
+const IDLE_FACTOR: u64 = 20;
+/// Layers are walked at least this often, even if the disk's usage has not grown.
+const WALK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 const RAMFS_MAGIC: u64 = 0x8584_58f6;
 
-/// The bound of a container: what its spec asks, else a default that fits a file system of `disk_bytes`.
+/// A container's limit: the one in its spec, or a default for a file system of `disk_bytes`.
 pub fn allowed_bytes(asked: Option<u64>, disk_bytes: u64) -> u64 {
-    // One that does not tell its size bounds nothing.
+    // Size 0 means that the file system does not report one.
     let part = if disk_bytes == 0 { DEFAULT_BYTES } else { disk_bytes / DEFAULT_PART };
     asked.unwrap_or(DEFAULT_BYTES.min(part))
 }
 
-/// What a file system tells of itself.
+/// Size and free space of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    /// Its size; 0 where it does not tell. Below a directory with a quota: that.
+    /// 0 if unknown. Within a directory that has a project quota, the quota.
     pub bytes: u64,
-    /// What can still be written.
     pub free_bytes: u64,
     pub in_memory: bool,
 }
@@ -63,7 +63,7 @@ pub struct Room {
 pub fn file_system(path: &Path) -> Result<Room> {
     let seen = rustix::fs::statfs(path)?;
     let block = u64::try_from(seen.f_bsize).unwrap_or(0);
-    // The kernel's word has other widths on other machines; magics have 32 bits.
+    // The type of `f_type` varies by architecture; magic numbers have 32 bits.
     let magic = seen.f_type as u64 & 0xffff_ffff;
     Ok(Room {
         bytes: seen.f_blocks.saturating_mul(block),
@@ -72,7 +72,7 @@ pub fn file_system(path: &Path) -> Result<Room> {
     })
 }
 
-/// What a volume in memory may hold that has no size: as the kernel has it, half of what there is.
+/// The default size of a volume in memory: half of RAM, as for tmpfs.
 #[must_use]
 pub fn half_of_memory() -> u64 {
     let seen = rustix::system::sysinfo();
@@ -84,9 +84,9 @@ pub fn half_of_memory() -> u64 {
 pub enum QuotaMode {
     /// Each is a file system in memory, of its own size.
     Memory,
-    /// The disk refuses a write that is too much.
+    /// Project quotas enforce the limit.
     Quota,
-    /// They are measured every 10 s: why the disk does not do it.
+    /// Layers are measured every 10 s. The string says why quotas are unavailable.
     Looks(String),
 }
 
@@ -96,22 +96,23 @@ impl fmt::Display for QuotaMode {
             Self::Memory => f.write_str("in memory, each with its own size"),
             Self::Quota => f.write_str("on disk, bounded by project quotas"),
             Self::Looks(why) => {
-                write!(f, "on disk, measured every {} s: {why}", EVERY_US / 1_000_000)
+                write!(f, "on disk, measured every {} s: {why}", SCAN_INTERVAL_US / 1_000_000)
             }
         }
     }
 }
 
-/// The first project number of layers; a pod's slot and its container's place come on top. Below are the administrator's own.
+/// The first project id of layers; the pod's slot and the container's index are added. Lower ids
+/// are left to the administrator.
 const PROJECT_BASE: u32 = 0x5155_0000;
 /// The first project number of volumes.
 const PROJECT_VOLUMES: u32 = 0x6000_0000;
-/// Tries whether quotas work; no layer has it.
+/// Used only to probe for quota support.
 const PROJECT_PROBE: u32 = PROJECT_BASE - 1;
-/// What it is tried with; less than any disk has.
+/// The probe's limit; smaller than any disk.
 const PROBE_BYTES: u64 = 4 << 20;
 
-/// Finds out by trying, in a directory that is made below `layers` and removed.
+/// Probes for quota support in a temporary directory below `layers`.
 pub fn bounding(layers: &Path) -> QuotaMode {
     let tried = || -> Result<QuotaMode> {
         if file_system(layers)?.in_memory {
@@ -124,7 +125,7 @@ pub fn bounding(layers: &Path) -> QuotaMode {
         }
         let quota = Quota { project: PROJECT_PROBE, bytes: PROBE_BYTES, files: 0 };
         let set = quota::set(&dir, quota);
-        // Seen through a quota that is kept, the disk has just that size.
+        // If the quota is enforced, statfs reports it as the size.
         let seen = file_system(&dir);
         let _ = std::fs::remove_dir(&dir);
         set?;
@@ -137,7 +138,8 @@ pub fn bounding(layers: &Path) -> QuotaMode {
     tried().unwrap_or_else(|error| QuotaMode::Looks(format!("it has no project quotas ({error})")))
 }
 
-/// The quota of a pod's container: `slot` is unique among the pods of a node, `at` its place in the spec.
+/// The quota of a pod's container: `slot` is unique among the pods of a node, `at` its place in the
+/// spec.
 pub fn layer_quota(slot: u32, at: usize, bytes: u64) -> Quota {
     let of_pod = u32::try_from(at).unwrap_or(0) % CONTAINERS;
     Quota { project: PROJECT_BASE + slot * CONTAINERS + of_pod, bytes, files: ENTRIES_MAX }
@@ -153,7 +155,7 @@ pub fn volume_quota(dir: &std::path::Path, bytes: u64) -> Quota {
     Quota { project, bytes, files: 0 }
 }
 
-/// Numbers of a pod: as many as a spec may have containers.
+/// Project ids per pod.
 #[allow(clippy::cast_possible_truncation, reason = "sixteen")]
 const CONTAINERS: u32 = sched::spec::CONTAINERS_MAX as u32;
 /// A layer with less room than this is full: a write of a usual size fails.
@@ -180,11 +182,11 @@ pub struct Layer {
 pub struct Volume {
     pub name: String,
     pub dir: PathBuf,
-    /// What it may hold; `None`: what its disk has beside the reserve.
+    /// Its size limit; `None`: all free space except the reserve.
     pub bytes: Option<u64>,
 }
 
-/// Why a container may not go on.
+/// The limit that a layer exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Over {
     /// It holds more than it may.
@@ -214,7 +216,6 @@ impl fmt::Display for Over {
     }
 }
 
-/// What a layer holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LayerUsage {
     /// Bytes on disk; a file with several names counts once.
@@ -226,7 +227,7 @@ pub struct LayerUsage {
 }
 
 impl LayerUsage {
-    /// Why the container may not go on, if so.
+    /// The limit that is exceeded, if any.
     #[must_use]
     pub fn over(self, allowed: u64) -> Option<Over> {
         if self.bytes > allowed {
@@ -239,61 +240,59 @@ impl LayerUsage {
     }
 }
 
-/// A look at all layers.
+/// The result of measuring all layers.
 #[derive(Debug, Default)]
 pub struct UsageScan {
-    /// Claims and containers that hold too much.
+    /// Claim, container and exceeded limit.
     pub over: Vec<(String, String, Over)>,
-    /// Claims and containers, and what is to be known of each: empty where that is nothing.
+    /// Claim, container and a warning for the operator, which may be empty.
     pub notes: Vec<(String, String, String)>,
-    /// Claims, and what their volumes without a size hold; only where that was measured.
+    /// Claim and bytes used by its volumes without a size, if measured.
     pub open: Vec<(String, u64)>,
-    /// How long it took.
     pub took_us: u64,
 }
 
 impl UsageScan {
-    /// How long until the next one, in microseconds: big layers are looked at less often.
+    /// The delay until the next scan: large layers are measured less often.
     #[must_use]
     pub fn rest_us(&self) -> u64 {
-        EVERY_US.max(self.took_us.saturating_mul(REST))
+        SCAN_INTERVAL_US.max(self.took_us.saturating_mul(IDLE_FACTOR))
     }
 }
 
-/// Looks at layers again and again. They are walked when one can have come over its bound: the disk holds more by what was left to
-/// the fullest of them. Where others gave back as much meanwhile, the disk does not show it: so they are walked each half minute
-/// in any case.
+/// Measures layers periodically. A walk is skipped unless the disk's usage has grown by more than
+/// the fullest layer had left. Deletions elsewhere can mask such growth, so layers are walked every
+/// 30 s regardless.
 #[derive(Debug, Default)]
-pub struct Looks(Option<Walked>);
+pub struct Looks(Option<LastWalk>);
 
-/// What the last walk left behind.
 #[derive(Debug)]
-struct Walked {
+struct LastWalk {
     at: Instant,
     layers: usize,
     /// Bytes on the disk.
     used: u64,
-    /// What the fullest layer could still take.
+    /// Bytes that the fullest layer had left.
     left: u64,
-    /// Volumes that hold more than they may, by claim; a disk without quotas refuses nothing.
+    /// Claim and warning for each volume over its size, which only a disk without quotas permits.
     volumes: Vec<(String, String)>,
     /// See [`UsageScan::open`].
     open: Vec<(String, u64)>,
 }
 
 impl Looks {
-    /// Looks at layers, one after the other. One that is gone, or is none on a disk, holds nothing.
+    /// Measures the layers. A missing layer, or one in memory, counts as empty.
     pub fn look(&mut self, layers: &[Layer]) -> UsageScan {
         let started = Instant::now();
         let over = if self.is_due(layers) { self.walk(layers) } else { Vec::new() };
-        open::deal_out(layers.iter().flat_map(|layer| &layer.volumes));
+        open::redistribute(layers.iter().flat_map(|layer| &layer.volumes));
         let beyond = self.0.as_ref().map_or(&[][..], |walked| &walked.volumes);
         let notes = layers.iter().map(|layer| {
             let volumes = layer.volumes.iter().filter_map(full_volume);
             let own =
                 |(claim, _): &&(String, String)| *claim == layer.claim && !layer.volumes.is_empty();
             let beyond = beyond.iter().filter(own).map(|(_, text)| text.clone());
-            let words = [full(layer), crowded(layer)].into_iter().flatten();
+            let words = [full(layer), pids_limit_hit(layer)].into_iter().flatten();
             let words: Vec<String> = words.chain(volumes).chain(beyond).collect();
             (layer.claim.clone(), layer.container.clone(), words.join("; "))
         });
@@ -306,7 +305,7 @@ impl Looks {
     fn is_due(&self, layers: &[Layer]) -> bool {
         let Some(last) = &self.0 else { return true };
         last.layers != layers.len()
-            || last.at.elapsed() >= WALK_EVERY
+            || last.at.elapsed() >= WALK_INTERVAL_MAX
             || used(layers).is_none_or(|used| used > last.used.saturating_add(last.left))
     }
 
@@ -332,11 +331,11 @@ impl Looks {
         }
         let (mut volumes, mut open) = (Vec::new(), Vec::new());
         for layer in layers {
-            let mut held_open = None;
+            let mut unsized_bytes = None;
             for volume in &layer.volumes {
                 let held = measure(&volume.dir).map_or(0, |held| held.bytes);
                 let Some(bytes) = volume.bytes else {
-                    held_open = Some(held_open.unwrap_or(0) + held);
+                    unsized_bytes = Some(unsized_bytes.unwrap_or(0) + held);
                     continue;
                 };
                 left = left.min(bytes.saturating_sub(held).max(FULL_BYTES));
@@ -347,20 +346,21 @@ impl Looks {
                     volumes.push((layer.claim.clone(), text));
                 }
             }
-            open.extend(held_open.map(|held| (layer.claim.clone(), held)));
+            open.extend(unsized_bytes.map(|held| (layer.claim.clone(), held)));
         }
-        self.0 = before.map(|used| Walked { at, layers: layers.len(), used, left, volumes, open });
+        self.0 =
+            before.map(|used| LastWalk { at, layers: layers.len(), used, left, volumes, open });
         over
     }
 }
 
-/// Bytes on the disk where layers are; `None` where it does not tell.
+/// Bytes used on the layers' file system, if it reports a size.
 fn used(layers: &[Layer]) -> Option<u64> {
     let disk = file_system(layers.first()?.dir.parent()?.parent()?).ok()?;
     (disk.bytes > 0).then(|| disk.bytes.saturating_sub(disk.free_bytes))
 }
 
-/// A layer with a bound of its own that is reached: its container goes on, and its writes fail.
+/// A warning if a layer has reached its enforced limit: the container runs, but its writes fail.
 fn full(layer: &Layer) -> Option<String> {
     let own = file_system(&layer.root).ok()?;
     if own.free_bytes >= FULL_BYTES {
@@ -375,7 +375,7 @@ fn full(layer: &Layer) -> Option<String> {
     ))
 }
 
-/// A volume whose disk refuses to write more.
+/// A warning if writes to a volume fail for lack of space.
 fn full_volume(volume: &Volume) -> Option<String> {
     let own = file_system(&volume.dir).ok()?;
     let name = &volume.name;
@@ -392,8 +392,8 @@ fn full_volume(volume: &Volume) -> Option<String> {
     })
 }
 
-/// A container that was refused processes.
-fn crowded(layer: &Layer) -> Option<String> {
+/// A warning if a container has hit its `pids` limit.
+fn pids_limit_hit(layer: &Layer) -> Option<String> {
     let cgroup = layer.cgroup.as_ref()?;
     if containers::cgroup::forks_refused(cgroup)? == 0 {
         return None;
@@ -405,7 +405,7 @@ fn crowded(layer: &Layer) -> Option<String> {
     ))
 }
 
-/// Walks a directory that a container changes meanwhile. No link is followed: it stays inside whatever is put there.
+/// Measures a tree that a container may change concurrently. Symlinks are not followed.
 ///
 /// # Errors
 /// The directory, or one in it, cannot be read.
@@ -438,7 +438,7 @@ pub fn measure(dir: &Path) -> Result<LayerUsage> {
             return Ok(held);
         }
         let directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-        // All names of a file are in the layer: each counts its part, and none has to be remembered.
+        // All hard links of a file are within the layer, so each can count its share of the size.
         let names = if directory { 1 } else { u64::from(stat.st_nlink as u32).max(1) };
         let blocks = u64::try_from(stat.st_blocks).unwrap_or(0);
         held.bytes = held.bytes.saturating_add(blocks.saturating_mul(512) / names);
@@ -456,7 +456,7 @@ pub fn measure(dir: &Path) -> Result<LayerUsage> {
 const DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// `None` where there is another thing by now.
+/// `None` if the entry is no longer a directory.
 fn enter(at: BorrowedFd<'_>, name: &CStr) -> Result<Option<OwnedFd>> {
     match rustix::fs::openat(at, name, DIRECTORY, Mode::empty()) {
         Ok(fd) => Ok(Some(fd)),
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_fits_the_disk_and_the_spec_has_the_last_word() {
+    fn the_default_limit_fits_the_disk_and_the_spec_overrides_it() {
         assert_eq!(allowed_bytes(None, 1 << 40), DEFAULT_BYTES);
         assert_eq!(allowed_bytes(None, 1 << 30), 256 << 20);
         assert_eq!(allowed_bytes(None, 0), DEFAULT_BYTES);
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_told_from_other_file_systems() {
+    fn tmpfs_is_detected() {
         // A tmpfs wherever Linux runs, and something that is neither memory nor a disk.
         assert!(file_system(Path::new("/dev")).unwrap().in_memory);
         assert!(!file_system(Path::new("/proc")).unwrap().in_memory);
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_is_told_in_numbers() {
+    fn exceeded_limits_are_reported_with_sizes() {
         let held = |bytes, entries, deep| LayerUsage { bytes, entries, deep };
         assert_eq!(held(1 << 20, ENTRIES_MAX, false).over(1 << 20), None);
         let over = held(1_288_490_188, 3, false).over(1 << 30).unwrap();
@@ -513,9 +513,9 @@ mod tests {
     }
 
     #[test]
-    fn big_layers_rest_longer() {
+    fn slow_scans_run_less_often() {
         let rest = |took_us| UsageScan { took_us, ..UsageScan::default() }.rest_us();
-        assert_eq!((rest(0), rest(1_000_000)), (EVERY_US, 20_000_000));
+        assert_eq!((rest(0), rest(1_000_000)), (SCAN_INTERVAL_US, 20_000_000));
     }
 
     #[test]
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_bounded_and_told() {
+    fn excessive_depth_is_reported() {
         let scratch = Scratch::new("deep");
         let nest = |n: usize| scratch.0.join(vec!["d"; n].join("/"));
         std::fs::create_dir_all(nest(DEPTH_MAX - 1)).unwrap();
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_layers_that_hold_too_much_are_told() {
+    fn only_layers_over_their_limit_are_reported() {
         let scratch = Scratch::new("look");
         let layer = |name: &str, asked| {
             let dir = scratch.0.join(name);

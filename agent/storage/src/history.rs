@@ -1,7 +1,8 @@
-//! The last versions of each app that passed by this node, as their operators signed them: the map holds the newest alone.
+//! Recent signed versions of each app that this node has seen; the replicated map has only the
+//! newest.
 //!
-//! One file a version, `NAMESPACE.APP/REVISION`. Bounded for each app and over all of them. Apps that change often make way first; then
-//! the oldest of all, so that deleted apps age out.
+//! Each version is a file `NAMESPACE.APP/REVISION`. There are limits per app and in total. Apps
+//! with many versions are trimmed first, then the oldest versions overall, so deleted apps age out.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,16 +14,16 @@ use records::Key;
 
 /// Versions kept of one app.
 pub const VERSIONS_MAX: usize = 100;
-/// As many of each app are kept as long as those of others can go instead.
-const SHARE: usize = 10;
-/// Bytes kept of one app, which are one answer.
+/// An app keeps this many versions as long as another app has more.
+const VERSIONS_GUARANTEED: usize = 10;
+/// Limit per app; its history must fit into one response.
 const APP_BYTES_MAX: u64 = 4 << 20;
 /// Bytes kept over all apps, as a disk counts them.
 pub const BYTES_MAX: u64 = 16 << 20;
-/// The least that a file takes.
+/// The disk space of the smallest file.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The store. Its thread may block.
+/// Its methods block on the disk.
 pub struct History {
     dir: PathBuf,
     bytes_max: u64,
@@ -31,7 +32,7 @@ pub struct History {
     bytes: u64,
 }
 
-/// The directory of an app; none for what no spec can be named.
+/// An app's directory name; `None` for invalid names.
 fn folder(namespace: &str, app: &str) -> Option<String> {
     (name_is_valid(namespace) && name_is_valid(app)).then(|| format!("{namespace}.{app}"))
 }
@@ -80,7 +81,7 @@ impl History {
         Ok(history)
     }
 
-    /// Keeps a version of an app; one that is here already changes nothing.
+    /// Stores a version of an app unless it is stored already.
     ///
     /// # Errors
     /// It cannot be written, or an old one not removed.
@@ -94,14 +95,15 @@ impl History {
         let dir = self.dir.join(&app);
         std::fs::create_dir_all(&dir).map_err(|error| Error::io("create", &dir, error))?;
         let (bytes, path) = (record.encode(), dir.join(record.rev.to_string()));
-        // Half a file after a power cut is no record: who reads it passes it over.
+        // No fsync: readers skip a file that a power cut has truncated.
         std::fs::write(&path, &bytes).map_err(|error| Error::io("write", &path, error))?;
         let bytes = disk_bytes(bytes.len() as u64);
         versions.insert(record.rev, bytes);
         self.bytes += bytes;
         let is_over = |versions: &BTreeMap<u64, u64>| {
             let bytes: u64 = versions.values().sum();
-            versions.len() > VERSIONS_MAX || versions.len() > SHARE && bytes > APP_BYTES_MAX
+            versions.len() > VERSIONS_MAX
+                || versions.len() > VERSIONS_GUARANTEED && bytes > APP_BYTES_MAX
         };
         while self.apps.get(&app).is_some_and(is_over) {
             self.drop_oldest(&app)?;
@@ -113,7 +115,7 @@ impl History {
         while self.bytes > self.bytes_max {
             let first = |(app, versions): (&String, &BTreeMap<u64, u64>)| {
                 let (rev, _) = versions.first_key_value()?;
-                Some((versions.len() <= SHARE, *rev, app.clone()))
+                Some((versions.len() <= VERSIONS_GUARANTEED, *rev, app.clone()))
             };
             let Some((.., app)) = self.apps.iter().filter_map(first).min() else { return Ok(()) };
             self.drop_oldest(&app)?;
@@ -137,14 +139,14 @@ impl History {
     }
 }
 
-/// What is kept of an app in a store's directory, the oldest first. Who reads it checks the signatures.
+/// The stored versions of an app, oldest first. The caller must verify their signatures.
 ///
 /// # Errors
 /// The directory cannot be read.
 pub fn versions(dir: &Path, namespace: &str, app: &str) -> Result<Vec<Record>, Error> {
     let Some(folder) = folder(namespace, app) else { return Ok(Vec::new()) };
     let dir = dir.join(folder);
-    // One that goes meanwhile is not missed.
+    // A version that is trimmed meanwhile is skipped.
     let read = |(rev, _): (u64, u64)| std::fs::read(dir.join(rev.to_string())).ok();
     let records = revisions(&dir)?.into_iter().filter_map(read);
     Ok(records.filter_map(|bytes| Record::decode(&bytes)).collect())

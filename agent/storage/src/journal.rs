@@ -1,5 +1,5 @@
-//! The thread that writes down what happened to the flock's apps and on this node, and who changed what: its disk may be slow, and nobody
-//! waits for it.
+//! The thread that writes app history, node events and the audit log, so that nothing waits for a
+//! slow disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use crate::audit::Log;
 use crate::history::History;
 use crate::lines::{self, Lines};
 
-/// Notes that wait for the disk: as many versions of apps as are kept at all. One more is told in the agent's own log alone.
+/// Queue capacity, as many as the history can hold. On overflow the note is dropped and an error is
+/// logged.
 const NOTES_MAX: usize = 4096;
 
-/// Bytes of one of the two files of events: more than the agent shows.
+/// The event log is rotated at this size, which holds more events than the agent shows.
 const EVENTS_BYTES_MAX: u64 = 1 << 20;
-/// What is new is on its way to the disk after this.
+/// Writeback of new lines starts after this delay.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
 
 const HISTORY: &str = "history";
@@ -31,19 +32,18 @@ const EVENTS: &str = "events.log";
 pub struct NodeEvent {
     #[serde(flatten)]
     pub event: Event,
-    /// Whose affair it is. None: the flock's.
+    /// The namespace that it concerns; `None` for the whole flock.
     #[serde(default)]
     pub namespace: Option<String>,
 }
 
-/// Something to write down.
 enum Note {
     Version(gossip::Record),
     Change(Change),
     Event(NodeEvent),
 }
 
-/// The way to that thread.
+/// A handle to the journal thread.
 #[derive(Clone)]
 pub struct Journal {
     notes: Sender<Note>,
@@ -51,7 +51,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Goes on with what is in a directory, and starts the thread.
+    /// Opens the files in a directory and starts the thread.
     ///
     /// # Errors
     /// A file cannot be opened, or the thread not started.
@@ -94,21 +94,22 @@ impl Journal {
         self.note(Note::Change(change));
     }
 
-    /// Something happened on this node. When the disk is slow, what operators do comes first.
+    /// Records an event. It is dropped if the queue is half full, so that audit lines take
+    /// priority.
     pub fn event(&self, event: NodeEvent) {
         if self.notes.len() < NOTES_MAX / 2 {
             self.note(Note::Event(event));
         }
     }
 
-    /// The events of before, also of another boot, the oldest first. What cannot be read is left out.
+    /// Stored events, including those of earlier boots, oldest first. Unreadable lines are skipped.
     #[must_use]
     pub fn events(&self) -> Vec<NodeEvent> {
         lines::read(&self.dir.join(EVENTS)).unwrap_or_default().into_iter().flatten().collect()
     }
 
     fn note(&self, note: Note) {
-        // After the thread's end the agent ends, too.
+        // If the thread has exited, the agent is exiting too.
         if let Err(TrySendError::Full(_)) = self.notes.try_send(note) {
             tracing::error!(
                 "the disk is so slow that the history or the audit log lacks something"

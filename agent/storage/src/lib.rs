@@ -1,10 +1,10 @@
-//! What a node's disk holds beside images: volumes, their copies and moves; how much room there is, and who takes it.
+//! Everything on a node's disk besides images: volumes, disk usage and the journal.
 //!
 //! ```text
-//!  disk      how full a file system is, and what containers and volumes write: bounded by quotas, or looked at
-//!  reserve   what is kept free, so that the node can still write down what it must
-//!  journal   what happened to apps (`history`) and on the node (`events`), and who changed what (`audit`)
-//!  volumes   files that outlive pods: whose they are, copies, snapshots, the way to another node
+//!  disk      limits on what containers and volumes write, by quota or by measuring
+//!  reserve   the space that is kept free for the node's own state
+//!  journal   the thread that writes app `history`, node events and the `audit` log
+//!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
 //! ```
 
 pub mod audit;

@@ -1,4 +1,4 @@
-//! A log of JSON lines in two files that take turns.
+//! A log of JSON lines in two rotating files.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -10,16 +10,15 @@ use rustix::fs::Advice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The log, being written.
 pub(crate) struct Lines {
     path: PathBuf,
     file: File,
     bytes: u64,
-    /// Of one of the two files; then the other one is begun anew.
+    /// The file is rotated at this size.
     bytes_max: u64,
 }
 
-/// `<path>.1`: the one before.
+/// The rotated file, `<path>.1`.
 fn old(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".1");
@@ -46,7 +45,7 @@ impl Lines {
         Ok(())
     }
 
-    /// Has the disk begin to write what is new, without waiting for it.
+    /// Starts writeback without waiting for it.
     pub(crate) fn flush(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }
@@ -61,7 +60,7 @@ fn append(path: &Path) -> Result<(File, u64), Error> {
     open().map_err(|error| Error::io("open", path, error))
 }
 
-/// All lines, the oldest first. `None`: a power cut tore this one, or a later build wrote it.
+/// All lines, oldest first. `None` for a line torn by a power cut or written by a later version.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Vec<Option<T>>, Error> {
     let mut found = Vec::new();
     for path in [old(path), path.to_owned()] {

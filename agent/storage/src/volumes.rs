@@ -1,7 +1,7 @@
-//! Files that outlive their pods: `<state>/volumes/<namespace>/<app>/<slot>/<volume>`.
+//! Persistent local volumes, in `<state>/volumes/<namespace>/<app>/<slot>/<volume>`.
 //!
-//! The node that has them is the authority: their slot runs there and nowhere else. Nothing here removes them but an operator's word.
-//! How they change hands is in [`mark`].
+//! A slot runs only on the node that has its files, and only an operator deletes them. [`mark`]
+//! describes how they move between nodes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -33,7 +33,7 @@ pub use snapshot::Snapshot;
 /// Below the state directory.
 pub const DIR: &str = "volumes";
 
-/// The slot of an app.
+/// The app slot that owns a set of volumes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     /// Namespace of the app.
@@ -43,17 +43,17 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whose files a claim uses.
     #[must_use]
     pub fn of(record: &sched::ClaimRecord) -> Self {
         let (namespace, app) = (record.namespace.clone(), record.app.clone());
         Self { namespace, app, slot: record.slot }
     }
 
-    /// The slot that a caller names. Its names become a path: what could lead out of the state directory names none.
+    /// Validates names from a request. They become path components, so they must not lead out of
+    /// the state directory.
     ///
     /// # Errors
-    /// For people: these are no names of an app.
+    /// A name is invalid.
     pub fn named(namespace: String, app: String, slot: u32) -> Result<Self, String> {
         if name_is_valid(&namespace) && name_is_valid(&app) {
             return Ok(Self { namespace, app, slot });
@@ -61,7 +61,7 @@ impl Owner {
         Err(format!("{namespace:?} and {app:?} name no app: a-z, 0-9 and - are in such names"))
     }
 
-    /// As the scheduler names the files.
+    /// The key by which the scheduler identifies the files.
     #[must_use]
     pub fn hash(&self) -> u64 {
         sched::record::data_hash(&self.namespace, &self.app, self.slot)
@@ -86,7 +86,6 @@ impl std::fmt::Display for Owner {
 pub struct Data {
     pub owner: Owner,
     pub volumes: Vec<String>,
-    /// What is known of them.
     pub mark: Mark,
     pub dir: PathBuf,
 }
@@ -97,13 +96,14 @@ pub fn slot_dir(state: &Path, namespace: &str, app: &str, slot: u32) -> PathBuf 
     Places::new(&state.join(DIR), namespace, app, slot).home()
 }
 
-/// What this node has of slots' files, in order. Files whose mark cannot be read are another's: nothing is started from them.
+/// The slots that have files on this node, sorted. Files with an unreadable mark count as
+/// superseded, so no pod starts from them.
 #[must_use]
 pub fn list(state: &Path) -> Vec<Data> {
     below(&state.join(DIR)).into_iter().map(|(owner, dir)| data(owner, dir)).collect()
 }
 
-/// What it keeps of older ones.
+/// The superseded files and backup copies on this node.
 #[must_use]
 pub fn list_kept(state: &Path) -> Vec<Data> {
     let all = below(&state.join(DIR).join(mark::KEPT));
@@ -123,7 +123,7 @@ fn data(owner: Owner, dir: PathBuf) -> Data {
     Data { owner, volumes: names(&dir), mark, dir }
 }
 
-/// Names in a directory but the node's own, in order.
+/// The sorted names in a directory, without the node's dot files.
 fn names(dir: &Path) -> Vec<String> {
     let mut names = mark::Disk::names(&Real, dir);
     names.retain(|name| !name.starts_with('.'));
@@ -146,22 +146,23 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
     all
 }
 
-/// At the agent's start: finishes what a power cut has interrupted, and removes what was being removed.
+/// Runs at the agent's start: finishes moves that a power cut interrupted and removes stale
+/// snapshots. Returns the errors.
 pub fn recover(state: &Path) -> Vec<String> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     snapshot::forget_all(state);
     for (owner, _) in below(&state.join(DIR).join(mark::ARRIVING)) {
         if let Err(error) = mark::settle(&Real, &owner.places(state), identity::wall_ms()) {
-            faults.push(format!("files of {owner} that came from another node: {error}"));
+            errors.push(format!("files of {owner} that came from another node: {error}"));
         }
     }
-    faults
+    errors
 }
 
-/// Deleted files are kept for so long where their spec says nothing, milliseconds.
+/// Default retention of deleted volumes.
 const RETAIN_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Removes what was deleted long enough ago.
+/// Removes deleted volumes whose retention has ended.
 pub fn forget_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
     let old = |data: &Data| {
         let retain_ms = data.mark.retain_ms.unwrap_or(RETAIN_MS);
@@ -173,7 +174,7 @@ pub fn forget_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
     sweep(state)
 }
 
-/// Gives back the place of what was removed.
+/// Frees the space of discarded directories.
 pub fn sweep(state: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(state.join(DIR).join(mark::REMOVED)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
@@ -181,16 +182,16 @@ pub fn sweep(state: &Path) -> std::io::Result<()> {
     }
 }
 
-/// What files look like from outside.
+/// Size and modification time of a slot's volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Look {
     /// When any of them was written last, milliseconds since 1970.
     pub written_ms: u64,
-    /// Their place on the disk.
+    /// Allocated bytes.
     pub bytes: u64,
 }
 
-/// Looks at the volumes of a slot; of very many files the first count.
+/// Measures a slot's volumes; it stops descending after about a million entries.
 #[must_use]
 pub fn look(dir: &Path) -> Look {
     const LOOKS_MAX: usize = 1 << 20;
@@ -198,13 +199,15 @@ pub fn look(dir: &Path) -> Look {
     let (mut look, mut looks) = (Look::default(), 0);
     while let Some(dir) = todo.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Ok(seen) = entry.metadata() else { continue };
+            let Ok(metadata) = entry.metadata() else { continue };
             looks += 1;
-            let ms =
-                seen.mtime().saturating_mul(1000).saturating_add(seen.mtime_nsec() / 1_000_000);
+            let ms = metadata
+                .mtime()
+                .saturating_mul(1000)
+                .saturating_add(metadata.mtime_nsec() / 1_000_000);
             look.written_ms = look.written_ms.max(u64::try_from(ms).unwrap_or(0));
-            look.bytes += seen.blocks() * 512;
-            if seen.is_dir() && looks < LOOKS_MAX {
+            look.bytes += metadata.blocks() * 512;
+            if metadata.is_dir() && looks < LOOKS_MAX {
                 todo.push(entry.path());
             }
         }
@@ -212,11 +215,11 @@ pub fn look(dir: &Path) -> Look {
     look
 }
 
-/// Makes room for files of a slot that come from another node, which says what their history is; what arrived there before is thrown
-/// away.
+/// Prepares to receive a slot's files, with their history, from another node. An earlier incomplete
+/// transfer is discarded.
 ///
 /// # Errors
-/// The disk fails or is full, for people.
+/// The disk fails or is full.
 pub fn expect(
     state: &Path,
     places: &Places,
@@ -239,13 +242,14 @@ pub fn expect(
     Ok(())
 }
 
-/// What a mark says of the spec: the room that is promised, and how long deleted files stay.
+/// The parts of a mark that come from the spec: reserved size and retention.
 fn promised(spec: &Spec) -> Mark {
     let retain_ms = spec.volumes.iter().filter_map(|volume| volume.retain_ms).max();
     Mark { bytes: spec.volume_bytes(), retain_ms, ..Mark::default() }
 }
 
-/// Has the disk hold a volume to its size, or to what is free; false where it cannot.
+/// Sets a volume's quota to its size or to a share of the free space. False if its size cannot be
+/// enforced.
 fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<bool, String> {
     if *bounding != QuotaMode::Quota {
         return Ok(volume.bound().is_none());
@@ -273,17 +277,17 @@ pub fn binds(dir: &Path, spec: &Spec, container: &spec::Container) -> Vec<Bind> 
     container.mounts.iter().filter_map(bind).collect()
 }
 
-/// Whether a volume's files are there before the pod and after it.
+/// Whether a volume persists across pods.
 #[must_use]
 pub fn is_kept(spec: &Spec, volume: &str) -> bool {
     spec.volumes.iter().any(|v| v.name == volume && v.kind != VolumeKind::Empty)
 }
 
-/// Sees to the files of a slot that is about to start, under this epoch if there are none, or if an operator gave up those that are
-/// here.
+/// Prepares a slot's directory before its pod starts. It is created under `epoch` if there is none,
+/// or if an operator abandoned the existing files.
 ///
 /// # Errors
-/// They may not be used here, and whose they are; or the disk fails.
+/// The files have moved to another node, or the disk fails.
 pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), String> {
     let (dir, now_ms) = (places.home(), identity::wall_ms());
     let error = |e: std::io::Error| {
@@ -304,8 +308,8 @@ pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), String> {
     }
 }
 
-/// Gives volumes in memory what only the machine knows: the owner that the image has for their directory, and half of the memory where
-/// they have no size.
+/// Fills in what only the node knows about volumes in memory: their owner, from the image, and the
+/// default size.
 pub fn complete(
     volumes: &mut [containers::pod::Volume],
     spec: &Spec,
@@ -321,10 +325,10 @@ pub fn complete(
     }
 }
 
-/// Makes those that are not there yet, as `fill` has it. What could not be bounded is a condition of the node.
+/// Creates missing volumes (see `fill`). Returns a node condition if a size cannot be enforced.
 ///
 /// # Errors
-/// Which could not be made, and why.
+/// A volume cannot be created.
 pub fn make(
     dir: &Path,
     spec: &Spec,
@@ -346,7 +350,7 @@ pub fn make(
 }
 
 #[cfg(test)]
-mod copies;
+mod transfer_tests;
 
 #[cfg(test)]
 mod tests {
@@ -355,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_of_a_slot_is_a_path_out_of_the_volumes() {
+    fn slot_names_cannot_escape_the_volumes_directory() {
         let named = |namespace: &str, app: &str| Owner::named(namespace.into(), app.into(), 0);
         assert_eq!(named("shop", "db").unwrap().to_string(), "shop/db.0");
         for bad in ["..", ".", "", "/etc", "../../etc", "a/b", ".arriving", "a\0"] {
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_found_again() {
+    fn created_volumes_are_listed() {
         let state = scratch::temp_dir("volumes");
         assert!(list(&state).is_empty());
         let text = "app = \"shop/db\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"1Gi\"\n\
@@ -381,8 +385,8 @@ mod tests {
             let condition = make(&dir, &spec, &[Some(root.clone())], map, &looks).unwrap();
             assert!(condition.unwrap().contains("a test"));
         }
-        let seen = fs::metadata(dir.join("data")).unwrap();
-        assert_eq!((seen.uid(), seen.gid()), (999, 70), "as the image has it");
+        let metadata = fs::metadata(dir.join("data")).unwrap();
+        assert_eq!((metadata.uid(), metadata.gid()), (999, 70), "as the image has it");
         let found = list(&state);
         assert_eq!(found.len(), 1);
         assert_eq!(

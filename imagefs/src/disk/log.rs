@@ -1,4 +1,4 @@
-//! The log of disk operations of this thread, and what a disk may hold after losing power within it.
+//! Logs this thread's disk operations and computes the disk's state after a power cut among them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -63,9 +63,9 @@ pub(crate) fn fail_after<T>(n: usize, work: impl FnOnce() -> T) -> T {
     out
 }
 
-/// What of the unsynced survives a power cut. The kernel may write any part of it at any time.
+/// Which unsynced changes survive a power cut. The kernel may write any of them at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unsynced {
+pub(crate) enum CrashMode {
     /// Nothing: every change since the last fsync is gone.
     Lost,
     /// All names, none of the data: files are empty.
@@ -135,7 +135,8 @@ impl Model {
         }
     }
 
-    /// Makes the entries of `dir` durable: additions, removals; a directory moved in brings its durable entries.
+    /// Makes the entries of `dir` durable: additions, removals; a directory moved in brings its
+    /// durable entries.
     fn sync_dir(&mut self, dir: &Path) {
         let child = |k: &Path| k.parent() == Some(dir);
         let old: Vec<_> = self.durable.keys().filter(|k| child(k)).cloned().collect();
@@ -156,12 +157,12 @@ impl Model {
     }
 }
 
-/// Replays `ops` below `root` (they name paths below `recorded`), the disk having been synced at the start with what
-/// `root` already holds nothing of, and cuts the power at the end.
-pub(crate) fn power_cut(ops: &[Op], recorded: &Path, root: &Path, unsynced: Unsynced) {
+/// Replays `ops`, whose paths are below `recorded`, into the empty directory `root`, then cuts the
+/// power.
+pub(crate) fn power_cut(ops: &[Op], recorded: &Path, root: &Path, unsynced: CrashMode) {
     let mut m = Model::default();
-    // Directories moved before their durable entries: remember entries by inode, i.e. sync by current path and carry
-    // them along on rename.
+    // Directories moved before their durable entries: remember entries by inode, i.e. sync by
+    // current path and carry them along on rename.
     for op in ops {
         if let Op::Rename(a, b) = op {
             let carried: Vec<_> = m
@@ -170,12 +171,13 @@ pub(crate) fn power_cut(ops: &[Op], recorded: &Path, root: &Path, unsynced: Unsy
                 .filter(|(k, _)| under(k, a) && *k != a)
                 .map(|(k, v)| (b.join(k.strip_prefix(a).unwrap()), v.clone()))
                 .collect();
-            // They become reachable once b itself is durable; an entry without its parent is ignored below.
+            // They become reachable once b itself is durable; an entry without its parent is
+            // ignored below.
             m.durable.extend(carried);
         }
         m.apply(op);
     }
-    let names = if unsynced == Unsynced::Lost { &m.durable } else { &m.now };
+    let names = if unsynced == CrashMode::Lost { &m.durable } else { &m.now };
     std::fs::create_dir_all(root).unwrap();
     for (path, node) in names {
         let to = root.join(path.strip_prefix(recorded).unwrap());
@@ -188,9 +190,9 @@ pub(crate) fn power_cut(ops: &[Op], recorded: &Path, root: &Path, unsynced: Unsy
             Node::File(i) => {
                 let (written, durable) = &m.files[*i];
                 let bytes = match (durable, unsynced) {
-                    (_, Unsynced::Kept) => written.clone(),
+                    (_, CrashMode::Kept) => written.clone(),
                     (Some(d), _) => d.clone(),
-                    (None, Unsynced::Garbage) => vec![0xa5; written.len()],
+                    (None, CrashMode::Garbage) => vec![0xa5; written.len()],
                     (None, _) => Vec::new(),
                 };
                 std::fs::write(&to, bytes).unwrap();

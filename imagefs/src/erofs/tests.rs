@@ -302,7 +302,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_index_says_what_the_tree_says(members in prop::collection::vec(member(), 0..25)) {
+    fn index_lists_the_same_files_as_the_tree(members in prop::collection::vec(member(), 0..25)) {
         let tree = build(&members);
         let index = write(&tree, TAR_BYTES).unwrap();
         prop_assert_eq!(&write(&tree, TAR_BYTES).unwrap(), &index);
@@ -310,7 +310,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_tars_never_panic_and_what_is_taken_is_indexed(
+    fn mutated_tars_are_refused_or_indexed_without_panic(
         members in prop::collection::vec(member(), 1..6),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         repair in any::<bool>(),

@@ -1,4 +1,4 @@
-//! Named files, from a directory or from a tar on disk.
+//! Reads the files of an image layout from a directory or a tar.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,12 +18,11 @@ use crate::tarfmt::{Kind, TarFault};
 /// Links followed to find a layer in an old `docker save` archive.
 const LINKS_MAX: usize = 4;
 
-/// Where an image's files are.
 pub(super) struct Source {
     path: PathBuf,
-    /// Its file name, where people know it.
-    pub(super) called: String,
-    /// Of the images for several platforms the one for this architecture is taken.
+    /// The file name that the user knows it by.
+    pub(super) file_name: String,
+    /// Selects the image in a multi-platform index.
     pub(super) architecture: [String; 1],
     archive: Option<Archive>,
 }
@@ -63,7 +62,7 @@ impl Source {
         let kind = std::fs::metadata(path).map_err(|e| Error::io("open", path, e))?;
         let archive = if kind.is_dir() { None } else { Some(Archive::open(store, path)?) };
         let (path, architecture) = (path.to_path_buf(), [Platform::plain().architecture]);
-        Ok(Source { path, called: String::new(), architecture, archive })
+        Ok(Source { path, file_name: String::new(), architecture, archive })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -100,7 +99,7 @@ fn normal(name: &str) -> String {
     parts.join("/")
 }
 
-/// A link target seen from the member at `from`.
+/// Resolves a symlink target relative to the member `from`.
 fn resolve(from: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();

@@ -1,5 +1,5 @@
-//! What every container finds in its root whatever the image holds, made through openat2(RESOLVE_IN_ROOT) so that no
-//! symlink of an image leads out of it.
+//! Creates the mount points and files that every container needs. All lookups use
+//! openat2(RESOLVE_IN_ROOT), so an image's symlinks cannot lead out of its root.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -35,8 +35,8 @@ pub(super) struct Owner {
 
 const RESOLVE: ResolveFlags = ResolveFlags::IN_ROOT.union(ResolveFlags::NO_MAGICLINKS);
 
-/// Makes what is missing of [`DIRS`] and [`FILES`] in the assembled root. A symlink that leads nowhere (distributions ship
-/// `/etc/resolv.conf` as one) is replaced.
+/// Makes what is missing of [`DIRS`] and [`FILES`] in the assembled root. A symlink that leads
+/// nowhere (distributions ship `/etc/resolv.conf` as one) is replaced.
 pub(super) fn complete(root: &File, at: &Path, owner: Owner) -> Result<()> {
     for (name, mode) in DIRS {
         let fail = |e| Error::io("make", at.join(name), e);
@@ -48,7 +48,7 @@ pub(super) fn complete(root: &File, at: &Path, owner: Owner) -> Result<()> {
                 mkdirat(root, name, Mode::from_raw_mode(0o700)).map_err(fail)?;
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let made = openat(root, name, flags, Mode::empty()).map_err(fail)?;
-                give(&made, mode, owner).map_err(fail)?;
+                set_owner_and_mode(&made, mode, owner).map_err(fail)?;
             }
             Err(e) => return Err(fail(e)),
         }
@@ -74,7 +74,7 @@ pub(super) fn complete(root: &File, at: &Path, owner: Owner) -> Result<()> {
                     | OFlags::CLOEXEC;
                 let mode = Mode::from_raw_mode(0o600);
                 let made = openat(&etc, name, flags, mode).map_err(fail)?;
-                give(&made, 0o644, owner).map_err(fail)?;
+                set_owner_and_mode(&made, 0o644, owner).map_err(fail)?;
             }
             Err(e) => return Err(fail(e)),
         }
@@ -95,7 +95,7 @@ fn remove_link(dir: &impl AsFd, name: &str) -> Result<(), Errno> {
 }
 
 /// Owner before mode: a change of owner clears bits.
-fn give(fd: &impl AsFd, mode: u32, owner: Owner) -> Result<(), Errno> {
+fn set_owner_and_mode(fd: &impl AsFd, mode: u32, owner: Owner) -> Result<(), Errno> {
     fchown(fd, Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))?;
     fchmod(fd, Mode::from_raw_mode(mode))
 }
@@ -104,9 +104,9 @@ fn give(fd: &impl AsFd, mode: u32, owner: Owner) -> Result<(), Errno> {
 pub(super) fn copy_attributes(from: &File, to: &impl AsFd) -> Result<(), Errno> {
     let s: Stat = fstat(from)?;
     // First, since a change of owner takes a file's capabilities away.
-    give(to, s.st_mode & 0o7777, Owner { uid: s.st_uid, gid: s.st_gid })?;
+    set_owner_and_mode(to, s.st_mode & 0o7777, Owner { uid: s.st_uid, gid: s.st_gid })?;
     for (name, value) in xattrs(from)? {
-        // Overlay's own marks are about the layer they are in.
+        // Overlay attributes apply only to their own layer.
         if !name.starts_with(b"trusted.overlay.") {
             fsetxattr(to, name.as_slice(), &value, XattrFlags::empty())?;
         }

@@ -1,4 +1,4 @@
-//! The new mount API (fsopen(2) and friends) with errors that say what the kernel said.
+//! The new mount API (fsopen(2) and friends), with the kernel's messages in errors.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -22,7 +22,7 @@ const STRING_BYTES_MAX: usize = 255;
 /// A filesystem being configured.
 pub(super) struct Context {
     fd: OwnedFd,
-    /// What errors are about.
+    /// The path for error messages.
     about: PathBuf,
     /// Kept open while their /proc paths are in use.
     held: Vec<OwnedFd>,
@@ -74,7 +74,8 @@ impl Context {
         fsconfig_set_flag(&self.fd, key).map_err(|e| self.error(key, e))
     }
 
-    /// A path parameter. One that is too long goes by its fd's name in /proc, which resolves to the same attached path.
+    /// A path parameter. One that is too long goes by its fd's name in /proc, which resolves to the
+    /// same attached path.
     pub(super) fn path(&mut self, key: &'static str, path: &Path) -> Result<()> {
         if path.as_os_str().len() <= STRING_BYTES_MAX {
             let bytes = path.as_os_str().as_bytes();
@@ -130,7 +131,7 @@ pub(super) fn bind_layer(dir: &Path, at: &Path) -> Result<()> {
     attach(tree.as_fd(), at)
 }
 
-/// Takes a mount away even if something still uses it; where nothing is mounted that is fine.
+/// Lazily unmounts a path; it is not an error if nothing is mounted.
 pub(super) fn detach(path: &Path) -> Result<()> {
     // A second mount may lie over the first after an interrupted start.
     loop {
@@ -145,10 +146,10 @@ pub(super) fn detach(path: &Path) -> Result<()> {
     }
 }
 
-/// Times that the kernel is asked again: each rename and each mount on the machine can be in the way of one try.
+/// Retries of `openat2`: any rename or mount on the machine can make one attempt fail.
 const RETRIES_MAX: usize = 1000;
 
-/// `openat2`, asked again where something moved on the machine while a `..` was followed (openat2(2): EAGAIN).
+/// `openat2`, retried on `EAGAIN` (a rename raced with the resolution of `..`).
 pub(super) fn openat2<P: rustix::path::Arg + Copy>(
     dir: impl AsFd,
     path: P,

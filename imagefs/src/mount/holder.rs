@@ -34,7 +34,7 @@ struct Wire {
 impl Holder {
     pub(super) fn new(ctr_dir: PathBuf, layers: Vec<Digest>, upper: &Upper) -> Holder {
         let upper_dir = match upper {
-            // A later process may run elsewhere.
+            // A later process may have another working directory.
             Upper::Disk { dir, .. } => {
                 Some(std::path::absolute(dir).unwrap_or_else(|_| dir.clone()))
             }
@@ -52,7 +52,8 @@ impl Holder {
         dir.join(id)
     }
 
-    /// Atomic against the death of this process. Not synced: after a power cut there are no mounts to know about.
+    /// Atomic against the death of this process. Not synced: after a power cut there are no mounts
+    /// to know about.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         let bytes = |p: &PathBuf| p.as_os_str().as_bytes().to_vec();
         let wire = Wire {
@@ -87,14 +88,15 @@ impl Holder {
     }
 }
 
-/// All records that can be read. Others are unfinished writes of a process that died before it mounted anything.
+/// All records that can be read. Others are unfinished writes of a process that died before it
+/// mounted anything.
 pub(super) fn read_all(dir: &Path) -> Result<Vec<Holder>> {
     let mut out = Vec::new();
     for name in disk::names(dir)? {
         let path = dir.join(&name);
         let holder = disk::read_file(&path, "holder record, bytes", HOLDER_BYTES_MAX)?
             .and_then(|b| Holder::parse(&b))
-            // A record under another name than its own is none of ours.
+            // Ignore a record whose file name does not match its contents.
             .filter(|h| h.path(dir) == path);
         match holder {
             Some(h) => out.push(h),

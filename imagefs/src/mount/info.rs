@@ -1,4 +1,5 @@
-//! /proc/thread-self/mountinfo, proc_pid_mountinfo(5): what is mounted in the caller's mount namespace.
+//! /proc/thread-self/mountinfo, proc_pid_mountinfo(5): what is mounted in the caller's mount
+//! namespace.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -15,18 +16,18 @@ pub(super) fn mount_points() -> Result<BTreeSet<PathBuf>> {
     Ok(parse(&text).collect())
 }
 
-/// Whether mounts below `dir` end with this mount namespace: it is neither that of PID 1 nor shares its mounts with it. The next process
-/// that is started like this one does not see them then.
+/// Whether mounts below `dir` would vanish with this mount namespace, because it is not PID 1's and
+/// does not propagate to it. A restarted agent would not see them.
 pub fn namespace_is_private(dir: &Path) -> bool {
     let on = |of: &str| Mount::of(&std::fs::read(format!("/proc/{of}/mountinfo")).ok()?, dir);
     match (on("thread-self"), on("1")) {
         (Some(own), Some(first)) => own.is_apart(&first),
-        // PID 1 shows nothing to this process.
+        // PID 1's mountinfo is not readable.
         _ => false,
     }
 }
 
-/// What a directory is on.
+/// The mount that contains a directory.
 #[derive(Debug, PartialEq, Eq)]
 struct Mount {
     /// Copies of a mount in other namespaces have other numbers.
@@ -39,7 +40,7 @@ impl Mount {
     fn of(text: &[u8], dir: &Path) -> Option<Self> {
         let mounts = text.split(|b| *b == b'\n').zip(parse(text));
         let above = mounts.filter(|(_, at)| dir.starts_with(at));
-        // Of two mounts at one place the later one is seen.
+        // Of two mounts on one path, the later one is visible.
         let (line, _) = above.max_by_key(|(_, at)| at.components().count())?;
         let mut fields = line.split(|b| *b == b' ');
         let id = fields.next()?.to_vec();
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_mount_is_apart_unless_it_shares_what_is_mounted() {
+    fn a_mount_copy_is_private_unless_it_propagates() {
         let text = b"21 1 0:5 / / rw shared:1 - ext4 x rw\n22 21 0:6 / /run rw shared:5 - tmpfs p rw\n\
                      23 22 0:7 / /run rw master:5 - tmpfs p rw\n24 21 0:8 / /running rw shared:9 master:2 - tmpfs p rw\n";
         let on = |dir: &str| Mount::of(text, Path::new(dir)).expect("a mount");

@@ -1,5 +1,6 @@
-//! Directories that a layer has without declaring them take their attributes from the layers below. Overlay would show
-//! the undeclared ones, so what they should be is found here and set in the upper layer.
+//! Finds the attributes of implicit directories, which a layer contains without a tar member of
+//! their own. They must come from the layers below, but overlayfs would show the defaults, so they
+//! are set in the upper layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -9,7 +10,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, fgetxattr,
 use rustix::io::Errno;
 
 use super::fs::openat2;
-use super::through::Through;
+use super::through::SymlinkWrite;
 use crate::error::{Error, Result};
 
 pub(super) struct Lower {
@@ -17,8 +18,8 @@ pub(super) struct Lower {
     pub(super) inherit: BTreeSet<Vec<u8>>,
 }
 
-/// What one layer says about a directory path.
-enum Says {
+/// The result of looking up a directory path in one layer.
+enum Lookup {
     /// Has it, with attributes of its own.
     Declared(Box<File>),
     Undeclared,
@@ -29,18 +30,18 @@ enum Says {
     Absent,
 }
 
-/// What the layers together say about undeclared directories.
-pub(super) struct Resolved {
-    /// Directories whose topmost layer does not declare them, and the one to copy attributes from: that of the topmost layer that
-    /// does. The root is the empty path.
+/// What must be corrected in the upper layer.
+pub(super) struct Inheritance {
+    /// Directories whose topmost layer does not declare them, and the one to copy attributes from:
+    /// that of the topmost layer that does. The root is the empty path.
     pub(super) attributes: BTreeMap<Vec<u8>, File>,
     /// Symlinks that would be hidden by such directories.
-    pub(super) through: Vec<Through>,
+    pub(super) through: Vec<SymlinkWrite>,
 }
 
 /// `lowers` is topmost first.
-pub(super) fn resolve(lowers: &[Lower]) -> Result<Resolved> {
-    let mut out = Resolved { attributes: BTreeMap::new(), through: Vec::new() };
+pub(super) fn resolve(lowers: &[Lower]) -> Result<Inheritance> {
+    let mut out = Inheritance { attributes: BTreeMap::new(), through: Vec::new() };
     // Sorted: a link is met before what lies below its name.
     let paths: BTreeSet<&Vec<u8>> = lowers.iter().flat_map(|l| &l.inherit).collect();
     for path in paths {
@@ -51,24 +52,25 @@ pub(super) fn resolve(lowers: &[Lower]) -> Result<Resolved> {
     Ok(out)
 }
 
-fn resolve_one(lowers: &[Lower], path: &[u8], out: &mut Resolved) -> Result<()> {
+fn resolve_one(lowers: &[Lower], path: &[u8], out: &mut Inheritance) -> Result<()> {
     let mut writers = Vec::new();
     for (depth, lower) in lowers.iter().enumerate() {
-        match says(lower, path)? {
-            Says::Declared(_) if writers.is_empty() => return Ok(()),
-            Says::Declared(dir) => {
+        match look_up(lower, path)? {
+            Lookup::Declared(_) if writers.is_empty() => return Ok(()),
+            Lookup::Declared(dir) => {
                 out.attributes.insert(path.to_vec(), *dir);
                 return Ok(());
             }
-            Says::Undeclared => writers.insert(0, depth),
-            Says::Hides => return Ok(()),
-            Says::Absent => {}
-            // A directory that a layer above declares has replaced the link knowingly, and ended the search.
-            Says::Symlink(len) if len == path.len() && !writers.is_empty() => {
-                out.through.push(Through { link: path.to_vec(), owner: depth, writers });
+            Lookup::Undeclared => writers.insert(0, depth),
+            Lookup::Hides => return Ok(()),
+            Lookup::Absent => {}
+            // A directory that a layer above declares has replaced the link knowingly, and ended
+            // the search.
+            Lookup::Symlink(len) if len == path.len() && !writers.is_empty() => {
+                out.through.push(SymlinkWrite { link: path.to_vec(), owner: depth, writers });
                 return Ok(());
             }
-            Says::Symlink(_) => return Ok(()),
+            Lookup::Symlink(_) => return Ok(()),
         }
     }
     Ok(())
@@ -81,11 +83,11 @@ fn open(root: &File, path: &[u8], flags: OFlags) -> Result<File, Errno> {
         .map(File::from)
 }
 
-fn says(lower: &Lower, path: &[u8]) -> Result<Says> {
+fn look_up(lower: &Lower, path: &[u8]) -> Result<Lookup> {
     let io = |e| Error::io("openat2 in layer", String::from_utf8_lossy(path).as_ref(), e);
     match open(&lower.root, path, OFlags::RDONLY | OFlags::DIRECTORY) {
-        Ok(_) if lower.inherit.contains(path) => Ok(Says::Undeclared),
-        Ok(dir) => Ok(Says::Declared(Box::new(dir))),
+        Ok(_) if lower.inherit.contains(path) => Ok(Lookup::Undeclared),
+        Ok(dir) => Ok(Lookup::Declared(Box::new(dir))),
         Err(Errno::NOENT) => hides_above(lower, path),
         // Something on the way, or the thing itself, is no directory: which, and is it a link?
         Err(Errno::NOTDIR | Errno::LOOP) => {
@@ -96,18 +98,18 @@ fn says(lower: &Lower, path: &[u8]) -> Result<Says> {
                 };
                 match FileType::from_raw_mode(stat.st_mode) {
                     FileType::Directory => {}
-                    FileType::Symlink => return Ok(Says::Symlink(len)),
-                    _ => return Ok(Says::Hides),
+                    FileType::Symlink => return Ok(Lookup::Symlink(len)),
+                    _ => return Ok(Lookup::Hides),
                 }
             }
-            Ok(Says::Hides)
+            Ok(Lookup::Hides)
         }
         Err(e) => Err(io(e)),
     }
 }
 
 /// Whether a directory above an absent path is opaque in this layer.
-fn hides_above(lower: &Lower, path: &[u8]) -> Result<Says> {
+fn hides_above(lower: &Lower, path: &[u8]) -> Result<Lookup> {
     let io = |e| Error::io("read overlay mark", String::from_utf8_lossy(path).as_ref(), e);
     let above = std::iter::once(&b""[..]).chain(prefixes(path).map(|(_, p)| p));
     for part in above {
@@ -117,12 +119,12 @@ fn hides_above(lower: &Lower, path: &[u8]) -> Result<Says> {
             Err(e) => return Err(io(e)),
         };
         match fgetxattr(&dir, "trusted.overlay.opaque", &mut [0u8; 8][..]) {
-            Ok(_) => return Ok(Says::Hides),
+            Ok(_) => return Ok(Lookup::Hides),
             Err(Errno::NODATA | Errno::NOTSUP) => {}
             Err(e) => return Err(io(e)),
         }
     }
-    Ok(Says::Absent)
+    Ok(Lookup::Absent)
 }
 
 /// `a`, `a/b`, `a/b/c` of `a/b/c`, with their lengths.

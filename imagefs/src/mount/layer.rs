@@ -1,4 +1,5 @@
-//! Mounting one layer: EROFS index and tar, from files, or through loop devices where these are in memory.
+//! Mounting one layer: EROFS index and tar, from files, or through loop devices where these are in
+//! memory.
 
 use std::fs::File;
 use std::path::Path;
@@ -35,8 +36,8 @@ pub(super) fn mount(files: &LayerFiles, at: &Path, loops: bool) -> Result<LayerB
     }
 }
 
-/// Whether direct reads of 512-byte granularity work on this file. With a coarser one EROFS mounts and then every read
-/// is an EIO, so this is asked first.
+/// Whether direct reads of 512-byte granularity work on this file. With a coarser one EROFS mounts
+/// and then every read is an EIO, so this is asked first.
 fn direct_io_aligns(path: &Path) -> bool {
     let mask = StatxFlags::DIOALIGN;
     statx(CWD, path, AtFlags::empty(), mask).is_ok_and(|s| {

@@ -25,17 +25,18 @@ pub(super) struct Layer {
     pub(super) inherit: Vec<Vec<u8>>,
 }
 
-/// What each root filesystem of a node is made with.
+/// Settings shared by all root filesystems of a node.
 pub(super) struct Base<'a> {
     /// An empty directory that belongs to root.
     pub(super) empty: &'a Path,
-    /// The store's directory, which does as well.
+    /// The store's directory, which also belongs to root.
     pub(super) store: &'a Path,
-    /// All layers are named to the kernel at once: before Linux 6.7 overlay takes them in no other way.
+    /// Pass all layers in one option, as overlayfs requires before Linux 6.7.
     pub(super) at_once: bool,
 }
 
-/// Mounts the overlay of `layers` at the holder's rootfs and completes it. On error the caller takes everything down.
+/// Mounts the overlay of `layers` at the holder's rootfs and completes it. On error the caller
+/// takes everything down.
 pub(super) fn assemble(
     layers: &[Layer],
     holder: &Holder,
@@ -44,7 +45,7 @@ pub(super) fn assemble(
     idmap: Option<BorrowedFd<'_>>,
 ) -> Result<()> {
     let owner = match idmap {
-        // Before Linux 6.3 a directory in memory shows no map; one beside the images does where these can.
+        // Before Linux 6.3 tmpfs cannot be idmapped; the store's file system may support it.
         Some(userns) => root_owner(base.empty, userns).or_else(|e| match e {
             Error::Kernel { .. } => root_owner(base.store, userns),
             e => Err(e),
@@ -57,7 +58,7 @@ pub(super) fn assemble(
         None => layers.iter().map(|l| l.path.clone()).collect(),
     };
     let lowers = open_lowers(layers, &paths)?;
-    let inherit::Resolved { attributes, through } = inherit::resolve(&lowers)?;
+    let inherit::Inheritance { attributes, through } = inherit::resolve(&lowers)?;
     let upper_dir = make_upper(holder, upper)?;
     let (u, w) = (upper_dir.join("u"), upper_dir.join("w"));
     make_fresh(&u, owner)?;
@@ -89,18 +90,18 @@ pub(super) fn assemble(
             let to = base::open_plain(&root, path)?;
             base::copy_attributes(from, &to.as_fd())
         };
-        let shown = || rootfs.join(String::from_utf8_lossy(path).as_ref());
-        set(from).map_err(|e| Error::io("set attributes", shown(), e))?;
+        let partial_guard = || rootfs.join(String::from_utf8_lossy(path).as_ref());
+        set(from).map_err(|e| Error::io("set attributes", partial_guard(), e))?;
     }
     for one in &through {
-        let shown = || rootfs.join(String::from_utf8_lossy(&one.link).as_ref());
+        let partial_guard = || rootfs.join(String::from_utf8_lossy(&one.link).as_ref());
         one.mend(&root, &lowers)
-            .map_err(|e| Error::io("put layers' files behind the link", shown(), e))?;
+            .map_err(|e| Error::io("put layers' files behind the link", partial_guard(), e))?;
     }
     base::complete(&root, &rootfs, owner)
 }
 
-/// The undoing of any prefix of [`assemble`].
+/// Undoes [`assemble`], however far it got.
 pub(super) fn take_down(holder: &Holder) -> Result<()> {
     let rootfs = holder.rootfs();
     fs::detach(&rootfs)?;
@@ -128,7 +129,7 @@ fn remove_empty(dir: &Path) -> Result<()> {
     }
 }
 
-/// Which owner the container's root is outside.
+/// The host uid and gid of the container's root.
 fn root_owner(dir: &Path, userns: BorrowedFd<'_>) -> Result<Owner> {
     // It belongs to 0:0; a copy of it seen through the map shows the answer.
     let tree = fs::idmapped_clone(dir, userns)?;
@@ -202,7 +203,8 @@ fn make_upper(holder: &Holder, upper: &Upper) -> Result<PathBuf> {
             fs.string("mode", "0755")?;
             fs.string("source", "quelea-upper")?;
             fs.create().map_err(|e| fs.error("create tmpfs", e))?;
-            // What a container writes is no programme of the host's: setuid files work through the overlay only.
+            // Files that a container writes must not run on the host: setuid works only through the
+            // overlay.
             let flags = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID;
             fs.attach(flags, &at)?;
             Ok(at)
@@ -239,15 +241,15 @@ fn mount(lowers: &[PathBuf], upper: &Path, work: &Path, empty: &Path, at: &Path)
     fs.attach(MountAttrFlags::MOUNT_ATTR_NODEV, at)
 }
 
-/// Said and not left to module parameters. A redirect or metacopy mark could only come from a layer, whose marks were
-/// stripped; index and nfs_export need lowers that never change their handles.
-/// One device number for the files of all layers, else `du -x` and `find -xdev` pass most of them over.
+/// Set explicitly rather than left to module parameters. Redirect and metacopy attributes are
+/// stripped from layers; `index` and `nfs_export` need lower layers with stable file handles.
 const OPTIONS: [(&str, &str); 4] =
     [("index", "off"), ("metacopy", "off"), ("redirect_dir", "nofollow"), ("xino", "on")];
 /// The upper does not outlive the container, so nothing in it is worth an fsync.
 const VOLATILE: &str = "volatile";
 
-/// As [`mount`], by mount(2). Its options have one page for the names of 127 layers, so each goes by its descriptor's.
+/// As [`mount`], by mount(2). Its options have one page for the names of 127 layers, so each goes
+/// by its descriptor's.
 fn mount_at_once(
     lowers: &[PathBuf],
     upper: &Path,

@@ -1,6 +1,6 @@
-//! Layers that write through a symlink of a lower one: `bin/tool` over a base whose `bin` leads to `usr/bin`, as tools make them that
-//! never see the base. Overlay would hide the link and all behind it, so the link is put back and what the layer has there is copied
-//! to where it leads.
+//! Handles layers that write through a lower layer's symlink: `bin/tool` over a base whose `bin`
+//! points to `usr/bin`, as built by tools that never see the base. Overlayfs would hide the
+//! symlink, so it is restored and the layer's files are copied to its target.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -15,11 +15,11 @@ use super::base::{copy_attributes, open_plain};
 use super::fs::openat2;
 use super::inherit::Lower;
 
-/// Directories in each other that are followed.
+/// Deepest nesting that is copied.
 const DEPTH_MAX: usize = 64;
 
-/// A symlink that layers above its own have a directory for, without declaring one.
-pub(super) struct Through {
+/// A symlink for which higher layers have an implicit directory.
+pub(super) struct SymlinkWrite {
     /// Where the link is.
     pub(super) link: Vec<u8>,
     /// The layer that has it, by its place from the top.
@@ -28,14 +28,14 @@ pub(super) struct Through {
     pub(super) writers: Vec<usize>,
 }
 
-impl Through {
+impl SymlinkWrite {
     /// Whether a path is the link or lies below it.
     pub(super) fn has(&self, path: &[u8]) -> bool {
         path.strip_prefix(self.link.as_slice())
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
     }
 
-    /// Puts the link back into the merged root, and behind it what the layers have below its name.
+    /// Restores the symlink in the merged root and copies the layers' files to its target.
     pub(super) fn mend(&self, root: &File, lowers: &[Lower]) -> Result<(), Errno> {
         let (above, name) = match self.link.iter().rposition(|b| *b == b'/') {
             Some(at) => self.link.split_at(at),
@@ -79,10 +79,10 @@ impl Through {
     }
 }
 
-/// From one layer to where its paths lead in the merged root.
+/// Copies one layer's files to the symlink's target in the merged root.
 struct Copy<'a> {
     root: &'a File,
-    /// The layers above: what they have stays.
+    /// Higher layers, whose files take precedence.
     newer: &'a [Lower],
     layer: &'a Lower,
 }
@@ -132,7 +132,8 @@ impl Copy<'_> {
                 }
                 // A whiteout.
                 FileType::CharacterDevice if stat.st_rdev == 0 => remove(&to, name.to_bytes(), 0)?,
-                // Devices and pipes of images are of no use in a container, whose root has no devices.
+                // Devices and pipes of images are of no use in a container, whose root has no
+                // devices.
                 _ => {}
             }
         }

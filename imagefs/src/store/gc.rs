@@ -1,4 +1,4 @@
-//! Garbage: what no reference, no pin and no running container names.
+//! Garbage collection of blobs that no reference, pin or running container uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -36,7 +36,6 @@ impl Drop for Pin {
     }
 }
 
-/// What a garbage collection removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GcReport {
     pub blobs: u64,
@@ -52,7 +51,8 @@ fn digests(record: &ImageRecord) -> impl Iterator<Item = Digest> {
 }
 
 impl Store {
-    /// Keeps the blobs of an image from [`gc`](Self::gc) while the guard lives: during a fetch, while a container runs.
+    /// Keeps the blobs of an image from [`gc`](Self::gc) while the guard lives: during a fetch,
+    /// while a container runs.
     pub fn pin(&self, record: &ImageRecord) -> Pin {
         self.pin_digests(digests(record))
     }
@@ -67,8 +67,8 @@ impl Store {
         Pin { store: self.clone(), digests }
     }
 
-    /// Every reference, and when its image was used last: since [`link`](Self::link) or [`mark_used`](Self::mark_used). It is the
-    /// reference file's time, so it outlives a reboot.
+    /// Every reference with the time of its last [`link`](Self::link) or
+    /// [`mark_used`](Self::mark_used). That is the reference file's mtime, so it survives a reboot.
     pub fn list_used(&self) -> Result<Vec<(ImageRecord, SystemTime)>> {
         let used = |record: ImageRecord| {
             let path = self.ref_path(&record.reference);
@@ -79,7 +79,7 @@ impl Store {
         self.list()?.into_iter().map(used).collect()
     }
 
-    /// The image with this manifest is used now, under each of its references here.
+    /// Updates the time of last use of all references to this manifest.
     pub fn mark_used(&self, manifest: &Digest) -> Result<()> {
         for record in self.list()?.iter().filter(|r| r.manifest_digest == *manifest) {
             let path = self.ref_path(&record.reference);
@@ -89,8 +89,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes every blob and layer that no reference, no pin and no record in `keep` names. `keep` is what running
-    /// containers use.
+    /// Removes every blob and layer that no reference, no pin and no record in `keep` names. `keep`
+    /// is what running containers use.
     pub fn gc(&self, keep: &[ImageRecord]) -> Result<GcReport> {
         let _gate = lock(&self.shared.gate);
         let mut live: BTreeSet<Digest> = lock(&self.shared.pins).keys().copied().collect();
@@ -118,7 +118,7 @@ impl Store {
         Ok(report)
     }
 
-    /// Moves something out of sight, durably: what is deleted afterwards can't show as half of itself after a power cut.
+    /// Moves a path to `trash/` durably, so that a power cut cannot leave it half deleted in place.
     pub(super) fn trash(&self, path: &Path) -> Result<PathBuf> {
         let n = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let to = self.shared.root.join("trash").join(n.to_string());
@@ -134,7 +134,7 @@ impl Store {
     }
 }
 
-/// The sizes of all files, each once however many names it has.
+/// Total file size below a path; hard links count once.
 fn size_of(path: &Path) -> u64 {
     let Ok(found) = std::fs::symlink_metadata(path) else { return 0 };
     if !found.is_dir() {

@@ -24,7 +24,7 @@ impl IngestDir {
 
 impl Drop for IngestDir {
     fn drop(&mut self) {
-        // After a commit it is not there any more; what cannot be removed now goes at the next open.
+        // A commit has renamed it. Leftovers are removed at the next open.
         let _ = disk::remove_tree(&self.path);
     }
 }
@@ -62,7 +62,6 @@ impl Ingest {
         Ok(Ingest { store: store.clone(), blob, body })
     }
 
-    /// What is being received.
     pub fn blob(&self) -> &BlobRef {
         &self.blob
     }
@@ -79,7 +78,7 @@ impl Ingest {
     /// After an error the ingest is to be dropped.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let found = self.received_bytes() + bytes.len() as u64;
-        // Of a layer that nobody has unpacked yet the size is not known.
+        // Size 0 means unknown: no node has decompressed the layer yet.
         if found > self.blob.size_bytes && self.blob.size_bytes > 0 {
             return Err(self.wrong_size(found));
         }
@@ -97,7 +96,8 @@ impl Ingest {
         Error::SizeMismatch { kind, digest, expected: size_bytes, found }
     }
 
-    /// Verifies the digest, builds a layer's index, makes the blob durable and visible. On error nothing is kept.
+    /// Verifies the digest, builds a layer's index, makes the blob durable and visible. On error
+    /// nothing is kept.
     pub fn commit(self) -> Result<()> {
         let found = self.received_bytes();
         if found != self.blob.size_bytes && self.blob.size_bytes > 0 {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::arriving::Shown;
 use super::ingest::IngestDir;
+use super::partial::PartialLayerGuard;
 use super::{LayerRecord, Store, lock};
 use crate::digest::{Digest, Hasher};
 use crate::disk::{self, NewFile};
@@ -21,20 +21,21 @@ use crate::tree;
 /// The index's name carries its format: another format is another file beside it.
 const INDEX: &str = "idx.v1";
 const META: &str = "meta.v1";
-/// Largest meta read: what the limits on names allow.
+/// Largest metadata file; follows from the limit on names in a layer.
 const META_BYTES_MAX: u64 = 2 * tree::TEXT_BYTES_MAX as u64;
-/// Bytes written between two looks at the free space.
+/// Bytes written between two checks of the free space.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
-/// What a larger index was made of is worth giving back to the machine at once: a node imports now and then, and runs for months.
+/// After building a larger index, free heap memory is returned to the kernel: imports are rare and
+/// the agent runs for months.
 const LARGE_INDEX_BYTES: u64 = 1 << 20;
 /// Buffer for reading a layer back.
 const READ_BYTES: usize = 256 << 10;
 
-/// What was found out about a layer when it was read.
+/// A layer's metadata, stored as `meta.v1`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Meta {
     size_bytes: u64,
-    /// Stores of before have the fs-verity digest here; nobody reads it.
+    /// Older stores have an fs-verity digest here; nothing reads it.
     unused: Digest,
     index_bytes: u64,
     index_digest: Digest,
@@ -70,7 +71,6 @@ impl PartialEq for Meta {
     }
 }
 
-/// What mounting needs of a layer.
 #[derive(Debug)]
 pub(crate) struct LayerFiles {
     pub(crate) tar: PathBuf,
@@ -111,7 +111,7 @@ impl TarFile {
     }
 }
 
-/// A layer on its way into a store: uncompressed tar bytes in, a directory below `layers/` out.
+/// Writes an uncompressed tar into `ingest/` and commits it to `layers/`.
 #[derive(Debug)]
 pub(crate) struct LayerWriter {
     store: Store,
@@ -122,14 +122,14 @@ pub(crate) struct LayerWriter {
     diff_id: Digest,
     next_space_check: u64,
     stored: u64,
-    shown: Shown,
+    partial_guard: PartialLayerGuard,
 }
 
 impl LayerWriter {
     pub(crate) fn new(store: &Store, diff_id: Digest) -> Result<LayerWriter> {
         let dir = store.ingest_dir()?;
         let tar = NewFile::create(dir.path.join("tar"))?;
-        let shown = Shown::new(store, diff_id, &dir.path.join("tar"))?;
+        let partial_guard = PartialLayerGuard::new(store, diff_id, &dir.path.join("tar"))?;
         Ok(LayerWriter {
             store: store.clone(),
             dir,
@@ -139,7 +139,7 @@ impl LayerWriter {
             diff_id,
             next_space_check: 0,
             stored: 0,
-            shown,
+            partial_guard,
         })
     }
 
@@ -147,7 +147,7 @@ impl LayerWriter {
         self.size
     }
 
-    /// Bytes that take room: holes of sparse files do not.
+    /// Bytes allocated on disk; holes are not counted.
     pub(crate) fn stored(&self) -> u64 {
         self.stored
     }
@@ -165,19 +165,19 @@ impl LayerWriter {
         self.sha.update(bytes);
         self.size = found;
         self.stored += self.tar.write_sparse(bytes)?;
-        self.shown.come(self.size);
+        self.partial_guard.set_length(self.size);
         self.tar.start_writeback();
         Ok(())
     }
 
     /// Verifies, indexes, syncs, renames.
     pub(crate) fn commit(self) -> Result<LayerRecord> {
-        let LayerWriter { store, dir, tar, sha, diff_id, shown, .. } = self;
+        let LayerWriter { store, dir, tar, sha, diff_id, partial_guard, .. } = self;
         let found = sha.finish();
         if found != diff_id {
             return Err(Error::DigestMismatch { kind: BlobKind::Layer, expected: diff_id, found });
         }
-        shown.whole();
+        partial_guard.complete();
         let verified = TarFile::open(&dir.path.join("tar"), store.sandbox)?;
         let mut index = NewFile::create(dir.path.join(INDEX))?;
         let meta = verified.index(&mut |piece| index.write(piece))?;
@@ -186,7 +186,8 @@ impl LayerWriter {
         tar.sync()?;
         disk::sync_dir(&dir.path)?;
         let to = store.layer_dir(&diff_id);
-        // Another download of the same layer may have been first, or an old one lost its files.
+        // A concurrent download may have committed first, or an incomplete old copy may be in the
+        // way.
         match disk::rename(&dir.path, &to) {
             Err(Error::Io { op: "rename", errno: Errno::NOTEMPTY | Errno::EXIST, .. }) => {
                 if store.layer_record(&diff_id)?.is_none() {
@@ -198,7 +199,7 @@ impl LayerWriter {
         }
         lock(&store.shared.suspect).remove(&diff_id);
         if store.unpacks() && !store.has_unpacked(&diff_id) {
-            // The layer is here all the same: its first mount tries again, and says why it cannot be.
+            // The layer is stored regardless. Its first mount retries and reports the error.
             let _ = store.make_directory(&diff_id, &verified);
         }
         if meta.index_bytes > LARGE_INDEX_BYTES {
@@ -215,7 +216,7 @@ impl Store {
         Ok(bytes.and_then(|b| Meta::decode(&b)))
     }
 
-    /// A layer that is here with all its files at their sizes.
+    /// Returns the layer if all its files exist with the recorded sizes.
     pub(crate) fn layer_record(&self, diff_id: &Digest) -> Result<Option<LayerRecord>> {
         let Some(meta) = self.layer_meta(diff_id)? else { return Ok(None) };
         let dir = self.layer_dir(diff_id);
@@ -225,8 +226,8 @@ impl Store {
         Ok(whole.then_some(LayerRecord::unpacked(*diff_id, size_bytes)))
     }
 
-    /// A layer ready to be mounted. One that was here when the machine went down uncleanly is rehashed first; if it is
-    /// not what its name says it is removed and reported missing.
+    /// Returns the files to mount. A layer that existed at an unclean shutdown is rehashed first;
+    /// if corrupt it is removed and reported missing.
     pub(crate) fn layer_files(&self, diff_id: &Digest) -> Result<LayerFiles> {
         let dir = self.layer_dir(diff_id);
         let missing = || self.missing_layer(diff_id);
@@ -251,10 +252,10 @@ impl Store {
         Error::MissingBlob { kind: BlobKind::Layer, digest: *diff_id, path }
     }
 
-    /// A layer with nothing in it, to find out how the kernel mounts one.
+    /// Creates an empty layer for probing how the kernel mounts layers.
     pub(crate) fn empty_layer(&self, dir: &IngestDir) -> Result<LayerFiles> {
         let (tar, index) = (dir.path.join("tar"), dir.path.join(INDEX));
-        // Two blocks of zeros end a tar; a page of them is what memory maps.
+        // Two blocks of zeros end a tar; a whole page keeps it mappable.
         let bytes = [0; 4096];
         disk::write_file(tar.clone(), &bytes)?;
         let mut file = NewFile::create(index.clone())?;
@@ -274,12 +275,12 @@ impl Store {
         }
     }
 
-    /// Reads a layer again and compares everything that is kept of it.
+    /// Verifies a layer's tar, index, metadata and unpacked directory.
     pub fn layer_is_sound(&self, diff_id: &Digest) -> Result<bool> {
         self.check_layer(diff_id).map(|(tar, unpacked)| tar && unpacked)
     }
 
-    /// Whether a layer's tar and index, and whether the directory made of it, are as they should be.
+    /// Returns whether tar and index are intact, and whether the unpacked directory is.
     fn check_layer(&self, diff_id: &Digest) -> Result<(bool, bool)> {
         let Some(tar) = self.verified_tar(diff_id)? else { return Ok((false, false)) };
         let unpacked = self.unpacked_is_sound(diff_id, &tar)?;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
-use crate::disk::log::{self, Unsynced};
+use crate::disk::log::{self, CrashMode};
 use crate::tarfmt::{Header, header};
 
 struct Scratch(PathBuf);
@@ -157,7 +157,8 @@ fn power_cuts_at_every_operation() {
     assert!(ops.len() > 60, "{}", ops.len());
     let mut seen = std::collections::BTreeSet::new();
     for n in 0..=ops.len() {
-        for unsynced in [Unsynced::Lost, Unsynced::NamesOnly, Unsynced::Garbage, Unsynced::Kept] {
+        for unsynced in [CrashMode::Lost, CrashMode::NamesOnly, CrashMode::Garbage, CrashMode::Kept]
+        {
             let replay = s.0.join(format!("{n}-{unsynced:?}"));
             log::power_cut(&ops[..n], &root, &replay, unsynced);
             let names = std::panic::catch_unwind(|| check(&replay, &images));

@@ -1,5 +1,6 @@
-//! Layers as plain directories, for kernels that mount none from files: below `unpacked/<diff_id>/` lies what the mounted index would
-//! show. Only mounts read them; each can be made again from its tar at any time.
+//! Unpacks layers into `unpacked/<diff_id>/` for kernels that cannot mount EROFS from files. The
+//! directory has the same contents as the mounted index, and can be recreated from the tar at any
+//! time.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -25,7 +26,7 @@ use crate::tree::{Body, Node, NodeId};
 
 /// Bytes copied or compared at a time; zeros of this length become a hole.
 const PIECE_BYTES: usize = 64 << 10;
-/// Bytes written between two looks at the free space.
+/// Bytes written between two checks of the free space.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
 impl Store {
@@ -38,7 +39,7 @@ impl Store {
         self.shared.unpacks.load(Ordering::Relaxed)
     }
 
-    /// Bytes that layers with this many take here: unpacked ones lie on the disk twice.
+    /// Disk space for layers of this total size: unpacked layers are stored twice.
     #[must_use]
     pub fn stored_bytes(&self, layer_bytes: u64) -> u64 {
         if self.unpacks() { layer_bytes.saturating_mul(2) } else { layer_bytes }
@@ -48,7 +49,6 @@ impl Store {
         self.shared.root.join("unpacked").join(diff_id.hex())
     }
 
-    /// Whether a layer is here as a directory.
     pub(crate) fn has_unpacked(&self, diff_id: &Digest) -> bool {
         self.unpacked_dir(diff_id).is_dir()
     }
@@ -68,7 +68,7 @@ impl Store {
         Ok(at)
     }
 
-    /// Makes the directory of a layer whose tar is here.
+    /// Unpacks a verified tar.
     pub(super) fn make_directory(&self, diff_id: &Digest, tar: &TarFile) -> Result<()> {
         let new = self.ingest_dir()?;
         let make = |name: &str| {
@@ -85,7 +85,7 @@ impl Store {
         close_dirs(&mut open, 0)?;
         let path = new.path.join("files");
         let fail = |e| Error::io("unpack a layer into", &path, e);
-        // One wait for all files, before the name says that they are there.
+        // One sync for all files, before the rename publishes them.
         syncfs(&files).map_err(fail)?;
         match disk::rename(&path, &self.unpacked_dir(diff_id)) {
             // Another thread was first.
@@ -94,7 +94,8 @@ impl Store {
         }
     }
 
-    /// Whether the files of an unpacked layer are those in its tar. True for one that is not unpacked.
+    /// Whether the files of an unpacked layer are those in its tar. True for one that is not
+    /// unpacked.
     pub(super) fn unpacked_is_sound(&self, diff_id: &Digest, tar: &TarFile) -> Result<bool> {
         let at = self.unpacked_dir(diff_id);
         let root = match open_dir(rustix::fs::CWD, at.as_os_str().as_bytes()) {
@@ -129,7 +130,7 @@ impl Store {
 struct Writer<'a> {
     store: &'a Store,
     tar: &'a File,
-    /// Files with several names are made here, under their number, and linked from there.
+    /// Hard-linked files are created here, named by node id, and linked from here.
     links: OwnedFd,
     piece: Vec<u8>,
     written: u64,
@@ -143,8 +144,8 @@ struct OpenDir {
     path: PathBuf,
 }
 
-/// Closes all but the first `depth` directories. Their attributes are set only now, because filling a
-/// directory changes its time.
+/// Closes all but the first `depth` directories. Their attributes are set only now, because filling
+/// a directory changes its time.
 fn close_dirs(open: &mut Vec<OpenDir>, depth: usize) -> Result<()> {
     while open.len() > depth
         && let Some(dir) = open.pop()
@@ -191,7 +192,8 @@ impl Writer<'_> {
         if !matches!(first, Err(Errno::NOENT | Errno::MLINK)) {
             return first.map_err(|e| Error::io("link", path, e));
         }
-        // The first name of this file, or the first beyond what the file system links: it goes on with a copy.
+        // This is the file's first link, or the file system's link limit is reached: make a new
+        // copy.
         let links = self.links.try_clone().map_err(|e| Error::io("dup", path, e))?;
         let _ = unlinkat(&links, &number, AtFlags::empty());
         self.make(node, &links, number.as_bytes(), path)?;
@@ -246,7 +248,7 @@ fn open_dir(above: impl std::os::fd::AsFd, name: &[u8]) -> Result<OwnedFd, Errno
     openat(above, name, flags, Mode::empty())
 }
 
-/// Owner, mode, extended attributes and time, in the order in which none takes another away.
+/// Sets owner, mode, xattrs and time, in that order: chown clears setuid bits and capabilities.
 fn set_attributes(dir: &OwnedFd, name: &[u8], node: &Node) -> Result<(), Errno> {
     let a = &node.attrs;
     let (uid, gid) = (Uid::from_raw(a.uid), Gid::from_raw(a.gid));
@@ -261,9 +263,10 @@ fn set_attributes(dir: &OwnedFd, name: &[u8], node: &Node) -> Result<(), Errno> 
         let plain = matches!(node.body, Body::File { .. } | Body::Dir(_));
         for (key, value) in &a.xattrs {
             match setxattr(&path, key.as_slice(), value, XattrFlags::empty()) {
-                // xattr(7): links and devices have none of the user's; in a mounted layer nobody reads them either.
+                // xattr(7): symlinks and devices cannot have `user.*` attributes; a mounted layer
+                // hides them too.
                 Err(Errno::PERM) if !plain && key.starts_with(b"user.") => {}
-                // A file system without ACLs: the mode says the most of it.
+                // The file system lacks ACLs; the mode bits are the closest match.
                 Err(Errno::NOTSUP) if key.starts_with(b"system.") => {}
                 other => other?,
             }

@@ -52,7 +52,8 @@ pub enum TarFault {
     Root,
     /// An extended attribute over 64 KiB, or too many bytes of them.
     XattrSize,
-    /// An extended attribute outside user, security, trusted and the POSIX ACLs, or a malformed ACL.
+    /// An extended attribute outside user, security, trusted and the POSIX ACLs, or a malformed
+    /// ACL.
     XattrName,
     /// More members, names or links than the limits allow.
     TooMany,

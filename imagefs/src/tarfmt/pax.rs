@@ -1,4 +1,5 @@
-//! PAX extended headers: records of `"<length> <key>=<value>\n"` (POSIX pax(1), "pax Extended Header").
+//! PAX extended headers: records of `"<length> <key>=<value>\n"` (POSIX pax(1), "pax Extended
+//! Header").
 
 use super::{Kind, Member, TarFault};
 
@@ -37,7 +38,7 @@ impl Pax {
             return Err(TarFault::Type(b'S'));
         }
         if value.is_empty() {
-            // POSIX: an empty value takes a record back.
+            // POSIX: an empty value deletes the record.
             match key {
                 b"path" => self.path = None,
                 b"linkpath" => self.link = None,
@@ -89,7 +90,7 @@ impl Pax {
     }
 }
 
-/// What a global header says holds for no member, as in containerd and Docker: `git archive` writes a comment, others their defaults.
+/// Global headers are validated and then ignored, as in containerd and Docker.
 pub(super) fn check_global(data: &[u8]) -> Result<(), TarFault> {
     Records(data).try_for_each(|record| record.map(drop))
 }

@@ -1,4 +1,4 @@
-//! A header block: its fields as they lie there.
+//! Access to the fields of a raw tar header.
 
 use super::{BLOCK, Kind, Member, TarFault};
 
@@ -12,7 +12,6 @@ pub(super) struct Attributes {
     minor: u32,
 }
 
-/// A raw header block.
 pub(super) struct Raw<'a>(pub(super) &'a [u8; BLOCK]);
 
 impl Raw<'_> {
@@ -131,8 +130,9 @@ impl Raw<'_> {
     }
 }
 
-/// Octal digits after optional spaces, with nothing but spaces and NULs behind; no digits at all are 0. Digits behind a
-/// leading NUL are a number to some readers and none to others, so they are refused.
+/// Octal digits after optional spaces, with nothing but spaces and NULs behind; no digits at all
+/// are 0. Digits behind a leading NUL are a number to some readers and none to others, so they are
+/// refused.
 fn octal(field: &[u8]) -> Option<u64> {
     let pad = |b: &u8| *b == b' ' || *b == 0;
     let start = field.iter().position(|b| *b != b' ').unwrap_or(field.len());

@@ -97,7 +97,8 @@ fn malformed_headers() {
     for t in [b'S', b'D', b'M', b'V', b'N', b'A', b'X', b'?'] {
         assert_eq!(fault(&plain(b"a", t, 0)), TarFault::Type(t));
     }
-    // What has no data has none, whatever its header says; readers disagree on a directory of V7 alone.
+    // What has no data has none, whatever its header says; readers disagree on a directory of V7
+    // alone.
     for t in [b'1', b'2', b'3', b'4', b'5', b'6'] {
         let tar = [plain(b"a", t, 700), plain(b"b", b'0', 0)].concat();
         let sizes: Vec<u64> = parse(&tar, 99).unwrap().iter().map(|m| m.size).collect();
@@ -302,9 +303,10 @@ fn random_tar(rng: &mut impl FnMut(u64) -> u64) -> Vec<u8> {
     tar
 }
 
-/// Every tar that is taken here reads the same in Python. (The other way round is not wanted: this parser refuses more.)
+/// Every tar that is taken here reads the same in Python. (The other way round is not wanted: this
+/// parser refuses more.)
 #[test]
-fn what_is_taken_reads_the_same_in_python() {
+fn accepted_tars_read_the_same_in_python() {
     let dir = std::env::temp_dir().join(format!("imagefs-python-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
     let mut state = 0x1234_5678_9abc_def1u64;
@@ -330,7 +332,7 @@ fn what_is_taken_reads_the_same_in_python() {
     }
     let Ok(out) = out.map(|o| String::from_utf8(o.stdout).unwrap()).map_err(|e| println!("{e}"))
     else {
-        skip::because("what_is_taken_reads_the_same_in_python", "no python3");
+        skip::because("accepted_tars_read_the_same_in_python", "no python3");
         return;
     };
     let mut theirs = std::collections::BTreeMap::<String, Vec<String>>::new();

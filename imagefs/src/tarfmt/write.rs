@@ -1,4 +1,5 @@
-//! Writing headers: ustar, with a PAX header before it where ustar has no room. The same member gives the same bytes.
+//! Writing headers: ustar, with a PAX header before it where ustar has no room. The same member
+//! gives the same bytes.
 
 use super::{BLOCK, padding};
 

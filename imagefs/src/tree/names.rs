@@ -1,14 +1,15 @@
-//! A directory's entries in byte order, in little more memory than their names take: 400,000 files are no reason for a node of
-//! 512 MiB to refuse an image. Sorted lists of bounded length, so that no order of members makes an insertion expensive.
+//! A directory's entries in byte order, stored compactly so that a node with 512 MiB can index
+//! 400,000 files. They are kept in sorted lists of bounded length, so insertion is cheap in any
+//! order.
 
 use super::NodeId;
 
-/// Longest list; a full one is split, or left as it is where names come in order.
+/// A full list is split, unless names arrive in order.
 const LIST_MAX: usize = 512;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Names {
-    /// None is empty, and each begins after the end of the one before.
+    /// No list is empty, and each sorts after the previous one.
     lists: Vec<List>,
 }
 
@@ -56,7 +57,7 @@ impl List {
 }
 
 impl Names {
-    /// Where a name is, or belongs.
+    /// The index of the list that holds, or would hold, a name.
     fn list(&self, name: &[u8]) -> usize {
         let begins = |list: &List| list.entries.first().is_some_and(|e| list.name(e) <= name);
         self.lists.partition_point(begins).saturating_sub(1)
@@ -67,7 +68,7 @@ impl Names {
         list.entries.get(list.find(name).ok()?).map(|entry| entry.id)
     }
 
-    /// Gives a name an inode, whatever it had before.
+    /// Inserts or replaces an entry.
     pub(crate) fn insert(&mut self, name: &[u8], id: NodeId) {
         let at = self.list(name);
         let last = at + 1 >= self.lists.len();

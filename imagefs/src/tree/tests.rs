@@ -192,7 +192,7 @@ fn paths_lead_through_links_of_the_same_layer() {
 }
 
 #[test]
-fn aufs_leaves_nothing_but_what_links_lead_to() {
+fn aufs_metadata_is_dropped_except_link_targets() {
     let t = build(&[
         dir(".wh..wh.plnk"),
         file(".wh..wh.plnk/123.4"),
@@ -222,7 +222,8 @@ fn whiteouts() {
         assert_eq!(listing(&t), [" dir 3", "/d dir opaque 2"]);
         assert_eq!(t.inherit, [b"".to_vec()]);
     }
-    // Opaque by marker: the undeclared directory keeps the attributes from below, what is in it does not.
+    // Opaque by marker: the undeclared directory keeps the attributes from below, what is in it
+    // does not.
     let t = build(&[file("d/.wh..wh..opq"), file("d/e/f"), file("d/.wh.x")]).unwrap();
     assert_eq!(listing(&t), [" dir 3", "/d dir opaque 3", "/d/e dir 2", "/d/e/f file 1"]);
     assert_eq!(t.inherit, [b"".to_vec(), b"d".to_vec()]);

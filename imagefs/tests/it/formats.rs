@@ -246,7 +246,7 @@ fn refused(f: impl FnOnce(&mut Value, &mut Value)) -> Error {
 }
 
 #[test]
-fn manifests_that_lie() {
+fn inconsistent_manifests_are_refused() {
     let other = json!(Digest::of(b"other"));
     let e = refused(|m, _| m["layers"][0]["digest"] = other.clone());
     assert!(matches!(e, Error::MissingBlob { .. }), "{e}");
@@ -282,7 +282,7 @@ fn manifests_that_lie() {
 }
 
 #[test]
-fn blobs_that_lie() {
+fn blobs_with_wrong_digests_are_refused() {
     let t = sample();
     let gz = gzip(&t);
     let s = Scratch::new("lies");
@@ -448,27 +448,25 @@ fn hostile_layers_are_refused_whole() {
         (patched(0, 0xff), Checksum),
         (sample()[..1000].to_vec(), Truncated),
         ([sample(), b"x".to_vec()].concat(), Trailing),
-        (gzip(&gzip(&sample())), Checksum),
+        // Compressed twice: the layer is a gzip stream, not a tar.
+        (gzip(&sample()), Checksum),
     ] {
         let s = Scratch::new("hostile");
         let blob = gzip(&layer);
-        // Twice gzipped is a gzip stream that is no tar.
-        let inner =
-            if fault == Checksum && layer.starts_with(&[0x1f]) { gzip(&sample()) } else { layer };
-        layout(&s.join("l"), "a:1", &[(media::LAYER_GZIP, blob, inner.clone())]);
+        layout(&s.join("l"), "a:1", &[(media::LAYER_GZIP, blob, layer.clone())]);
         let e = import(&s, &s.join("l"), None).unwrap_err();
-        let truncated = matches!(e, Error::Tar { fault: f, .. } if f == fault);
-        assert!(truncated, "want {fault:?}, got {e}");
+        let refused = matches!(e, Error::Tar { fault: f, .. } if f == fault);
+        assert!(refused, "want {fault:?}, got {e}");
         // The same from a peer.
         let store = Store::open(s.join("store")).unwrap();
         let blob = imagefs::BlobRef {
             kind: imagefs::BlobKind::Layer,
-            digest: Digest::of(&inner),
-            size_bytes: inner.len() as u64,
+            digest: Digest::of(&layer),
+            size_bytes: layer.len() as u64,
         };
         let mut ingest = store.ingest(blob).unwrap();
         let got =
-            inner.chunks(333).try_for_each(|c| ingest.write(c)).and_then(|()| ingest.commit());
+            layer.chunks(333).try_for_each(|c| ingest.write(c)).and_then(|()| ingest.commit());
         assert!(matches!(got, Err(Error::Tar { fault: f, .. }) if f == fault), "{got:?}");
         assert_eq!(fs::read_dir(s.join("store/layers")).unwrap().count(), 0);
         assert_eq!(fs::read_dir(s.join("store/ingest")).unwrap().count(), 0);

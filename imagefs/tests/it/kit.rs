@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use imagefs::oci::media;
 use imagefs::{Digest, Image, ImageRecord, Store};
 
-/// A directory that goes away with the value, whatever is mounted below it in this thread's namespace.
+/// A directory that goes away with the value, whatever is mounted below it in this thread's
+/// namespace.
 pub(crate) struct Scratch(PathBuf);
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -52,10 +53,12 @@ impl Drop for Scratch {
     }
 }
 
-/// Gives the calling thread its own mount namespace; false (and a SKIP line) where that is not allowed.
+/// Gives the calling thread its own mount namespace; false (and a SKIP line) where that is not
+/// allowed.
 pub(crate) fn private_mounts(test: &str) -> bool {
     use rustix::mount::{MountPropagationFlags, mount_change};
-    // SAFETY: unshare(CLONE_NEWNS) touches no memory; it gives this thread its own fs_struct and mount namespace.
+    // SAFETY: unshare(CLONE_NEWNS) touches no memory; it gives this thread its own fs_struct and
+    // mount namespace.
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0 {
         let why = std::io::Error::last_os_error();
         skip::because(test, format_args!("unshare(CLONE_NEWNS): {why}"));
@@ -119,7 +122,8 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     e.finish().unwrap()
 }
 
-/// Writes an OCI layout with one image of these layers (media type, blob, uncompressed tar) and returns the manifest.
+/// Writes an OCI layout with one image of these layers (media type, blob, uncompressed tar) and
+/// returns the manifest.
 pub(crate) fn layout(dir: &Path, name: &str, layers: &[(&str, Vec<u8>, Vec<u8>)]) -> Digest {
     let blobs = dir.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();

@@ -1,4 +1,5 @@
-//! imagefs through its public API, on a real kernel. Tests that mount do so in a mount namespace of their own.
+//! imagefs through its public API, on a real kernel. Tests that mount do so in a mount namespace of
+//! their own.
 
 // Helpers outside #[test] functions unwrap as well: a panic is the report.
 #![allow(clippy::unwrap_used)]

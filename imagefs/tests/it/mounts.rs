@@ -191,7 +191,8 @@ fn missing_mount_points_are_made_inside_the_root() {
     let up = format!("../../../../../../../../../../../..{out}");
     let hosts = format!("{out}/hosts");
     let layer = tar(&[
-        // Dangling, absolute out of the root, relative out of the root, a loop, and one that stays inside.
+        // Dangling, absolute out of the root, relative out of the root, a loop, and one that stays
+        // inside.
         M::Link("proc", "/nowhere"),
         M::Link("sys", &out),
         M::Link("dev", &up),
@@ -286,7 +287,8 @@ fn a_power_cut_leaves_leftovers_that_a_sweep_removes() {
     let (store, image) = store_with(&s, &[tar(&[M::File("a", b"1")])]);
     let run = s.join("run");
     let up = store.upper_dir("a");
-    // In another thread's mount namespace, which goes away with the thread: the mounts vanish, the files stay.
+    // In another thread's mount namespace, which goes away with the thread: the mounts vanish, the
+    // files stay.
     let (st, im, r, c, u) = (store.clone(), image.clone(), run.clone(), s.join("c"), up.clone());
     std::thread::spawn(move || {
         assert!(private_mounts("power cut"));
@@ -306,12 +308,13 @@ fn a_power_cut_leaves_leftovers_that_a_sweep_removes() {
     assert_eq!(mounted(s.path()), 0);
 }
 
-/// As an agent whose unit gives each start a mount namespace of its own finds the pods of the one before.
+/// As an agent whose unit gives each start a mount namespace of its own finds the pods of the one
+/// before.
 #[test]
-fn what_a_container_of_another_mount_namespace_uses_stays() {
+fn layers_used_in_another_mount_namespace_are_kept() {
     let s = Scratch::new("hidden");
     assert!(!imagefs::namespace_is_private(s.path()), "that of the machine's processes");
-    if !private_mounts("what_a_container_of_another_mount_namespace_uses_stays") {
+    if !private_mounts("layers_used_in_another_mount_namespace_are_kept") {
         return;
     }
     assert!(imagefs::namespace_is_private(s.path()));

@@ -124,8 +124,8 @@ fn make_tree(dir: &Path, rich: bool) {
 }
 
 #[test]
-fn what_gnu_tar_extracts_is_what_is_mounted() {
-    let name = "what_gnu_tar_extracts_is_what_is_mounted";
+fn mounted_layer_matches_gnu_tar_extraction() {
+    let name = "mounted_layer_matches_gnu_tar_extraction";
     let s = Scratch::new("gnu");
     if !private_mounts(name) {
         return;
@@ -248,7 +248,8 @@ fn remove(m: &mut Model, path: &str) {
     m.retain(|k, _| k != path && !k.starts_with(&below));
 }
 
-/// Extracts one layer over the rest: first what it hides, then what it has, in order (OCI image spec, layer.md).
+/// Extracts one layer over the rest: first what it hides, then what it has, in order (OCI image
+/// spec, layer.md).
 fn extract(m: &mut Model, ops: &[Op]) {
     for op in ops {
         match op {

@@ -1,4 +1,5 @@
-//! pack -> import -> serve -> ingest elsewhere -> mount -> read, and every format an image comes in.
+//! pack -> import -> serve -> ingest elsewhere -> mount -> read, and every format an image comes
+//! in.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

@@ -104,7 +104,7 @@ fn ingest_takes_exactly_what_was_announced() {
 }
 
 #[test]
-fn garbage_is_what_nothing_names() {
+fn gc_removes_only_unreferenced_blobs() {
     let s = Scratch::new("gc");
     let (store, a) = store_with(&s, &[layer(1, 10), layer(2, 10)]);
     crate::kit::layout(
@@ -208,7 +208,8 @@ fn a_disk_that_is_full_in_the_middle_keeps_nothing() {
     let disk = Scratch::below(outer.path(), "disk");
     let limits = imagefs::Limits { reserve_bytes: 0, ..imagefs::Limits::default() };
     let store = Store::open_with(disk.join("store"), limits).unwrap();
-    // Its size is not known, as of one that nobody has unpacked yet: it begins, and the disk fills up.
+    // Its size is not known, as of one that nobody has unpacked yet: it begins, and the disk fills
+    // up.
     let bytes = layer(1, 6 << 20);
     let blob = BlobRef { kind: BlobKind::Layer, digest: Digest::of(&bytes), size_bytes: 0 };
     let mut ingest = store.ingest(blob).unwrap();

@@ -1,4 +1,5 @@
-//! Images go when an operator says so and nothing needs them; and what nodes and replicas use is told.
+//! Images go when an operator says so and nothing needs them; and what nodes and replicas use is
+//! told.
 
 use std::path::PathBuf;
 

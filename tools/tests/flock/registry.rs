@@ -1,4 +1,4 @@
-//! Images from a registry: through one node for all, by digest, and what it refuses is told.
+//! Images from a registry: logins, mirrors, one pull per blob, and `registry serve`.
 
 mod admission;
 
@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use crate::support::Flock;
 
-/// The read half of a registry (OCI distribution spec), over an OCI layout; on this machine's loopback, without TLS.
+/// The read half of a registry (OCI distribution spec), over an OCI layout; on this machine's
+/// loopback, without TLS.
 struct Registry {
     port: u16,
     /// Paths asked for, and how often.
@@ -153,6 +154,47 @@ fn a_private_image_comes_by_the_login_of_its_namespace_and_is_for_no_other() {
 }
 
 #[test]
+fn logins_come_from_credential_helpers_the_environment_and_podman() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let flock = Flock::named("registry-helpers");
+    flock.ok(&["dev", "--nodes", "1", "--detach"]);
+    let host = format!("localhost:{}", Registry::serve(flock.dir.clone()).port);
+    let helper = flock.dir.join("docker-credential-test");
+    let script = "#!/bin/sh\nread -r host\necho '{\"Username\":\"ann\",\"Secret\":\"secret\"}'\n";
+    std::fs::write(&helper, script).unwrap();
+    std::fs::set_permissions(&helper, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let auths = format!(r#"{{"auths":{{"{host}":{{"username":"ann","password":"secret"}}}}}}"#);
+    let cases = [
+        ("DOCKER_CONFIG", "config.json", r#"{"credsStore":"test"}"#.to_owned()),
+        ("DOCKER_CONFIG", "config.json", format!(r#"{{"credHelpers":{{"{host}":"test"}}}}"#)),
+        ("XDG_RUNTIME_DIR", "containers/auth.json", auths.clone()),
+        ("XDG_CONFIG_HOME", "containers/auth.json", auths.clone()),
+        ("DOCKER_AUTH_CONFIG", "", auths),
+    ];
+    for (number, (variable, file, text)) in cases.into_iter().enumerate() {
+        let dir = flock.dir.join(number.to_string());
+        std::fs::create_dir_all(dir.join("containers")).unwrap();
+        let mut login = flock.command(&["registry", "login", &host]);
+        // Hide the logins of the user who runs the test.
+        login.env_remove("DOCKER_AUTH_CONFIG").env_remove("REGISTRY_AUTH_FILE");
+        for name in ["DOCKER_CONFIG", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"] {
+            login.env(name, &flock.dir);
+        }
+        if file.is_empty() {
+            login.env(variable, &text);
+        } else {
+            std::fs::write(dir.join(file), &text).unwrap();
+            login.env(variable, &dir);
+        }
+        let output = login.env("PATH", &flock.dir).output().unwrap();
+        assert!(output.status.success(), "{variable} {text}: {output:?}");
+        assert!(flock.ok(&["registry", "ls"]).contains("ann"));
+        flock.ok(&["registry", "logout", &host]);
+    }
+}
+
+#[test]
 fn an_image_comes_through_the_mirror_that_an_operator_named() {
     let flock = Flock::up("registry-mirror", 2);
     let registry = Registry::serve(fresh(&flock, "mirrored"));
@@ -214,7 +256,7 @@ fn ask(port: u16, what: &str, headers: &str, body: &[u8]) -> String {
 }
 
 #[test]
-fn what_docker_pushes_runs_under_its_name() {
+fn a_pushed_image_runs_under_its_name() {
     let flock = Flock::up("registry-push", 1);
     let layout = fresh(&flock, "pushed");
     let mut serve = flock.command(&["registry", "serve", "--port", "0"]);

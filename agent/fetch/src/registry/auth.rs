@@ -1,5 +1,5 @@
-//! What a registry wants to know before it answers: a password, or a token from the server that it names (distribution's
-//! `docs/spec/auth/token.md`).
+//! Registry authentication: Basic, or a Bearer token from the server that the challenge names
+//! (distribution's `docs/spec/auth/token.md`).
 
 use std::time::{Duration, SystemTime};
 
@@ -9,22 +9,21 @@ use hyper::{HeaderMap, Method, header};
 use serde::Deserialize;
 
 use super::hosts::{IDENTITY, Target};
-use super::wire::{Url, Wire};
-use super::{Fault, WORDS_BYTES_MAX, read_body};
+use super::http::{Url, Wire};
+use super::{ERROR_BYTES_MAX, Fault, read_body};
 
-/// The specification's minimum, also of a token that does not say how long it lasts.
-const LASTS_MIN: Duration = Duration::from_secs(60);
+/// The specification's minimum, and the default without `expires_in`.
+const TOKEN_LIFETIME_MIN: Duration = Duration::from_secs(60);
 /// A longer `expires_in` is cut to this, so that adding it to an `Instant` cannot overflow.
 const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(86_400);
-/// A token is renewed so much before its end.
-const LASTS_LESS: Duration = Duration::from_secs(10);
-/// A clock that differs by more makes tokens invalid.
-const CLOCK_OFF: Duration = Duration::from_secs(60);
+const TOKEN_RENEW_MARGIN: Duration = Duration::from_secs(10);
+/// A larger skew invalidates tokens.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// What goes into the header `Authorization`, and for how long.
-pub(super) struct Fresh {
+/// A value for the `Authorization` header.
+pub(super) struct Authorization {
     pub(super) header: String,
-    pub(super) lasts: Duration,
+    pub(super) lifetime: Duration,
 }
 
 /// A challenge of `WWW-Authenticate`, RFC 9110 section 11.3.
@@ -70,7 +69,7 @@ fn challenges(text: &str) -> Vec<Challenge> {
     found
 }
 
-/// What `Authorization` says of `user:password`, RFC 7617.
+/// The Basic credentials for `user:password`, RFC 7617.
 pub(super) fn basic(login: &str) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut out = String::from("Basic ");
@@ -96,12 +95,12 @@ struct Token {
     expires_in: Option<u64>,
 }
 
-/// When a server may be asked again: it says so in seconds or as a date (RFC 9110, section 10.2.3).
+/// Parses `Retry-After`, which is seconds or a date (RFC 9110, section 10.2.3).
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<u64> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     let date = || {
         let until = httpdate::parse_http_date(text).ok()?;
-        // By its own clock, where it tells the time.
+        // Prefer the server's clock, from its `Date` header.
         let now = headers.get(header::DATE).and_then(|date| date.to_str().ok());
         let now = now.and_then(|now| httpdate::parse_http_date(now).ok());
         let left = until.duration_since(now.unwrap_or_else(SystemTime::now));
@@ -110,13 +109,13 @@ pub(super) fn retry_after(headers: &HeaderMap) -> Option<u64> {
     text.parse().ok().or_else(date)
 }
 
-/// Answers a registry's challenge: for a pull, or to try out a login.
+/// Answers a registry's challenge, for a pull or to check a login.
 pub(super) async fn answer(
     wire: &Wire,
     target: &Target<'_>,
     is_pull: bool,
     headers: &HeaderMap,
-) -> Result<Fresh, Fault> {
+) -> Result<Authorization, Fault> {
     let origin = target.to_string();
     let refused = |status, retry_s, words: String| Fault::Refused {
         origin: origin.clone(),
@@ -129,9 +128,10 @@ pub(super) async fn answer(
         texts.filter_map(|text| text.to_str().ok()).flat_map(challenges).collect();
     let Some(bearer) = all.iter().find(|c| c.scheme == "bearer") else {
         return match target.login.filter(|_| all.iter().any(|c| c.scheme == "basic")) {
-            Some(login) => {
-                Ok(Fresh { header: basic(&login.words()), lasts: Duration::from_secs(3600) })
-            }
+            Some(login) => Ok(Authorization {
+                header: basic(&login.words()),
+                lifetime: Duration::from_secs(3600),
+            }),
             None => Err(refused(
                 401,
                 None,
@@ -145,18 +145,19 @@ pub(super) async fn answer(
     let realm = bearer.get("realm").unwrap_or_default();
     let wrong = |words: String| Fault::Wrong { origin: origin.clone(), words };
     let mut url = Url::parse(realm).map_err(wrong)?;
-    // A password crosses no network in clear that the registry itself is not reached through.
+    // Never send a password in clear text over the network if the registry itself uses TLS.
     if !url.is_tls() && target.base.is_tls() && !url.is_loopback() {
         return Err(wrong(format!("it sends for its token to {realm}, which is not encrypted")));
     }
     let scope = format!("repository:{}:pull", target.repository);
-    // Some token servers refuse a wrong password only where nothing is asked for with it, as docker tries out a login.
+    // Like `docker login`, check a login without a scope: some token servers reject a wrong
+    // password only then.
     let scope = is_pull.then(|| bearer.get("scope").unwrap_or(&scope));
-    let asked = [("service", bearer.get("service")), ("scope", scope)];
-    let asked = asked.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let parameters = [("service", bearer.get("service")), ("scope", scope)];
+    let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let identity = target.login.filter(|login| login.user == IDENTITY);
     let sent = match identity {
-        // An identity token is handed in by a form (distribution's `docs/spec/auth/oauth.md`).
+        // An identity token is exchanged by POST (distribution's `docs/spec/auth/oauth.md`).
         Some(login) => {
             let fixed = [
                 ("grant_type", "refresh_token"),
@@ -164,13 +165,13 @@ pub(super) async fn answer(
                 ("refresh_token", login.password.as_str()),
             ];
             let pair = |(name, value): (&str, &str)| format!("{name}={}", escape(value));
-            let form: Vec<String> = fixed.into_iter().chain(asked).map(pair).collect();
+            let form: Vec<String> = fixed.into_iter().chain(parameters).map(pair).collect();
             let kind = "application/x-www-form-urlencoded".to_owned();
             let headers = [(header::CONTENT_TYPE, kind)];
             wire.send(Method::POST, &url, &headers, &form.join("&").into()).await
         }
         None => {
-            asked.for_each(|(name, value)| url.add_query(name, &escape(value)));
+            parameters.for_each(|(name, value)| url.add_query(name, &escape(value)));
             let login = target.login.map(|login| (header::AUTHORIZATION, basic(&login.words())));
             wire.send(Method::GET, &url, login.as_slice(), &Bytes::new()).await
         }
@@ -181,25 +182,25 @@ pub(super) async fn answer(
     };
     let answer = sent.map_err(unreachable)?;
     let (status, retry_s) = (answer.status(), retry_after(answer.headers()));
-    let body = read_body(answer, 4 * WORDS_BYTES_MAX).await.map_err(unreachable)?;
+    let body = read_body(answer, 4 * ERROR_BYTES_MAX).await.map_err(unreachable)?;
     if status.is_server_error() {
         return Err(unreachable(format!("answers {status}")));
     }
     if !status.is_success() {
-        let said = error_words(&body);
-        let words = format!("its token server {} gives no token: {said}", url.host());
+        let detail = error_message(&body);
+        let words = format!("its token server {} gives no token: {detail}", url.host());
         return Err(refused(status.as_u16(), retry_s, words));
     }
     let read: Token = serde_json::from_slice(&body)
         .map_err(|e| wrong(format!("its token server's answer is no token: {e}")))?;
     let token = if read.token.is_empty() { read.access_token } else { read.token };
-    let lasts = read.expires_in.map_or(LASTS_MIN, Duration::from_secs);
-    let lasts = lasts.clamp(LASTS_MIN, TOKEN_LIFETIME_MAX);
-    Ok(Fresh { header: format!("Bearer {token}"), lasts: lasts - LASTS_LESS })
+    let lifetime = read.expires_in.map_or(TOKEN_LIFETIME_MIN, Duration::from_secs);
+    let lifetime = lifetime.clamp(TOKEN_LIFETIME_MIN, TOKEN_LIFETIME_MAX);
+    Ok(Authorization { header: format!("Bearer {token}"), lifetime: lifetime - TOKEN_RENEW_MARGIN })
 }
 
-/// What a registry says in an answer that is no success: its `errors`, or the text as it is, cut.
-pub(super) fn error_words(body: &[u8]) -> String {
+/// The messages in an error response: its `errors`, or else the start of its text.
+pub(super) fn error_message(body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Errors {
         errors: Vec<One>,
@@ -211,25 +212,25 @@ pub(super) fn error_words(body: &[u8]) -> String {
         #[serde(default)]
         message: String,
     }
-    if let Ok(said) = serde_json::from_slice::<Errors>(body) {
+    if let Ok(detail) = serde_json::from_slice::<Errors>(body) {
         let words = |one: &One| match one.message.as_str() {
             "" => one.code.clone(),
             message => message.to_owned(),
         };
-        return said.errors.iter().take(3).map(words).collect::<Vec<_>>().join(", ");
+        return detail.errors.iter().take(3).map(words).collect::<Vec<_>>().join(", ");
     }
     let text = String::from_utf8_lossy(body);
     let text = text.trim();
-    // A page for browsers helps nobody here.
+    // HTML is of no use in an error message.
     if text.starts_with('<') { String::new() } else { text.chars().take(200).collect() }
 }
 
-/// Words on this machine's clock, if the registry's differs so much that tokens are void.
-pub(super) fn clock_words(date: &str) -> Option<String> {
+/// A hint if the registry's `Date` differs from the local clock enough to invalidate tokens.
+pub(super) fn clock_skew_hint(date: &str) -> Option<String> {
     let theirs = httpdate::parse_http_date(date).ok()?;
     let now = SystemTime::now();
     let off = now.duration_since(theirs).or_else(|_| theirs.duration_since(now)).ok()?;
-    (off > CLOCK_OFF).then(|| {
+    (off > CLOCK_SKEW_MAX).then(|| {
         format!(
             "it refuses the token that it had just given, and its clock differs from this machine's by {} s: set this machine's clock",
             off.as_secs()
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_named_in_seconds_or_by_a_date() {
+    fn retry_after_is_seconds_or_a_date() {
         let at = |s| httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + Duration::from_secs(s));
         let read = |retry: &str, date: &str| {
             let mut headers = HeaderMap::new();
@@ -286,17 +287,17 @@ mod tests {
     }
 
     #[test]
-    fn refusals_speak_and_pages_do_not() {
+    fn error_messages_are_extracted_and_html_is_dropped() {
         let json = br#"{"errors":[{"code":"DENIED","message":"no pull"},{"code":"X"}]}"#;
-        assert_eq!(error_words(json), "no pull, X");
-        assert_eq!(error_words(b"<html>"), "");
-        assert_eq!(error_words(b" slow down\n"), "slow down");
+        assert_eq!(error_message(json), "no pull, X");
+        assert_eq!(error_message(b"<html>"), "");
+        assert_eq!(error_message(b" slow down\n"), "slow down");
     }
 
     #[test]
-    fn a_clock_that_is_off_is_named() {
+    fn clock_skew_is_reported() {
         let at = |s| httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(s));
-        assert_eq!(clock_words(&at(5)), None);
-        assert!(clock_words(&at(7200)).unwrap().contains("clock"));
+        assert_eq!(clock_skew_hint(&at(5)), None);
+        assert!(clock_skew_hint(&at(7200)).unwrap().contains("clock"));
     }
 }

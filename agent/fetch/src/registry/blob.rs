@@ -1,4 +1,4 @@
-//! A blob as a reader: what breaks off is gone on with where it broke off, and not begun anew.
+//! Reads a blob from a registry, resuming interrupted downloads with `Range`.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -9,14 +9,12 @@ use hyper::body::{Bytes, Incoming};
 use imagefs::{Digest, Remote};
 use tokio::runtime::Runtime;
 
-use super::{Client, Fault, What, wire};
+use super::{Client, Fault, Resource, http};
 
-/// Times that a blob is gone on with.
 const RESUMES_MAX: u32 = 10;
-/// Pause before it is asked again.
-const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 500 });
+const RESUME_DELAY: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 500 });
 
-/// A blob of a registry on its way; to be read on a thread that may wait.
+/// A blocking reader of a registry blob.
 pub struct Blob<'a> {
     client: &'a Client,
     runtime: &'a Runtime,
@@ -27,12 +25,12 @@ pub struct Blob<'a> {
     body: Option<Incoming>,
     chunk: Bytes,
     resumes: u32,
-    /// Why it ended, where a read failed.
+    /// The cause of a failed read.
     pub fault: Option<Fault>,
 }
 
 impl<'a> Blob<'a> {
-    /// A blob of this size; nothing is asked before the first read.
+    /// No request is sent before the first read.
     pub fn new(
         client: &'a Client,
         runtime: &'a Runtime,
@@ -56,11 +54,12 @@ impl<'a> Blob<'a> {
         }
     }
 
-    /// The next bytes; nothing where the connection ended or broke off.
+    /// The next bytes; empty if the connection ended or broke.
     async fn next(&mut self) -> Result<Bytes, Fault> {
         if self.body.is_none() {
-            let answer = self.client.get(&self.remote, What::Blob(&self.digest, self.at)).await?;
-            // Who knows no ranges sends it from its beginning.
+            let answer =
+                self.client.get(&self.remote, Resource::Blob(&self.digest, self.at)).await?;
+            // A server without range support starts from the beginning.
             let mut skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { self.at };
             let mut body = answer.into_body();
             while skip > 0 {
@@ -85,10 +84,10 @@ impl<'a> Blob<'a> {
     }
 }
 
-/// The next bytes of a body; none at its end, and where it is silent or broken.
+/// The next bytes of a body; empty at its end, on a timeout or on an error.
 async fn frame(body: &mut Incoming) -> Bytes {
     loop {
-        match tokio::time::timeout(wire::SILENCE, body.frame()).await {
+        match tokio::time::timeout(http::IDLE_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => match frame.into_data() {
                 Ok(data) if !data.is_empty() => return data,
                 _ => {}
@@ -125,8 +124,8 @@ impl Read for Blob<'_> {
                             Some(Fault::Unreachable { origin: self.remote.origin(), words });
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
-                    // A timer is made where there is a runtime.
-                    runtime.block_on(async { tokio::time::sleep(PAUSE).await });
+                    // The timer must be created inside the runtime.
+                    runtime.block_on(async { tokio::time::sleep(RESUME_DELAY).await });
                 }
                 Err(fault) => {
                     self.fault = Some(fault);

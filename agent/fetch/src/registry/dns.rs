@@ -122,7 +122,8 @@ mod tests {
         assert!(in_hosts(hosts, "other").is_empty());
     }
 
-    /// A name server on loopback that answers every question with this code, and with 10.0.0.9 where there is no error.
+    /// A name server on loopback that answers every question with this code, and with 10.0.0.9
+    /// where there is no error.
     fn server(code: u8) -> SocketAddr {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();

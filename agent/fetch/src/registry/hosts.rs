@@ -1,45 +1,44 @@
-//! Where an image is asked for: its registry's mirrors in order, then the registry. Pure.
+//! Chooses the hosts to request an image from: the mirrors in order, then the registry. No IO.
 
 use std::fmt;
 
 use imagefs::Remote;
 use zeroize::Zeroizing;
 
+use super::http::Url;
 use super::proxy::Proxy;
-use super::wire::Url;
 
 /// Where the API of `docker.io` is.
 const DOCKER_API: &str = "registry-1.docker.io";
 
-/// How registries are reached from here.
+/// Proxy, mirrors and logins for registry access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The way out, where there is no other.
     pub proxy: Option<Proxy>,
-    /// Also registries on `localhost` are reached through it: on a node, whose own has none.
+    /// Use the proxy for `localhost` too: in a dev flock a node's own loopback has no registry.
     pub proxy_loopback: bool,
-    /// What operators said of registries.
     pub routes: Vec<Route>,
     pub logins: Vec<Login>,
 }
 
-/// What an operator said of the registries and repositories that begin so.
+/// Settings for the repositories below a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Route {
     /// `docker.io`, `ghcr.io/acme`.
     pub prefix: String,
     /// `https://HOST[:PORT][/FOLDER]`, asked first, in this order.
     pub mirrors: Vec<String>,
-    /// The registry itself is never asked.
+    /// Use only the mirrors.
     pub strict: bool,
-    /// Certificates in PEM that may vouch for it and its mirrors, beside those that the machine trusts.
+    /// CA certificates in PEM, trusted in addition to the machine's.
     pub authorities: String,
 }
 
-/// The user's name of a login whose password is an identity token: it buys tokens, and is none itself (docker's own word).
+/// The user name that marks a password as an identity token, to be exchanged for access tokens (as
+/// in Docker).
 pub const IDENTITY: &str = "<token>";
 
-/// A name and a password for what begins so.
+/// Credentials for the repositories below a prefix.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     /// `docker.io`, `ghcr.io/acme`.
@@ -63,13 +62,13 @@ impl Login {
 }
 
 impl Settings {
-    /// All certificates that may vouch for a registry.
+    /// The CA certificates of all routes.
     pub(super) fn authorities(&self) -> String {
         self.routes.iter().map(|route| route.authorities.as_str()).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Whether a prefix covers an origin: whole parts only.
+/// Whether an origin starts with a prefix, comparing whole path components.
 #[must_use]
 pub fn covers(prefix: &str, origin: &str) -> bool {
     let rest = origin.strip_prefix(prefix.trim_end_matches('/'));
@@ -82,7 +81,7 @@ pub(super) struct Target<'a> {
     pub(super) base: Url,
     pub(super) repository: String,
     pub(super) login: Option<&'a Login>,
-    /// It speaks for others: that it lacks something says nothing of the registry.
+    /// A mirror's 404 does not mean that the registry lacks the image.
     pub(super) is_mirror: bool,
 }
 
@@ -93,14 +92,14 @@ impl fmt::Display for Target<'_> {
 }
 
 impl Target<'_> {
-    /// What a token is kept under.
+    /// The key in the token cache.
     pub(super) fn token_key(&self) -> String {
         let user = self.login.map(|login| login.user.as_str()).unwrap_or_default();
         format!("{user}@{self}")
     }
 }
 
-/// Whom to ask for an image, in order.
+/// The hosts to try for an image, in order.
 pub(super) fn targets<'a>(settings: &'a Settings, remote: &Remote) -> Vec<Target<'a>> {
     let origin = remote.origin();
     let routes = settings.routes.iter().filter(|route| covers(&route.prefix, &origin));
@@ -112,7 +111,7 @@ pub(super) fn targets<'a>(settings: &'a Settings, remote: &Remote) -> Vec<Target
     };
     let mut found = Vec::new();
     for mirror in route.iter().flat_map(|route| &route.mirrors) {
-        // One that cannot be read was refused when it was set.
+        // Mirror URLs were validated when they were set.
         let Ok(url) = Url::parse(mirror) else { continue };
         let folder = url.path().trim_matches('/');
         let repository = match folder {

@@ -1,4 +1,5 @@
-//! What the flock's map says of registries, opened by who asks them: routes, and the logins of the namespaces that an image is for.
+//! Registry settings from the replicated map: routes, and the encrypted logins of an image's
+//! namespaces.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,47 +11,47 @@ use records::registry::{RegistryRoute, login_prefix, read_login};
 
 use super::hosts::{Login, Route, Settings};
 
-/// A login as it is sealed.
+/// An encrypted login.
 #[derive(Clone, Debug)]
 pub struct SealedLogin {
     /// `x/<namespace>/registry.<prefix>`
     pub record: Record,
-    /// Wrapped keys beyond the record's room.
+    /// Wrapped keys that do not fit into the record.
     pub pages: Vec<Record>,
-    /// Who can hand on the key if it was sealed before this node had one.
+    /// Nodes that can rewrap the key if the login was encrypted before this node had a key.
     pub holders: Vec<(String, SocketAddr)>,
 }
 
-/// What the flock knows of the registry of an image.
+/// The records needed to access an image's registry.
 #[derive(Clone, Debug, Default)]
 pub struct RegistryAccess {
     /// Records `m/<prefix>`.
     pub routes: Vec<Record>,
-    /// Of two for one prefix the later one counts.
+    /// Of two logins for one prefix, the later wins.
     pub logins: Vec<SealedLogin>,
 }
 
 impl RegistryAccess {
-    /// Which versions it is made of.
+    /// The keys and revisions of its records.
     #[must_use]
     pub fn versions(&self) -> Vec<(Arc<str>, u64)> {
         let logins = self.logins.iter().map(|login| &login.record);
         self.routes.iter().chain(logins).map(|record| (record.key.clone(), record.rev)).collect()
     }
 
-    /// What a client goes by, and why logins cannot be used here.
+    /// Returns the client settings, and an error for each login that cannot be decrypted here.
     #[must_use]
     pub fn settings(&self, base: &Settings, opener: &Opener) -> (Settings, Vec<String>) {
-        let (mut settings, mut lacks) = (base.clone(), Vec::new());
+        let (mut settings, mut login_errors) = (base.clone(), Vec::new());
         settings.routes.extend(self.routes.iter().filter_map(route));
         for SealedLogin { record, pages, holders } in &self.logins {
             let Some(prefix) = prefix_of(record) else { continue };
             match opener.open_record(record, pages, holders) {
                 Ok(value) => settings.logins.extend(login(&prefix, &value)),
-                Err(reason) => lacks.push(reason),
+                Err(reason) => login_errors.push(reason),
             }
         }
-        (settings, lacks)
+        (settings, login_errors)
     }
 }
 
@@ -63,7 +64,7 @@ pub fn prefix_of(record: &Record) -> Option<String> {
     }
 }
 
-/// A route from its record; one that was deleted or cannot be read is none.
+/// Decodes a route; `None` if it is deleted or malformed.
 #[must_use]
 pub fn route(record: &Record) -> Option<Route> {
     let Some(Key::Registry(prefix)) = Key::parse(&record.key) else { return None };
@@ -72,7 +73,7 @@ pub fn route(record: &Record) -> Option<Route> {
     Some(Route { prefix: prefix.to_owned(), mirrors, strict, authorities })
 }
 
-/// A login from its opened value.
+/// Decodes a decrypted login.
 #[must_use]
 pub fn login(prefix: &str, value: &[u8]) -> Option<Login> {
     let (user, password) = read_login(value)?;

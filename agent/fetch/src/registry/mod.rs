@@ -1,22 +1,23 @@
-//! A client of image registries (OCI distribution spec 1.1): resolves a tag, reads manifests and blobs.
+//! A client of image registries (OCI distribution spec 1.1): resolves a tag, reads manifests and
+//! blobs.
 //!
 //! ```text
-//!  Remote ─▶ hosts::targets: mirrors, then the registry ─▶ ask ─401─▶ auth: a token, once ─▶ ask again
-//!                                                            └─3xx─▶ elsewhere, without the token
+//!  Remote ─▶ mirrors, then the registry ─▶ request ─401─▶ get a token, retry once
+//!                                                  └─3xx─▶ follow; other hosts get no token
 //! ```
 //!
-//! Used by the operator's program, which turns a tag into the digest that it signs, and by nodes, which get blobs by digest. What
-//! arrives is hashed by who asked. Nothing here decides which node asks: see [`crate::pull`].
+//! `quelea` uses it to resolve a tag to the digest that it signs; nodes use it to pull blobs by
+//! digest. The caller verifies layers. [`crate::pull`] decides which node pulls.
 
 mod auth;
 mod blob;
 mod dns;
 mod hosts;
+mod http;
 pub mod known;
 mod proxy;
 #[cfg(test)]
 mod tests;
-mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -35,46 +36,46 @@ use imagefs::{Digest, ImageRecord, Remote};
 pub use blob::Blob;
 pub use dns::addresses;
 pub use hosts::{IDENTITY, Login, Route, Settings, covers};
+pub use http::{Url, Wire, connect};
 pub use proxy::Proxy;
-pub use wire::{Url, Wire, connect};
 
 /// Redirects followed for one answer.
 const REDIRECTS_MAX: usize = 5;
-/// Times that one registry is asked for the same before it counts as unreachable.
+/// Attempts before a registry counts as unreachable.
 const TRIES_MAX: u32 = 3;
-/// Times that one is asked which says that it is asked too often, as containerd does.
+/// Attempts after status 429, as in containerd.
 const BUSY_TRIES_MAX: u32 = 5;
-/// All pauses that one request waits for: whoever waits for this node has others to turn to.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Pause before the second try; four times as long before the next.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Tokens kept; the one that ends first goes.
+/// Total backoff of one request. Nodes that wait for this one can turn to another.
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(20);
+/// The first backoff; each further one is four times as long.
+const BACKOFF_START: Duration = Duration::from_millis(200);
+/// When full, the token that expires first is dropped.
 const TOKENS_MAX: usize = 64;
 /// Manifests of one name: its platforms, and the indexes on the way to them.
 const MANIFESTS_MAX: usize = 16;
-/// Bytes of a refusal that are read for its words.
-const WORDS_BYTES_MAX: usize = 16 << 10;
+/// Bytes of an error response that are read.
+const ERROR_BYTES_MAX: usize = 16 << 10;
 
-/// Why something did not come from a registry.
+/// A failed registry request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The registry understood, and will not; asking again soon changes nothing.
+    /// The registry refused the request; an immediate retry will not help.
     Refused {
         origin: String,
         /// 401, 403, 404, 429 and the like.
         status: u16,
-        /// When it may be asked again, where it says so.
+        /// The response's `Retry-After`.
         retry_s: Option<u64>,
-        /// What it said, and what to do.
+        /// The registry's message and a hint for the operator.
         words: String,
     },
-    /// Nobody answered, or not to the end: another machine may have more luck.
+    /// No complete response arrived; another node may succeed.
     Unreachable {
         origin: String,
         /// What was tried and how it failed.
         words: String,
     },
-    /// What came is not what was asked for.
+    /// The response is malformed or has the wrong digest.
     Wrong { origin: String, words: String },
 }
 
@@ -91,12 +92,11 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// What is asked of a repository.
 #[derive(Clone, Copy, Debug)]
-enum What<'a> {
+enum Resource<'a> {
     /// By tag or digest.
     Manifest(&'a str),
-    /// Its digest alone, which no registry counts as a pull.
+    /// A HEAD request for a manifest's digest, which registries do not count as a pull.
     Head(&'a str),
     /// By digest, from this byte on.
     Blob(&'a str, u64),
@@ -105,17 +105,15 @@ enum What<'a> {
     Anything,
 }
 
-/// Talks to registries; see the module.
 #[derive(Debug)]
 pub struct Client {
     settings: Settings,
     wire: Wire,
-    /// By host and scope, with the login's user; until when.
+    /// `Authorization` values and their expiry, by user, host and repository.
     tokens: Mutex<BTreeMap<String, (String, Instant)>>,
 }
 
 impl Client {
-    /// A client that goes by these settings.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let wire =
@@ -123,13 +121,13 @@ impl Client {
         Self { settings, wire, tokens: Mutex::default() }
     }
 
-    /// What it goes by.
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// What a reference means now on machines of these architectures (`amd64`), the most important first: its images, by digest.
+    /// Resolves a reference to its images for these architectures (`amd64`), which are in order of
+    /// priority.
     ///
     /// # Errors
     /// The registry refuses, is out of reach, or has an image for none of them.
@@ -191,8 +189,8 @@ impl Client {
         })
     }
 
-    /// Whether a reference still means what it meant when this record was made of it, for the same architectures. What cannot be found out so
-    /// has to be asked in full.
+    /// Whether a reference still resolves to this record for these architectures, checked without a
+    /// pull. False if that cannot be determined.
     pub async fn still_means(
         &self,
         reference: &str,
@@ -205,7 +203,7 @@ impl Client {
         }
         let named = match remote.version.parse::<Digest>() {
             Ok(pinned) => Some(pinned),
-            Err(_) => match self.get(&remote, What::Head(&remote.version)).await {
+            Err(_) => match self.get(&remote, Resource::Head(&remote.version)).await {
                 Ok(answer) => digest_of(&answer),
                 Err(_) => None,
             },
@@ -213,7 +211,7 @@ impl Client {
         named.is_some_and(|named| record.is_meant(&named, architectures))
     }
 
-    /// Whether a registry takes the login that it is given for a prefix.
+    /// Checks the login that is configured for a prefix.
     ///
     /// # Errors
     /// It refuses, or is out of reach.
@@ -226,7 +224,7 @@ impl Client {
         };
         let fault = Fault::Unreachable { origin: prefix.into(), words: "it is no host".into() };
         let target = targets(&self.settings, &remote).pop().ok_or(fault)?;
-        self.ask(&target, What::Anything).await.map(drop)
+        self.request(&target, Resource::Anything).await.map(drop)
     }
 
     /// A manifest or index. By its digest it is verified.
@@ -234,10 +232,10 @@ impl Client {
     /// # Errors
     /// As [`Client::resolve`].
     pub async fn manifest(&self, remote: &Remote, version: &str) -> Result<Vec<u8>, Fault> {
-        let answer = self.get(remote, What::Manifest(version)).await?;
-        let told = digest_of(&answer);
+        let answer = self.get(remote, Resource::Manifest(version)).await?;
+        let announced = digest_of(&answer);
         let bytes = read_small(remote, answer, MANIFEST_BYTES_MAX).await?;
-        let expected = version.parse::<Digest>().ok().or(told);
+        let expected = version.parse::<Digest>().ok().or(announced);
         verified(remote, "manifest", expected, bytes)
     }
 
@@ -246,7 +244,7 @@ impl Client {
     /// # Errors
     /// As [`Client::resolve`].
     pub async fn referrers(&self, remote: &Remote, subject: &Digest) -> Result<Vec<u8>, Fault> {
-        match self.get(remote, What::Referrers(subject)).await {
+        match self.get(remote, Resource::Referrers(subject)).await {
             Ok(answer) => read_small(remote, answer, MANIFEST_BYTES_MAX).await,
             Err(_) => self.manifest(remote, &format!("sha256-{}", subject.hex())).await,
         }
@@ -262,27 +260,31 @@ impl Client {
         digest: &Digest,
         max: u64,
     ) -> Result<Vec<u8>, Fault> {
-        let answer = self.get(remote, What::Blob(&digest.to_string(), 0)).await?;
+        let answer = self.get(remote, Resource::Blob(&digest.to_string(), 0)).await?;
         let bytes = read_small(remote, answer, max).await?;
         verified(remote, "blob", Some(*digest), bytes)
     }
 
-    /// Asks the mirrors and then the registry.
-    async fn get(&self, remote: &Remote, what: What<'_>) -> Result<Response<Incoming>, Fault> {
+    /// Tries the mirrors, then the registry.
+    async fn get(
+        &self,
+        remote: &Remote,
+        resource: Resource<'_>,
+    ) -> Result<Response<Incoming>, Fault> {
         let origin = remote.origin();
         let targets = targets(&self.settings, remote);
         let mut faults = Vec::new();
         for target in &targets {
-            match self.ask_again(target, what).await {
+            match self.request_with_retries(target, resource).await {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => faults.push(fault),
             }
         }
         let tried = |fault: &Fault| fault.to_string();
         let words = faults.iter().map(tried).collect::<Vec<_>>().join("; ");
-        // Where there is no mirror, its name stands before these words anyway.
+        // `Fault` prints the origin itself.
         let words = words.strip_prefix(&format!("{origin}: ")).unwrap_or(&words).to_owned();
-        // The registry speaks for itself; where it is never asked, all mirrors together do.
+        // The registry's own response decides. If only mirrors are used, all of them must refuse.
         let itself = targets.last().is_some_and(|target| !target.is_mirror);
         let deciding = match faults.len() {
             count if itself => faults.split_off(count.saturating_sub(1)),
@@ -302,16 +304,16 @@ impl Client {
         }
     }
 
-    /// Asks one registry: again where it does not answer, and where it is asked too often after the time that it names.
-    async fn ask_again(
+    /// Retries after network errors, and after status 429 as `Retry-After` says.
+    async fn request_with_retries(
         &self,
         target: &Target<'_>,
-        what: What<'_>,
+        resource: Resource<'_>,
     ) -> Result<Response<Incoming>, Fault> {
-        let (mut pause, mut waited, mut tries) = (PAUSE, Duration::ZERO, 0);
+        let (mut pause, mut waited, mut tries) = (BACKOFF_START, Duration::ZERO, 0);
         loop {
             tries += 1;
-            let fault = match self.ask(target, what).await {
+            let fault = match self.request(target, resource).await {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => fault,
             };
@@ -323,7 +325,7 @@ impl Client {
                 _ => return Err(fault),
             };
             waited = waited.saturating_add(wait);
-            if waited > PATIENCE {
+            if waited > RETRY_WAIT_MAX {
                 return Err(fault);
             }
             tokio::time::sleep(wait).await;
@@ -331,29 +333,33 @@ impl Client {
         }
     }
 
-    /// One question: with a token where one is wanted, and wherever the answer lies.
-    async fn ask(&self, target: &Target<'_>, what: What<'_>) -> Result<Response<Incoming>, Fault> {
+    /// Sends one request, authenticating and following redirects as needed.
+    async fn request(
+        &self,
+        target: &Target<'_>,
+        resource: Resource<'_>,
+    ) -> Result<Response<Incoming>, Fault> {
         let origin = target.to_string();
         let unreachable = |words: String| Fault::Unreachable { origin: origin.clone(), words };
-        let path = match what {
-            What::Manifest(version) | What::Head(version) => {
+        let path = match resource {
+            Resource::Manifest(version) | Resource::Head(version) => {
                 format!("/v2/{}/manifests/{version}", target.repository)
             }
-            What::Blob(digest, _) => format!("/v2/{}/blobs/{digest}", target.repository),
-            What::Referrers(digest) => format!("/v2/{}/referrers/{digest}", target.repository),
-            What::Anything => "/v2/".to_owned(),
+            Resource::Blob(digest, _) => format!("/v2/{}/blobs/{digest}", target.repository),
+            Resource::Referrers(digest) => format!("/v2/{}/referrers/{digest}", target.repository),
+            Resource::Anything => "/v2/".to_owned(),
         };
         let start = target.base.join(&path).map_err(&unreachable)?;
         let key = target.token_key();
-        let (mut url, mut token, mut asked) = (start.clone(), self.token(&key), false);
-        let method = if matches!(what, What::Head(_)) { Method::HEAD } else { Method::GET };
+        let (mut url, mut token, mut authenticated) = (start.clone(), self.token(&key), false);
+        let method = if matches!(resource, Resource::Head(_)) { Method::HEAD } else { Method::GET };
         let mut redirects = 0;
         loop {
-            let mut headers = vec![(header::ACCEPT, accepted(what))];
-            if let What::Blob(_, from @ 1..) = what {
+            let mut headers = vec![(header::ACCEPT, accepted(resource))];
+            if let Resource::Blob(_, from @ 1..) = resource {
                 headers.push((header::RANGE, format!("bytes={from}-")));
             }
-            // A token is the registry's affair, not that of the store it sends us to.
+            // The token must not be sent to the blob storage that a redirect leads to.
             if let Some(token) = token.as_ref().filter(|_| url.same_host(&start)) {
                 headers.push((header::AUTHORIZATION, token.clone()));
             }
@@ -366,12 +372,12 @@ impl Client {
             if status.is_success() {
                 return Ok(answer);
             }
-            if status == StatusCode::UNAUTHORIZED && url.same_host(&start) && !asked {
-                asked = true;
-                let is_pull = !matches!(what, What::Anything);
+            if status == StatusCode::UNAUTHORIZED && url.same_host(&start) && !authenticated {
+                authenticated = true;
+                let is_pull = !matches!(resource, Resource::Anything);
                 let fresh = auth::answer(&self.wire, target, is_pull, answer.headers()).await?;
                 token = Some(fresh.header);
-                self.keep(key.clone(), token.clone().unwrap_or_default(), fresh.lasts);
+                self.cache_token(key.clone(), token.clone().unwrap_or_default(), fresh.lifetime);
                 continue;
             }
             if status.is_redirection() {
@@ -389,8 +395,8 @@ impl Client {
             if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
                 return Err(unreachable(format!("{} answers {status}", url.host())));
             }
-            self.forget(&key);
-            return Err(refused(target, what, asked, answer).await);
+            self.drop_token(&key);
+            return Err(refused(target, resource, authenticated, answer).await);
         }
     }
 
@@ -399,7 +405,7 @@ impl Client {
         tokens.get(key).filter(|(_, until)| *until > Instant::now()).map(|(token, _)| token.clone())
     }
 
-    fn keep(&self, key: String, token: String, lasts: Duration) {
+    fn cache_token(&self, key: String, token: String, lifetime: Duration) {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens.len() >= TOKENS_MAX
             && let Some(first) = tokens.iter().min_by_key(|(_, (_, until))| *until)
@@ -407,39 +413,39 @@ impl Client {
             let first = first.0.clone();
             tokens.remove(&first);
         }
-        tokens.insert(key, (token, Instant::now() + lasts));
+        tokens.insert(key, (token, Instant::now() + lifetime));
     }
 
-    fn forget(&self, key: &str) {
+    fn drop_token(&self, key: &str) {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
     }
 }
 
-fn accepted(what: What<'_>) -> String {
-    match what {
-        What::Manifest(_) | What::Head(_) | What::Referrers(_) => {
+fn accepted(resource: Resource<'_>) -> String {
+    match resource {
+        Resource::Manifest(_) | Resource::Head(_) | Resource::Referrers(_) => {
             [media::MANIFEST, media::INDEX, media::DOCKER_MANIFEST, media::DOCKER_INDEX].join(", ")
         }
-        What::Blob(..) | What::Anything => "*/*".into(),
+        Resource::Blob(..) | Resource::Anything => "*/*".into(),
     }
 }
 
-/// A refusal, with the registry's words and what to do about it.
+/// Builds the error for a refusal, with the registry's message and a hint.
 async fn refused(
     target: &Target<'_>,
-    what: What<'_>,
-    asked: bool,
+    resource: Resource<'_>,
+    authenticated: bool,
     answer: Response<Incoming>,
 ) -> Fault {
     let status = answer.status();
     let header = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
     let retry_s = auth::retry_after(answer.headers());
-    let clock = header(header::DATE).and_then(auth::clock_words);
-    let body = read_body(answer, WORDS_BYTES_MAX).await;
-    let said = body.map(|body| auth::error_words(&body)).unwrap_or_default();
+    let clock = header(header::DATE).and_then(auth::clock_skew_hint);
+    let body = read_body(answer, ERROR_BYTES_MAX).await;
+    let detail = body.map(|body| auth::error_message(&body)).unwrap_or_default();
     let host = target.base.host();
     let hint = match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if clock.is_some() && asked => {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if clock.is_some() && authenticated => {
             clock.unwrap_or_default()
         }
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if target.login.is_some() => format!(
@@ -452,15 +458,15 @@ async fn refused(
         StatusCode::TOO_MANY_REQUESTS => format!(
             "it was asked too often from this address: wait, or give a login by `quelea registry login {host}`"
         ),
-        StatusCode::NOT_FOUND => match what {
-            What::Manifest(version) | What::Head(version) => format!("it has no {version}"),
-            What::Blob(digest, _) => format!("it has the image and not its blob {digest}"),
-            What::Referrers(_) => "it has no referrers API".into(),
-            What::Anything => "it is no registry".into(),
+        StatusCode::NOT_FOUND => match resource {
+            Resource::Manifest(version) | Resource::Head(version) => format!("it has no {version}"),
+            Resource::Blob(digest, _) => format!("it has the image and not its blob {digest}"),
+            Resource::Referrers(_) => "it has no referrers API".into(),
+            Resource::Anything => "it is no registry".into(),
         },
         _ => String::new(),
     };
-    let words = [said, hint].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
+    let words = [detail, hint].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     Fault::Refused {
         origin: target.to_string(),
         status: status.as_u16(),
@@ -469,7 +475,7 @@ async fn refused(
     }
 }
 
-/// The digest that a registry says its answer has.
+/// The response's `Docker-Content-Digest`.
 fn digest_of(answer: &Response<Incoming>) -> Option<Digest> {
     answer.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
 }
@@ -485,8 +491,9 @@ async fn read_small(
 
 /// Reads a whole body of at most `max` bytes, within the idle timeout.
 async fn read_body(answer: Response<Incoming>, max: usize) -> Result<Bytes, String> {
-    let read = tokio::time::timeout(wire::SILENCE, Limited::new(answer.into_body(), max).collect());
-    let body = read.await.map_err(|_| format!("silent for {:?}", wire::SILENCE))?;
+    let read =
+        tokio::time::timeout(http::IDLE_TIMEOUT, Limited::new(answer.into_body(), max).collect());
+    let body = read.await.map_err(|_| format!("silent for {:?}", http::IDLE_TIMEOUT))?;
     let body = body.map_err(|e| format!("the answer broke off or has over {max} bytes: {e}"))?;
     Ok(body.to_bytes())
 }

@@ -15,16 +15,16 @@ pub struct Proxy {
     port: u16,
     /// `user:password`
     login: Option<Zeroizing<String>>,
-    except: Vec<Except>,
+    no_proxy_rules: Vec<NoProxyRule>,
 }
 
 /// One entry of `no_proxy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Except {
+enum NoProxyRule {
     All,
-    /// An address with the bits of it that count.
+    /// A network with its prefix length.
     Net(IpAddr, u8),
-    /// A host; with its subdomains where it does not begin with a dot, these alone where it does.
+    /// A host and its subdomains; with a leading dot, only the subdomains.
     Host(String, Option<u16>),
 }
 
@@ -32,7 +32,7 @@ impl Proxy {
     /// Reads `HOST:PORT` or `http://USER:PASSWORD@HOST:PORT`.
     ///
     /// # Errors
-    /// What is wrong with it, without its password.
+    /// The message never contains the password.
     pub fn parse(text: &str) -> Result<Proxy, String> {
         let text = text.trim();
         let rest = match text.split_once("://") {
@@ -58,20 +58,21 @@ impl Proxy {
         if host.is_empty() || host.contains(odd) {
             return Err(format!("{at:?} is no HOST:PORT of a proxy"));
         }
-        Ok(Proxy { host: host.to_owned(), port, login, except: Vec::new() })
+        Ok(Proxy { host: host.to_owned(), port, login, no_proxy_rules: Vec::new() })
     }
 
-    /// The same with the hosts of a `no_proxy`: names (with their subdomains), addresses, networks, `*`.
+    /// Adds the exceptions of a `no_proxy` list: names (with their subdomains), addresses,
+    /// networks, `*`.
     #[must_use]
     pub fn without(mut self, no_proxy: &str) -> Proxy {
         let entries = no_proxy.split([',', ' ']).map(str::trim).filter(|entry| !entry.is_empty());
-        self.except.extend(entries.map(Except::parse));
+        self.no_proxy_rules.extend(entries.map(NoProxyRule::parse));
         self
     }
 
     /// Whether a host is reached through it.
     pub(super) fn carries(&self, host: &str, port: u16) -> bool {
-        !self.except.iter().any(|except| except.holds(host, port))
+        !self.no_proxy_rules.iter().any(|no_proxy_rules| no_proxy_rules.holds(host, port))
     }
 
     pub(super) fn host(&self) -> (&str, u16) {
@@ -98,28 +99,28 @@ impl fmt::Debug for Proxy {
     }
 }
 
-impl Except {
-    fn parse(text: &str) -> Except {
+impl NoProxyRule {
+    fn parse(text: &str) -> NoProxyRule {
         if text == "*" {
-            return Except::All;
+            return NoProxyRule::All;
         }
         let (address, bits) = text.split_once('/').unwrap_or((text, ""));
         if let Ok(ip) = address.trim_matches(['[', ']']).parse::<IpAddr>() {
             let all = if ip.is_ipv4() { 32 } else { 128 };
-            return Except::Net(ip, bits.parse().unwrap_or(all).min(all));
+            return NoProxyRule::Net(ip, bits.parse().unwrap_or(all).min(all));
         }
         let (host, port) = host_and_port(text);
         let host = host.strip_prefix('*').unwrap_or(host).to_ascii_lowercase();
-        Except::Host(host, port.and_then(|port| port.parse().ok()))
+        NoProxyRule::Host(host, port.and_then(|port| port.parse().ok()))
     }
 
     fn holds(&self, host: &str, port: u16) -> bool {
         match self {
-            Except::All => true,
-            Except::Net(net, bits) => {
+            NoProxyRule::All => true,
+            NoProxyRule::Net(net, bits) => {
                 host.parse::<IpAddr>().is_ok_and(|ip| same_net(ip, *net, *bits))
             }
-            Except::Host(name, at) => {
+            NoProxyRule::Host(name, at) => {
                 let host = host.to_ascii_lowercase();
                 let below = host.strip_suffix(name.as_str()).is_some_and(|rest| {
                     rest.ends_with('.') || (name.starts_with('.') && !rest.is_empty())

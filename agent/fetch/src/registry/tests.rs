@@ -1,4 +1,5 @@
-//! The client against registries that demand, redirect, break off, refuse and lie; over TLS, on loopback.
+//! The client against registries that demand, redirect, break off, refuse and lie; over TLS, on
+//! loopback.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -12,13 +13,13 @@ use zeroize::Zeroizing;
 use super::*;
 
 /// The head of a request, in lower case but for its first line.
-struct Asked {
+struct Request {
     path: String,
     head: String,
     body: String,
 }
 
-impl Asked {
+impl Request {
     fn has(&self, text: &str) -> bool {
         self.head.contains(text)
     }
@@ -27,7 +28,7 @@ impl Asked {
 /// After a response that ends with this, the server waits for the client to close the connection.
 const STALL: &[u8] = b"stall";
 
-type Handler = dyn Fn(&Asked) -> Vec<u8> + Send + Sync;
+type Handler = dyn Fn(&Request) -> Vec<u8> + Send + Sync;
 
 /// An authority and a server certificate for `localhost` that it signed.
 struct Keys {
@@ -56,8 +57,9 @@ impl Keys {
         Self { authority: authority.pem(), server: Arc::new(server) }
     }
 
-    /// Answers each connection once, with the bytes that `handler` makes of its request; `localhost:PORT`.
-    fn serve(&self, handler: impl Fn(&Asked) -> Vec<u8> + Send + Sync + 'static) -> String {
+    /// Answers each connection once, with the bytes that `handler` makes of its request;
+    /// `localhost:PORT`.
+    fn serve(&self, handler: impl Fn(&Request) -> Vec<u8> + Send + Sync + 'static) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = format!("localhost:{}", listener.local_addr().unwrap().port());
         let (server, handler): (_, Arc<Handler>) = (self.server.clone(), Arc::new(handler));
@@ -79,7 +81,7 @@ impl Keys {
                     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
                     stream.read_exact(&mut body).unwrap();
                     let body = String::from_utf8(body).unwrap();
-                    let answer = handler(&Asked { path, head, body });
+                    let answer = handler(&Request { path, head, body });
                     // Nothing at all: it hangs up in the middle of TLS.
                     if answer.is_empty() {
                         return;
@@ -147,7 +149,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn a_private_image_comes_by_token_through_a_redirect_and_is_gone_on_with() {
+fn private_pull_uses_a_token_follows_a_redirect_and_resumes() {
     let keys = Keys::new();
     let (manifest, config, layer) = image();
     let sent = layer.clone();
@@ -214,7 +216,7 @@ fn a_private_image_comes_by_token_through_a_redirect_and_is_gone_on_with() {
 }
 
 #[test]
-fn what_a_registry_does_wrong_is_said_in_its_own_words() {
+fn errors_include_the_registrys_message() {
     let keys = Keys::new();
     let (manifest, config, _) = image();
     let foreign = serde_json::json!({ "schemaVersion": 2, "mediaType": media::INDEX, "manifests": [Descriptor {
@@ -267,7 +269,7 @@ fn what_a_registry_does_wrong_is_said_in_its_own_words() {
 }
 
 #[test]
-fn a_layer_that_stands_still_breaks_off_or_lies_is_not_kept() {
+fn stalled_truncated_or_corrupt_layers_are_not_stored() {
     let keys = Keys::new();
     let (manifest, config, layer) = image();
     let whole = layer.clone();
@@ -277,7 +279,7 @@ fn a_layer_that_stands_still_breaks_off_or_lies_is_not_kept() {
             (_, "manifests") => answer("200 OK", "", &manifest),
             _ if parts[4] == Digest::of(&config).to_string() => answer("200 OK", "", &config),
             ("silent", _) => {
-                std::thread::sleep(2 * wire::SILENCE);
+                std::thread::sleep(2 * http::IDLE_TIMEOUT);
                 vec![]
             }
             ("resets", _) => vec![],
@@ -324,7 +326,7 @@ fn a_layer_that_stands_still_breaks_off_or_lies_is_not_kept() {
 }
 
 #[test]
-fn a_clock_that_voids_tokens_is_named() {
+fn a_rejected_token_reports_clock_skew() {
     let keys = Keys::new();
     let tokens = keys.serve(|_| answer("200 OK", "", br#"{"token":"t0k"}"#));
     let registry = keys.serve(move |_| {
@@ -342,7 +344,7 @@ fn a_clock_that_voids_tokens_is_named() {
 
 /// As `az acr login` leaves one behind.
 #[test]
-fn an_identity_token_buys_tokens() {
+fn an_identity_token_is_exchanged_for_an_access_token() {
     let keys = Keys::new();
     let tokens = keys.serve(|asked| {
         let form = [
@@ -375,7 +377,7 @@ fn an_identity_token_buys_tokens() {
 }
 
 #[test]
-fn a_proxy_is_told_its_login_and_is_left_out_where_no_proxy_says_so() {
+fn proxy_gets_its_credentials_and_no_proxy_bypasses_it() {
     let keys = Keys::new();
     let host = keys.serve(|_| answer("200 OK", "", b"{}"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -408,7 +410,7 @@ fn a_proxy_is_told_its_login_and_is_left_out_where_no_proxy_says_so() {
 /// Answers by the last part of a path, and keeps each request's first line.
 fn counting(
     keys: &Keys,
-    answers: impl Fn(&Asked, usize) -> Vec<u8> + Send + Sync + 'static,
+    answers: impl Fn(&Request, usize) -> Vec<u8> + Send + Sync + 'static,
 ) -> (String, Arc<Mutex<Vec<String>>>) {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = asked.clone();
@@ -424,7 +426,7 @@ fn counting(
 }
 
 #[test]
-fn a_registry_that_is_asked_too_often_is_asked_again_when_it_says() {
+fn status_429_is_retried_after_retry_after() {
     let keys = Keys::new();
     let (host, asked) = counting(&keys, |request, times| {
         let retry = if request.path.ends_with("/late") {
@@ -451,7 +453,7 @@ fn a_registry_that_is_asked_too_often_is_asked_again_when_it_says() {
 }
 
 #[test]
-fn a_mirror_does_not_speak_for_a_registry_that_is_out_of_reach() {
+fn a_mirrors_404_is_not_final_while_the_registry_is_unreachable() {
     let keys = Keys::new();
     let mirror = keys.serve(|_| answer("404 Not Found", "", b""));
     let registry = keys.serve(|request| match request.path.ends_with("/1") {
@@ -477,7 +479,7 @@ fn a_mirror_does_not_speak_for_a_registry_that_is_out_of_reach() {
 }
 
 #[test]
-fn a_login_is_tried_out_without_a_scope() {
+fn a_login_is_checked_without_a_scope() {
     let keys = Keys::new();
     // As Harbor's: with a scope a wrong password is that of nobody, and gets a token.
     let tokens = keys.serve(|asked| match asked.has("authorization: Basic YW5uOnNlY3JldA==") {
@@ -505,7 +507,7 @@ fn a_login_is_tried_out_without_a_scope() {
 
 /// An index for two architectures, one of them in two variants.
 #[test]
-fn a_name_is_resolved_for_all_machines_and_not_pulled_again_while_it_means_the_same() {
+fn a_tag_resolves_for_all_platforms_and_is_rechecked_by_head() {
     let keys = Keys::new();
     let mut blobs = BTreeMap::new();
     let mut put = |bytes: String| {
@@ -570,7 +572,7 @@ fn a_name_is_resolved_for_all_machines_and_not_pulled_again_while_it_means_the_s
 }
 
 /// A 401 that names `/token` on the same server.
-fn bearer_challenge(request: &Asked) -> Vec<u8> {
+fn bearer_challenge(request: &Request) -> Vec<u8> {
     let host = request.head.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
     let header = format!("WWW-Authenticate: Bearer realm=\"https://{host}/token\"\r\n");
     answer("401 Unauthorized", &header, b"")
@@ -611,4 +613,15 @@ fn stalled_error_and_token_bodies_time_out() {
     });
     let error = get_manifest(&keys, &host).unwrap_err().to_string();
     assert!(error.contains("token server") && error.contains("silent for"), "{error}");
+}
+
+#[test]
+fn retry_after_of_a_token_server_is_passed_on() {
+    let keys = Keys::new();
+    let host = keys.serve(|request| match request.path.starts_with("/token") {
+        true => answer("429 Too Many Requests", "Retry-After: 90\r\n", b""),
+        false => bearer_challenge(request),
+    });
+    let error = get_manifest(&keys, &host).unwrap_err();
+    assert!(matches!(error, Fault::Refused { status: 429, retry_s: Some(90), .. }), "{error}");
 }

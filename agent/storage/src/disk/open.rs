@@ -1,5 +1,5 @@
-//! Volumes without a size. They take what their disk has, but never its reserve: where the disk has project quotas, each may grow by its
-//! part of what is free beside that until the next look deals it out anew.
+//! Quotas for volumes without a size. They may fill the disk except for its reserve: with project
+//! quotas each gets an equal share of the free space, recomputed at every scan.
 
 use std::path::Path;
 
@@ -8,13 +8,13 @@ use rustix::io::Result;
 
 use super::{Room, Volume, file_system, volume_quota};
 
-/// What a volume may hold now, if `parts` of them share what is free: bytes.
+/// A volume's limit in bytes if `parts` volumes share the free space.
 fn part(disk: Room, own: Room, parts: u64) -> u64 {
     // Without a bound of its own the directory shows the whole disk.
-    let held = if own.bytes == disk.bytes { 0 } else { own.bytes.saturating_sub(own.free_bytes) };
+    let used = if own.bytes == disk.bytes { 0 } else { own.bytes.saturating_sub(own.free_bytes) };
     let free = disk.free_bytes.saturating_sub(Limits::reserve_of(disk.bytes));
     // 0 would be no bound.
-    held.saturating_add(free / parts.max(1)).max(4096)
+    used.saturating_add(free / parts.max(1)).max(4096)
 }
 
 /// Bounds a volume without a size, one of `parts`.
@@ -26,11 +26,11 @@ pub fn bound(dir: &Path, parts: u64) -> Result<()> {
     quota::renew(dir, volume_quota(dir, part(disk, own, parts)))
 }
 
-/// The same for all that are in use.
-pub(super) fn deal_out<'a>(volumes: impl Iterator<Item = &'a Volume>) {
+/// Recomputes the limits of all volumes in use.
+pub(super) fn redistribute<'a>(volumes: impl Iterator<Item = &'a Volume>) {
     let open: Vec<&Volume> = volumes.filter(|volume| volume.bytes.is_none()).collect();
     for volume in &open {
-        // A disk that cannot do it is a condition of its node.
+        // Missing quota support is reported as a node condition instead.
         if quota::is_bounded(&volume.dir)
             && let Err(error) = bound(&volume.dir, open.len() as u64)
         {

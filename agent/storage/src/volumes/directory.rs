@@ -1,7 +1,7 @@
-//! Copies in directories of the host: `DIRECTORY/NAMESPACE/APP.SLOT/VOLUME/TIME`. What lies there is plain files, for whatever else
-//! makes backups.
+//! Backup copies in a host directory: `DIRECTORY/NAMESPACE/APP.SLOT/VOLUME/TIME`. They are plain
+//! files, for other backup tools to pick up.
 //!
-//! Containers may write there, too: no link that they leave is followed.
+//! Containers may write there too, so symlinks are never followed.
 
 use std::fs;
 use std::io::{self, BufReader, Read as _, Write as _};
@@ -20,11 +20,12 @@ use super::{DIR, Owner};
 
 /// Largest mark that is read of a copy.
 const MARK_BYTES_MAX: u64 = 1 << 20;
-/// What is not whole yet.
+/// The name of a copy in progress.
 const PARTIAL: &str = ".partial";
 
-/// Copies volumes that stand still, all or the one that `taken` names, and removes copies as [`super::retention`] decides; where they
-/// are, and their bytes. What is known of a copy lies beside its volumes, as on nodes.
+/// Copies quiescent volumes (all, or the one that `taken` names) and prunes old copies by
+/// [`super::retention`]. Returns the copy's path and size. Its mark is stored beside its volumes,
+/// as on nodes.
 pub fn copy_to(
     root: &Path,
     owner: &Owner,
@@ -51,7 +52,11 @@ pub fn copy_to(
     let by_hand = taken.by_hand;
     let taken = CopySource { bytes: Some(bytes), ..taken };
     let state = State::Copy { from: String::new(), taken };
-    mark::write(&Shared, &partial, &Mark { state, since_ms: now_ms, history, ..Mark::default() })?;
+    mark::write(
+        &UntrustedDisk,
+        &partial,
+        &Mark { state, since_ms: now_ms, history, ..Mark::default() },
+    )?;
     mark::Disk::sync_all(&Real, &partial)?;
     let name = name(now_ms);
     fs::rename(all.join(PARTIAL), all.join(&name))?;
@@ -60,7 +65,7 @@ pub fn copy_to(
     for name in mark::Disk::names(&Real, &all).into_iter().filter(|name| !name.starts_with('.')) {
         let dir = all.join(name);
         // An earlier build wrote no mark there.
-        let mark = mark::read(&Shared, &dir)?.unwrap_or_default();
+        let mark = mark::read(&UntrustedDisk, &dir)?.unwrap_or_default();
         if matches!(&mark.state, State::Copy { taken, .. } if taken.by_hand) == by_hand {
             copies.push((dir, mark));
         }
@@ -71,10 +76,11 @@ pub fn copy_to(
     Ok((root.join(place).join(name), bytes))
 }
 
-/// A disk where others write as well: what lies in the place of a file is neither followed nor waited for.
-struct Shared;
+/// A directory that containers can write to: symlinks are not followed, and opening a FIFO does not
+/// block.
+struct UntrustedDisk;
 
-impl Shared {
+impl UntrustedDisk {
     fn open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
@@ -83,8 +89,8 @@ impl Shared {
     }
 }
 
-impl mark::Disk for Shared {
-    /// What cannot be read is no mark.
+impl mark::Disk for UntrustedDisk {
+    /// An unreadable mark counts as missing.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
         let file = Self::open(path, fs::OpenOptions::new().read(true));
@@ -128,19 +134,19 @@ impl mark::Disk for Shared {
     }
 }
 
-/// A time as a name: `2026-12-22T09.47.20Z`; later ones sort behind.
+/// A timestamp as a sortable file name: `2026-12-22T09.47.20Z`.
 fn name(now_ms: u64) -> String {
     let minute = schedule::text(schedule::minute(now_ms));
     let minute = minute.trim_end_matches(" UTC").replace(' ', "T").replace(':', ".");
     format!("{minute}.{:02}Z", now_ms / 1000 % 60)
 }
 
-/// Copies volumes, all or one; their bytes.
+/// Copies all volumes or one, and returns their size.
 pub(super) fn copy(from: &Path, volume: Option<&str>, to: &Path) -> io::Result<u64> {
     copy_by(Sender::of(volume.map(str::to_owned)), from, to)
 }
 
-/// Copies what a sender tells of a directory.
+/// Copies a directory locally by piping a sender into a receiver.
 pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<u64> {
     let (reader, mut writer) = io::pipe()?;
     std::thread::scope(|scope| {
@@ -148,7 +154,7 @@ pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<
             .spawn(move || sender.pass(from, true, &mut |piece: Vec<u8>| writer.write_all(&piece)));
         let received = receive(to, BufReader::new(reader));
         let sent = sent.join().map_err(|_| io::Error::other("the reader of the files failed"))?;
-        // Whoever failed first says why; the other only sees that nobody is there any more.
+        // Report the side that failed first; the other only sees a closed pipe.
         match (received, sent) {
             (Ok(_), Ok(passed)) => Ok(passed.bytes),
             (Err(error), Ok(_)) => Err(error),
@@ -158,8 +164,9 @@ pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<
     })
 }
 
-/// Copies all that a copy on a node is of. An earlier build made an empty directory there for each volume that it left out; a pod makes
-/// those anew, as new ones are made. One that was copied and is empty stays so.
+/// Copies the volumes of a backup copy. Earlier versions created an empty directory for each volume
+/// that they left out; those are dropped, so that the pod initialises them as new volumes. A volume
+/// that was empty when copied stays empty.
 pub(super) fn copy_whole(from: &Path, to: &Path) -> io::Result<()> {
     copy(from, None, to)?;
     let copied = match mark::read(&Real, from)?.unwrap_or_default().state {
@@ -169,8 +176,8 @@ pub(super) fn copy_whole(from: &Path, to: &Path) -> io::Result<()> {
     let is_copied = |name: &String| copied.as_ref().is_some_and(|v| v.is_empty() || v == name);
     for name in mark::Disk::names(&Real, to).into_iter().filter(|name| !is_copied(name)) {
         let dir = to.join(name);
-        let seen = fs::metadata(&dir)?;
-        if (seen.uid(), seen.gid(), seen.mode() & 0o7777) == (0, 0, 0o755) {
+        let metadata = fs::metadata(&dir)?;
+        if (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777) == (0, 0, 0o755) {
             // One that has files stays.
             let _ = fs::remove_dir(&dir);
         }
@@ -178,7 +185,8 @@ pub(super) fn copy_whole(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes files of a directory of the host the slot's own; what is known of them then. Those that it had are kept.
+/// Restores a slot from a host directory and returns its new mark. Its previous files are kept as
+/// superseded.
 pub fn restore_from(
     state: &Path,
     places: &Places,
@@ -191,7 +199,7 @@ pub fn restore_from(
     fs::create_dir_all(&arriving)?;
     copy(from, None, &arriving)?;
     mark::Disk::sync_all(&Real, &arriving)?;
-    // The spec of the slot says anew what it may hold when its pod starts.
+    // The size is set again from the spec when the pod starts.
     let history = History::default().restore(now_ms);
     let live = Mark { epoch, state: State::Live, since_ms: now_ms, history, ..Mark::default() };
     mark::write(&Real, &arriving, &live)?;
@@ -203,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_lie_as_plain_files_and_come_back() {
+    fn directory_copies_are_plain_files_and_can_be_restored() {
         let state = scratch::temp_dir("directory");
         let owner = Owner::named("shop".into(), "db".into(), 0).unwrap();
         let places = owner.places(&state);
@@ -247,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_left_beside_the_copies_leads_nowhere() {
+    fn symlinks_and_fifos_in_the_backup_directory_are_not_followed() {
         use std::os::unix::fs::symlink;
 
         let state = scratch::temp_dir("shared");

@@ -1,7 +1,9 @@
-//! New volumes: they begin with what the image has at their path, its owner and mode, as Docker's do.
+//! Initialises a new volume with the files, owner and mode that the image has at its mount path, as
+//! Docker does.
 //!
-//! A volume is new as long as it has no directory. It gets that by a rename, once it is whole and on the disk: one that a program has
-//! emptied, or that an earlier build has made, is never filled again, and a power cut leaves nothing that counts as a volume.
+//! A volume is new as long as its directory does not exist. The directory appears by rename once it
+//! is complete and synced. So an emptied volume is never filled again, and a power cut leaves no
+//! partial volume.
 
 use std::fs;
 use std::io;
@@ -21,11 +23,11 @@ use super::send::Sender;
 use crate::disk::{self, QuotaMode};
 use crate::reserve;
 
-/// Where a volume lies until it is whole. No volume has such a name.
+/// The staging directory; not a valid volume name.
 const NEW: &str = ".new";
 
-/// What an image has at the path of a volume.
-struct Model {
+/// The image's directory at a volume's mount path.
+struct Template {
     dir: OwnedFd,
     stat: Stat,
     empty: bool,
@@ -39,20 +41,21 @@ pub(super) struct Roots<'a> {
 }
 
 impl Roots<'_> {
-    /// Of several containers the first whose image has files there, else the first that has the directory.
-    fn model(&self, spec: &Spec, volume: &str) -> Option<Model> {
-        let models = spec.containers.iter().zip(self.paths).filter_map(|(container, root)| {
+    /// Prefers the first container whose image has files there, then the first that has the
+    /// directory.
+    fn template(&self, spec: &Spec, volume: &str) -> Option<Template> {
+        let templates = spec.containers.iter().zip(self.paths).filter_map(|(container, root)| {
             let mount = container.mounts.iter().find(|mount| mount.volume == volume)?;
-            look(root.as_ref()?, &mount.path)
+            open_template(root.as_ref()?, &mount.path)
         });
-        let mut models: Vec<Model> = models.collect();
-        let at = models.iter().position(|model| !model.empty).unwrap_or(0);
-        (at < models.len()).then(|| models.swap_remove(at))
+        let mut templates: Vec<Template> = templates.collect();
+        let at = templates.iter().position(|template| !template.empty).unwrap_or(0);
+        (at < templates.len()).then(|| templates.swap_remove(at))
     }
 
-    /// Who owns the directory that the images have at a volume's path, as the pod sees it.
+    /// The owner of the image's directory, in the pod's ids.
     pub(super) fn owner(&self, spec: &Spec, volume: &str) -> Option<(u32, u32)> {
-        self.owner_of(&self.model(spec, volume)?.stat)
+        self.owner_of(&self.template(spec, volume)?.stat)
     }
 
     fn owner_of(&self, stat: &Stat) -> Option<(u32, u32)> {
@@ -60,20 +63,21 @@ impl Roots<'_> {
     }
 }
 
-/// The directory at a path of an image. Links on the way are followed as the container follows them: none leads out of its root.
-fn look(root: &Path, path: &str) -> Option<Model> {
+/// The directory at a path of an image. Links on the way are followed as the container follows
+/// them: none leads out of its root.
+fn open_template(root: &Path, path: &str) -> Option<Template> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(root, flags, Mode::empty()).ok()?;
     let dir = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
     let stat = rustix::fs::fstat(&dir).ok()?;
     let empty = fs::read_dir(beneath::path_of(&dir)).ok()?.next().is_none();
-    Some(Model { dir, stat, empty })
+    Some(Template { dir, stat, empty })
 }
 
 /// Makes a volume in the directory of its slot.
 ///
 /// # Errors
-/// What cannot be made or does not fit, and what to do; there is no volume then.
+/// Creation fails or the files do not fit; no volume exists then.
 pub(super) fn make(
     home: &Path,
     volume: &Volume,
@@ -90,18 +94,18 @@ pub(super) fn make(
     }
     let dir = new.join(name);
     fs::create_dir_all(&dir).map_err(error)?;
-    // Before there is a file in it: those count for the bound that they are made under.
+    // Set the quota first: files are counted under the project that they are created in.
     super::bound(&dir, volume, bounding)?;
-    let model = roots.model(spec, name);
-    let owner = model.as_ref().and_then(|model| roots.owner_of(&model.stat));
-    let (owner, mode) = match (owner, &model) {
-        (Some(owner), Some(model)) => (owner, model.stat.st_mode & 0o7777),
+    let template = roots.template(spec, name);
+    let owner = template.as_ref().and_then(|template| roots.owner_of(&template.stat));
+    let (owner, mode) = match (owner, &template) {
+        (Some(owner), Some(template)) => (owner, template.stat.st_mode & 0o7777),
         _ => ((0, 0), 0o1777),
     };
     chown(&dir, Some(owner.0), Some(owner.1)).map_err(error)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).map_err(error)?;
-    if let Some(model) = model.filter(|model| volume.fill && !model.empty) {
-        let from = beneath::path_of(&model.dir);
+    if let Some(template) = template.filter(|template| volume.fill && !template.empty) {
+        let from = beneath::path_of(&template.dir);
         fits(home, volume, &from)?;
         copy_by(Sender::of_image(name, roots.ids), &from, &new).map_err(|e| {
             format!("volume {name}: the image's files cannot be copied into it: {e}")
@@ -126,7 +130,7 @@ fn fits(home: &Path, volume: &Volume, from: &Path) -> Result<(), String> {
             "volume {name}: the image has {have} there, and `size` is {size}: raise `size`, or let it begin empty with `fill = false`"
         ));
     }
-    reserve::check(home, bytes).map_err(|lacks| format!("volume {name}: {lacks}"))
+    reserve::check(home, bytes).map_err(|shortage| format!("volume {name}: {shortage}"))
 }
 
 #[cfg(test)]
@@ -136,7 +140,8 @@ mod tests {
     use super::*;
     use crate::volumes;
 
-    /// An image with files at `/srv/www`, as a pod of the first range has it, and an app with a volume there.
+    /// An image with files at `/srv/www`, as a pod of the first range has it, and an app with a
+    /// volume there.
     fn scene(name: &str, path: &str, size: &str) -> (PathBuf, PathBuf, Spec) {
         let state = scratch::temp_dir(name);
         let root = state.join("root");

@@ -1,17 +1,17 @@
-//! What a node knows of the files of a slot, kept beside them, and how they change hands: never two nodes may start from them, and
-//! never none has what was written last.
+//! The mark: a state file beside a slot's volumes, and the protocol that moves them between nodes.
+//! Two nodes never both start from the files, and the latest writes are never lost.
 //!
 //! ```text
-//!  node that has them                         node that gets them
-//!  ──────────────────                         ───────────────────
-//!  Live ── copied while the pod runs ───────▶ Arriving
-//!  the pod has ended ── the rest ───────────▶ Arrived, all of it on the disk
-//!  MovedOn   (from here on it starts nothing)
-//!       ──── says so, until it is heard ────▶ Live, under the next epoch
+//!  source                                     target
+//!  ──────                                     ──────
+//!  Live ── copy while the pod runs ─────────▶ Arriving
+//!  pod stopped ── copy the rest ────────────▶ Arrived, synced
+//!  MovedOn   (starts no pod from now on)
+//!       ──── hand over, until confirmed ────▶ Live, with the next epoch
 //! ```
 //!
-//! A power cut before `MovedOn` leaves the files where they were; one after it makes the node say so again once it is back. What
-//! arrived for a move that was given up is thrown away by the next one.
+//! After a power cut before `MovedOn` the source keeps the files; after it, the source repeats the
+//! handover when it is back. The next move discards the data of an abandoned one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,48 +22,50 @@ use super::retention::{CopySource, History, LastCopy, RetainedCopy, UnknownField
 
 pub mod model;
 
-/// No volume has such a name.
+/// Not a valid volume name.
 const MARK_NAME: &str = ".files.json";
 const NEW_NAME: &str = ".files.new";
-/// What arrives from other nodes, below the directory of all volumes.
+/// Incoming transfers, below the directory of all volumes.
 pub(super) const ARRIVING: &str = ".arriving";
-/// What is kept though its slot has others now.
+/// Superseded files and backup copies.
 pub(super) const KEPT: &str = ".kept";
-/// What is being removed.
+/// Directories waiting to be deleted.
 pub(super) const REMOVED: &str = ".removed";
-/// Old copies of files that were moved on, kept of one slot; of one more the oldest goes. What diverged is never removed by itself.
+/// Leftovers of completed moves kept per slot; beyond this the oldest is deleted. Diverged files
+/// are never deleted automatically.
 const KEPT_MAX: usize = 8;
-/// Copies of another node's files kept of one slot, where nobody says how many.
+/// Default number of backup copies per slot.
 pub const COPIES: u32 = 3;
 
-/// Where files are on their way between nodes.
+/// The role of a directory of volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     #[default]
     Live,
-    /// Another node has them; these stay for a while.
+    /// Handed over to another node; this copy stays for a while.
     MovedOn { to: String, epoch: u64 },
-    /// They come from another node.
+    /// Being received.
     Arriving { from: String },
-    /// All of them are here and on the disk. They count once that node says so.
+    /// Received and synced; they become live when the sender hands them over.
     Arrived { from: String },
-    /// Others count for the slot.
+    /// The slot uses other files.
     Superseded { reason: String },
     /// An operator deleted them: they are kept for a while.
     Deleted,
-    /// A copy of another node's, taken while nothing wrote there.
+    /// A consistent backup of another node's files.
     Copy {
         from: String,
         #[serde(default)]
         taken: CopySource,
     },
-    /// A state of a later build. Nothing is started from such files, nor in their place, before an operator says so.
+    /// A state of a later version. The slot does not start, with or without these files, until an
+    /// operator decides.
     #[serde(untagged)]
     Unknown(UnknownFields),
 }
 
-/// What is known of the files of a slot.
+/// The contents of `.files.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
     /// See [`sched::record::Files`].
@@ -73,29 +75,29 @@ pub struct Mark {
     /// Since when, milliseconds since 1970.
     #[serde(default)]
     pub since_ms: u64,
-    /// What they may hold, as their spec said when their pod started last.
+    /// The size from the spec at the pod's last start.
     #[serde(default)]
     pub bytes: u64,
-    /// How long they are kept once they are deleted, milliseconds; none where the spec says nothing.
+    /// Retention after deletion; `None` for the default.
     #[serde(default)]
     pub retain_ms: Option<u64>,
-    /// With all fields of a later build.
+    /// Also preserves the fields of later versions.
     #[serde(flatten)]
     pub history: History,
 }
 
-/// File operations, each of which a power cut may follow.
+/// File operations, abstracted so that tests can cut the power after each.
 pub trait Disk {
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
     fn is_dir(&self, path: &Path) -> bool;
     /// Names in a directory, in order; none where it is missing.
     fn names(&self, dir: &Path) -> Vec<String>;
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
-    /// A file's bytes, or a directory's names, outlive a power cut from here on.
+    /// fsync of a file or directory.
     fn sync(&self, path: &Path) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn make_dirs(&self, dir: &Path) -> io::Result<()>;
-    /// All that was written below a directory outlives a power cut from here on.
+    /// syncfs of the directory's file system.
     fn sync_all(&self, dir: &Path) -> io::Result<()>;
     /// Copies the volumes in a directory into another one, and no mark.
     fn copy_volumes(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -149,7 +151,7 @@ impl Disk for Real {
     }
 }
 
-/// The places of one slot's files on one node.
+/// The paths of one slot's files on one node.
 #[derive(Clone, Debug)]
 pub struct Places {
     /// The directory of all volumes.
@@ -163,7 +165,7 @@ impl Places {
         Self { root: root.to_owned(), slot }
     }
 
-    /// Where pods have them.
+    /// The directory that pods mount.
     pub fn home(&self) -> PathBuf {
         self.root.join(&self.slot)
     }
@@ -176,20 +178,20 @@ impl Places {
         self.root.join(KEPT).join(&self.slot)
     }
 
-    /// Older files of the slot and what is known of them, the oldest first.
+    /// The slot's superseded files and backup copies with their marks, oldest first.
     pub fn all_kept(&self, disk: &dyn Disk) -> Vec<(PathBuf, Mark)> {
         let dir = self.kept();
         let mut kept: Vec<(PathBuf, Mark)> = disk
             .names(&dir)
             .into_iter()
             .map(|name| dir.join(name))
-            .filter_map(|path| Some((path.clone(), marked(disk, &path).ok()??)))
+            .filter_map(|path| Some((path.clone(), read_mark(disk, &path).ok()??)))
             .collect();
         kept.sort_by_key(|(_, mark)| (mark.since_ms, mark.epoch));
         kept
     }
 
-    /// Where a copy lies that is kept under this name.
+    /// The path of the backup copy with this name.
     pub fn copy(&self, disk: &dyn Disk, name: &str) -> Option<PathBuf> {
         let named = |(path, mark): &(PathBuf, Mark)| {
             path.file_name().is_some_and(|n| n == name) && matches!(mark.state, State::Copy { .. })
@@ -198,19 +200,20 @@ impl Places {
     }
 }
 
-/// What is known of the files in a directory; `None` where nothing is.
-fn marked(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Mark>> {
+/// Reads a directory's mark; `None` if it has none.
+fn read_mark(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Mark>> {
     let bytes = disk.read(&dir.join(MARK_NAME))?;
     bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)).transpose()
 }
 
-/// What is known of files where pods have them; `None` where there is no directory. Files of before there were marks are live.
+/// Reads the mark of a slot's directory; `None` if the directory is missing. Files from before
+/// marks existed are live.
 pub fn read(disk: &dyn Disk, home: &Path) -> io::Result<Option<Mark>> {
-    let mark = marked(disk, home)?;
+    let mark = read_mark(disk, home)?;
     Ok(mark.or_else(|| disk.is_dir(home).then(Mark::default)))
 }
 
-/// Says something else of the files in a directory; it is on the disk when this returns.
+/// Replaces a directory's mark atomically and durably.
 pub fn write(disk: &dyn Disk, dir: &Path, mark: &Mark) -> io::Result<()> {
     let (new, path) = (dir.join(NEW_NAME), dir.join(MARK_NAME));
     disk.write(&new, &serde_json::to_vec(mark).map_err(io::Error::other)?)?;
@@ -219,18 +222,19 @@ pub fn write(disk: &dyn Disk, dir: &Path, mark: &Mark) -> io::Result<()> {
     disk.sync(dir)
 }
 
-/// Renames a directory to where there is none; it is so on the disk when this returns.
-fn shift(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+/// Renames a directory to an unused path, durably.
+fn rename_synced(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let parents = [from, to].map(|path| path.parent().unwrap_or(path).to_owned());
     disk.make_dirs(&parents[1])?;
     disk.rename(from, to)?;
-    // The new name first: with neither the files would be lost.
+    // Sync the new name first: if neither survived, the files would be lost.
     disk.sync(&parents[1])?;
     disk.sync(&parents[0])
 }
 
-/// Sees to the files of a slot that is about to start: under the epoch of `new` if there are none, or if an operator gave up those that
-/// are here. `Some`: they are that node's, or, where it has no name, in a state of a later build.
+/// Prepares a slot's directory before its pod starts. It is created under the epoch of `new` if
+/// there is none, or if an operator abandoned the existing files. `Some(node)`: the files have
+/// moved there; an empty name means a state of a later version.
 pub fn begin(
     disk: &dyn Disk,
     places: &Places,
@@ -241,7 +245,7 @@ pub fn begin(
     match read(disk, &home)? {
         Some(mark) if mark.state == State::Live && mark.epoch >= new.epoch => {
             let new = Mark { bytes: new.bytes, retain_ms: new.retain_ms, ..mark.clone() };
-            // Not at each start: a mark is a write to the disk.
+            // Avoid a synced write at every start.
             let changed = (new != mark).then(|| write(disk, &home, &new));
             return changed.transpose().map(|_| None);
         }
@@ -263,7 +267,7 @@ pub fn begin(
     Ok(None)
 }
 
-/// Makes room for files that come from `from`; what arrived before is thrown away.
+/// Prepares to receive files from `from`, discarding an earlier transfer.
 pub fn expect(
     disk: &dyn Disk,
     places: &Places,
@@ -277,7 +281,7 @@ pub fn expect(
     write(disk, &dir, &Mark { state: State::Arriving { from: from.to_owned() }, since_ms, ..new })
 }
 
-/// All that came from `from` is here: it is on the disk when this returns, and counts once that node has said so.
+/// Syncs a completed transfer. The files become live only with [`take`].
 pub fn arrived(
     disk: &dyn Disk,
     places: &Places,
@@ -287,12 +291,12 @@ pub fn arrived(
 ) -> io::Result<()> {
     let dir = places.arriving();
     disk.sync_all(&dir)?;
-    let before = marked(disk, &dir)?.unwrap_or_default();
+    let before = read_mark(disk, &dir)?.unwrap_or_default();
     let state = State::Arrived { from: from.to_owned() };
     write(disk, &dir, &Mark { epoch, state, since_ms, ..before })
 }
 
-/// The files of a slot are another node's from here on.
+/// Records that the slot's files now belong to node `to`.
 pub fn hand_over(
     disk: &dyn Disk,
     places: &Places,
@@ -309,10 +313,10 @@ pub fn hand_over(
     )
 }
 
-/// `from` has handed its files over: they are the slot's own from here on, and this is what is known of them. Repeats are harmless.
+/// Makes the files that `from` has handed over live, and returns their mark. Idempotent.
 ///
 /// # Errors
-/// Nothing like that has arrived here, or the disk fails: nothing has changed then, and asking again may help.
+/// No such transfer has completed, or the disk fails. Nothing has changed, and a retry may succeed.
 pub fn take(
     disk: &dyn Disk,
     places: &Places,
@@ -322,7 +326,7 @@ pub fn take(
 ) -> io::Result<Mark> {
     let (home, arriving) = (places.home(), places.arriving());
     let live = |mark: &Mark| mark.epoch >= epoch && mark.state == State::Live;
-    if let Some(mark) = marked(disk, &arriving)?.filter(|mark| mark.epoch == epoch) {
+    if let Some(mark) = read_mark(disk, &arriving)?.filter(|mark| mark.epoch == epoch) {
         let arrived = mark.state == (State::Arrived { from: from.to_owned() });
         if arrived || mark.state == State::Live {
             let live = Mark { epoch, state: State::Live, since_ms, ..mark };
@@ -338,20 +342,20 @@ pub fn take(
     }
 }
 
-/// Finishes what a power cut may have left half done: files that are the slot's own and not in their place yet.
+/// Moves live files from the staging directory into place. Also finishes this after a power cut.
 pub fn settle(disk: &dyn Disk, places: &Places, since_ms: u64) -> io::Result<()> {
     let (home, arriving) = (places.home(), places.arriving());
-    if marked(disk, &arriving)?.is_none_or(|mark| mark.state != State::Live) {
+    if read_mark(disk, &arriving)?.is_none_or(|mark| mark.state != State::Live) {
         return Ok(());
     }
     if disk.is_dir(&home) {
         let reason = "others took their place".to_owned();
         put_by(disk, places, State::Superseded { reason }, since_ms)?;
     }
-    shift(disk, &arriving, &home)
+    rename_synced(disk, &arriving, &home)
 }
 
-/// Keeps the files of a slot that has others from here on.
+/// Moves a slot's files aside, marked with `state` if they were live.
 pub fn put_by(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) -> io::Result<()> {
     let home = places.home();
     let Some(mark) = read(disk, &home)? else { return Ok(()) };
@@ -365,14 +369,14 @@ pub fn put_by(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) -> 
     }
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    shift(disk, &home, &places.kept().join(free.unwrap_or_default()))
+    rename_synced(disk, &home, &places.kept().join(free.unwrap_or_default()))
 }
 
-/// Makes files that were kept, or an old copy of those that were moved on, the slot's own again; what is known of them then. A copy is
-/// not used up: what the slot makes of it may be worse.
+/// Makes superseded files, a backup copy or the leftover of a move live again, and returns their
+/// mark. A backup is copied rather than moved, since the pod may damage it.
 ///
 /// # Errors
-/// There are none such, or the disk fails: asking again may help.
+/// There are no such files, or the disk fails; a retry may succeed.
 pub fn restore(
     disk: &dyn Disk,
     places: &Places,
@@ -395,7 +399,7 @@ pub fn restore(
     let (path, mark) = found.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, format!("it has kept none with the number {kept}"))
     })?;
-    // From there they go to their place as what comes from another node does.
+    // Stage them like an incoming transfer.
     let arriving = places.arriving();
     discard(disk, &places.root, &arriving)?;
     let copy = matches!(mark.state, State::Copy { .. });
@@ -407,15 +411,16 @@ pub fn restore(
         write(disk, &arriving, &mark)?;
     } else {
         write(disk, &path, &mark)?;
-        shift(disk, &path, &arriving)?;
+        rename_synced(disk, &path, &arriving)?;
     }
     settle(disk, places, since_ms).map(|()| mark)
 }
 
-/// Keeps what has arrived from a node as a copy. Which others of the same volumes go then is decided in [`super::retention`].
+/// Stores a completed transfer as a backup copy, and prunes older copies of the same volumes by
+/// [`super::retention`].
 ///
 /// # Errors
-/// Nothing like that has arrived here, or the disk fails: no copy is promised then, and those of before are there.
+/// No such transfer has completed, or the disk fails. Earlier copies are intact.
 pub fn keep_copy(
     disk: &dyn Disk,
     places: &Places,
@@ -426,7 +431,7 @@ pub fn keep_copy(
 ) -> io::Result<()> {
     let arriving = places.arriving();
     let whole = State::Arrived { from: from.to_owned() };
-    let arrived = marked(disk, &arriving)?.filter(|m| m.epoch == epoch && m.state == whole);
+    let arrived = read_mark(disk, &arriving)?.filter(|m| m.epoch == epoch && m.state == whole);
     let none = || io::Error::new(io::ErrorKind::NotFound, "no such files have arrived");
     let state = State::Copy { from: from.to_owned(), taken };
     let own = Mark { state, since_ms, ..arrived.ok_or_else(none)? };
@@ -434,7 +439,7 @@ pub fn keep_copy(
     let own = group(disk, &arriving, &own);
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    shift(disk, &arriving, &places.kept().join(free.unwrap_or_default()))?;
+    rename_synced(disk, &arriving, &places.kept().join(free.unwrap_or_default()))?;
     let mut copies = places.all_kept(disk);
     copies.retain(|(path, mark)| own.is_some() && group(disk, path, mark) == own);
     for (path, _) in outdated_copies(&copies, keep) {
@@ -443,7 +448,7 @@ pub fn keep_copy(
     Ok(())
 }
 
-/// The copies that go, of copies of one group, the oldest first.
+/// The copies to prune from one retention group, which is sorted oldest first.
 pub(super) fn outdated_copies(
     copies: &[(PathBuf, Mark)],
     keep: usize,
@@ -456,7 +461,7 @@ pub(super) fn outdated_copies(
     outdated(&kept, keep).into_iter().map(|at| &copies[at])
 }
 
-/// Which copies one counts among: those of the same volume, taken by the schedule or by hand. `None`: it is no copy.
+/// A copy's retention group: its volume, and whether it was manual. `None` if it is not a copy.
 fn group(disk: &dyn Disk, dir: &Path, mark: &Mark) -> Option<(String, bool)> {
     let State::Copy { taken, .. } = &mark.state else { return None };
     // An earlier build made directories for all volumes, and filled that of the one that it copied.
@@ -468,7 +473,7 @@ fn group(disk: &dyn Disk, dir: &Path, mark: &Mark) -> Option<(String, bool)> {
     Some((taken.volume.clone().unwrap_or_else(filled), taken.by_hand))
 }
 
-/// Says when a volume was copied.
+/// Records a volume's last copy.
 pub fn copied(disk: &dyn Disk, places: &Places, volume: &str, copied: LastCopy) -> io::Result<()> {
     let home = places.home();
     let Some(mut mark) = read(disk, &home)? else { return Ok(()) };
@@ -485,7 +490,7 @@ pub fn discard_kept(disk: &dyn Disk, places: &Places) -> io::Result<bool> {
     Ok(!kept.is_empty())
 }
 
-/// Removes old copies of files that were moved on. Others have come in their place meanwhile: those stay.
+/// Removes the leftovers of completed moves; files that have since replaced them stay.
 pub fn discard_old(disk: &dyn Disk, places: &Places) -> io::Result<()> {
     let home = places.home();
     let own = read(disk, &home)?.map(|mark| (home, mark));
@@ -497,8 +502,8 @@ pub fn discard_old(disk: &dyn Disk, places: &Places) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes a directory out of sight: what is left of it after a power cut is no slot's files any more. Its place is given back by
-/// [`super::sweep`].
+/// Moves a directory to the trash, so that a power cut cannot leave a half-deleted volume.
+/// [`super::sweep`] frees its space.
 pub fn discard(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
     if !disk.is_dir(dir) {
         return Ok(());
@@ -506,7 +511,7 @@ pub fn discard(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
     let removed = root.join(REMOVED);
     let names = disk.names(&removed);
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    shift(disk, dir, &removed.join(free.unwrap_or_default()))
+    rename_synced(disk, dir, &removed.join(free.unwrap_or_default()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Makes a directory like one on another node, as that node tells it. It is believed about these files alone: no name leads out of
-//! the directory.
+//! Applies a stream from [`super::send`] to a directory. The sender is not trusted: no path can
+//! lead out of the directory.
 
 use std::io::{self, Read};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -10,42 +10,43 @@ use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps,
 use rustix::io::Errno;
 
 use super::mark;
-use super::send::about;
-use super::wire::{Entry, Frame, Frames, Kind, Said, malformed};
+use super::send::with_path;
+use super::wire::{Control, Entry, Frame, Frames, Kind, malformed};
 
 const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// A file or directory that is being made; its times are set when nothing is written to it any more.
-struct Open {
+/// A file being written; its times are set when it is complete.
+struct OpenFile {
     entry: Entry,
     fd: OwnedFd,
 }
 
-/// Receives one pass; bytes of files that came.
+/// Receives one pass and returns the bytes of file data.
 ///
 /// # Errors
 /// The other node broke off or sent nonsense, or the disk fails or is full.
 pub fn receive(dir: &Path, from: impl Read) -> io::Result<u64> {
-    take_in(dir, from, &mut |_, _| Ok(())).map(|(bytes, _)| bytes)
+    apply_stream(dir, from, &mut |_, _| Ok(())).map(|(bytes, _)| bytes)
 }
 
-/// Receives the last pass: volumes that it does not tell of are not among the files. Their pod makes them, with the owner and mode that
-/// new ones have.
+/// Receives the final pass and removes volumes that it does not mention; the pod creates those as
+/// new volumes.
 ///
 /// # Errors
 /// As [`receive`].
 pub fn receive_last(dir: &Path, from: impl Read) -> io::Result<u64> {
-    let (bytes, told) = take_in(dir, from, &mut |_, _| Ok(()))?;
+    let (bytes, directories) = apply_stream(dir, from, &mut |_, _| Ok(()))?;
     for name in mark::Disk::names(&mark::Real, dir) {
-        if !name.starts_with('.') && !told.iter().any(|entry| entry.path == name.as_bytes()) {
+        if !name.starts_with('.') && !directories.iter().any(|entry| entry.path == name.as_bytes())
+        {
             std::fs::remove_dir(dir.join(name))?;
         }
     }
     Ok(bytes)
 }
 
-/// The same of a pass that tells no bytes: each file shares its blocks with the one of the same path below `whole`.
+/// Receives a pass without file data, and reflinks each file from the same path below `whole`.
 pub(super) fn share(dir: &Path, from: impl Read, whole: &impl std::os::fd::AsFd) -> io::Result<()> {
     let share = &mut |path: &[u8], to: &OwnedFd| {
         let path = Path::new(std::ffi::OsStr::from_bytes(path));
@@ -53,57 +54,58 @@ pub(super) fn share(dir: &Path, from: impl Read, whole: &impl std::os::fd::AsFd)
         let whole = rustix::fs::openat2(whole, path, flags, Mode::empty(), BENEATH)?;
         Ok(rustix::fs::ioctl_ficlone(to, whole)?)
     };
-    take_in(dir, from, share).map(drop)
+    apply_stream(dir, from, share).map(drop)
 }
 
-/// `fill` is given each file as it is made. The bytes that came, and the directories that were told of.
-fn take_in(
+/// Calls `fill` for each new file. Returns the bytes of file data and the directory entries.
+fn apply_stream(
     dir: &Path,
     from: impl Read,
     fill: &mut dyn FnMut(&[u8], &OwnedFd) -> io::Result<()>,
 ) -> io::Result<(u64, Vec<Entry>)> {
     let root = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
     let mut frames = Frames::new(from);
-    let mut file: Option<Open> = None;
+    let mut file: Option<OpenFile> = None;
     let mut directories: Vec<Entry> = Vec::new();
     let mut received = 0;
     loop {
         match frames.next()? {
-            Frame::Said(Said::Entry(entry)) => {
+            Frame::Control(Control::Entry(entry)) => {
                 file.take().map(finish).transpose()?;
                 let path = entry.path.clone();
-                file = make(&root, entry, &mut directories).map_err(|error| about(&path, error))?;
+                file = make(&root, entry, &mut directories)
+                    .map_err(|error| with_path(&path, error))?;
                 if let Some(made) = &file {
-                    fill(&path, &made.fd).map_err(|error| about(&path, error))?;
+                    fill(&path, &made.fd).map_err(|error| with_path(&path, error))?;
                 }
             }
             Frame::Data { offset, bytes } => {
-                let Some(Open { entry, fd }) = &file else {
+                let Some(OpenFile { entry, fd }) = &file else {
                     return Err(malformed("bytes of no file"));
                 };
                 received += bytes.len() as u64;
-                write_at(fd, offset, bytes).map_err(|error| about(&entry.path, error))?;
+                write_at(fd, offset, bytes).map_err(|error| with_path(&entry.path, error))?;
             }
-            Frame::Said(Said::Gone { path }) => {
+            Frame::Control(Control::Gone { path }) => {
                 file.take().map(finish).transpose()?;
-                remove(&root, &path).map_err(|error| about(&path, error))?;
+                remove(&root, &path).map_err(|error| with_path(&path, error))?;
             }
-            Frame::Said(Said::End) => break,
+            Frame::Control(Control::End) => break,
         }
     }
     file.take().map(finish).transpose()?;
-    // Last: each name that is made changes its directory's time.
+    // Do this last, because creating an entry changes its directory's time.
     for entry in directories.iter().rev() {
-        let (parent, name) = place(&root, &entry.path)?;
+        let (parent, name) = open_parent(&root, &entry.path)?;
         rustix::fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?;
     }
     Ok((received, directories))
 }
 
-/// The directory that a path lies in, and its name there.
-fn place<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a Path)> {
+/// Opens a path's parent directory and returns it with the file name.
+fn open_parent<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a Path)> {
     let path = Path::new(std::ffi::OsStr::from_bytes(path));
-    // The node's own notes lie beside the volumes, and begin with a dot.
+    // Top-level dot files belong to the node.
     let plain = |part| matches!(part, Component::Normal(_));
     if path.as_os_str().as_bytes().first() == Some(&b'.') || !path.components().all(plain) {
         return Err(malformed("a path that no volume has"));
@@ -115,8 +117,12 @@ fn place<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a Path)> 
     Ok((dir, Path::new(name)))
 }
 
-fn make(root: &OwnedFd, entry: Entry, directories: &mut Vec<Entry>) -> io::Result<Option<Open>> {
-    let (dir, name) = place(root, &entry.path)?;
+fn make(
+    root: &OwnedFd,
+    entry: Entry,
+    directories: &mut Vec<Entry>,
+) -> io::Result<Option<OpenFile>> {
+    let (dir, name) = open_parent(root, &entry.path)?;
     let own = Mode::RUSR | Mode::WUSR | Mode::XUSR;
     let created = |result: rustix::io::Result<()>| match result {
         Err(Errno::EXIST) => {
@@ -152,10 +158,10 @@ fn make(root: &OwnedFd, entry: Entry, directories: &mut Vec<Entry>) -> io::Resul
                 rustix::fs::openat(&dir, name, flags, Mode::empty())?
             };
             rustix::fs::ftruncate(&fd, *bytes)?;
-            Ok(Some(Open { entry, fd }))
+            Ok(Some(OpenFile { entry, fd }))
         }
         Kind::Link { to } => {
-            let (from, first) = place(root, to)?;
+            let (from, first) = open_parent(root, to)?;
             let link = || rustix::fs::linkat(&from, first, &dir, name, AtFlags::empty());
             if created(link())? {
                 link()?;
@@ -189,16 +195,16 @@ fn owner(dir: &OwnedFd, name: &Path, entry: &Entry) -> io::Result<()> {
     Ok(rustix::fs::chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-fn finish(file: Open) -> io::Result<()> {
-    let Open { entry, fd } = file;
+fn finish(file: OpenFile) -> io::Result<()> {
+    let OpenFile { entry, fd } = file;
     let all = || {
         attributes(&fd, &entry)?;
         Ok(rustix::fs::futimens(&fd, &times(&entry))?)
     };
-    all().map_err(|error: io::Error| about(&entry.path, error))
+    all().map_err(|error: io::Error| with_path(&entry.path, error))
 }
 
-/// Owner, mode and extended attributes: the owner first, a change of which takes rights away.
+/// Sets owner, mode and xattrs; the owner first, because chown clears setuid bits and capabilities.
 fn attributes(fd: &OwnedFd, entry: &Entry) -> io::Result<()> {
     rustix::fs::fchown(fd, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
     rustix::fs::fchmod(fd, Mode::from_raw_mode(entry.mode))?;
@@ -232,14 +238,14 @@ fn write_at(fd: &OwnedFd, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
 
 /// Removes what is at a path, whatever it is; nothing there is fine.
 fn remove(root: &OwnedFd, path: &[u8]) -> io::Result<()> {
-    let (dir, name) = match place(root, path) {
+    let (dir, name) = match open_parent(root, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        place => place?,
+        open_parent => open_parent?,
     };
     match rustix::fs::unlinkat(&dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(Errno::ISDIR) => {
-            // Below this descriptor no name is a link that somebody else could have put there: nobody else writes here.
+            // Only this thread writes here, so no symlink can be swapped in meanwhile.
             use std::os::fd::AsRawFd as _;
 
             let within = format!("/proc/self/fd/{}", dir.as_raw_fd());

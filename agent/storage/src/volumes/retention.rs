@@ -1,17 +1,17 @@
-//! When files are copied, and how long copies stay.
+//! Schedule and retention of backup copies.
 //!
-//! Of what was copied before an accident one readable copy remains, whatever is copied afterwards: an accident shows as a restore, as
-//! files that begin anew, or as a copy that is much smaller than the one before. Each begins a new history. Moves do not: the time of
-//! the last copy belongs to the files and travels with them.
+//! One copy from before an accident always survives, however many follow. A restore, a newly
+//! created volume, or a copy much smaller than the previous one is taken as a sign of an accident
+//! and starts a new history. A move does not: the time of the last copy travels with the files.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Earlier histories of which the newest copy stays; of one more the oldest goes.
+/// Earlier histories whose newest copy is kept.
 const HISTORIES_MAX: usize = 8;
 
-/// What a later build says in a file of ours: kept as it came.
+/// JSON written by a later version, preserved verbatim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UnknownFields(serde_json::Value);
@@ -34,16 +34,17 @@ impl std::fmt::Display for UnknownFields {
     }
 }
 
-/// What belongs to the files of a slot, whichever node has them.
+/// Backup state that moves with a slot's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct History {
-    /// When they began, or were restored, milliseconds since 1970; 0 where an earlier build began them.
+    /// When the files were created or restored, milliseconds since 1970; 0 if by an earlier
+    /// version.
     #[serde(default)]
     pub began_ms: u64,
-    /// No scheduled copy is due before its period has passed since then; 0: the first one is due at once.
+    /// The next scheduled copy waits one period from this time; 0: it is due at once.
     #[serde(default)]
     pub rests_ms: u64,
-    /// When volumes of theirs were copied last, by the volume; empty for all of them.
+    /// The last copy of each volume; the empty name stands for all volumes.
     #[serde(default)]
     pub copied: BTreeMap<String, LastCopy>,
     /// Fields of a later build.
@@ -64,19 +65,21 @@ pub struct LastCopy {
 }
 
 impl History {
-    /// Of new files.
+    /// The state of newly created files.
     #[must_use]
     pub fn begin(now_ms: u64) -> Self {
         Self { began_ms: now_ms, ..Self::default() }
     }
 
-    /// Of files that an operator goes back to: what their program makes of them is not copied before a period has passed.
+    /// The state after a restore. The next copy waits a full period, in case the restore was a
+    /// mistake.
     #[must_use]
     pub fn restore(self, now_ms: u64) -> Self {
         Self { began_ms: now_ms, rests_ms: now_ms, ..self }
     }
 
-    /// Of files that another node hands over. An earlier build tells nothing of them, and has copied them by its own schedule.
+    /// The state after a move. Earlier versions send none, but have made copies on their own
+    /// schedule.
     #[must_use]
     pub fn arrive(self, now_ms: u64) -> Self {
         let unknown = self == Self::default();
@@ -87,18 +90,18 @@ impl History {
     #[must_use]
     pub fn is_due(&self, volume: &str, every_ms: u64, now_ms: u64) -> bool {
         let last_ms = self.copied.get(volume).map_or(0, |last| last.at_ms).max(self.rests_ms);
-        // A clock that was set back makes none wait for longer than once more.
+        // If the clock was set back, this waits at most one extra period.
         last_ms == 0 || now_ms.abs_diff(last_ms) >= every_ms
     }
 }
 
-/// What a copy is of.
+/// Describes a backup copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CopySource {
     /// The only volume that was copied, empty for all; `None` where an earlier build took it.
     #[serde(default)]
     pub volume: Option<String>,
-    /// An operator asked for it: it is no scheduled one, and takes no place of theirs.
+    /// A manual copy; it does not count towards the retention of scheduled ones.
     #[serde(default)]
     pub by_hand: bool,
     /// Bytes in its files.
@@ -106,7 +109,7 @@ pub struct CopySource {
     pub bytes: Option<u64>,
 }
 
-/// A copy among others of the same volumes.
+/// The facts about a copy that retention depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetainedCopy {
     /// See [`History::began_ms`].
@@ -114,8 +117,9 @@ pub struct RetainedCopy {
     pub bytes: Option<u64>,
 }
 
-/// Which copies go, by their places in `copies`, the oldest first. A copy goes once there are `keep` newer ones of its history, or of
-/// later ones; the newest of a history stays.
+/// The indexes of the copies to prune; `copies` is sorted oldest first. A copy is pruned once
+/// `keep` newer ones exist in its own history or in later ones, but the newest of each history
+/// stays.
 #[must_use]
 pub fn outdated(copies: &[RetainedCopy], keep: usize) -> Vec<usize> {
     let mut histories: Vec<Vec<usize>> = Vec::new();
@@ -177,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn dumps_of_an_empty_database_cost_no_good_one() {
+    fn dumps_of_an_emptied_database_do_not_evict_the_last_good_copy() {
         let copies = of(&[(1, 7_000_000), (1, 852), (1, 852), (1, 852)]);
         assert_eq!(outdated(&copies, 1), [1, 2]);
         // A database that was emptied on purpose gives its room back but for one copy.

@@ -1,8 +1,8 @@
-//! The files of a slot, told to another node: all of them first, then what has changed since.
+//! Sends a slot's files to another node in passes: first everything, then what has changed.
 //!
-//! A file is looked at again if the kernel says that it changed after it was last read (ctime, which programs cannot set); then
-//! its blocks are compared by SHA-256 with those that were sent. What is written through memory maps changes ctime as well, once
-//! the page before it was written back: so a pass begins with a sync, and counts from there.
+//! A file is read again if its ctime, which programs cannot set, is newer than the last pass. Its
+//! blocks are then compared by SHA-256 with those already sent. Writes through mmap update ctime
+//! only if the page was clean, so each pass starts with a sync.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -15,53 +15,52 @@ use containers::userns::IdMap;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-use super::wire::{BLOCK_BYTES, Entry, Frame, Kind, Said, put};
+use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, put};
 
 /// Files and directories of one slot.
 const ENTRIES_MAX: usize = 1 << 21;
-/// Directories inside each other; each costs a descriptor.
+/// Deepest nesting; each level takes a file descriptor.
 const DEPTH_MAX: usize = 128;
-/// The clock of files is coarse, and may be set while files are read.
-const MARGIN: Duration = Duration::from_secs(2);
-/// Frames are handed on when there are so many bytes of them.
+/// File timestamps are coarse, and the clock may be adjusted during a pass.
+const CTIME_MARGIN: Duration = Duration::from_secs(2);
+/// Frames are flushed in batches of this size.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// A file's capabilities with the id of the root that they are for.
+/// Size of a revision 3 `security.capability`, which includes a root uid.
 const CAPABILITY_3_BYTES: usize = 24;
 
 type Hash = [u8; 16];
 
-/// What the other node has of a path.
+/// The receiver's version of a path.
 #[derive(Debug, Default)]
-struct Sent {
+struct RemoteFile {
     /// Hashes of a file's blocks.
     blocks: Option<Vec<Hash>>,
     inode: u64,
     changed: (i64, i64),
 }
 
-/// What another node has.
+/// Remembers what the receiver has, from one pass to the next.
 #[derive(Debug, Default)]
 pub struct Sender {
-    /// The only volume that is told of; all where there is none.
+    /// The volume to send; `None` for all.
     only: Option<String>,
-    sent: BTreeMap<Vec<u8>, Sent>,
-    /// What changed since then may differ; none before the first pass.
+    sent: BTreeMap<Vec<u8>, RemoteFile>,
+    /// The start of the previous pass.
     since: Option<SystemTime>,
-    /// Files are told of without what is in them.
-    hollow: bool,
+    /// Send no file contents.
+    metadata_only: bool,
     image: Option<ImageDir>,
 }
 
-/// A directory of an image, told as a volume.
+/// An image directory that is sent as a volume.
 #[derive(Clone, Debug)]
 struct ImageDir {
     volume: Vec<u8>,
-    /// Of the pod whose root it is in: a volume has the ids that the pod sees.
+    /// The pod's id map: volumes store ids as the pod sees them.
     ids: IdMap,
 }
 
-/// What one pass did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PassSummary {
     /// Bytes of files that were sent.
@@ -72,77 +71,78 @@ pub struct PassSummary {
 
 struct Pass<'a> {
     only: Option<Vec<u8>>,
-    before: BTreeMap<Vec<u8>, Sent>,
-    now: BTreeMap<Vec<u8>, Sent>,
-    /// Files with several names, by device (each layer of an image has one) and inode: the first one.
+    before: BTreeMap<Vec<u8>, RemoteFile>,
+    now: BTreeMap<Vec<u8>, RemoteFile>,
+    /// The first path of each hard-linked file, by device (each image layer has its own) and inode.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     since: Option<SystemTime>,
-    hollow: bool,
+    metadata_only: bool,
     image: Option<&'a ImageDir>,
-    /// Nothing changes any more: what cannot be read is an error.
-    still: bool,
+    /// Nothing writes to the files, so a vanished file is an error.
+    quiescent: bool,
     out: Vec<u8>,
-    give: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    sink: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     done: PassSummary,
 }
 
 impl Sender {
-    /// One that tells of this volume alone, or of all.
+    /// Sends one volume, or all.
     pub fn of(only: Option<String>) -> Self {
         Self { only, ..Self::default() }
     }
 
-    /// One that tells all about files but what is in them.
-    pub fn hollow() -> Self {
-        Self { hollow: true, ..Self::default() }
+    /// Sends everything but file contents.
+    pub fn metadata_only() -> Self {
+        Self { metadata_only: true, ..Self::default() }
     }
 
-    /// One that tells a directory of an image as this volume.
+    /// Sends an image directory as this volume.
     pub(super) fn of_image(volume: &str, ids: IdMap) -> Self {
         let image = ImageDir { volume: volume.as_bytes().to_vec(), ids };
         Self { image: Some(image), ..Self::default() }
     }
 
-    /// Tells what is below `dir` and differs from what was told before. `still`: no program writes there now.
+    /// Sends what has changed below `dir` since the last pass. `quiescent`: no program is writing
+    /// there.
     ///
     /// # Errors
-    /// What cannot be read, or sent; what the other node has is unknown then.
+    /// Reading or sending failed; the receiver's state is then unknown.
     pub fn pass(
         &mut self,
         dir: &Path,
-        still: bool,
-        give: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+        quiescent: bool,
+        sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<PassSummary> {
         let root = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
         let began = SystemTime::now();
-        if !self.hollow && self.image.is_none() {
+        if !self.metadata_only && self.image.is_none() {
             rustix::fs::syncfs(&root)?;
         }
         let mut pass = Pass {
-            hollow: self.hollow,
+            metadata_only: self.metadata_only,
             image: self.image.as_ref(),
             only: self.only.clone().map(String::into_bytes),
             before: std::mem::take(&mut self.sent),
             now: BTreeMap::new(),
             linked: BTreeMap::new(),
             since: self.since.take(),
-            still,
+            quiescent,
             out: Vec::with_capacity(BATCH_BYTES + BLOCK_BYTES),
-            give,
+            sink,
             done: PassSummary::default(),
         };
         match &self.image {
             Some(ImageDir { volume, .. }) => {
-                pass.tell(volume, Kind::Dir, &rustix::fs::fstat(&root)?, Some(&root))?;
+                pass.send_entry(volume, Kind::Dir, &rustix::fs::fstat(&root)?, Some(&root))?;
                 pass.directory(root.as_fd(), volume, 1)?;
             }
             None => pass.directory(root.as_fd(), &[], 0)?,
         }
-        // What is inside goes before its directory.
+        // Remove a directory's contents before the directory.
         for path in std::mem::take(&mut pass.before).into_keys().rev() {
-            pass.frame(&Frame::Said(Said::Gone { path }))?;
+            pass.frame(&Frame::Control(Control::Gone { path }))?;
         }
-        pass.frame(&Frame::Said(Said::End))?;
+        pass.frame(&Frame::Control(Control::End))?;
         pass.flush()?;
         self.sent = pass.now;
         let done = pass.done;
@@ -162,20 +162,20 @@ impl Pass<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         let full = std::mem::replace(&mut self.out, Vec::with_capacity(BATCH_BYTES + BLOCK_BYTES));
-        if full.is_empty() { Ok(()) } else { (self.give)(full) }
+        if full.is_empty() { Ok(()) } else { (self.sink)(full) }
     }
 
     fn directory(&mut self, dir: BorrowedFd<'_>, path: &[u8], depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(about(path, "directories are nested too deep to be copied"));
+            return Err(with_path(path, "directories are nested too deep to be copied"));
         }
         let mut names = Vec::new();
         for entry in Dir::read_from(dir)? {
             let name = entry?.file_name().to_bytes().to_vec();
-            // The node's own notes are not part of the files.
-            let meant = depth > 0
+            // Top-level dot files belong to the node.
+            let included = depth > 0
                 || !name.starts_with(b".") && self.only.as_ref().is_none_or(|only| *only == name);
-            if name != b"." && name != b".." && meant {
+            if name != b"." && name != b".." && included {
                 names.push(name);
             }
         }
@@ -187,9 +187,9 @@ impl Pass<'_> {
             }
             inner.extend(&name);
             match self.entry(dir, &name, &inner, depth) {
-                // It went while it was looked at.
-                Err(error) if !self.still && error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(about(&inner, error)),
+                // Deleted during the walk.
+                Err(error) if !self.quiescent && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(with_path(&inner, error)),
                 Ok(()) => {}
             }
         }
@@ -212,14 +212,14 @@ impl Pass<'_> {
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 let fd = open(DIRECTORY)?;
-                self.tell(path, Kind::Dir, &stat, Some(&fd))?;
-                self.remember(path, Sent::default());
+                self.send_entry(path, Kind::Dir, &stat, Some(&fd))?;
+                self.remember(path, RemoteFile::default());
                 self.directory(fd.as_fd(), path, depth + 1)
             }
             FileType::RegularFile if self.linked.contains_key(&inode(&stat)) => {
                 let to = self.linked[&inode(&stat)].clone();
-                self.tell(path, Kind::Link { to }, &stat, None)?;
-                self.remember(path, Sent::default());
+                self.send_entry(path, Kind::Link { to }, &stat, None)?;
+                self.remember(path, RemoteFile::default());
                 Ok(())
             }
             FileType::RegularFile => {
@@ -228,27 +228,27 @@ impl Pass<'_> {
             }
             FileType::Symlink => {
                 let to = rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes();
-                self.tell(path, Kind::Symlink { to }, &stat, None)?;
-                self.remember(path, Sent::default());
+                self.send_entry(path, Kind::Symlink { to }, &stat, None)?;
+                self.remember(path, RemoteFile::default());
                 Ok(())
             }
             FileType::Fifo => {
-                self.tell(path, Kind::Fifo, &stat, None)?;
-                self.remember(path, Sent::default());
+                self.send_entry(path, Kind::Fifo, &stat, None)?;
+                self.remember(path, RemoteFile::default());
                 Ok(())
             }
-            // Whoever listens on a socket makes it anew; devices are the container's own, which has its own copies.
+            // Sockets are recreated by their listeners, and containers have their own device nodes.
             _ => Ok(()),
         }
     }
 
-    fn remember(&mut self, path: &[u8], sent: Sent) {
+    fn remember(&mut self, path: &[u8], sent: RemoteFile) {
         self.before.remove(path);
         self.now.insert(path.to_vec(), sent);
         self.done.entries += 1;
     }
 
-    fn tell(
+    fn send_entry(
         &mut self,
         path: &[u8],
         kind: Kind,
@@ -269,7 +269,7 @@ impl Pass<'_> {
             entry.gid = ids.inside(entry.gid).unwrap_or(0);
             entry.attributes = entry.attributes.into_iter().filter_map(of_volume).collect();
         }
-        self.frame(&Frame::Said(Said::Entry(entry)))
+        self.frame(&Frame::Control(Control::Entry(entry)))
     }
 
     fn file(&mut self, fd: OwnedFd, path: &[u8]) -> io::Result<()> {
@@ -281,10 +281,11 @@ impl Pass<'_> {
             .remove(path)
             .and_then(|sent| Some((sent.blocks?, sent.inode, sent.changed)));
         let linked = stat.st_nlink > 1;
-        // A file with several names is sent anew: the other node may have made a name of it a file of its own.
+        // Always resend a hard-linked file: the receiver may have one of its names as a separate
+        // file.
         let old = before.filter(|_| !linked);
         let kind = Kind::File { bytes, fresh: old.is_none() };
-        self.tell(path, kind, &stat, Some(&fd))?;
+        self.send_entry(path, kind, &stat, Some(&fd))?;
         if linked {
             self.linked.insert(inode(&stat), path.to_vec());
         }
@@ -295,21 +296,22 @@ impl Pass<'_> {
             }
             None => (Vec::new(), false),
         };
-        let blocks = if same || self.hollow { Some(old) } else { self.blocks(fd, bytes, &old)? };
+        let blocks =
+            if same || self.metadata_only { Some(old) } else { self.blocks(fd, bytes, &old)? };
         let blocks = blocks.filter(|_| !linked);
-        self.remember(path, Sent { blocks, inode: stat.st_ino, changed });
+        self.remember(path, RemoteFile { blocks, inode: stat.st_ino, changed });
         Ok(())
     }
 
-    /// Whether what changed then was sent by the pass before.
+    /// Whether a change at this ctime was covered by the previous pass.
     fn is_old(&self, changed: (i64, i64)) -> bool {
         let at =
             UNIX_EPOCH + Duration::new(u64::try_from(changed.0).unwrap_or(0), changed.1 as u32);
-        self.since.and_then(|since| since.checked_sub(MARGIN)).is_some_and(|since| at < since)
+        self.since.and_then(|since| since.checked_sub(CTIME_MARGIN)).is_some_and(|since| at < since)
     }
 
-    /// Sends the blocks that the other node does not have. `None`: the file became shorter meanwhile, and what is there behind its end is
-    /// not known.
+    /// Sends the blocks that the receiver lacks and returns all block hashes. `None`: the file
+    /// shrank meanwhile, so the receiver's tail is unknown.
     fn blocks(&mut self, fd: OwnedFd, bytes: u64, old: &[Hash]) -> io::Result<Option<Vec<Hash>>> {
         let mut left = bytes;
         let mut file = std::fs::File::from(fd).take(bytes);
@@ -332,7 +334,7 @@ impl Pass<'_> {
             let bytes = &block[..len];
             let hash = hash(bytes);
             let at = hashes.len();
-            // Where the other node has nothing yet there is a hole.
+            // Beyond its old length the receiver has a hole.
             let same = match old.get(at) {
                 Some(old) => *old == hash,
                 None => bytes.iter().all(|byte| *byte == 0),
@@ -354,12 +356,14 @@ fn inode(stat: &Stat) -> (u64, u64) {
     (stat.st_dev, stat.st_ino)
 }
 
-/// An attribute of an image's file as a volume has it. Capabilities are all that programs go by; whatever else a disk may refuse.
+/// Converts an xattr of an image file for a volume. Only capabilities are kept: programs depend on
+/// them, and the disk may refuse others.
 fn of_volume((name, mut value): (Vec<u8>, Vec<u8>)) -> Option<(Vec<u8>, Vec<u8>)> {
     if name != b"security.capability" {
         return None;
     }
-    // Through the pod's map the kernel shows revision 3, which ends with the map's root; see capabilities(7). Revision 2 is for any.
+    // Through the pod's map the kernel shows revision 3, which ends with the map's root; see
+    // capabilities(7). Revision 2 is for any.
     if value.len() == CAPABILITY_3_BYTES {
         value.truncate(CAPABILITY_3_BYTES - 4);
         value[3] = 2;
@@ -395,7 +399,7 @@ fn attributes(fd: &OwnedFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
 }
 
 /// An error that names the file.
-pub(super) fn about(path: &[u8], error: impl std::fmt::Display) -> io::Error {
+pub(super) fn with_path(path: &[u8], error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", String::from_utf8_lossy(path)))
 }
 

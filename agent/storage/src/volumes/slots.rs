@@ -1,5 +1,6 @@
-//! The slots whose files are on a node's disk, and those that are on their way between nodes: whose files count, when they move and
-//! are copied, and which old ones go. It decides alone: threads of the agent, or the simulator, carry its orders out.
+//! Tracks the slots that have files on this node and their transfers: which files are live, when
+//! they move or are copied, and when old copies are deleted. No IO: the agent's threads, or the
+//! simulator, carry out its orders.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,19 @@ use super::Owner;
 use super::mark::{Mark, State};
 use super::retention::{History, LastCopy};
 
-/// Orders that may wait.
+/// Moves that may be queued; more are refused.
 pub const MOVES_MAX: usize = 256;
-/// Old copies stay until the slot has been ready for so long, in microseconds.
-const STAY_US: u64 = 600_000_000;
-/// A move that failed is tried again after this, in microseconds.
-const AGAIN_US: u64 = 30_000_000;
-/// A node that has not taken its files is told so again after this, in microseconds.
-const TELL_US: u64 = 5_000_000;
-/// A copy that failed is tried again after this, in microseconds.
-const COPY_AGAIN_US: u64 = 300_000_000;
-/// Between two looks for deleted files that were kept long enough, in microseconds.
-const SWEEP_US: u64 = 3_600_000_000;
-/// Slots whose files come here at once.
+/// Old copies are deleted once the slot has been ready for this long.
+const OLD_COPY_RETENTION_US: u64 = 600_000_000;
+const MOVE_RETRY_US: u64 = 30_000_000;
+/// The handover is repeated at this interval until the target confirms it.
+const HANDOVER_RETRY_US: u64 = 5_000_000;
+const COPY_RETRY_US: u64 = 300_000_000;
+const SWEEP_INTERVAL_US: u64 = 3_600_000_000;
+/// Concurrent incoming transfers.
 const ARRIVING_MAX: usize = 16;
 
-/// Something to do with the files of a slot.
+/// An operation on a slot's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     pub owner: Owner,
@@ -38,20 +36,20 @@ pub enum What {
     Move {
         to: String,
     },
-    /// Tell a node once more that they are its own.
+    /// Repeat the handover to a node.
     Tell {
         to: String,
         epoch: u64,
     },
-    /// Remove old copies of files that were moved on.
+    /// Delete the leftovers of completed moves.
     Discard,
     /// Copy them, or one volume of them.
     Copy(Copy),
-    /// Keep them beside: another node's are the slot's own.
+    /// Another node has the current copy; keep the local files aside.
     PutBy {
         reason: &'static str,
     },
-    /// Remove files of any slot that were deleted a week ago, and say of which slots old copies are left.
+    /// Purge deleted volumes whose retention has ended, and report the slots that have old copies.
     Sweep,
 }
 
@@ -60,29 +58,29 @@ pub enum What {
 pub struct Copy {
     /// A node, or a directory of the host.
     pub to: String,
-    /// The only volume that is meant.
+    /// The volume to copy; `None` for all.
     pub volume: Option<String>,
-    /// Run in the pod before: it leaves files in the volume that are whole.
+    /// A command to run in the pod first, which leaves consistent files in the volume.
     pub run: Vec<String>,
-    /// Somebody has seen to that already.
+    /// The files are known to be consistent already.
     pub whole: bool,
     /// How many are kept there.
     pub keep: u32,
-    /// An operator asked for it.
+    /// A manual copy.
     pub by_hand: bool,
 }
 
-/// What is due.
+/// Work returned by [`Slots::tick`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Due {
     Order(Order),
-    /// A drain wants files elsewhere.
+    /// A drain requires the files to move.
     Move(Owner),
-    /// A spec wants a copy; or why there can be none, and of which volume.
+    /// A scheduled copy, or the volume and the reason that it cannot be copied.
     Copy(Owner, Result<Copy, (String, String)>),
 }
 
-/// What a node knows besides.
+/// The node state that decisions depend on.
 pub trait View {
     fn sched(&self) -> &Sched;
     fn now_us(&self) -> u64;
@@ -93,104 +91,106 @@ pub trait View {
     fn pod(&self, owner: &Owner) -> Option<bool>;
 }
 
-/// What a node has of a slot.
+/// A slot's files on this node.
 #[derive(Debug)]
 pub struct LocalVolume {
     owner: Owner,
     /// See [`sched::record::Files`].
     pub epoch: u64,
-    /// Where they are by now, and under which epoch; nowhere: their mark is of a later build.
+    /// The node and epoch that the files moved to. The name is empty if their mark is of a later
+    /// version.
     moved: Option<(String, u64)>,
-    /// The claim whose pod began them, if that was since this agent's start.
-    begun_by: Option<String>,
-    /// What they may hold.
+    /// The claim whose pod created them, if that was since this agent started.
+    created_by: Option<String>,
+    /// Their reserved size.
     bytes: u64,
     /// When their next copies are due.
     history: History,
     /// No copy is tried again before then.
-    copy_again_us: u64,
+    copy_retry_us: u64,
 }
 
 impl LocalVolume {
     fn live(owner: Owner, mark: Mark) -> Self {
         let Mark { epoch, bytes, history, .. } = mark;
-        let (moved, begun_by, copy_again_us) = (None, None, 0);
-        Self { owner, epoch, moved, begun_by, bytes, history, copy_again_us }
+        let (moved, created_by, copy_retry_us) = (None, None, 0);
+        Self { owner, epoch, moved, created_by, bytes, history, copy_retry_us }
     }
 }
 
 #[derive(Debug, Default)]
-struct Leaving {
-    /// Empty until it has begun.
+struct Transfer {
+    /// The target node; empty until the move has begun.
     to: String,
-    /// How far it is, for people.
-    said: String,
-    /// The pod whose end it waits for, or has seen.
+    /// Progress, as shown to operators.
+    status: String,
+    /// The pod that must stop, or has stopped, for the move.
     claim: Option<String>,
 }
 
-/// What a node has, by [`Owner::hash`].
+/// This node's volumes, by [`Owner::hash`].
 pub type Files = BTreeMap<u64, LocalVolume>;
 
-/// Files on their way, and what is due for them.
+/// Transfers in progress, and their timers.
 #[derive(Debug, Default)]
 pub struct Moves {
-    leaving: BTreeMap<u64, Leaving>,
-    /// To here: from whom, and under which epoch.
+    leaving: BTreeMap<u64, Transfer>,
+    /// Incoming transfers: sender and epoch.
     arriving: BTreeMap<u64, (String, u64)>,
-    /// What is not tried again before then, and why it failed.
+    /// The time of the next attempt, and the last error.
     failed: BTreeMap<u64, (u64, String)>,
     /// Slots of which old copies lie here, and since when they have been ready.
     old: BTreeMap<u64, (Owner, Option<u64>)>,
-    /// When deleted files and old copies are looked for.
+    /// The time of the next sweep.
     sweep_us: u64,
 }
 
-/// The slots of one node, to change something.
+/// Mutable access to a node's volumes and transfers.
 #[derive(Debug)]
 pub struct Slots<'a> {
-    /// The node's.
+    /// The node's name.
     pub name: &'a str,
     pub files: &'a mut Files,
     pub moves: &'a mut Moves,
 }
 
-/// What an earlier agent left where pods have their files.
+/// Rebuilds the table from the marks on disk.
 pub fn found(files: impl IntoIterator<Item = (Owner, Mark)>) -> Files {
-    let held = files.into_iter().filter_map(|(owner, mark)| {
+    let local = files.into_iter().filter_map(|(owner, mark)| {
         let moved = match &mark.state {
             State::Live => None,
             State::MovedOn { to, epoch } => Some((to.clone(), *epoch)),
-            // Said to be old, so that nobody begins the slot without them.
+            // Advertised as an old copy, so that no node starts the slot empty.
             State::Unknown(_) => Some((String::new(), mark.epoch)),
             _ => return None,
         };
         Some((owner.hash(), LocalVolume { moved, ..LocalVolume::live(owner, mark) }))
     });
-    held.collect()
+    local.collect()
 }
 
-/// Files from which nothing is started here any more, and where they are.
+/// The hashes of slots whose files have moved away, and their new nodes.
 #[must_use]
 pub fn old_copies(files: &Files) -> (Vec<u64>, Vec<String>) {
-    files.iter().filter_map(|(hash, held)| Some((*hash, held.moved.as_ref()?.0.clone()))).unzip()
+    files.iter().filter_map(|(hash, local)| Some((*hash, local.moved.as_ref()?.0.clone()))).unzip()
 }
 
-/// What was promised to volumes.
+/// Disk space reserved for volumes.
 #[must_use]
 pub fn promised_bytes(files: &Files) -> u64 {
-    files.values().map(|held| held.bytes).fold(0, u64::saturating_add)
+    files.values().map(|local| local.bytes).fold(0, u64::saturating_add)
 }
 
 impl Moves {
-    /// A pod has ended; for the move of which slot, if that was for one. Its slot is not free before the move is over.
+    /// The slot that is being moved, if this pod stopped for a move. The slot stays occupied until
+    /// the move ends.
     #[must_use]
     pub fn pod_ended(&self, claim: &str) -> Option<u64> {
-        let for_it = |(_, l): &(&u64, &Leaving)| l.claim.as_deref() == Some(claim);
+        let for_it = |(_, l): &(&u64, &Transfer)| l.claim.as_deref() == Some(claim);
         self.leaving.iter().find(for_it).map(|(hash, _)| *hash)
     }
 
-    /// What is being done with files here or what is wrong with them, and why the last try to move others failed, for people.
+    /// Messages for operators, by slot: the transfer status or divergence, and the last error.
     #[must_use]
     pub fn words(
         &self,
@@ -198,12 +198,12 @@ impl Moves {
         files: &Files,
         view: &impl View,
     ) -> (BTreeMap<u64, String>, BTreeMap<u64, String>) {
-        let live = files.iter().filter(|(_, held)| held.moved.is_none());
-        let diverged = live.filter_map(|(hash, held)| {
-            let node = newer_than(name, held, view)?;
+        let live = files.iter().filter(|(_, local)| local.moved.is_none());
+        let diverged = live.filter_map(|(hash, local)| {
+            let node = newer_than(name, local, view)?;
             Some((*hash, format!("diverged: the slot goes on with newer files on {node}")))
         });
-        let leaving = self.leaving.iter().map(|(hash, l)| (*hash, l.said.clone()));
+        let leaving = self.leaving.iter().map(|(hash, l)| (*hash, l.status.clone()));
         let failed = self.failed.iter().map(|(hash, (_, why))| (*hash, why.clone()));
         (diverged.chain(leaving).collect(), failed.collect())
     }
@@ -215,10 +215,10 @@ impl Moves {
         (sender == from).then_some(*epoch)
     }
 
-    /// An operator wants a slot to go on with files that this node has kept: their epoch then.
+    /// The epoch under which to restore files that this node has kept.
     ///
     /// # Errors
-    /// It runs here, with others.
+    /// The slot's pod runs here, or its files are being moved.
     pub fn restore(&self, owner: &Owner, view: &impl View) -> Result<u64, String> {
         if view.pod(owner).is_some() {
             return Err(format!(
@@ -235,7 +235,7 @@ impl Moves {
 }
 
 impl Slots<'_> {
-    /// Under which epoch a claim's files are its slot's own.
+    /// The epoch of the files that a claim will use; registers new files if needed.
     ///
     /// # Errors
     /// They are on their way to another node.
@@ -257,13 +257,13 @@ impl Slots<'_> {
             }
             _ => {}
         }
-        let begun_by = Some(claim.id.clone());
+        let created_by = Some(claim.id.clone());
         let mark = Mark { epoch, bytes, ..Mark::default() };
-        self.files.insert(hash, LocalVolume { begun_by, ..LocalVolume::live(owner, mark) });
+        self.files.insert(hash, LocalVolume { created_by, ..LocalVolume::live(owner, mark) });
         Ok(epoch)
     }
 
-    /// The files of a slot are to go: from now on it may run elsewhere, empty.
+    /// Forgets a slot's files before they are deleted; the slot may then start empty elsewhere.
     ///
     /// # Errors
     /// Something still uses them, or will.
@@ -283,7 +283,7 @@ impl Slots<'_> {
         Ok(())
     }
 
-    /// An operator, or a drain, wants files elsewhere: where they go.
+    /// Queues a move for an operator or a drain, and returns the target node.
     ///
     /// # Errors
     /// There are none here, they are on their way already, or nobody can take them.
@@ -295,16 +295,16 @@ impl Slots<'_> {
     ) -> Result<String, String> {
         let name = self.name;
         let hash = owner.hash();
-        let held =
+        let local =
             self.files.get(&hash).ok_or_else(|| format!("{name} has no files of {owner}"))?;
-        if let Some((there, _)) = &held.moved {
+        if let Some((there, _)) = &local.moved {
             if there.is_empty() {
                 return Err(moved_words(there));
             }
             return Err(format!("the files of {owner} were moved from {name} to {there}"));
         }
         if let Some(leaving) = self.moves.leaving.get(&hash) {
-            return Err(format!("the files of {owner} are on their way: {}", leaving.said));
+            return Err(format!("the files of {owner} are on their way: {}", leaving.status));
         }
         if self.moves.leaving.len() >= MOVES_MAX {
             return Err(format!("{MOVES_MAX} moves wait on {name}, no more"));
@@ -314,37 +314,37 @@ impl Slots<'_> {
         Ok(to)
     }
 
-    fn leave(&mut self, owner: &Owner, said: String) {
+    fn leave(&mut self, owner: &Owner, status: String) {
         self.moves.failed.remove(&owner.hash());
-        self.moves.leaving.insert(owner.hash(), Leaving { said, ..Leaving::default() });
+        self.moves.leaving.insert(owner.hash(), Transfer { status, ..Transfer::default() });
     }
 
-    /// Files, or one volume of them, are to be copied. Whether there is such a place is asked before.
+    /// Queues a copy. The caller has checked that the target exists.
     ///
     /// # Errors
     /// Why there can be no copy, and what to do.
     pub fn order_copy(&mut self, owner: &Owner, to: &str) -> Result<(), String> {
         let name = self.name;
         let hash = owner.hash();
-        if self.files.get(&hash).is_none_or(|held| held.moved.is_some()) {
+        if self.files.get(&hash).is_none_or(|local| local.moved.is_some()) {
             return Err(format!("{name} has no files of {owner} that count"));
         }
         if to == name {
             return Err(format!("the files of {owner} are on {name} already: name another node"));
         }
         if let Some(leaving) = self.moves.leaving.get(&hash) {
-            return Err(format!("the files of {owner} are under way: {}", leaving.said));
+            return Err(format!("the files of {owner} are under way: {}", leaving.status));
         }
         self.leave(owner, format!("is copied to {to}"));
         Ok(())
     }
 
-    /// An order was not taken.
+    /// Withdraws an order that could not be queued.
     pub fn cancel(&mut self, owner: &Owner) {
         self.moves.leaving.remove(&owner.hash());
     }
 
-    /// A move's turn has come: where the files go, which may have changed since, and their epoch there.
+    /// Starts a queued move. Validates the target again, and returns it with the new epoch.
     ///
     /// # Errors
     /// Nobody can take them any more, or they are gone.
@@ -355,41 +355,42 @@ impl Slots<'_> {
         view: &impl View,
     ) -> Result<(String, u64), String> {
         let to = view.sched().new_home(place(owner), owner.slot, Some(to))?;
-        // From its own epoch: a higher one that somebody claims is nobody's but his.
-        let held = self.files.get(&owner.hash()).ok_or("its files are gone")?;
-        let epoch = held.epoch.saturating_add(1);
+        // Count from the local epoch: a higher one claimed by another node is not trusted.
+        let local = self.files.get(&owner.hash()).ok_or("its files are gone")?;
+        let epoch = local.epoch.saturating_add(1);
         let leaving = self.moves.leaving.get_mut(&owner.hash()).ok_or("its move was cancelled")?;
         leaving.to.clone_from(&to);
         Ok((to, epoch))
     }
 
-    /// A move cannot begin: it is tried again later.
+    /// Schedules a retry of a move that cannot start.
     pub fn put_off(&mut self, owner: &Owner, reason: String, now_us: u64) {
-        self.moves.failed.insert(owner.hash(), (now_us + AGAIN_US, reason));
+        self.moves.failed.insert(owner.hash(), (now_us + MOVE_RETRY_US, reason));
     }
 
-    /// How far a move is, for people.
-    pub fn say(&mut self, owner: &Owner, said: String) {
+    /// Sets the progress message of a transfer.
+    pub fn say(&mut self, owner: &Owner, status: String) {
         if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
-            leaving.said = said;
+            leaving.status = status;
         }
     }
 
-    /// The pod of a slot has to end for a move; false: the slot does not move.
+    /// Records the pod that must stop for a move. False if the slot is not moving.
     pub fn end_pod(&mut self, owner: &Owner, claim: &str) -> bool {
         let leaving = self.moves.leaving.get_mut(&owner.hash());
         leaving.map(|leaving| leaving.claim = Some(claim.to_owned())).is_some()
     }
 
-    /// The mark on this node's disk says that another node has the files.
+    /// Records that the handover is written to the local mark.
     pub fn handed_over(&mut self, owner: &Owner, to: &str, epoch: u64) {
-        if let Some(held) = self.files.get_mut(&owner.hash()) {
-            held.moved = Some((to.to_owned(), epoch));
+        if let Some(local) = self.files.get_mut(&owner.hash()) {
+            local.moved = Some((to.to_owned(), epoch));
             self.moves.old.remove(&owner.hash());
         }
     }
 
-    /// A move or a copy is over: what to say of it, and the claim that has held its slot. `None`: there was none.
+    /// Ends a move or copy. Returns its final message and the claim that held the slot; `None` if
+    /// there was no transfer.
     pub fn end_move(
         &mut self,
         owner: &Owner,
@@ -397,14 +398,14 @@ impl Slots<'_> {
         now_us: u64,
     ) -> Option<(String, Option<String>)> {
         let leaving = self.moves.leaving.remove(&owner.hash())?;
-        let said = result.unwrap_or_else(|reason| {
-            self.moves.failed.insert(owner.hash(), (now_us + AGAIN_US, reason.clone()));
+        let status = result.unwrap_or_else(|reason| {
+            self.moves.failed.insert(owner.hash(), (now_us + MOVE_RETRY_US, reason.clone()));
             format!("its files stay here: {reason}")
         });
-        Some((said, leaving.claim))
+        Some((status, leaving.claim))
     }
 
-    /// Another node wants to hand over files of a slot, or a copy of them.
+    /// Registers an incoming move or copy.
     ///
     /// # Errors
     /// It does not have the newest, or the slot runs here.
@@ -434,11 +435,11 @@ impl Slots<'_> {
         Ok(())
     }
 
-    /// Files that came from elsewhere are this node's now; false: it has newer ones.
+    /// Makes received files live. False if this node has newer ones.
     pub fn taken(&mut self, owner: &Owner, mark: Mark) -> bool {
         let hash = owner.hash();
         self.moves.arriving.remove(&hash);
-        if self.files.get(&hash).is_some_and(|held| held.epoch >= mark.epoch) {
+        if self.files.get(&hash).is_some_and(|local| local.epoch >= mark.epoch) {
             return false;
         }
         if self.files.insert(hash, LocalVolume::live(owner.clone(), mark)).is_some() {
@@ -447,7 +448,8 @@ impl Slots<'_> {
         true
     }
 
-    /// A volume was copied, or could not be: what its pod says until a copy succeeds.
+    /// Records a copy's result. Returns the warning that its pod shows until a copy succeeds; empty
+    /// on success.
     pub fn copied(
         &mut self,
         owner: &Owner,
@@ -455,15 +457,15 @@ impl Slots<'_> {
         result: Result<LastCopy, String>,
         now_us: u64,
     ) -> String {
-        let Some(held) = self.files.get_mut(&owner.hash()) else { return String::new() };
+        let Some(local) = self.files.get_mut(&owner.hash()) else { return String::new() };
         match result {
             Ok(copied) => {
-                held.history.copied.insert(volume.to_owned(), copied);
+                local.history.copied.insert(volume.to_owned(), copied);
                 String::new()
             }
             Err(reason) => {
-                held.copy_again_us = now_us + COPY_AGAIN_US;
-                let last = held.history.copied.get(volume).map_or(String::new(), |last| {
+                local.copy_retry_us = now_us + COPY_RETRY_US;
+                let last = local.history.copied.get(volume).map_or(String::new(), |last| {
                     let at = schedule::text(schedule::minute(last.at_ms));
                     format!("; the last one is of {at}, on {}", last.to)
                 });
@@ -476,21 +478,21 @@ impl Slots<'_> {
     fn copy_due(&self, view: &impl View) -> Option<Due> {
         let free =
             |hash| !self.moves.leaving.contains_key(hash) && !self.moves.failed.contains_key(hash);
-        for (_, held) in self.files.iter().filter(|(hash, _)| free(*hash)) {
-            let Owner { namespace, app, slot } = &held.owner;
-            let ready = view.pod(&held.owner) == Some(true);
-            if held.moved.is_some() || view.now_us() < held.copy_again_us || !ready {
+        for (_, local) in self.files.iter().filter(|(hash, _)| free(*hash)) {
+            let Owner { namespace, app, slot } = &local.owner;
+            let ready = view.pod(&local.owner) == Some(true);
+            if local.moved.is_some() || view.now_us() < local.copy_retry_us || !ready {
                 continue;
             }
             let Some(spec) = view.sched().spec_of(namespace, app) else { continue };
             for volume in &spec.volumes {
                 let Some(wanted) = &volume.copy else { continue };
-                if !held.history.is_due(&volume.name, wanted.every_ms, view.now_ms()) {
+                if !local.history.is_due(&volume.name, wanted.every_ms, view.now_ms()) {
                     continue;
                 }
                 // A copy beside its files would be lost with them.
                 let elsewhere = |to: &&String| **to != *self.name;
-                let last = held.history.copied.get(&volume.name).map(|last| &last.to);
+                let last = local.history.copied.get(&volume.name).map(|last| &last.to);
                 let last = last.filter(|to| !to.starts_with('/') && view.is_live(to));
                 let to = wanted.to.as_ref().filter(elsewhere).or(last.filter(elsewhere));
                 let to = to.map_or_else(
@@ -506,18 +508,19 @@ impl Slots<'_> {
                     by_hand: false,
                 };
                 let copy = to.map(copy).map_err(|reason| (volume.name.clone(), reason));
-                return Some(Due::Copy(held.owner.clone(), copy));
+                return Some(Due::Copy(local.owner.clone(), copy));
             }
         }
         None
     }
 
-    /// A pod ended because another node has its slot. Files that it had begun itself under the same epoch were never the slot's own;
-    /// older ones stay, whatever others claim.
+    /// Handles a pod that was stopped because its slot also runs on another node. Files that this
+    /// pod created under the same epoch are set aside; older files stay, whatever other nodes
+    /// claim.
     pub fn ended_as_double(&mut self, record: &ClaimRecord, view: &impl View) -> Option<Order> {
         let owner = Owner::of(record);
-        let held = self.files.get(&owner.hash())?;
-        if held.begun_by.as_ref() != Some(&record.id) || held.moved.is_some() {
+        let local = self.files.get(&owner.hash())?;
+        if local.created_by.as_ref() != Some(&record.id) || local.moved.is_some() {
             return None;
         }
         let same = |r: &ClaimRecord| {
@@ -525,7 +528,7 @@ impl Slots<'_> {
         };
         let (_, other) = view.sched().claims().find(|(_, r)| same(r))?;
         let files = view.sched().files_on(&other.node, place(&owner), owner.slot)?;
-        if files.epoch != held.epoch {
+        if files.epoch != local.epoch {
             return None;
         }
         self.files.remove(&owner.hash());
@@ -533,8 +536,8 @@ impl Slots<'_> {
         Some(Order { owner, what })
     }
 
-    /// A node says that it has nothing of what was moved there: it has long passed it on, or lost it. These stay an old copy for as long
-    /// as nobody has newer ones.
+    /// Handles a handover that the target rejects because it has passed the files on or lost them.
+    /// The local files stay as an old copy until some node has newer ones.
     pub fn not_taken(&mut self, owner: &Owner, to: &str, view: &impl View) -> Option<Order> {
         let (sched, place) = (view.sched(), place(owner));
         let (there, epoch) = self.files.get(&owner.hash())?.moved.as_ref()?;
@@ -549,33 +552,34 @@ impl Slots<'_> {
         Some(Order { owner: owner.clone(), what })
     }
 
-    /// Old copies of these slots lie beside what pods have here.
+    /// Registers slots that have old copies on disk.
     pub fn remember_old(&mut self, owners: impl IntoIterator<Item = Owner>) {
         for owner in owners {
             self.moves.old.entry(owner.hash()).or_insert((owner, None));
         }
     }
 
-    /// What a drain wants, what may not have been heard, copies, and old ones that go.
+    /// Returns the work that is due: drain moves, repeated handovers, scheduled copies and
+    /// deletions.
     pub fn tick(&mut self, drains: bool, view: &impl View) -> Vec<Due> {
         let now_us = view.now_us();
         let mut due = Vec::new();
         self.moves.failed.retain(|_, (at, _)| *at > now_us);
         if now_us >= self.moves.sweep_us {
-            self.moves.sweep_us = now_us + SWEEP_US;
+            self.moves.sweep_us = now_us + SWEEP_INTERVAL_US;
             let owner = Owner { namespace: String::new(), app: String::new(), slot: 0 };
             due.push(Due::Order(Order { owner, what: What::Sweep }));
         }
-        for (hash, held) in self.files.iter() {
+        for (hash, local) in self.files.iter() {
             if self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash) {
                 continue;
             }
-            let Owner { namespace, app, slot } = &held.owner;
-            match &held.moved {
+            let Owner { namespace, app, slot } = &local.owner;
+            match &local.moved {
                 None if drains => {
                     let wanted = view.sched().spec_of(namespace, app);
                     if wanted.is_some_and(|spec| *slot < spec.replicas) {
-                        due.push(Due::Move(held.owner.clone()));
+                        due.push(Due::Move(local.owner.clone()));
                     }
                 }
                 None => {}
@@ -584,13 +588,15 @@ impl Slots<'_> {
                     let there = view.sched().files_on(to, (namespace, app), *slot);
                     if there.is_none_or(|there| there.epoch < *epoch) {
                         let what = What::Tell { to: to.clone(), epoch: *epoch };
-                        due.push(Due::Order(Order { owner: held.owner.clone(), what }));
-                        self.moves.failed.insert(*hash, (now_us + TELL_US, String::new()));
+                        due.push(Due::Order(Order { owner: local.owner.clone(), what }));
+                        self.moves
+                            .failed
+                            .insert(*hash, (now_us + HANDOVER_RETRY_US, String::new()));
                     }
                 }
             }
         }
-        let old = self.outlived(view).into_iter();
+        let old = self.expired_old_copies(view).into_iter();
         due.extend(old.map(|owner| Due::Order(Order { owner, what: What::Discard })));
         if !drains {
             due.extend(self.copy_due(view));
@@ -598,17 +604,18 @@ impl Slots<'_> {
         due
     }
 
-    /// The slots whose old copies here go: they have been ready with newer files for a while.
-    fn outlived(&mut self, view: &impl View) -> Vec<Owner> {
+    /// The slots whose old copies can be deleted, having been ready with newer files for long
+    /// enough.
+    fn expired_old_copies(&mut self, view: &impl View) -> Vec<Owner> {
         let now_us = view.now_us();
-        for held in self.files.values().filter(|held| held.moved.is_some()) {
-            let owner = held.owner.clone();
+        for local in self.files.values().filter(|local| local.moved.is_some()) {
+            let owner = local.owner.clone();
             self.moves.old.entry(owner.hash()).or_insert((owner, None));
         }
         let mut gone = Vec::new();
         for (hash, (owner, ready_us)) in &mut self.moves.old {
-            let held = self.files.get(hash);
-            let lives_here = held.is_some_and(|held| held.moved.is_none());
+            let local = self.files.get(hash);
+            let lives_here = local.is_some_and(|local| local.moved.is_none());
             let serves = |r: &ClaimRecord| {
                 r.ready && Owner::of(r) == *owner && (r.node != self.name || lives_here)
             };
@@ -616,13 +623,13 @@ impl Slots<'_> {
                 self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash);
             if under_way || !view.sched().claims().any(|(_, r)| serves(r)) {
                 *ready_us = None;
-            } else if now_us >= *ready_us.get_or_insert(now_us) + STAY_US {
+            } else if now_us >= *ready_us.get_or_insert(now_us) + OLD_COPY_RETENTION_US {
                 gone.push((*hash, owner.clone()));
             }
         }
         for (hash, _) in &gone {
             self.moves.old.remove(hash);
-            if self.files.get(hash).is_some_and(|held| held.moved.is_some()) {
+            if self.files.get(hash).is_some_and(|local| local.moved.is_some()) {
                 self.files.remove(hash);
             }
         }
@@ -630,7 +637,7 @@ impl Slots<'_> {
     }
 }
 
-/// Why a slot does not start where its files were.
+/// The error for starting a slot whose files have moved away.
 #[must_use]
 pub fn moved_words(to: &str) -> String {
     if to.is_empty() {
@@ -643,9 +650,10 @@ fn place(owner: &Owner) -> (&str, &str) {
     (&owner.namespace, &owner.app)
 }
 
-/// The node that has newer files than these, which look like the slot's own: they are kept, never merged.
-fn newer_than(name: &str, held: &LocalVolume, view: &impl View) -> Option<String> {
-    let holders = view.sched().holders(place(&held.owner), held.owner.slot);
+/// The node with a higher epoch than these live files, if they have diverged. Both are kept, never
+/// merged.
+fn newer_than(name: &str, local: &LocalVolume, view: &impl View) -> Option<String> {
+    let holders = view.sched().holders(place(&local.owner), local.owner.slot);
     let (node, files) = holders.max_by_key(|(_, files)| files.epoch)?;
-    (files.epoch > held.epoch && node != name).then(|| node.to_owned())
+    (files.epoch > local.epoch && node != name).then(|| node.to_owned())
 }

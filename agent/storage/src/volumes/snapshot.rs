@@ -1,6 +1,6 @@
-//! All files of a slot at one moment, while its pod runs: its processes stand still for as long as it takes to have second files share
-//! the blocks of the first (`FICLONE`). Then a database finds what it would find after a power cut. Only btrfs, XFS and the like can
-//! do that; elsewhere there is no snapshot, and a copy of files that are being written would be none.
+//! Crash-consistent snapshots of a running pod's volumes: its processes are frozen while the files
+//! are reflinked (`FICLONE`). This needs btrfs, XFS or the like. Other file systems get no
+//! snapshot, since a copy of changing files would be inconsistent.
 
 use std::fs;
 use std::io;
@@ -15,27 +15,26 @@ use super::send::Sender;
 
 /// Below the directory of all volumes.
 const SNAPSHOTS: &str = ".snapshots";
-/// Processes that do not stand still for so long are not waited for any longer.
-const FREEZE: Duration = Duration::from_secs(5);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// It goes with this.
+/// A snapshot; it is deleted when dropped.
 #[derive(Debug)]
 pub struct Snapshot {
     dir: PathBuf,
-    /// How long the pod stood still.
+    /// How long the pod was frozen.
     pub pause: Duration,
 }
 
-/// A pod's processes, standing still.
-struct Frozen<'a>(&'a Path);
+/// Keeps a pod frozen until dropped.
+struct FreezeGuard<'a>(&'a Path);
 
-impl<'a> Frozen<'a> {
+impl<'a> FreezeGuard<'a> {
     fn new(pod: &'a Path) -> io::Result<Self> {
         cgroup::freeze(pod, true).map_err(io::Error::other)?;
         let frozen = Self(pod);
         let began = Instant::now();
         while !cgroup::is_frozen(pod) {
-            if began.elapsed() > FREEZE {
+            if began.elapsed() > FREEZE_TIMEOUT {
                 return Err(io::Error::other("its processes do not stand still"));
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -44,7 +43,7 @@ impl<'a> Frozen<'a> {
     }
 }
 
-impl Drop for Frozen<'_> {
+impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = cgroup::freeze(self.0, false) {
             tracing::error!(%error, "a pod stands still");
@@ -53,10 +52,10 @@ impl Drop for Frozen<'_> {
 }
 
 impl Snapshot {
-    /// Takes one of the files in `home`, which the processes of the cgroup `pod` write.
+    /// Snapshots the files in `home`, freezing the cgroup `pod` meanwhile.
     ///
     /// # Errors
-    /// The disk cannot share blocks, or the pod does not stand still.
+    /// The file system has no reflinks, or the pod does not freeze.
     pub fn take(state: &Path, home: &Path, pod: &Path) -> io::Result<Self> {
         let all = state.join(DIR).join(SNAPSHOTS);
         fs::create_dir_all(&all)?;
@@ -65,18 +64,18 @@ impl Snapshot {
         let dir = free.unwrap_or_default();
         fs::create_dir(&dir)?;
         let mut snapshot = Self { dir, pause: Duration::ZERO };
-        // What is not on the disk yet is written while the pod still runs.
+        // Sync before freezing, to keep the pause short.
         let root = fs::File::open(home)?;
         rustix::fs::syncfs(&root)?;
         let began = Instant::now();
-        let frozen = Frozen::new(pod)?;
+        let frozen = FreezeGuard::new(pod)?;
         failpoint::hit("frozen");
-        let mut told = Vec::new();
-        Sender::hollow().pass(home, true, &mut |piece: Vec<u8>| {
-            told.extend(piece);
+        let mut stream = Vec::new();
+        Sender::metadata_only().pass(home, true, &mut |piece: Vec<u8>| {
+            stream.extend(piece);
             Ok(())
         })?;
-        share(&snapshot.dir, told.as_slice(), &root)?;
+        share(&snapshot.dir, stream.as_slice(), &root)?;
         drop(frozen);
         snapshot.pause = began.elapsed();
         Ok(snapshot)
@@ -107,9 +106,9 @@ fn can_share(dir: &Path) -> io::Result<()> {
     shared
 }
 
-/// Removes what an earlier agent has left.
+/// Removes the snapshots of an earlier agent.
 pub(super) fn forget_all(state: &Path) {
-    // There are none, mostly; what stays is tried again with the next agent.
+    // Usually there are none; after a failure the next agent tries again.
     let _ = fs::remove_dir_all(state.join(DIR).join(SNAPSHOTS));
 }
 

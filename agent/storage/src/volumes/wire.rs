@@ -1,5 +1,5 @@
-//! Files of a volume as they travel between nodes: frames of a length (u32, big endian), a kind (u8) and as many bytes. Bytes of files are
-//! sent as they are, behind their offset (u64, big endian); all else is postcard.
+//! The wire format of volume transfers. A frame is a length (u32, big-endian), a kind (u8) and a
+//! payload: an offset (u64, big-endian) with raw file data, or a postcard message.
 
 use std::io::{self, Read};
 
@@ -10,32 +10,31 @@ pub(super) const BLOCK_BYTES: usize = 64 << 10;
 /// The largest frame: a block, or the attributes that a file may have.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// One step of making one tree like another.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
-    /// Something of which no bytes follow, or the beginning of a file.
-    Said(Said),
-    /// Bytes of the last file.
+    /// A message without file data.
+    Control(Control),
+    /// Data of the last announced file.
     Data { offset: u64, bytes: &'a [u8] },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Said {
-    /// This is there. What follows until the next one is about it.
+pub(super) enum Control {
+    /// Creates or updates a path. Data frames that follow belong to it.
     Entry(Entry),
-    /// This is there no more.
+    /// Removes a path.
     Gone {
         path: Vec<u8>,
     },
     End,
 }
 
-const SAID: u8 = 0;
+const CONTROL: u8 = 0;
 const DATA: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// From the slot's directory on, without a slash at either end.
+    /// Relative to the slot's directory, without a slash at either end.
     pub(super) path: Vec<u8>,
     pub(super) kind: Kind,
     pub(super) mode: u32,
@@ -49,12 +48,12 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Kind {
     Dir,
-    /// `fresh`: it begins as a hole, whatever is there.
+    /// `fresh`: replace any existing file with an empty, sparse one.
     File {
         bytes: u64,
         fresh: bool,
     },
-    /// Another name of a file that came before.
+    /// A hard link to a file sent earlier.
     Link {
         to: Vec<u8>,
     },
@@ -68,9 +67,9 @@ pub(super) fn put(out: &mut Vec<u8>, frame: &Frame<'_>) -> io::Result<()> {
     let at = out.len();
     out.extend([0; 4]);
     match frame {
-        Frame::Said(said) => {
-            out.push(SAID);
-            out.extend(postcard::to_allocvec(said).map_err(io::Error::other)?);
+        Frame::Control(control) => {
+            out.push(CONTROL);
+            out.extend(postcard::to_allocvec(control).map_err(io::Error::other)?);
         }
         Frame::Data { offset, bytes } => {
             out.push(DATA);
@@ -108,7 +107,9 @@ impl<R: Read> Frames<R> {
         self.from.read_exact(&mut self.frame)?;
         let unknown = || malformed("a frame is not understood");
         match self.frame.split_first().ok_or_else(unknown)? {
-            (&SAID, said) => postcard::from_bytes(said).map(Frame::Said).map_err(|_| unknown()),
+            (&CONTROL, control) => {
+                postcard::from_bytes(control).map(Frame::Control).map_err(|_| unknown())
+            }
             (&DATA, data) => {
                 let (offset, bytes) = data.split_first_chunk().ok_or_else(unknown)?;
                 Ok(Frame::Data { offset: u64::from_be_bytes(*offset), bytes })

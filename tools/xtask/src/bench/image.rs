@@ -1,4 +1,5 @@
-//! Images next to umoci and buildah: what an import costs, how soon a flock runs what is in a registry, what links carry.
+//! Images next to umoci and buildah: what an import costs, how soon a flock runs what is in a
+//! registry, what links carry.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -254,7 +255,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Python's cold start on the layers and in a directory, and the page cache of a second container.
+    /// Python's cold start on the layers and in a directory, and the page cache of a second
+    /// container.
     fn start(&self, report: &mut Report) -> Result<()> {
         let bundle = self.empty("bundle")?;
         let tagged = format!("{}:latest", self.images.join("oci").display());
@@ -359,7 +361,8 @@ impl Registry {
         Ok(())
     }
 
-    /// How often the blob that was asked for most often was, of those that no operator's program reads.
+    /// How often the blob that was asked for most often was, of those that no operator's program
+    /// reads.
     fn most_asked(&self) -> Result<f64> {
         let log = std::fs::read(&self.log)?;
         let log = String::from_utf8_lossy(&log);

@@ -1,4 +1,5 @@
-//! Marks of a later build: what it says more is kept, and files in a state of its own are nobody's here.
+//! Marks written by a later version: unknown fields are preserved, and unknown states block the
+//! slot.
 
 use serde_json::{Value, json};
 

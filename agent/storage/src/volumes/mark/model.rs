@@ -1,4 +1,5 @@
-//! A disk in memory, for tests and the simulator: its power may go before any operation, and what was not synced may be lost.
+//! An in-memory disk for tests and the simulator. Its power can be cut before any operation, losing
+//! unsynced changes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use super::{Disk, MARK_NAME};
 
-/// Files and directories by path; what is not synced may be lost, in the order in which it was done, as a journal has it.
+/// Files and directories by path; what is not synced may be lost, in the order in which it was
+/// done, as a journal has it.
 #[derive(Clone, Debug, Default)]
 struct Tree {
     /// `None`: a directory.
@@ -95,7 +97,8 @@ impl Model {
         inner.cut.is_some_and(|cut| inner.ops >= cut)
     }
 
-    /// The machine after a power cut, of which the journal has written back so many operations that were not synced.
+    /// The machine after a power cut, of which the journal has written back so many operations that
+    /// were not synced.
     #[must_use]
     pub fn reboot(&self, written: usize, cut: Option<usize>) -> Self {
         let inner = self.0.borrow();

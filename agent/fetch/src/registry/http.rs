@@ -1,4 +1,5 @@
-//! One HTTP request to anywhere: names resolved, a proxy passed, TLS by the certificates that the machine and its operators trust.
+//! An HTTP/1.1 client for hosts outside the flock: DNS, proxy, and TLS with the machine's and the
+//! operators' CAs.
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
@@ -25,10 +26,10 @@ use super::auth::basic;
 use super::dns;
 use super::proxy::Proxy;
 
-/// A connection comes up by then, its TLS included.
+/// Includes the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nothing for so long: whoever it is has gone.
-pub(super) const SILENCE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
+/// A server that sends nothing for this long is given up.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 /// Where distributions keep the certificates that they trust.
 const BUNDLES: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
@@ -66,7 +67,7 @@ impl Url {
         Ok(Url { tls, authority, path })
     }
 
-    /// Where a `Location` leads from here: a whole URL, or a part of one (RFC 3986, section 5.2).
+    /// Resolves a `Location` header against this URL (RFC 3986, section 5.2).
     pub(super) fn join(&self, to: &str) -> Result<Url, String> {
         let scheme = if self.tls { "https" } else { "http" };
         let to = match to {
@@ -76,14 +77,14 @@ impl Url {
             }
             _ => return Url::parse(&format!("{scheme}://{}{}", self.authority, self.beside(to))),
         };
-        // One on this machine may speak without TLS, whatever it was asked with.
+        // A registry on loopback may use plain HTTP even though the URL says https.
         if self.tls && !to.tls && !(self.is_loopback() && to.is_loopback()) {
             return Err(format!("it leads from https to http://{}", to.authority));
         }
         Ok(to)
     }
 
-    /// The path that a relative one means here.
+    /// Resolves a relative path against this URL's.
     fn beside(&self, to: &str) -> String {
         let own = self.path.split('?').next().unwrap_or_default();
         let folder = own.rfind('/').and_then(|end| own.get(..=end)).unwrap_or("/");
@@ -189,11 +190,11 @@ impl Wire {
         Self { trust_command: Some(command), ..self }
     }
 
-    /// Sends a request on a connection of its own. A registry on this machine may speak without TLS: it is asked so
-    /// where its port answers no TLS.
+    /// Sends a request on a new connection. For a host on loopback it falls back to plain HTTP if
+    /// the TLS handshake fails.
     ///
     /// # Errors
-    /// Words for people: what was tried, and why it failed.
+    /// A message with the host and the cause.
     pub async fn send(
         &self,
         method: Method,
@@ -204,17 +205,20 @@ impl Wire {
         let plain = || self.plain.lock().unwrap_or_else(PoisonError::into_inner);
         let without = Url { tls: false, ..url.clone() };
         if plain().contains(url.host()) {
-            return self.send_as(&method, &without, headers, body).await.map_err(Failed::words);
+            return self
+                .send_as(&method, &without, headers, body)
+                .await
+                .map_err(SendError::message);
         }
         match self.send_as(&method, url, headers, body).await {
-            Err(Failed::Handshake(_)) if url.tls && url.is_loopback() => {
+            Err(SendError::Handshake(_)) if url.tls && url.is_loopback() => {
                 let answer = self.send_as(&method, &without, headers, body).await;
                 if answer.is_ok() {
                     plain().insert(url.host().to_owned());
                 }
-                answer.map_err(Failed::words)
+                answer.map_err(SendError::message)
             }
-            answer => answer.map_err(Failed::words),
+            answer => answer.map_err(SendError::message),
         }
     }
 
@@ -224,16 +228,16 @@ impl Wire {
         url: &Url,
         headers: &[(HeaderName, String)],
         body: &Bytes,
-    ) -> Result<Response<Incoming>, Failed> {
+    ) -> Result<Response<Incoming>, SendError> {
         let host = url.host();
         let connect = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(url));
         let stream = connect.await.map_err(|_| {
-            Failed::Other(format!("{host}: no connection in {CONNECT_TIMEOUT:?}"))
+            SendError::Other(format!("{host}: no connection in {CONNECT_TIMEOUT:?}"))
         })??;
-        // What hyper calls a connection error has its reason behind it.
+        // hyper's message omits the cause, which is in `source`.
         let failed = |e: hyper::Error| {
             let why = e.source().map(|why| format!(": {why}")).unwrap_or_default();
-            Failed::Other(format!("{host}: {e}{why}"))
+            SendError::Other(format!("{host}: {e}{why}"))
         };
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream))
@@ -251,23 +255,23 @@ impl Wire {
         }
         let request = request
             .body(Full::new(body.clone()))
-            .map_err(|e| Failed::Other(format!("{host}: {e}")))?;
-        let answer = tokio::time::timeout(SILENCE, sender.send_request(request)).await;
+            .map_err(|e| SendError::Other(format!("{host}: {e}")))?;
+        let answer = tokio::time::timeout(IDLE_TIMEOUT, sender.send_request(request)).await;
         answer
-            .map_err(|_| Failed::Other(format!("{host}: silent for {SILENCE:?}")))?
+            .map_err(|_| SendError::Other(format!("{host}: silent for {IDLE_TIMEOUT:?}")))?
             .map_err(failed)
     }
 
-    async fn connect(&self, url: &Url) -> Result<Pin<Box<dyn Stream>>, Failed> {
+    async fn connect(&self, url: &Url) -> Result<Pin<Box<dyn Stream>>, SendError> {
         let (host, port) = url.parts();
-        let other = |e: io::Error| Failed::Other(format!("{host}:{port}: {e}"));
+        let other = |e: io::Error| SendError::Other(format!("{host}:{port}: {e}"));
         let carried = |proxy: &&Proxy| {
             (self.proxy_loopback || !url.is_loopback()) && proxy.carries(host, port)
         };
         let proxy = self.proxy.as_ref().filter(carried);
         let stream = match proxy {
             Some(proxy) => through(proxy, host, port).await.map_err(|e| {
-                Failed::Other(format!("{host}:{port}, through the proxy {proxy}: {e}"))
+                SendError::Other(format!("{host}:{port}, through the proxy {proxy}: {e}"))
             })?,
             None => connect(host, port).await.map_err(other)?,
         };
@@ -277,40 +281,39 @@ impl Wire {
             return Ok(Box::pin(stream));
         }
         let tls = self.tls.get_or_init(|| client_config(&self.authorities));
-        let tls = tls.clone().map_err(Failed::Other)?;
+        let tls = tls.clone().map_err(SendError::Other)?;
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|e| Failed::Other(format!("{host}: {e}")))?;
-        let shaken = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
-        let stream = shaken.map_err(|e| {
+        let name = name.map_err(|e| SendError::Other(format!("{host}: {e}")))?;
+        let handshake = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
+        let stream = handshake.map_err(|e| {
             let inner = e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
             let command = format!("quelea registry set {host}:{port} --ca FILE");
             let command = self.trust_command.unwrap_or(&command);
             match inner {
                 Some(error @ rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })) => {
-                    Failed::Other(format!("{host}:{port}: {error}: is this machine's clock right?"))
+                    SendError::Other(format!("{host}:{port}: {error}: is this machine's clock right?"))
                 }
-                // A real one that we do not believe is never replaced by a plain connection.
-                Some(rustls::Error::InvalidCertificate(why)) => Failed::Other(format!(
+                // A server with an untrusted certificate is never retried over plain HTTP.
+                Some(rustls::Error::InvalidCertificate(why)) => SendError::Other(format!(
                     "{host}:{port}: its certificate does not count here ({why:?}): where its authority is your own, give it by `{command}`"
                 )),
-                _ => Failed::Handshake(format!("{host}:{port}: {e}")),
+                _ => SendError::Handshake(format!("{host}:{port}: {e}")),
             }
         })?;
         Ok(Box::pin(stream))
     }
 }
 
-/// Why there is no answer.
-enum Failed {
+enum SendError {
     /// The other end speaks no TLS, or none that we speak.
     Handshake(String),
     Other(String),
 }
 
-impl Failed {
-    fn words(self) -> String {
+impl SendError {
+    fn message(self) -> String {
         match self {
-            Self::Handshake(words) | Self::Other(words) => words,
+            Self::Handshake(message) | Self::Other(message) => message,
         }
     }
 }
@@ -330,7 +333,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// A connection that an HTTP proxy carries on (RFC 9110, section 9.3.6).
+/// Opens a tunnel through an HTTP proxy (RFC 9110, section 9.3.6).
 async fn through(proxy: &Proxy, host: &str, port: u16) -> io::Result<TcpStream> {
     let (name, at) = proxy.host();
     let mut stream = connect(name, at).await?;
@@ -341,7 +344,7 @@ async fn through(proxy: &Proxy, host: &str, port: u16) -> io::Result<TcpStream> 
         format!("CONNECT {bracketed}:{port} HTTP/1.1\r\nHost: {bracketed}:{port}\r\n{login}\r\n");
     stream.write_all(ask.as_bytes()).await?;
     let mut head = Vec::new();
-    // Nobody speaks before we do on the new connection, so nothing of it is read here.
+    // The client speaks first in the tunnel, so this reads none of its bytes.
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() > 8192 {
             return Err(io::Error::other("its answer has no end"));
@@ -356,7 +359,8 @@ async fn through(proxy: &Proxy, host: &str, port: u16) -> io::Result<TcpStream> 
     }
 }
 
-/// Trusts what the machine trusts, and what operators gave. The flock's own list of algorithms is too short for the world.
+/// Trusts the machine's CAs and the operators'. It uses all of rustls's algorithms, since the
+/// flock's own list is too short for public servers.
 fn client_config(authorities: &str) -> Result<Arc<ClientConfig>, String> {
     let mut roots = RootCertStore::empty();
     let given = std::env::var_os("SSL_CERT_FILE");
@@ -391,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_lead_on_and_never_out_of_tls() {
+    fn redirects_resolve_and_never_leave_tls() {
         let url = Url::parse("https://r.example:5000/v2/a?b=c").unwrap();
         assert_eq!(
             (url.host(), url.path(), url.parts()),

@@ -1,4 +1,4 @@
-//! A tree and its copy, while it changes.
+//! Tests of incremental copies between two directories.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
@@ -7,8 +7,8 @@ use std::path::Path;
 use super::receive::receive;
 use super::send::{PassSummary, Sender};
 
-/// What is below a directory, as somebody who compares would see it.
-fn seen(dir: &Path) -> Vec<String> {
+/// A comparable listing of a tree.
+fn listing(dir: &Path) -> Vec<String> {
     let mut all = Vec::new();
     let mut todo = vec![dir.to_owned()];
     while let Some(at) = todo.pop() {
@@ -59,12 +59,12 @@ fn pass(sender: &mut Sender, from: &Path, to: &Path) -> PassSummary {
     };
     let passed = sender.pass(from, true, &mut give).unwrap();
     receive(to, bytes.as_slice()).unwrap();
-    assert_eq!(seen(from), seen(to));
+    assert_eq!(listing(from), listing(to));
     passed
 }
 
 #[test]
-fn a_copy_follows_its_files_and_sends_what_differs() {
+fn later_passes_send_only_changes() {
     let root = scratch::temp_dir("copy");
     let (from, to) = (root.join("from"), root.join("to"));
     let data = from.join("data");
@@ -112,10 +112,11 @@ fn a_copy_follows_its_files_and_sends_what_differs() {
     fs::remove_dir_all(&root).unwrap();
 }
 
-/// Who sends is another node, which may be a thief's: it writes below the directory that it was given, and nowhere else.
+/// The sender may be a compromised node, so it must not be able to write outside the given
+/// directory.
 #[test]
-fn what_is_received_stays_in_its_directory() {
-    use super::wire::{Entry, Frame, Kind, Said, put};
+fn received_paths_cannot_leave_the_directory() {
+    use super::wire::{Control, Entry, Frame, Kind, put};
 
     let root = scratch::temp_dir("stay");
     let to = root.join("to");
@@ -134,12 +135,12 @@ fn what_is_received_stays_in_its_directory() {
             attributes: Vec::new(),
         };
         let mut bytes = Vec::new();
-        put(&mut bytes, &Frame::Said(Said::Entry(entry))).unwrap();
-        put(&mut bytes, &Frame::Said(Said::End)).unwrap();
+        put(&mut bytes, &Frame::Control(Control::Entry(entry))).unwrap();
+        put(&mut bytes, &Frame::Control(Control::End)).unwrap();
         assert!(receive(&to, bytes.as_slice()).is_err(), "{path}");
         let mut bytes = Vec::new();
-        put(&mut bytes, &Frame::Said(Said::Gone { path: path.as_bytes().to_vec() })).unwrap();
-        put(&mut bytes, &Frame::Said(Said::End)).unwrap();
+        put(&mut bytes, &Frame::Control(Control::Gone { path: path.as_bytes().to_vec() })).unwrap();
+        put(&mut bytes, &Frame::Control(Control::End)).unwrap();
         assert!(receive(&to, bytes.as_slice()).is_err(), "{path}");
     }
     assert!(receive(&to, &[0, 0, 0, 1, 9][..]).is_err() && receive(&to, &[255; 9][..]).is_err());
