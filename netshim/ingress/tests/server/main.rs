@@ -123,6 +123,10 @@ fn answer_all(stream: TcpStream, more: &str) {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body).unwrap();
+        // Left unread, a chunked body would be answered as a second request.
+        if head.contains("transfer-encoding: chunked") && self::head(&mut reader).is_none() {
+            return;
+        }
         let said = format!("{head}{}", String::from_utf8_lossy(&body));
         let answer =
             format!("HTTP/1.1 200 OK\r\n{more}Content-Length: {}\r\n\r\n{said}", said.len());
