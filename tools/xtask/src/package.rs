@@ -1,6 +1,6 @@
-//! `cargo xtask package`: a Debian package and a tarball, with the files that `quelea up` puts on machines, at the same paths.
+//! `cargo xtask package`: a Debian package and a tarball with the files that `quelea up` installs.
 //!
-//! What is built twice from one commit is the same: times are those of the commit, or `SOURCE_DATE_EPOCH`.
+//! The output is reproducible: timestamps come from the commit, or from `SOURCE_DATE_EPOCH`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,14 +12,15 @@ use clap::Args;
 
 use crate::{deps, run};
 
-/// Without the crate around it, which takes a minute to build.
+/// Included by path, because the `setup` crate takes a minute to build.
 #[path = "../../../agent/setup/src/service/files.rs"]
-#[allow(unreachable_pub, reason = "it is so in its own crate")]
+#[allow(unreachable_pub, reason = "the items are public in their own crate")]
 mod files;
 mod manual;
 
 /// Scripts that dpkg runs (deb-postinst(5) and others).
-const SCRIPTS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 4] = [
+    ("preinst", include_str!("package/preinst")),
     ("postinst", include_str!("package/postinst")),
     ("prerm", include_str!("package/prerm")),
     ("postrm", include_str!("package/postrm")),
@@ -35,26 +36,26 @@ const COMPLETIONS: [(&str, &str); 3] = [
 /// `cargo xtask package`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Take `quelea` and `quelead` of this directory instead of building them
+    /// Take `quelea` and `quelead` from this directory instead of building them
     #[arg(long, value_name = "DIR")]
     built: Option<PathBuf>,
     /// Where the packages are written [default: target/package]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Compress little, in a tenth of the time
+    /// Compress less, in a tenth of the time
     #[arg(long)]
     quick: bool,
 }
 
-/// What both kinds of package are called after.
+/// The version and architecture that both packages are named after.
 struct Release {
     version: String,
-    /// As Debian calls it.
+    /// Debian's name for the architecture.
     arch: &'static str,
     epoch_s: String,
 }
 
-/// Makes both packages and names them.
+/// Builds both packages and prints their paths.
 pub(crate) fn package(options: &Options) -> Result<()> {
     let built = match &options.built {
         Some(dir) => std::path::absolute(dir)?,
@@ -78,7 +79,7 @@ pub(crate) fn package(options: &Options) -> Result<()> {
     println!("{}", tarball.display());
 
     if !run::is_there("dpkg-deb") {
-        println!("no dpkg-deb here: no Debian package is made");
+        println!("dpkg-deb is not installed: skipping the Debian package");
         return Ok(fs::remove_dir_all(&tree)?);
     }
     let control = tree.join("DEBIAN");
@@ -102,8 +103,8 @@ impl Release {
             let format = format!("--format={format}");
             let mut git = Command::new("git");
             git.args(["log", "-1", "--date=format-local:%Y%m%d%H%M%S", &format]);
-            let said = run::output(git.env("TZ", "UTC").current_dir(run::root())).ok()?;
-            Some(said.trim().to_owned())
+            let output = run::output(git.env("TZ", "UTC").current_dir(run::root())).ok()?;
+            Some(output.trim().to_owned())
         };
         let number = env!("CARGO_PKG_VERSION");
         let version = git("%cd").map_or_else(|| number.into(), |date| format!("{number}+{date}"));
@@ -130,15 +131,15 @@ impl Release {
              Priority: optional\n\
              Recommends: systemd\n\
              Homepage: {}\n\
-             Description: containers on machines of your own, without a master\n\
-             \x20Every machine runs the same agent; any of them takes orders. The package has\n\
-             \x20the agent, quelead, and quelea, by which operators speak with it.\n",
+             Description: masterless container runtime and cluster for your own machines\n\
+             \x20Every machine runs the same agent, and any of them accepts commands. This\n\
+             \x20package contains the agent, quelead, and the command-line client, quelea.\n",
             env!("CARGO_PKG_REPOSITORY")
         ))
     }
 }
 
-/// What is installed, below `tree` as below the root of a machine.
+/// Writes the package's files below `tree`, which stands for a machine's root.
 fn fill(tree: &Path, built: &Path) -> Result<()> {
     let bin = Path::new(files::QUELEAD.trim_start_matches('/')).parent().unwrap_or(Path::new(""));
     for program in PROGRAMS {
