@@ -1,4 +1,5 @@
-//! A boot directory: everything that a set of machines boots from, with a manifest that names and hashes it.
+//! A boot directory: everything that a set of machines boots from, with a manifest that names and
+//! hashes it.
 //!
 //! ```text
 //! vmlinuz initramfs.cpio      kernel and initramfs
@@ -39,7 +40,6 @@ pub struct Manifest {
 /// A boot directory in memory, its bytes checked against its manifest.
 #[derive(Debug, Clone)]
 pub struct BootDir {
-    /// What it says of itself.
     pub manifest: Manifest,
     pub vmlinuz: Bytes,
     pub initramfs: Bytes,
@@ -52,7 +52,7 @@ impl BootDir {
     /// Reads and checks a directory.
     ///
     /// # Errors
-    /// [`Error::BootDir`] when there is no manifest, or a file is missing, too large or not the one it was.
+    /// [`Error::BootDir`] when there is no manifest, or a file is missing, too large or altered.
     pub fn open(dir: &Path) -> Result<Self> {
         let bad = |what: String| Error::BootDir { path: dir.into(), what };
         let text = std::fs::read_to_string(dir.join(MANIFEST))
@@ -72,7 +72,7 @@ impl BootDir {
         })
     }
 
-    /// The parts of an image for one machine: further arguments, and its own archive.
+    /// The parts of one machine's UKI, with extra kernel arguments and its node archive.
     #[must_use]
     pub fn parts(&self, cmdline: &str, own: Option<Bytes>) -> uki::Parts {
         uki::Parts {
@@ -85,7 +85,7 @@ impl BootDir {
     }
 }
 
-/// Two lists of kernel arguments as one.
+/// Concatenates two kernel command lines.
 #[must_use]
 pub fn join(one: &str, other: &str) -> String {
     format!("{} {}", one.trim(), other.trim()).trim().to_owned()

@@ -1,4 +1,5 @@
-//! Builds a boot directory: kernel and loaders from Debian's packages, the initramfs around `quelead`, the UKI.
+//! Builds a boot directory: kernel and loaders from Debian's packages, the initramfs around
+//! `quelead`, the UKI.
 
 use crate::{
     Error, Extra, Flavour, Initramfs, Kernel, Result, Set,
@@ -15,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Debian packages of the loaders, and what is taken of each.
+/// The boot loaders: Debian package and file.
 const LOADERS: [(&str, &str); 3] = [
     ("systemd-boot-efi", "usr/lib/systemd/boot/efi/linuxx64.efi.stub"),
     ("ipxe", "usr/lib/ipxe/undionly.kpxe"),
@@ -25,7 +26,8 @@ const LOADERS: [(&str, &str); 3] = [
 #[derive(Debug, Clone)]
 pub struct Build {
     pub set: Set,
-    /// A kernel package: a `.deb`, or a directory into which one was unpacked. `None`: Debian's, by apt.
+    /// A kernel package: a `.deb`, or a directory into which one was unpacked. `None`: Debian's, by
+    /// apt.
     pub kernel: Option<PathBuf>,
     pub quelead: PathBuf,
     /// Where unpacked packages are kept.
@@ -45,7 +47,7 @@ pub struct BuildReport {
     /// `uname -r` of the kernel.
     pub release: String,
     pub cmdline: String,
-    /// Modules inside, all their dependencies with them.
+    /// The number of modules, including dependencies.
     pub modules: usize,
     /// Their bytes.
     pub modules_bytes: u64,
@@ -55,13 +57,13 @@ pub struct BuildReport {
     pub files: BTreeMap<String, u64>,
     /// sha256 of each file, hex.
     pub sha256: BTreeMap<String, String>,
-    /// Most bytes this project allows the initramfs of the set.
+    /// The size budget of this set's initramfs.
     pub initramfs_bytes_max: u64,
 }
 
 impl Set {
-    /// Kernel arguments that every machine of the set is given. A rack has no `console=`: a serial port that is not
-    /// there costs minutes, and firmware says which there is (SPCR).
+    /// Kernel arguments for every machine of the set. Racks get no `console=`: probing a missing
+    /// serial port takes minutes, and firmware announces the right one (SPCR).
     #[must_use]
     pub fn cmdline(self) -> &'static str {
         match self {

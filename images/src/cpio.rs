@@ -1,6 +1,8 @@
-//! `newc` cpio archives, the format of an initramfs (kernel: `Documentation/driver-api/early-userspace/buffer-format.rst`).
+//! `newc` cpio archives, the format of an initramfs (kernel:
+//! `Documentation/driver-api/early-userspace/buffer-format.rst`).
 //!
-//! The same entries give the same bytes: sorted by path, mtime 0, owner 0:0, inode numbers counted up.
+//! The same entries give the same bytes: sorted by path, mtime 0, owner 0:0, inode numbers counted
+//! up.
 
 use crate::{Error, Result};
 use std::{collections::BTreeMap, io, io::Write, path::Path};
@@ -29,7 +31,7 @@ struct Node {
     kind: Kind,
 }
 
-/// A file tree that becomes an archive. Parent directories appear by themselves, mode 0755.
+/// A file tree that becomes an archive. Missing parent directories are created with mode 0755.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Archive {
     nodes: BTreeMap<String, Node>,
@@ -103,8 +105,8 @@ impl Archive {
         }
     }
 
-    /// Splits off the regular files and links whose path `moves`; directories stay, and are made anew on the other
-    /// side where something needs them.
+    /// Splits off the regular files and links whose path satisfies `moves`. Directories stay, and
+    /// are recreated in the second archive as needed.
     ///
     /// # Errors
     /// None in practice: every path was clean when it came in.
@@ -143,7 +145,7 @@ impl Archive {
     /// Writes the archive with its trailer, padded to 512 bytes so that a second one may follow.
     ///
     /// # Errors
-    /// What `out` reports.
+    /// Writing to `out` fails.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut written = 0;
         for (ino, (path, node)) in (1u32..).zip(&self.nodes) {

@@ -1,4 +1,5 @@
-//! Debian packages as a source: taken by name with apt, unpacked with dpkg-deb into a cache, never installed.
+//! Debian packages as a source: taken by name with apt, unpacked with dpkg-deb into a cache, never
+//! installed.
 
 use crate::{Error, Result};
 use std::{
@@ -16,12 +17,12 @@ pub fn unpacked(name: &str, cache: &Path) -> Result<PathBuf> {
         return Ok(place);
     }
     std::fs::create_dir_all(cache).map_err(Error::io("create", cache))?;
-    // A directory of our own: what apt leaves there is what it downloaded.
+    // An empty directory, so that the only .deb in it is the download.
     let staging = cache.join(format!(".{name}.{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&staging);
     std::fs::create_dir_all(&staging).map_err(Error::io("create", &staging))?;
     let made = download(name, &staging).and_then(|root| match std::fs::rename(&root, &place) {
-        // Someone else was faster: theirs is as good.
+        // Another process unpacked the same package first.
         Err(_) if place.is_dir() => Ok(place),
         other => other.map(|()| place).map_err(Error::io("rename", &root)),
     });
@@ -47,7 +48,7 @@ fn download(name: &str, staging: &Path) -> Result<PathBuf> {
 /// [`Error::Tool`] when dpkg-deb fails, [`Error::Io`].
 pub fn unpack(deb: &Path, cache: &Path) -> Result<PathBuf> {
     let name = deb.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    // No flavour's name starts so: what an operator brought is never taken for Debian's newest.
+    // The prefix keeps an operator's package from being mistaken for Debian's newest kernel.
     let root = cache.join(format!("file-{name}"));
     match std::fs::remove_dir_all(&root) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {

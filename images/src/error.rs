@@ -2,8 +2,8 @@
 
 use std::{fmt, io, path::PathBuf};
 
-/// Why an image could not be made. Nothing that existed before was changed: products are written beside
-/// their final name and renamed into place last.
+/// Why an image could not be made. Nothing that existed before was changed: products are written
+/// beside their final name and renamed into place last.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -14,7 +14,7 @@ pub enum Error {
         path: PathBuf,
         source: io::Error,
     },
-    /// A program of the build machine (apt, dpkg-deb) could not be run or said no.
+    /// A program on the build machine (apt, dpkg-deb) could not be run or failed.
     Tool {
         command: String,
         /// Its exit status or the reason it did not start.
@@ -29,7 +29,7 @@ pub enum Error {
         /// Where a cached copy was looked for.
         cache: PathBuf,
     },
-    /// The package does not hold what a kernel package must hold.
+    /// The package lacks a kernel or its modules.
     BadKernel { path: PathBuf, what: &'static str },
     /// A module file is not an xz-compressed ELF64 relocatable with a `.modinfo`.
     BadModule { path: PathBuf, what: &'static str },
@@ -53,25 +53,25 @@ pub enum Error {
     },
     /// An EFI program that cannot take further sections.
     Pe { what: &'static str },
-    /// A boot directory that is not one, or is damaged.
+    /// A boot directory is missing or damaged.
     BootDir { path: PathBuf, what: String },
-    /// The interface to serve on cannot be told or used.
+    /// The interface to serve on is ambiguous or unusable.
     Interface {
         /// Why, and what to do.
         what: String,
     },
-    /// A port cannot be had.
+    /// A port cannot be bound.
     Port {
         /// `udp` or `tcp`.
         protocol: &'static str,
         port: u16,
-        /// Who has it, where that is known.
+        /// The process that holds the port, if known.
         holder: Option<String>,
         source: io::Error,
     },
-    /// The network went away under a server.
+    /// A server's socket failed.
     Serve {
-        /// Which of its parts.
+        /// The protocol.
         what: &'static str,
         source: io::Error,
     },
@@ -127,7 +127,7 @@ impl fmt::Display for Error {
                 write!(f, "{protocol} port {port}: {source}; serving needs root")
             }
             Self::Port { protocol, port, source, .. } => {
-                write!(f, "{protocol} port {port} cannot be had: {source}")
+                write!(f, "{protocol} port {port} cannot be bound: {source}")
             }
             Self::Serve { what, source } => write!(f, "{what} ended: {source}"),
             Self::BzImage { what } => write!(f, "bzImage: {what}"),

@@ -19,7 +19,7 @@ pub const QUELEAD: &str = "usr/bin/quelead";
 /// Names under which PID 1, the kernel and operators call the node binary.
 pub const PERSONALITIES: [&str; 4] = ["init", "sbin/modprobe", "sbin/poweroff", "sbin/reboot"];
 
-/// The highest that needs no more than 8 MiB of the machine that unpacks it.
+/// The highest level that needs at most 8 MiB to decompress.
 const ZSTD_LEVEL: i32 = 19;
 
 /// A file that goes into an image besides quelead and the modules.
@@ -32,7 +32,7 @@ pub struct Extra {
     pub source: PathBuf,
 }
 
-/// An initramfs in memory with what is in it.
+/// An initramfs in memory, with a summary of its contents.
 #[derive(Debug, Clone)]
 pub struct Initramfs {
     /// The set it was made for.
@@ -54,7 +54,7 @@ pub struct Product {
     pub vmlinuz: PathBuf,
     /// The uncompressed kernel for a PVH boot, when asked for.
     pub vmlinux: Option<PathBuf>,
-    /// The cpio archive, what compresses of it compressed.
+    /// The cpio archive, compressed except for modules that already are.
     pub initramfs: PathBuf,
     /// A script for iPXE that boots both over HTTP, relative to where it was loaded from.
     pub ipxe: PathBuf,
@@ -70,7 +70,8 @@ impl Initramfs {
     /// Builds the tree: `quelead`, the set's modules with all they need, and the index PID 1 reads.
     ///
     /// # Errors
-    /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Cpio`], [`Error::Io`].
+    /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Cpio`],
+    /// [`Error::Io`].
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
         let tree = Tree::open(&kernel.modules)?;
         let mut closure = tree.closure(&set.wants())?;
@@ -89,7 +90,7 @@ impl Initramfs {
         let mut module_bytes = 0;
         for module in closure.modules.values_mut() {
             let source = tree.file(module);
-            let bytes = if set.bares_modules() {
+            let bytes = if set.strips_modules() {
                 module.path.truncate(module.path.trim_end_matches(".xz").len());
                 modinfo::without_signature(modinfo::unpacked(&source)?)
             } else {
@@ -116,7 +117,8 @@ impl Initramfs {
         Ok(made)
     }
 
-    /// Checks the finished tree: every module of the closure and everything it depends on is a file in it.
+    /// Checks the finished tree: every module of the closure and everything it depends on is a file
+    /// in it.
     ///
     /// # Errors
     /// [`Error::Incomplete`] with the first that is not.
@@ -131,19 +133,20 @@ impl Initramfs {
         Ok(())
     }
 
-    /// The initramfs as machines load it, in segments that the kernel unpacks one after the other
-    /// (`init/initramfs.c`): what compresses by zstd, then the modules that are xz already, in a plain one.
+    /// Serialises the initramfs as segments that the kernel unpacks in order (`init/initramfs.c`):
+    /// a zstd segment, then an uncompressed one with the xz-compressed modules.
     ///
     /// # Errors
     /// As [`Archive::split`]; [`Error::Io`] when the compressor gets no memory.
     pub fn to_bytes(&self) -> Result<Vec<u8>> {
         let (rest, modules) = self.archive.split(|path| path.ends_with(".ko.xz"))?;
-        // One thread, a version fixed by the lock file and no time inside: the same bytes every time.
+        // One thread, a version fixed by the lock file and no time inside: the same bytes every
+        // time.
         let packed = zstd::bulk::compress(&rest.to_bytes(), ZSTD_LEVEL);
         let mut bytes = packed.map_err(Error::io("compress", "the initramfs"))?;
         // A plain segment must start at a multiple of four; the kernel skips zeros before it.
         bytes.resize(bytes.len().next_multiple_of(512), 0);
-        if !self.set.bares_modules() {
+        if !self.set.strips_modules() {
             modules.write(&mut bytes).expect("writing to a Vec cannot fail");
         }
         Ok(bytes)
@@ -170,7 +173,7 @@ impl Initramfs {
         put(&product.initramfs, &bytes)?;
         put(&product.vmlinuz, &bz)?;
         put(&product.ipxe, ipxe::for_any_server(set_cmdline).as_bytes())?;
-        // The name holds the release, so one that is there is the right one.
+        // The name includes the release, so an existing file is up to date.
         if let Some(path) = product.vmlinux.as_ref().filter(|path| !path.exists()) {
             put(path, &vmlinux::extract(&bz)?)?;
         }
@@ -178,8 +181,8 @@ impl Initramfs {
     }
 }
 
-/// What PID 1 is told of its image. The floor is the day Debian built the kernel, as the package dates its file:
-/// no right clock stands before it, and it is the same for everybody who builds this image.
+/// The image's description for PID 1. `floor_s`, the kernel's build time, is a lower bound for the
+/// clock that is the same in every build of the image.
 fn facts(set: Set, kernel: &Kernel) -> Result<String> {
     let path = &kernel.vmlinuz;
     let meta = std::fs::metadata(path).map_err(Error::io("stat", path))?;

@@ -15,8 +15,8 @@ pub struct Script<'a> {
 }
 
 impl Script<'_> {
-    /// The script. UEFI's kernel stub asks for the archives by the names in `initrd=`, so those must be there; BIOS
-    /// loads what was fetched, in that order.
+    /// The script. UEFI's kernel stub asks for the archives by the names in `initrd=`, so those
+    /// must be there; BIOS loads what was fetched, in that order.
     #[must_use]
     pub fn text(&self) -> String {
         let Self { kernel, initramfs, node, node_is_optional, cmdline } = self;
@@ -31,7 +31,8 @@ impl Script<'_> {
     }
 }
 
-/// For any web server that serves a boot directory: each machine's own archive is `node/<mac>.cpio`, if there.
+/// For any web server that serves a boot directory: each machine's own archive is
+/// `node/<mac>.cpio`, if there.
 #[must_use]
 pub fn for_any_server(cmdline: &str) -> String {
     Script {
@@ -44,7 +45,7 @@ pub fn for_any_server(cmdline: &str) -> String {
     .text()
 }
 
-/// For a machine that is to go on with its next boot device.
+/// A script that makes the machine try its next boot device.
 #[must_use]
 pub fn nothing(why: &str) -> String {
     format!("#!ipxe\necho {why}\nexit 1\n")

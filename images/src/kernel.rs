@@ -1,4 +1,5 @@
-//! Debian's kernel package as a source: taken by name with apt, unpacked with dpkg-deb into a cache.
+//! Debian's kernel package as a source: taken by name with apt, unpacked with dpkg-deb into a
+//! cache.
 
 use crate::{
     Error, Result,
@@ -12,7 +13,8 @@ use std::{
 /// Which of Debian's builds of the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flavour {
-    /// `linux-image-6.12-cloud-amd64`: virtio, NVMe and ext4 built in, few drivers. Boots fastest in QEMU.
+    /// `linux-image-6.12-cloud-amd64`: virtio, NVMe and ext4 built in, few drivers. Boots fastest
+    /// in QEMU.
     Cloud,
     /// `linux-image-6.12-amd64`: every server NIC and disk as a module. What racks boot.
     Generic,
@@ -53,7 +55,8 @@ impl Kernel {
     /// The newest kernel of that flavour: from the cache when it holds one, otherwise by apt.
     ///
     /// # Errors
-    /// [`Error::NoKernel`] when neither has it, [`Error::Tool`] when apt or dpkg-deb fail, [`Error::Io`].
+    /// [`Error::NoKernel`] when neither has it, [`Error::Tool`] when apt or dpkg-deb fail,
+    /// [`Error::Io`].
     pub fn fetch(flavour: Flavour, cache: &Path) -> Result<Self> {
         if let Some(kernel) = Self::cached(flavour, cache)? {
             return Ok(kernel);

@@ -2,22 +2,24 @@
 //!
 //! ```text
 //! linux-image-6.12-* ─apt, dpkg-deb─▶ Kernel ─.modinfo─▶ Closure ─┐
-//!                                       │                         ├─▶ Initramfs ─▶ vmlinuz, initramfs.cpio, boot.ipxe
+//!                                       │                         ├─▶ Initramfs
 //! quelead (static) ─────────────────────┼─────────────────────────┘
 //! /etc/quelea of one node ──────────────┴─▶ a second, small cpio
 //!
-//! systemd-boot-efi, ipxe ─▶ stub, iPXE ─▶ BootDir = all of it, in one directory ─▶ serve: DHCP, TFTP, HTTP
+//! systemd-boot-efi, ipxe ─▶ stub, iPXE ─▶ BootDir (all files) ─▶ serve: DHCP, TFTP, HTTP
 //! ```
 //!
 //! Invariants:
-//! - The same inputs give the same bytes: entries sorted, no times, no owners, no inode numbers of the build machine.
+//! - The same inputs give the same bytes: entries sorted, no times, no owners, no inode numbers of
+//!   the build machine.
 //! - An image that lacks something a module in it depends on is not written.
-//! - Module files are those of the package: as shipped (`.ko.xz`) for racks; for virtual machines unpacked and without
-//!   signature, where all of it is compressed at once.
+//! - Modules come from the package: as shipped (`.ko.xz`) for racks; decompressed and unsigned for
+//!   virtual machines, whose whole initramfs is compressed at once.
 //! - The bytes of a node's configuration pass through unread.
 //!
-//! Refused: kernels that are not from a Debian package, modules packed by other means than xz, and firmware blobs (they are
-//! not in Debian's kernel package; a NIC that needs one is named by the kernel on the console).
+//! Refused: kernels that are not from a Debian package, modules packed by other means than xz, and
+//! firmware blobs (they are not in Debian's kernel package; a NIC that needs one is named by the
+//! kernel on the console).
 
 pub mod bootdir;
 #[cfg(feature = "build")]

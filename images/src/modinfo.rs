@@ -1,9 +1,10 @@
-//! What a kernel module says about itself: the NUL-separated `key=value` list of its `.modinfo` section.
+//! Parses a kernel module's `.modinfo` section, a NUL-separated `key=value` list.
 
 use crate::{Error, Result};
 use std::{io::Read, path::Path};
 
-/// Largest module read, uncompressed. The biggest in Debian's 6.12 (amdgpu) has 28 MiB; more is refused.
+/// Largest module read, uncompressed. The biggest in Debian's 6.12 (amdgpu) has 28 MiB; more is
+/// refused.
 pub const MODULE_BYTES_MAX: u64 = 64 << 20;
 
 /// The parts of `.modinfo` that decide what must be loaded with a module, and when.
@@ -84,7 +85,8 @@ pub fn unpacked(path: &Path) -> Result<Vec<u8>> {
     Ok(elf)
 }
 
-/// The module without the signature behind it (`include/linux/module_signature.h`); one without any is left as it is.
+/// The module without the signature behind it (`include/linux/module_signature.h`); one without any
+/// is left as it is.
 #[must_use]
 pub fn without_signature(mut module: Vec<u8>) -> Vec<u8> {
     const MAGIC: &[u8] = b"~Module signature appended~\n";
@@ -103,7 +105,8 @@ pub fn canonical(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// The bytes of one section of a little-endian ELF64 file, `None` when the file is not one or lacks it.
+/// The bytes of one section of a little-endian ELF64 file, `None` when the file is not one or lacks
+/// it.
 fn elf_section<'a>(elf: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     const SHDR: usize = 64;
     let u16_at = |at: usize| Some(u16::from_le_bytes(elf.get(at..at + 2)?.try_into().ok()?));

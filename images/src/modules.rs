@@ -1,8 +1,10 @@
-//! Which kernel modules go into an image: everything a set names, all it depends on, and the index PID 1 reads.
+//! Which kernel modules go into an image: everything a set names, all it depends on, and the index
+//! PID 1 reads.
 //!
-//! The index is what depmod(8) writes (`modules.dep`, `modules.alias`, `modules.softdep`, `modules.builtin`),
-//! made here from `.modinfo`, so that no build machine needs depmod and the bytes are reproducible. Soft
-//! dependencies that name a service (`crc32c`) are resolved to the modules that offer it.
+//! The index is what depmod(8) writes (`modules.dep`, `modules.alias`, `modules.softdep`,
+//! `modules.builtin`), made here from `.modinfo`, so that no build machine needs depmod and the
+//! bytes are reproducible. Soft dependencies that name a service (`crc32c`) are resolved to the
+//! modules that offer it.
 
 use crate::{
     Error, Result,
@@ -120,7 +122,8 @@ impl Tree {
         Ok(closure)
     }
 
-    /// Soft dependencies as module names. What nobody offers is dropped, as modprobe(8) does.
+    /// Resolves soft dependencies to module names. Unresolvable ones are dropped, as modprobe(8)
+    /// does.
     fn resolve(
         &self,
         soft: &[String],
@@ -182,7 +185,7 @@ impl Closure {
         self.modules.contains_key(name) || self.builtin.contains(name)
     }
 
-    /// `modules.dep`: path, colon, everything it needs, what must be loaded first standing last.
+    /// `modules.dep`: each path with its dependencies, in reverse load order.
     #[must_use]
     pub fn modules_dep(&self) -> String {
         let mut out = String::new();

@@ -1,22 +1,24 @@
-//! Adds sections to an EFI program (Microsoft's "PE Format"), without reading or writing more than its headers.
+//! Adds sections to an EFI program (Microsoft's "PE Format"), without reading or writing more than
+//! its headers.
 //!
-//! A layout is the program's own bytes with new headers, then each section's bytes, each padded. Because it names
-//! sizes only, a section's bytes can come from anywhere: an image for one machine shares all but a few kilobytes with
-//! the others.
+//! A layout is the program with new headers, followed by each padded section. It depends only on
+//! the sections' sizes, so per-machine images can share all but a few kilobytes.
 
 use crate::{Error, Result};
 
 /// Most sections added at once. More are refused.
 pub const SECTIONS_MAX: usize = 16;
-/// Largest image laid out: PE sizes are 32 bits and loaders keep clear of the sign. Larger ones are refused.
+/// Largest image laid out: PE sizes are 32 bits and loaders keep clear of the sign. Larger ones are
+/// refused.
 pub const IMAGE_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// New sections start at a page, whatever the program's own alignment, so that loaders may protect them apart.
+/// New sections start at a page, whatever the program's own alignment, so that loaders may protect
+/// them apart.
 const PAGE: u32 = 4096;
 const SECTION_HEADER_BYTES: usize = 40;
 const READ_ONLY_DATA: u32 = 0x4000_0040;
 
-/// Where things of the headers stand.
+/// Offsets and values from the PE headers.
 struct Headers {
     coff: usize,
     optional: usize,
@@ -27,7 +29,7 @@ struct Headers {
     headers_bytes: usize,
 }
 
-/// A program's headers and own sections with the new ones announced, and how far each new one is padded.
+/// The program with headers that list the new sections, and the padding after each of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     /// The file up to the first new section.
@@ -36,12 +38,12 @@ pub struct Layout {
     pub padding: Vec<usize>,
 }
 
-/// Lays out `program` with `sections` (name, bytes) after its own. Symbols and what else trails the program's last
-/// section is dropped, and the checksum, which firmware does not read, is cleared.
+/// Lays out `program` with `sections` (name, bytes) after its own. Symbols and what else trails the
+/// program's last section is dropped, and the checksum, which firmware does not read, is cleared.
 ///
 /// # Errors
-/// [`Error::Pe`] when `program` is not an unsigned x86-64 EFI program or has no room for another section header, or
-/// when a section's name or the whole is too long.
+/// [`Error::Pe`] when `program` is not an unsigned x86-64 EFI program or has no room for another
+/// section header, or when a section's name or the whole is too long.
 pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
     let headers = parse(program)?;
     let end = headers.table + (headers.sections + sections.len()) * SECTION_HEADER_BYTES;
@@ -190,7 +192,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn sections_follow_at_pages_and_trailing_bytes_go() {
+    fn sections_are_page_aligned_and_trailing_bytes_are_dropped() {
         let made = append(&program(), &[(".linux", 5000), (".initrd", 0), (".x", 512)]).unwrap();
         assert_eq!(made.head.len(), 0x400);
         assert_eq!(made.padding, [120, 0, 0]);
@@ -208,7 +210,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_cannot_take_sections_is_refused() {
+    fn unsuitable_programs_are_refused() {
         let refused = |p: &[u8], sections: &[(&str, u64)]| match append(p, sections) {
             Err(Error::Pe { what }) => what,
             other => panic!("{other:?}"),

@@ -1,4 +1,4 @@
-//! The two module sets: what QEMU shows a guest, and what racks are built of.
+//! The two module sets: QEMU's devices, and server hardware.
 
 use crate::{kernel::Flavour, modules::Want};
 
@@ -13,9 +13,9 @@ pub enum Set {
 
 use Want::{Dir, Module};
 
-/// What every node needs to run pods, whatever it runs on. Loaded at boot, in this order; `quota_v2` before a disk with quotas is
-/// mounted, which the kernel refuses without it; the `nft` ones are what the agent's firewall is made of (`netshim::nft`), which the
-/// kernel would ask a `modprobe` for.
+/// The modules that every node needs for pods, loaded at boot in this order. `quota_v2` must be
+/// loaded before a disk with quotas is mounted. The `nft` modules serve the agent's firewall
+/// (`netshim::nft`); the kernel would otherwise call `modprobe` for them.
 pub const ALWAYS: [&str; 12] = [
     "tun",
     "loop",
@@ -66,7 +66,8 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// Left out: bnx2, bnx2x and qed, which do nothing without firmware that is not in Debian's kernel package.
+/// Left out: bnx2, bnx2x and qed, which do nothing without firmware that is not in Debian's kernel
+/// package.
 const RACK: &[Want] = &[
     Dir("drivers/net/ethernet/amazon"),
     Dir("drivers/net/ethernet/amd/xgbe"),
@@ -140,7 +141,7 @@ impl Set {
         }
     }
 
-    /// What it asks of the kernel's modules.
+    /// The modules that the set includes.
     #[must_use]
     pub fn wants(self) -> Vec<Want> {
         let mut wants = BASE.to_vec();
@@ -151,19 +152,19 @@ impl Set {
         wants
     }
 
-    /// Whether modules go into the image bare: not as `.ko.xz`, and without Debian's signature.
+    /// Whether modules are stored decompressed and without Debian's signature.
     ///
-    /// Of the time that loading one takes, the signature is nine tenths (44 million instructions) and xz is most of what
-    /// a virtual machine, which loads most of its few modules, would still feel; the whole is compressed better than the
-    /// parts, too. A kernel that insists on signatures (Secure Boot's lockdown, `module.sig_enforce`) refuses such
-    /// modules: it wants the set for racks. There a machine loads a tenth of a hundred, and all of them bare would take
-    /// 29 MB of its memory.
+    /// Checking the signature is nine tenths of a module's load time (44 million instructions), and
+    /// xz is most of the rest. A virtual machine loads most of its few modules, and they compress
+    /// better together. A kernel that requires signatures (Secure Boot's lockdown,
+    /// `module.sig_enforce`) needs the rack set. A rack machine loads a tenth of its hundred
+    /// modules, and decompressing them all would take 29 MB of memory.
     #[must_use]
-    pub fn bares_modules(self) -> bool {
+    pub fn strips_modules(self) -> bool {
         self == Self::Qemu
     }
 
-    /// Largest initramfs this project allows, without the kernel.
+    /// The size budget of the initramfs.
     #[must_use]
     pub fn initramfs_bytes_max(self) -> u64 {
         match self {

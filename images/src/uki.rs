@@ -1,5 +1,6 @@
-//! Unified kernel images (<https://uapi-group.org/specifications/specs/unified_kernel_image/>): systemd's EFI stub with
-//! kernel, arguments and initramfs as sections. What UEFI loads over HTTP, or from a disk, without a boot loader.
+//! Unified kernel images (<https://uapi-group.org/specifications/specs/unified_kernel_image/>):
+//! systemd's EFI stub with kernel, arguments and initramfs as sections. What UEFI loads over HTTP,
+//! or from a disk, without a boot loader.
 
 use crate::{Result, pe};
 use bytes::Bytes;
@@ -16,8 +17,8 @@ pub struct Parts {
     pub release: String,
     pub cmdline: String,
     pub linux: Bytes,
-    /// Archives the kernel unpacks one over the other; each but the last must be padded to four bytes, as
-    /// [`crate::cpio::Archive::write`] does.
+    /// Archives the kernel unpacks one over the other; each but the last must be padded to four
+    /// bytes, as [`crate::cpio::Archive::write`] does.
     pub initrds: Vec<Bytes>,
 }
 
@@ -69,7 +70,7 @@ impl Uki {
         total(&self.segments)
     }
 
-    /// Whether it has no bytes; it always has some.
+    /// Always false.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_parts_give_the_same_bytes_and_archives_touch() {
+    fn images_are_reproducible_and_archives_are_contiguous() {
         let (one, two) = (Uki::new(&parts()).unwrap(), Uki::new(&parts()).unwrap());
         let bytes = one.to_bytes();
         assert_eq!(bytes, two.to_bytes());

@@ -1,5 +1,5 @@
-//! The uncompressed kernel inside a bzImage: QEMU boots it through PVH without the guest unpacking it, which
-//! under emulation saves most of a second.
+//! The uncompressed kernel inside a bzImage: QEMU boots it through PVH without the guest unpacking
+//! it, which under emulation saves most of a second.
 
 use crate::{Error, Result};
 use std::io::Read;
@@ -9,7 +9,8 @@ pub const VMLINUX_BYTES_MAX: u64 = 256 << 20;
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// Unpacks the zstd payload of a bzImage (kernel: `Documentation/arch/x86/boot.rst`, `payload_offset`).
+/// Unpacks the zstd payload of a bzImage (kernel: `Documentation/arch/x86/boot.rst`,
+/// `payload_offset`).
 ///
 /// # Errors
 /// [`Error::BzImage`] when the header, the compression or the payload is not what Debian builds.

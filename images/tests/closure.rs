@@ -99,7 +99,8 @@ fn rack_set_has_its_soft_dependencies() {
 fn vmlinux_is_an_elf_with_a_pvh_entry() {
     let Some(kernel) = kernel("vmlinux", Set::Qemu) else { return };
     let elf = images::vmlinux::extract(&std::fs::read(&kernel.vmlinuz).unwrap()).unwrap();
-    // The Xen note that names the entry point QEMU jumps to: namesz 4, descsz 8 or 4, type 18, "Xen".
+    // The Xen note that names the entry point QEMU jumps to: namesz 4, descsz 8 or 4, type 18,
+    // "Xen".
     let note = |descsz: u8| [4, 0, 0, 0, descsz, 0, 0, 0, 18, 0, 0, 0, b'X', b'e', b'n', 0];
     assert!([4, 8].iter().any(|n| elf.windows(16).any(|w| w == note(*n))));
 }

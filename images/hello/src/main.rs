@@ -1,19 +1,19 @@
-//! `hello`: a small static web workload. It tells which pod, node and rack it is, and asks its peers the same.
+//! `hello`: a small static web server. It reports its pod, node and rack, and those of its peers.
 //!
 //! | path       | answer                                                                  |
 //! |------------|-------------------------------------------------------------------------|
 //! | `/`        | one line of text: pod, node, rack, address                              |
 //! | `/info`    | the same as JSON                                                        |
 //! | `/peers`   | JSON: every other replica, what it answered to `/info`, and in how long |
-//! | `/visits`  | how often this was asked: counted in a file of `$DATA`, on its disk before it is answered, or, where `$DATABASE` is a URL, there |
+//! | `/visits`  | a counter, synced to a file in `$DATA` or kept by the server `$DATABASE` |
 //! | `/kilobyte` | 1,024 bytes, not logged: for benchmarks                                |
 //! | `/healthz` | `ok`                                                                    |
 //!
-//! `hello get URL` makes one request and prints the body, for images that hold nothing else. `hello flood BYTES` writes numbered
-//! lines of 100 bytes as fast as it can, then waits: for those who test logs.
-//! `hello load URL COUNT` makes so many requests, four at a time, each on a connection of its own; `hello hold URL SECONDS` makes them on one
-//! connection. Both print as JSON what became of them. Of several URLs with commas between them `load` asks one after the other, all from one port: to a
-//! service with several addresses that is the hardest.
+//! `hello get URL` makes one request and prints the body. `hello flood BYTES` writes numbered
+//! 100-byte lines as fast as it can, then waits. `hello load URL COUNT` makes requests four at a
+//! time, each on a new connection; given several URLs, separated by commas, it requests them in
+//! turn from one source port, the hardest case for a service with several addresses. `hello hold
+//! URL SECONDS` makes requests on one connection. `load` and `hold` print their results as JSON.
 //! Peers are read at each request from `/run/quelea/peers.json`, which the node keeps up to date.
 
 use std::convert::Infallible;
@@ -32,15 +32,15 @@ use tokio::time::error::Elapsed;
 /// Where the node writes the replicas of this app: a JSON list of [`Peer`].
 const PEERS_PATH: &str = "/run/quelea/peers.json";
 /// A peer that has not answered by then is reported as an error.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A request of [`load`] that has neither an answer nor an error by then hangs.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A request of [`load`] with neither a response nor an error after this time counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The largest answer read from a peer, in bytes; a longer one is an error.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// Connections served at once; more wait in the listen queue.
 const CONNECTIONS_MAX: usize = 1000;
 
-/// Who this replica is, from the environment that the node sets.
+/// This replica's identity, from the environment that the node sets.
 #[derive(Clone, Serialize, Deserialize)]
 struct Info {
     pod: String,
@@ -56,9 +56,9 @@ struct Peer {
     ip: String,
 }
 
-/// What became of asking one peer.
+/// The result of querying one peer.
 #[derive(Serialize)]
-struct Asked {
+struct PeerResult {
     pod: String,
     ip: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -149,7 +149,7 @@ async fn serve(info: Info) -> Result<()> {
                 let info = info.clone();
                 async move { Ok::<_, Infallible>(answer(&request, from, &info).await) }
             });
-            // A client that goes away in mid-request is its own affair.
+            // A client that disconnects early is not an error.
             let _ = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -176,8 +176,8 @@ async fn answer(
             Ok(line) => (StatusCode::OK, "text/plain", line),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{error:#}\n")),
         },
-        (&Method::GET, "/peers") => match ask_peers(info).await {
-            Ok(asked) => (StatusCode::OK, "application/json", json(&asked)),
+        (&Method::GET, "/peers") => match query_peers(info).await {
+            Ok(results) => (StatusCode::OK, "application/json", json(&results)),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{error:#}\n")),
         },
         _ => (
@@ -194,7 +194,7 @@ async fn answer(
     response
 }
 
-/// A line on standard output; nobody reading it is no reason to stop serving.
+/// Writes a line to stdout. A closed pipe does not stop the server.
 fn log(line: &str) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stdout(), "{line}");
@@ -205,7 +205,7 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default() + "\n"
 }
 
-/// One more visit: as the web app, which asks its database, or as the database.
+/// Counts a visit: in the database at `$DATABASE`, or else in a file.
 async fn visits(from: SocketAddr) -> Result<String> {
     if let Ok(url) = std::env::var("DATABASE") {
         let (status, body) = get(&url).await?;
@@ -216,14 +216,15 @@ async fn visits(from: SocketAddr) -> Result<String> {
     let dir = std::env::var("DATA").context("neither DATABASE nor DATA is set")?;
     let path = std::path::Path::new(&dir).join("visits");
     let before = std::fs::read_to_string(&path).unwrap_or_default();
-    // One thread serves all, and waits for nothing between the two.
+    // No lock is needed: there is one thread, and no await between the read and the write.
     let count = before.trim().parse::<u64>().unwrap_or(0) + 1;
-    keep(&path, &count.to_string()).with_context(|| format!("cannot write {}", path.display()))?;
+    write_durably(&path, &count.to_string())
+        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(format!("{count}\n"))
 }
 
-/// Replaces a file; what it says outlives a power cut once this has returned.
-fn keep(path: &std::path::Path, text: &str) -> std::io::Result<()> {
+/// Replaces a file atomically and durably.
+fn write_durably(path: &std::path::Path, text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     let new = path.with_extension("new");
     let mut file = std::fs::File::create(&new)?;
@@ -233,8 +234,8 @@ fn keep(path: &std::path::Path, text: &str) -> std::io::Result<()> {
     std::fs::File::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
-/// Asks every other replica who it is, all at once.
-async fn ask_peers(info: &Info) -> Result<Vec<Asked>> {
+/// Queries all other replicas in parallel.
+async fn query_peers(info: &Info) -> Result<Vec<PeerResult>> {
     let text = std::fs::read(PEERS_PATH).with_context(|| format!("cannot read {PEERS_PATH}"))?;
     let peers: Vec<Peer> = serde_json::from_slice(&text)
         .with_context(|| format!("{PEERS_PATH} is not a peer list"))?;
@@ -253,26 +254,27 @@ async fn ask_peers(info: &Info) -> Result<Vec<Asked>> {
                     Ok(answer) => (Some(answer), None),
                     Err(error) => (None, Some(format!("{error:#}"))),
                 };
-                Asked { pod: peer.pod, ip: peer.ip, answer, error, ms }
+                PeerResult { pod: peer.pod, ip: peer.ip, answer, error, ms }
             })
         })
         .collect();
-    let mut asked = Vec::with_capacity(tasks.len());
+    let mut results = Vec::with_capacity(tasks.len());
     for task in tasks {
-        asked.push(task.await?);
+        results.push(task.await?);
     }
-    Ok(asked)
+    Ok(results)
 }
 
-/// One GET. Names are looked up as libc does it, by the `/etc/resolv.conf` that the node gives its pods.
+/// One GET. Names are looked up as libc does it, by the `/etc/resolv.conf` that the node gives its
+/// pods.
 async fn get(url: &str) -> Result<(StatusCode, Bytes)> {
     let ask = async { request(url, connect(url, None).await?).await };
-    tokio::time::timeout(ASK_TIMEOUT, ask)
+    tokio::time::timeout(REQUEST_TIMEOUT, ask)
         .await
-        .map_err(|_| anyhow::anyhow!("{url} did not answer within {ASK_TIMEOUT:?}"))?
+        .map_err(|_| anyhow::anyhow!("{url} did not answer within {REQUEST_TIMEOUT:?}"))?
 }
 
-/// A connection to whom a URL names, from this port or from any.
+/// Connects to a URL's host, from the source port `from` if given.
 async fn connect(url: &str, from: Option<u16>) -> Result<TcpStream> {
     let uri: hyper::Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
     let authority = uri.authority().with_context(|| format!("{url:?} has no address"))?;
@@ -310,27 +312,27 @@ async fn request(url: &str, stream: TcpStream) -> Result<(StatusCode, Bytes)> {
     Ok((status, body.to_bytes()))
 }
 
-/// What became of many requests.
+/// The results of many requests.
 #[derive(Default, Serialize)]
 struct Load {
     answered: u32,
     failed: u32,
-    /// Those of them that never had a connection.
+    /// Failed requests that never connected.
     unconnected: u32,
-    /// Those of them that had neither an answer nor an error.
+    /// Failed requests that timed out.
     hung: u32,
-    /// The longest that one took until its answer, failed ones left out.
+    /// The latency of the slowest successful request.
     longest_ms: f64,
-    /// When the first and the last failed, since the start.
+    /// When each failure happened, since the start.
     failed_ms: Vec<u64>,
-    /// Why the first of them did.
+    /// The first error.
     error: String,
-    /// Answers by who gave them.
+    /// Responses by pod.
     from: std::collections::BTreeMap<String, u32>,
 }
 
 /// Requests at a time.
-const AT_ONCE: u32 = 4;
+const CONCURRENCY: u32 = 4;
 
 /// Ports that each task uses for several URLs, one after the other.
 const PORTS: u16 = 12_000;
@@ -347,7 +349,7 @@ impl Ports {
         self.at = (self.at + 1) % PORTS;
     }
 
-    /// A connection from the present port. One whose last connection to this address is too young is passed over, as are others' ports.
+    /// Connects from the current port, skipping ports that are in use or in TIME_WAIT.
     async fn connect(&mut self, url: &str) -> Result<TcpStream> {
         for _ in 0..PORTS {
             let connected = connect(url, Some(self.first + self.at)).await;
@@ -396,13 +398,13 @@ impl Load {
 async fn load(urls: &str, count: u32) -> Result<Load> {
     let start = Instant::now();
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
-    let tasks: Vec<_> = (0..AT_ONCE as u16)
+    let tasks: Vec<_> = (0..CONCURRENCY as u16)
         .map(|task| {
             let urls = urls.clone();
             tokio::spawn(async move {
                 let mut done = Load::default();
                 let mut ports = Ports { first: FIRST_PORT + task * PORTS, at: 0 };
-                for url in urls.iter().cycle().take((count / AT_ONCE) as usize) {
+                for url in urls.iter().cycle().take((count / CONCURRENCY) as usize) {
                     let began = Instant::now();
                     if *url == urls[0] {
                         ports.next();
@@ -446,7 +448,7 @@ async fn load(urls: &str, count: u32) -> Result<Load> {
     Ok(all)
 }
 
-/// Asks on one connection, twenty times a second, until it breaks or the time is over.
+/// Sends twenty requests a second on one connection, until it breaks or the time is up.
 async fn hold(url: &str, until: Instant) -> Result<Load> {
     let uri: hyper::Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
     let authority = uri.authority().with_context(|| format!("{url:?} has no address"))?.clone();

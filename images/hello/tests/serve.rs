@@ -1,4 +1,4 @@
-//! `hello` serves and asks.
+//! `hello` as a server and as a client.
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
@@ -42,7 +42,7 @@ fn get(port: u16, path: &str) -> (bool, String) {
 }
 
 #[test]
-fn tells_who_it_is() {
+fn reports_its_identity() {
     let (_server, port) = serve();
     let expected = "hello from hello.7 on n1 (rack r1), 100.64.0.2\n";
     assert_eq!(get(port, "/"), (true, expected.into()));

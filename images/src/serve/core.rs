@@ -1,8 +1,9 @@
-//! What a boot server decides, without IO: who is answered, what each machine loads, and who gets a configuration.
+//! The boot server's state machine: which machines are answered, what each boot_file, and when it
+//! gets its configuration. No IO.
 //!
 //! ```text
-//!  DHCP from a MAC ─▶ a window opens ─▶ its script or image, named by a one-time token ─▶ its configuration, once
-//!                                       (asked for by the address that ARP knows as that MAC)
+//!  DHCP request ─▶ a window opens ─▶ script or UKI under a one-time token ─▶ configuration, once
+//!                                    (only for the address that ARP maps to that MAC)
 //! ```
 
 use super::{
@@ -19,15 +20,16 @@ use std::{
     time::Duration,
 };
 
-/// Machines remembered. When that many were seen, further ones are not answered.
-pub const SEEN_MAX: usize = 4096;
-/// Machines remembered when one that `rack.toml` does not name is passed over: made-up addresses do not shut those out that are.
-pub const SEEN_BY_STRANGERS_MAX: usize = SEEN_MAX / 2;
-/// Machines booted before that a new one is told to join.
+/// The most machines tracked. Further ones are not answered.
+pub const TRACKED_MAX: usize = 4096;
+/// Unlisted machines are tracked only below this count, so that forged MACs cannot lock out listed
+/// ones.
+pub const TRACKED_UNLISTED_MAX: usize = TRACKED_MAX / 2;
+/// The most previously booted machines that a new one gets as seeds.
 pub const PEERS_MAX: usize = 8;
 
-/// The same news of one machine is told again after that.
-const AGAIN: Duration = Duration::from_secs(10);
+/// An identical event for one machine is suppressed for this long.
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 const BROADCAST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
 
 /// What is done with a machine that `rack.toml` does not name.
@@ -49,21 +51,20 @@ pub struct Config {
     pub prefix: u8,
     /// Port of our web server.
     pub http_port: u16,
-    /// Who is not in `rack.toml`.
     pub unknown: UnlistedPolicy,
-    /// The name of who is not in `rack.toml`: `{mac}`, `{mac6}`, `{mac4}` are replaced.
+    /// The name template for unlisted machines: `{mac}`, `{mac6}` and `{mac4}` are replaced.
     pub names: String,
     /// Whether configurations hold a node's keys.
     pub credentials: bool,
     /// How long after a machine's DHCP its configuration can be fetched.
     pub window: Duration,
-    /// Addresses to lend; `None`: a proxy beside the site's own DHCP server.
+    /// Addresses to lease; `None` for proxy DHCP beside the site's own server.
     pub pool: Option<Pool>,
     /// Kernel arguments of every machine.
     pub cmdline: String,
 }
 
-/// Random bytes that name one fetch.
+/// A random one-time token in a download's URL.
 pub type Token = [u8; 16];
 
 /// A datagram to send.
@@ -73,7 +74,7 @@ pub struct Send {
     pub bytes: Vec<u8>,
 }
 
-/// What a web request comes to.
+/// The response to an HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// A file of the boot directory.
@@ -81,11 +82,11 @@ pub enum Answer {
     Text(String),
     /// A machine's own archive, or the image with it inside.
     Node(Box<ConfigHandout>),
-    /// No, with an HTTP status and why.
+    /// An HTTP error status and its reason.
     Refuse(u16, String),
 }
 
-/// A configuration that is given away.
+/// The configuration to send to a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigHandout {
     pub mac: Mac,
@@ -100,16 +101,16 @@ pub struct ConfigHandout {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The DHCP answer named the token.
+    /// The DHCP reply carried this token.
     Open(Token),
-    /// The script named this one.
+    /// The iPXE script carried this token.
     Scripted(Token),
-    /// The configuration is on its way to this address.
+    /// This address has begun to download the configuration.
     Taken(Token, Ipv4Addr),
 }
 
 #[derive(Debug, Clone, Default)]
-struct Seen {
+struct MachineState {
     opened: Duration,
     stage: Option<Stage>,
     address: Option<Ipv4Addr>,
@@ -121,11 +122,10 @@ struct Seen {
 pub struct Core {
     config: Config,
     rack: Rack,
-    seen: BTreeMap<Mac, Seen>,
+    seen: BTreeMap<Mac, MachineState>,
 }
 
 impl Core {
-    /// A server that has seen nobody.
     #[must_use]
     pub fn new(mut config: Config, rack: Rack) -> Self {
         if let Some(pool) = &mut config.pool {
@@ -134,16 +134,16 @@ impl Core {
                     pool.reserve(address, mac);
                 }
             }
-            // Within the range or not, ours is not lent: no Ethernet machine has this hardware address.
+            // Never lease the server's own address. No Ethernet device has the zero MAC.
             pool.reserve(config.server, Mac([0; 6]));
         }
         Self { config, rack, seen: BTreeMap::new() }
     }
 
-    /// Machines that `rack.toml` names, and how many of them have their configuration.
+    /// How many listed machines have their configuration, and how many are listed.
     #[must_use]
     pub fn progress(&self) -> (usize, usize) {
-        let done = |(mac, seen): &(&Mac, &Seen)| seen.configured && self.rack.names(**mac);
+        let done = |(mac, seen): &(&Mac, &MachineState)| seen.configured && self.rack.names(**mac);
         (self.seen.iter().filter(done).count(), self.rack.named())
     }
 
@@ -153,16 +153,17 @@ impl Core {
         self.machine(mac).map(|machine| machine.name).unwrap_or_default()
     }
 
-    /// Takes a datagram of port 67, or of 4011 (`late`), where PXE asks again who already has an address.
+    /// Handles a datagram on port 67, or on 4011 (`late`), where PXE clients that already have an
+    /// address request for their boot file.
     pub fn dhcp(
         &mut self,
         now: Duration,
         late: bool,
         from: SocketAddrV4,
         bytes: &[u8],
-        fresh: &mut dyn FnMut() -> Token,
+        new_token: &mut dyn FnMut() -> Token,
     ) -> (Option<Send>, Vec<Event>) {
-        // What cannot be read is not for us: other vendors' options are many.
+        // Unparsable messages are common and meant for other servers.
         let Ok(request) = Request::parse(bytes) else { return (None, Vec::new()) };
         let mac = request.mac;
         if self.config.pool.is_none() && request.client == Client::Other {
@@ -170,18 +171,18 @@ impl Core {
         }
         let Some(machine) = self.machine(mac) else {
             let event = Event::new("unknown", mac).detail("not in rack.toml: not answered");
-            return (None, self.tell(now, event));
+            return (None, self.deduplicate(now, event));
         };
         if self.is_full_for(mac) {
             let event = Event::new("unknown", mac).detail("too many machines seen: not answered");
             return (None, vec![event]);
         }
-        let (file, class, mut events) = self.loads(now, &request, &machine, fresh);
+        let (file, class, mut events) = self.boot_file(now, &request, &machine, new_token);
         let send = if late {
             let wanted = request.kind == Kind::Request && file.is_some();
             wanted.then(|| self.reply(&request, Verdict::Ack, None, file.as_deref(), class, from))
         } else if self.config.pool.is_some() {
-            self.lend(now, &request, &machine, file.as_deref(), class)
+            self.lease(now, &request, &machine, file.as_deref(), class)
         } else {
             let wanted = request.kind == Kind::Discover && file.is_some();
             wanted.then(|| {
@@ -194,13 +195,13 @@ impl Core {
         (send, events)
     }
 
-    /// What this client is told to load, and as what the answer declares itself.
-    fn loads(
+    /// The client's boot file, and the vendor class of the reply.
+    fn boot_file(
         &mut self,
         now: Duration,
         request: &Request,
         machine: &Machine,
-        fresh: &mut dyn FnMut() -> Token,
+        new_token: &mut dyn FnMut() -> Token,
     ) -> (Option<String>, Option<&'static str>, Vec<Event>) {
         let mac = request.mac;
         let asks = |what: &'static str, detail: String| {
@@ -217,25 +218,25 @@ impl Core {
                 (file, "PXEClient", asks("pxe", "UEFI asks by PXE: iPXE by TFTP".into()))
             }
             Client::Ipxe => {
-                let token = self.open(now, mac, fresh);
+                let token = self.open(now, mac, new_token);
                 let file = self.url(mac, token, "boot.ipxe");
                 (file, "PXEClient", asks("ipxe", "iPXE asks: its script by HTTP".into()))
             }
             Client::Http(16) => {
-                let token = self.open(now, mac, fresh);
+                let token = self.open(now, mac, new_token);
                 let file = self.url(mac, token, "uki.efi");
                 (file, "HTTPClient", asks("http-boot", "UEFI asks by HTTP boot: its image".into()))
             }
             Client::Pxe(arch) | Client::Http(arch) => {
                 let event =
                     asks("pxe", format!("there is nothing to boot for architecture {arch}"));
-                return (None, None, self.tell(now, event));
+                return (None, None, self.deduplicate(now, event));
             }
         };
-        (Some(file), Some(class), self.tell(now, event))
+        (Some(file), Some(class), self.deduplicate(now, event))
     }
 
-    fn lend(
+    fn lease(
         &mut self,
         now: Duration,
         request: &Request,
@@ -269,7 +270,7 @@ impl Core {
                 return None;
             }
         };
-        // A server that also gives addresses declares itself to HTTP boot only: PXE would look for menus.
+        // A full DHCP server sends the vendor class only for HTTP boot: PXE would look for menus.
         let class = class.filter(|class| *class == "HTTPClient");
         let given = Some((address, machine.name.as_str())).filter(|(a, _)| !a.is_unspecified());
         let to = match (request.ciaddr, request.giaddr) {
@@ -313,33 +314,33 @@ impl Core {
         Send { to, bytes: reply.bytes(request) }
     }
 
-    /// Takes a web request of `peer`, whose hardware address is known to be `mac` if it is.
+    /// Handles an HTTP request from `peer`. `mac` is its hardware address, if known.
     pub fn http(
         &mut self,
         now: Duration,
         peer: Ipv4Addr,
         mac: Option<Mac>,
-        ask: &http::Ask,
-        fresh: &mut dyn FnMut() -> Token,
+        request: &http::Request,
+        new_token: &mut dyn FnMut() -> Token,
     ) -> (Answer, Vec<Event>) {
         let who = mac.filter(|mac| self.seen.contains_key(mac));
-        match http::target(&ask.path) {
+        match http::target(&request.path) {
             Some(Target::Index) => (Answer::Text(self.index()), Vec::new()),
             Some(Target::File(name)) => {
                 let event = who.map(|mac| {
                     let machine = self.name_of(mac);
                     Event::new("fetch", mac).machine(&machine).address(peer.into()).detail(name)
                 });
-                (Answer::File(name), event.filter(|_| !ask.head).into_iter().collect())
+                (Answer::File(name), event.filter(|_| !request.head).into_iter().collect())
             }
             Some(Target::Machine { mac: of, token, file }) => {
-                self.own(now, peer, mac, of, token, file, ask, fresh)
+                self.own(now, peer, mac, of, token, file, request, new_token)
             }
             None => (Answer::Refuse(404, "there is no such file".into()), Vec::new()),
         }
     }
 
-    /// A machine's own files.
+    /// Handles a request for one machine's private files.
     #[allow(clippy::too_many_arguments)]
     fn own(
         &mut self,
@@ -349,8 +350,8 @@ impl Core {
         mac: Mac,
         token: Token,
         file: &'static str,
-        ask: &http::Ask,
-        fresh: &mut dyn FnMut() -> Token,
+        request: &http::Request,
+        new_token: &mut dyn FnMut() -> Token,
     ) -> (Answer, Vec<Event>) {
         let Some(machine) = self.machine(mac) else {
             return (Answer::Refuse(404, "there is no such machine".into()), Vec::new());
@@ -377,9 +378,9 @@ impl Core {
         let fits = match seen.stage {
             Some(Stage::Open(t)) => same(&t, &token) && file != "node.cpio",
             Some(Stage::Scripted(t)) => same(&t, &token) && file == "node.cpio",
-            // An interrupted download goes on where it was.
+            // An interrupted download may resume.
             Some(Stage::Taken(t, by)) => {
-                same(&t, &token) && (!guarded || (by == peer && ask.resumes))
+                same(&t, &token) && (!guarded || (by == peer && request.resumes))
             }
             None => false,
         };
@@ -387,21 +388,21 @@ impl Core {
             return refuse("was given already, or the address is not the one it was told");
         }
         if file == "boot.ipxe" {
-            let next = fresh();
-            if !ask.head {
+            let next = new_token();
+            if !request.head {
                 seen.stage = Some(Stage::Scripted(next));
             }
             let text = self.script(mac, next, &machine);
             return (Answer::Text(text), event("script", "has its script"));
         }
         let first = !matches!(seen.stage, Some(Stage::Taken(..)));
-        if !ask.head {
+        if !request.head {
             seen.stage = Some(Stage::Taken(token, peer));
             (seen.configured, seen.address) = (true, Some(peer));
         }
         let peers = self.peers(mac);
         let node_toml = machine.node_toml(&peers);
-        let events = if first && !ask.head {
+        let events = if first && !request.head {
             let (done, named) = self.progress();
             let detail = match (&machine.maintenance, guarded) {
                 (Some(reason), _) => format!("has a configuration for maintenance: {reason}"),
@@ -418,7 +419,7 @@ impl Core {
         (Answer::Node(Box::new(given)), events)
     }
 
-    /// What `mac` is; `None`: not answered.
+    /// The settings for `mac`; `None` if it is ignored.
     fn machine(&self, mac: Mac) -> Option<Machine> {
         self.rack.find(mac).or_else(|| {
             let reason = match self.config.unknown {
@@ -430,21 +431,21 @@ impl Core {
         })
     }
 
-    /// Whether this machine cannot be remembered as well.
+    /// Whether the table has no room for this machine.
     fn is_full_for(&self, mac: Mac) -> bool {
-        let most = if self.rack.names(mac) { SEEN_MAX } else { SEEN_BY_STRANGERS_MAX };
+        let most = if self.rack.names(mac) { TRACKED_MAX } else { TRACKED_UNLISTED_MAX };
         self.seen.len() >= most && !self.seen.contains_key(&mac)
     }
 
-    /// The token of a machine's window: the one that is open, or a new one.
-    fn open(&mut self, now: Duration, mac: Mac, fresh: &mut dyn FnMut() -> Token) -> Token {
+    /// The token of a machine's open window; opens one if necessary.
+    fn open(&mut self, now: Duration, mac: Mac, new_token: &mut dyn FnMut() -> Token) -> Token {
         let window = self.config.window;
         let seen = self.seen.entry(mac).or_default();
         match seen.stage {
-            // The same question once more, as DHCP asks.
+            // A retransmitted DHCP request gets the same token.
             Some(Stage::Open(token)) if now - seen.opened <= window => token,
             _ => {
-                let token = fresh();
+                let token = new_token();
                 seen.stage = Some(Stage::Open(token));
                 seen.opened = now;
                 token
@@ -457,7 +458,7 @@ impl Core {
         let others = self.seen.iter().filter(|(m, seen)| **m != mac && seen.configured);
         let in_flock =
             others.filter(|(m, _)| self.machine(**m).is_some_and(|m| m.maintenance.is_none()));
-        let own = |(m, seen): (&Mac, &Seen)| {
+        let own = |(m, seen): (&Mac, &MachineState)| {
             let fixed = self.machine(*m).and_then(|machine| machine.address);
             fixed.or(seen.address.map(IpAddr::V4))
         };
@@ -487,13 +488,16 @@ impl Core {
         format!("quelea boot serve: {done} of {named} named machines have their configuration\n")
     }
 
-    /// Passes news on, unless the same was just told.
-    fn tell(&mut self, now: Duration, event: Event) -> Vec<Event> {
+    /// Returns the event unless it repeats the machine's last one.
+    fn deduplicate(&mut self, now: Duration, event: Event) -> Vec<Event> {
         if self.is_full_for(event.mac) {
             return vec![event];
         }
         let seen = self.seen.entry(event.mac).or_default();
-        if seen.told.is_some_and(|(what, at)| what == event.event && now < at + AGAIN) {
+        if seen
+            .told
+            .is_some_and(|(what, at)| what == event.event && now < at + EVENT_REPEAT_INTERVAL)
+        {
             return Vec::new();
         }
         seen.told = Some((event.event, now));
@@ -501,7 +505,7 @@ impl Core {
     }
 }
 
-/// Compares all of it, however early they differ: how long a refusal takes says nothing.
+/// Compares in constant time.
 fn same(one: &Token, other: &Token) -> bool {
     one.iter().zip(other).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }

@@ -1,4 +1,4 @@
-//! The server's mind, asked as machines ask.
+//! Tests of the boot server's state machine.
 
 use super::*;
 use crate::serve::dhcp::tests::message;
@@ -98,7 +98,7 @@ impl World {
             *next += 1;
             [*next; 16]
         };
-        let ask = http::Ask { path, head, resumes };
+        let ask = http::Request { path, head, resumes };
         let mac = mac.map(|n| Mac(raw(n)));
         let (answer, events) = self.core.http(now, ip(peer), mac, &ask, &mut fresh);
         self.events.extend(events);
@@ -119,7 +119,7 @@ fn refused(answer: &Answer) -> bool {
 }
 
 #[test]
-fn a_proxy_answers_who_boots_and_gives_no_address() {
+fn a_proxy_answers_boot_clients_without_an_address() {
     let mut world = World::new(|_| {});
     let bios = message(raw(1), &[(53, &[1]), (60, BIOS)]);
     let send = world.dhcp(s(0), false, &bios).unwrap();
@@ -134,7 +134,7 @@ fn a_proxy_answers_who_boots_and_gives_no_address() {
     let request = message(raw(1), &[(53, &[3]), (60, BIOS)]);
     assert_eq!(world.dhcp(s(0), false, &request), None);
     assert_eq!(world.dhcp(s(0), false, b"no DHCP"), None);
-    // Port 4011 answers who asked, at its own port.
+    // Port 4011 replies to the sender's address and port.
     let send = world.dhcp(s(0), true, &request).unwrap();
     assert_eq!(send.to, SocketAddrV4::new(ip(77), 4011));
     assert_eq!(send.bytes[242], 5, "an acknowledgement");
@@ -176,7 +176,7 @@ fn a_window_closes() {
 }
 
 #[test]
-fn uefi_http_boot_asks_for_the_size_and_may_go_on_where_it_was() {
+fn uefi_http_boot_may_send_head_and_resume() {
     let mut world = World::new(|_| {});
     let url = world.file(s(0), 1, &[(60, HTTP)]).unwrap();
     assert!(url.ends_with("/uki.efi"), "{url}");
@@ -200,7 +200,7 @@ fn without_credentials_the_link_does_not_matter() {
 }
 
 #[test]
-fn machines_that_nobody_named() {
+fn unlisted_machines_follow_the_policy() {
     let mut ignore = World::new(|config| config.unknown = UnlistedPolicy::Ignore);
     assert_eq!(ignore.ipxe(s(0), 9), None);
     assert_eq!(ignore.events[0].event, "unknown");
@@ -228,7 +228,7 @@ fn later_machines_join_earlier_ones() {
 }
 
 #[test]
-fn the_only_server_lends_addresses_to_all() {
+fn a_full_server_leases_addresses_to_all() {
     let mut world =
         World::new(|config| config.pool = Some(Pool::parse("10.0.0.100-10.0.0.109").unwrap()));
     let discover = |mac: u8| message(raw(mac), &[(53, &[1])]);
@@ -245,29 +245,29 @@ fn the_only_server_lends_addresses_to_all() {
     // rack.toml fixes this one's.
     let offer = world.dhcp(s(2), false, &discover(2)).unwrap();
     assert_eq!(offer.bytes[16..20], [10, 0, 0, 200]);
-    // Who boots is told what, too, and by no class that makes PXE look for menus.
+    // A booting client also gets its file, without the class that makes PXE look for menus.
     let boots = world.dhcp(s(3), false, &message(raw(1), &[(53, &[1]), (60, BIOS)])).unwrap();
     assert!(boots.bytes[108..].starts_with(b"undionly.kpxe"));
     assert!(!boots.bytes.windows(9).any(|w| w == b"PXEClient"));
 }
 
 #[test]
-fn a_flood_of_strangers_ends() {
+fn a_flood_of_unlisted_machines_is_bounded() {
     let mut world = World::new(|_| {});
-    for n in 0..SEEN_BY_STRANGERS_MAX + 50 {
+    for n in 0..TRACKED_UNLISTED_MAX + 50 {
         let [a, b] = (n as u16).to_be_bytes();
         let bytes = message([2, 0, 0, 0, a, b], &[(53, &[1]), (60, BIOS)]);
         let answered = world.dhcp(s(0), false, &bytes).is_some();
-        assert_eq!(answered, n < SEEN_BY_STRANGERS_MAX, "{n}");
+        assert_eq!(answered, n < TRACKED_UNLISTED_MAX, "{n}");
     }
-    assert_eq!(world.core.seen.len(), SEEN_BY_STRANGERS_MAX);
+    assert_eq!(world.core.seen.len(), TRACKED_UNLISTED_MAX);
     let named = message(raw(1), &[(53, &[1]), (60, BIOS)]);
     assert!(world.dhcp(s(0), false, &named).is_some(), "rack.toml names it");
 }
 
 proptest::proptest! {
     #[test]
-    fn whatever_is_asked_keys_go_to_their_machine(steps in proptest::collection::vec((0u8..4, 1u8..4, 1u8..4, 0u64..60), 1..60)) {
+    fn keys_go_only_to_their_machine(steps in proptest::collection::vec((0u8..4, 1u8..4, 1u8..4, 0u64..60), 1..60)) {
         let mut world = World::new(|config| config.unknown = UnlistedPolicy::Auto);
         let mut now = Duration::ZERO;
         let mut urls: Vec<String> = Vec::new();

@@ -1,4 +1,4 @@
-//! DHCP as a boot server hears and speaks it (RFC 2131, 2132, 3004, 4578; UEFI 2.10, 24.7 for HTTP boot), as bytes.
+//! DHCP messages for a boot server (RFC 2131, 2132, 3004, 4578; UEFI 2.10, 24.7 for HTTP boot).
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
@@ -46,21 +46,20 @@ impl FromStr for Mac {
     }
 }
 
-/// What a client wants, DHCP option 53.
+/// The message type, DHCP option 53.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Discover,
-    /// This one, please; or: may I keep it?
+    /// Accepts an offer or renews a lease.
     Request,
-    /// Somebody else has it.
+    /// The address is already in use.
     Decline,
-    /// I am done with it.
     Release,
-    /// I have an address; what else should I know?
+    /// The client has an address and wants only options.
     Inform,
 }
 
-/// What a client is, which decides what it is given to load.
+/// The kind of client, which decides its boot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Client {
     /// iPXE that speaks HTTP: takes a script.
@@ -80,9 +79,9 @@ pub struct Request {
     /// Its own hardware address.
     pub mac: Mac,
     pub client: Client,
-    /// Comes back in the answer.
+    /// Echoed in the reply.
     pub xid: u32,
-    /// Comes back in the answer.
+    /// Echoed in the reply.
     pub flags: u16,
     /// The address it has, or none.
     pub ciaddr: Ipv4Addr,
@@ -90,9 +89,9 @@ pub struct Request {
     pub giaddr: Ipv4Addr,
     /// The address it asks for.
     pub wanted: Option<Ipv4Addr>,
-    /// The server it speaks to.
+    /// The server that the client selected.
     pub server: Option<Ipv4Addr>,
-    /// Its UUID (option 97), which comes back in the answer.
+    /// The client's UUID (option 97), echoed in the reply.
     pub uuid: Option<Vec<u8>>,
 }
 
@@ -100,7 +99,7 @@ impl Request {
     /// Reads a client's message.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The message is malformed or not a request.
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let fixed = bytes.get(..FIXED_BYTES).ok_or("shorter than a DHCP message")?;
         if bytes.len() > MESSAGE_BYTES_MAX {
@@ -204,20 +203,20 @@ fn arch_of_class(class: &[u8]) -> Option<u16> {
     text.split(':').skip_while(|part| *part != "Arch").nth(1)?.parse().ok()
 }
 
-/// What a server answers.
+/// The message type of a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Offer,
     /// To a request or an inform.
     Ack,
-    /// To a request for an address that cannot be had.
+    /// To a request for an unavailable address.
     Nak,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply<'a> {
     pub verdict: Verdict,
-    /// Ours; option 54 and siaddr.
+    /// The server's address: option 54 and siaddr.
     pub server: Ipv4Addr,
     /// The client's, or none: a proxy gives no addresses.
     pub yiaddr: Ipv4Addr,
@@ -329,7 +328,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused() {
+    fn malformed_requests_are_refused() {
         let refused = |bytes: &[u8]| Request::parse(bytes).unwrap_err();
         let good = message(MAC, &[(53, &[1])]);
         assert_eq!(refused(&good[..200]), "shorter than a DHCP message");
@@ -346,7 +345,7 @@ pub(super) mod tests {
         assert_eq!(refused(&message([0; 6], &[(53, &[1])])), "the hardware address is nobody's");
     }
 
-    /// An independent reader: smoltcp's.
+    /// Checked with an independent parser.
     #[test]
     fn replies_are_read_by_smoltcp() {
         let request = message(MAC, &[(53, &[1]), (97, &[0; 17])]);

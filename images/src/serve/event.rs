@@ -1,4 +1,4 @@
-//! What a boot server tells people and programs: one event, one line.
+//! The boot server's events, printed one per line.
 
 use super::dhcp::Mac;
 use serde::Serialize;
@@ -7,7 +7,8 @@ use std::net::IpAddr;
 /// Something that happened to one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// What: `pxe`, `ipxe`, `http-boot`, `tftp`, `fetch`, `script`, `configured`, `refused`, `unknown`, `error`.
+    /// What: `pxe`, `ipxe`, `http-boot`, `tftp`, `fetch`, `script`, `configured`, `refused`,
+    /// `unknown`, `error`.
     pub event: &'static str,
     #[serde(serialize_with = "as_text")]
     pub mac: Mac,
@@ -28,7 +29,6 @@ fn as_text<S: serde::Serializer>(mac: &Mac, serializer: S) -> Result<S::Ok, S::E
 }
 
 impl Event {
-    /// An event of a machine.
     #[must_use]
     pub fn new(event: &'static str, mac: Mac) -> Self {
         Self {
@@ -47,21 +47,19 @@ impl Event {
         self
     }
 
-    /// With the address it asked from.
     #[must_use]
     pub fn address(mut self, address: IpAddr) -> Self {
         self.address = Some(address);
         self
     }
 
-    /// With what it is about.
     #[must_use]
     pub fn detail(mut self, detail: &str) -> Self {
         self.detail = detail.to_owned();
         self
     }
 
-    /// The line for people.
+    /// The event as a line of text.
     #[must_use]
     pub fn line(&self) -> String {
         let name = if self.machine.is_empty() { "?" } else { &self.machine };

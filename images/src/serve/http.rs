@@ -1,44 +1,45 @@
-//! Paths and ranges of the web server, without IO: a fixed list of names, so that no path leads anywhere else.
+//! Paths and ranges of the web server, without IO: a fixed list of names, so that no path leads
+//! anywhere else.
 
 use super::{core::Token, dhcp::Mac};
 
 /// Longest path looked at.
 pub const PATH_BYTES_MAX: usize = 256;
 
-/// A request, as far as it matters.
+/// The relevant parts of an HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ask {
+pub struct Request {
     /// The path, as sent.
     pub path: String,
     /// Only the headers are wanted.
     pub head: bool,
-    /// It goes on with an earlier download: its range does not begin at the first byte.
+    /// Whether it resumes a download: its range does not begin at the first byte.
     pub resumes: bool,
 }
 
 /// What a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// What this server is.
+    /// The status page.
     Index,
     /// A file of the boot directory.
     File(&'static str),
     /// A file of one machine.
     Machine {
         mac: Mac,
-        /// What it was told.
+        /// The one-time token.
         token: Token,
         /// `boot.ipxe`, `node.cpio` or `uki.efi`.
         file: &'static str,
     },
 }
 
-/// Files that everybody may have: nothing of a machine is in them.
+/// Public files, which hold nothing specific to a machine.
 pub const PUBLIC: [&str; 5] =
     ["vmlinuz", "initramfs.cpio", "uki.efi", "undionly.kpxe", "snponly.efi"];
 const OWN: [&str; 3] = ["boot.ipxe", "node.cpio", "uki.efi"];
 
-/// What a path names, `None` when nothing.
+/// Resolves a path; `None` if it is unknown.
 #[must_use]
 pub fn target(path: &str) -> Option<Target> {
     let path = path.strip_prefix('/').filter(|path| path.len() <= PATH_BYTES_MAX)?;
@@ -68,12 +69,12 @@ fn unhex(text: &str) -> Option<Token> {
     Some(token)
 }
 
-/// What a `Range` header asks of a file.
+/// The part of a file that a `Range` header selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Range {
-    /// All of it: no header, one of another unit, several ranges (RFC 9110, 14.2 allows to pass it over).
+    /// No header, another unit, or several ranges (RFC 9110, 14.2 allows ignoring them).
     Whole,
-    /// From the first to before the second.
+    /// A half-open byte range.
     Part(u64, u64),
     Unsatisfiable,
 }
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_names_there_are() {
+    fn only_known_paths_resolve() {
         assert_eq!(target("/"), Some(Target::Index));
         assert_eq!(target("/vmlinuz"), Some(Target::File("vmlinuz")));
         let token = "0123456789abcdef0123456789abcdef";

@@ -1,16 +1,16 @@
-//! Addresses for an isolated provisioning network, without IO: which machine has which, and until when.
+//! DHCP leases for an isolated provisioning network. No IO.
 
 use super::dhcp::Mac;
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
 /// Addresses one range may have. Larger ranges are refused.
 pub const POOL_MAX: usize = 4096;
-/// How long an address is lent.
+/// The lease time.
 pub const LEASE: Duration = Duration::from_secs(3600);
-/// How long an offer is kept for the one it was made to.
+/// How long an offered address stays reserved.
 pub const OFFER: Duration = Duration::from_secs(60);
 
-/// The addresses that can be lent, and those that are.
+/// An address range and its leases.
 #[derive(Debug, Clone)]
 pub struct Pool {
     first: u32,
@@ -49,8 +49,9 @@ impl Pool {
         self.reserved.insert(address, mac);
     }
 
-    /// An address for a machine: its reserved one, the one it has or had, the one it wants, or a free one. The choice
-    /// among free ones starts at a hash of the hardware address, so that a restarted server chooses the same again.
+    /// An address for a machine: its reserved one, the one it has or had, the one it wants, or a
+    /// free one. The choice among free ones starts at a hash of the hardware address, so that a
+    /// restarted server chooses the same again.
     pub fn offer(&mut self, now: Duration, mac: Mac, wanted: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let own = self.reserved.iter().find(|(_, m)| **m == mac).map(|(a, _)| *a);
         let had = || self.lent.iter().find(|(_, (m, _))| *m == Some(mac)).map(|(a, _)| *a);
@@ -68,7 +69,7 @@ impl Pool {
         Some(chosen)
     }
 
-    /// Lends an address that was asked for; `false` when it is another's or not ours to lend.
+    /// Leases a requested address; `false` if it is in use or outside the pool.
     pub fn take(&mut self, now: Duration, mac: Mac, address: Ipv4Addr) -> bool {
         let fits = self.is_free(now, address, mac);
         if fits {
@@ -78,12 +79,11 @@ impl Pool {
         fits
     }
 
-    /// Takes an address back.
     pub fn release(&mut self, mac: Mac) {
         self.lent.retain(|_, (m, _)| *m != Some(mac));
     }
 
-    /// Somebody else was found to use an address: nobody is given it for a while.
+    /// Withholds an address for a while, because a client found it in use.
     pub fn decline(&mut self, now: Duration, mac: Mac, address: Ipv4Addr) {
         if self.is_free(now, address, mac) {
             self.lent.insert(address, (None, now + LEASE));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_own_and_keeps_it() {
+    fn each_machine_keeps_its_address() {
         let mut pool = Pool::parse("10.0.0.10-10.0.0.12").unwrap();
         let three: Vec<_> = (1..=3).map(|n| pool.offer(s(0), mac(n), None).unwrap()).collect();
         assert!(three[0] != three[1] && three[1] != three[2] && three[0] != three[2]);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_and_declined_addresses_are_nobody_elses() {
+    fn reserved_and_declined_addresses_are_not_offered() {
         let mut pool = Pool::parse("10.0.0.10-10.0.0.11").unwrap();
         pool.reserve(Ipv4Addr::new(10, 0, 0, 10), mac(9));
         pool.reserve(Ipv4Addr::new(10, 0, 0, 50), mac(8));
@@ -158,7 +158,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_address_is_lent_twice(steps in proptest::collection::vec((0u8..6, 0u8..8, 0u64..100), 1..200)) {
+        fn no_address_is_leased_twice(steps in proptest::collection::vec((0u8..6, 0u8..8, 0u64..100), 1..200)) {
             let mut pool = Pool::parse("10.0.0.10-10.0.0.13").unwrap();
             let mut held = std::collections::BTreeMap::<Ipv4Addr, (Mac, Duration)>::new();
             let mut now = Duration::ZERO;

@@ -1,22 +1,23 @@
-//! Boots machines over their network: DHCP (beside the site's own server, or as the only one), TFTP for iPXE, HTTP for
-//! the rest.
+//! Boots machines over their network: DHCP (beside the site's own server, or as the only one), TFTP
+//! for iPXE, HTTP for the rest.
 //!
 //! ```text
-//!  BIOS        ─DHCP▶ undionly.kpxe ─TFTP▶ iPXE ─DHCP▶ boot.ipxe ─HTTP▶ vmlinuz initramfs.cpio node.cpio
+//!  BIOS        ─DHCP▶ undionly.kpxe ─TFTP▶ iPXE ─DHCP▶ boot.ipxe ─HTTP▶ kernel, initramfs, node
 //!  UEFI PXE    ─DHCP▶ snponly.efi   ─TFTP▶ iPXE ─DHCP▶ boot.ipxe ─HTTP▶ the same
 //!  UEFI HTTP   ─DHCP▶ uki.efi ─HTTP▶ one file with the machine's own archive inside
 //! ```
 //!
-//! [`core`], [`dhcp`], [`tftp`], [`http`], [`lease`] and [`rack`] decide, without IO; what is here carries.
+//! [`core`], [`dhcp`], [`tftp`], [`http`], [`lease`] and [`rack`] have no IO; this module runs
+//! them.
 //!
-//! **What is protected, and what is not.** A configuration with keys is given once for each time the machine's hardware
-//! address asked by DHCP, within [`core::Config::window`], to the address that ARP knows as that hardware address, under
-//! a one-time name. That keeps out mistakes, other subnets, and everybody who comes late. It does not keep out someone
-//! on the same network who pretends to be the machine while it boots, or who reads its cable or its switch: plain HTTP
-//! hides nothing. Provision on a network that only the rack is on, or serve without credentials.
+//! **Security.** A configuration with keys is sent once per DHCP request of the machine, within
+//! [`core::Config::window`], to the address that ARP maps to its MAC, under a one-time URL. That
+//! stops mistakes, other subnets and late requests. It does not stop an attacker on the same
+//! network who impersonates the machine while it boots or sniffs its traffic: HTTP is not
+//! encrypted. Provision on a network that only the rack is on, or serve without credentials.
 //!
-//! Invariants: read-only; nothing but the fixed names can be asked for; one datagram is answered by one at most, and
-//! only to who asked; the site's own addresses are never given by a proxy.
+//! Invariants: the server is read-only and serves only fixed names; a datagram gets at most one
+//! reply, sent only to its sender; a proxy never assigns addresses.
 
 pub mod core;
 pub mod dhcp;
@@ -39,7 +40,7 @@ pub use rack::Rack;
 use self::core::{Answer, Core, Token};
 use crate::{BootDir, Error, Result, Uki};
 use bytes::Bytes;
-use ports::{Guest, Neighbours, Opener, Port, Web};
+use ports::{Connection, Neighbours, Opener, Port, Web};
 use std::{
     cell::RefCell,
     collections::BTreeSet,
@@ -50,7 +51,7 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// Downloads by TFTP at a time. Further requests are not answered; clients ask again.
+/// Downloads by TFTP at a time. Further requests are not answered; clients request again.
 pub const TFTP_SESSIONS_MAX: usize = 64;
 /// Web connections at a time. Further ones wait.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -61,26 +62,24 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Where a node's keys come from.
 pub trait Keys {
-    /// The files of one node's credentials, made at the first call for that machine and the same ever after.
+    /// A node's credential files: issued at the first call for that machine, then always the same.
     ///
     /// # Errors
-    /// Why there are none, for people.
+    /// A message for the operator.
     fn files(&self, mac: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String>;
 }
 
-/// What a server serves, to whom, and whom it tells.
+/// A boot server's files, configuration and event sink.
 pub struct Server {
     pub dir: BootDir,
     pub rack: Rack,
-    /// Where it stands and how it decides.
     pub config: Config,
     /// Keys for machines; `None`: none are given.
     pub keys: Option<Box<dyn Keys>>,
     pub events: Box<dyn FnMut(Event)>,
 }
 
-/// What the tasks share.
-struct Shared {
+struct ServerState {
     core: RefCell<Core>,
     dir: BootDir,
     keys: Option<Box<dyn Keys>>,
@@ -98,7 +97,7 @@ struct Shared {
 /// [`Error::Serve`] when the network goes away.
 pub async fn run(server: Server, ports: Ports, stop: impl Future<Output = ()>) -> Result<()> {
     let Ports { mut dhcp, mut late, mut files, mut web, opener, neighbours } = ports;
-    let shared = Rc::new(Shared {
+    let shared = Rc::new(ServerState {
         core: RefCell::new(Core::new(server.config, server.rack)),
         dir: server.dir,
         keys: server.keys,
@@ -114,36 +113,37 @@ pub async fn run(server: Server, ports: Ports, stop: impl Future<Output = ()>) -
         .run_until(async {
             tokio::select! {
                 () = stop => Ok(()),
-                error = answer_dhcp(&shared, &mut dhcp, false) => Err(gone("DHCP", error)),
-                error = answer_dhcp(&shared, &mut late, true) => Err(gone("PXE", error)),
-                error = answer_tftp(&shared, &mut files) => Err(gone("TFTP", error)),
-                error = answer_http(&shared, &mut web) => Err(gone("HTTP", error)),
+                error = answer_dhcp(&shared, &mut dhcp, false) => Err(serve_error("DHCP", error)),
+                error = answer_dhcp(&shared, &mut late, true) => Err(serve_error("PXE", error)),
+                error = answer_tftp(&shared, &mut files) => Err(serve_error("TFTP", error)),
+                error = answer_http(&shared, &mut web) => Err(serve_error("HTTP", error)),
             }
         })
         .await
 }
 
-fn gone(what: &'static str, source: std::io::Error) -> Error {
+fn serve_error(what: &'static str, source: std::io::Error) -> Error {
     Error::Serve { what, source }
 }
 
-impl Shared {
+impl ServerState {
     fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
-    fn tell(&self, events: Vec<Event>) {
+    fn emit(&self, events: Vec<Event>) {
         let mut sink = self.events.borrow_mut();
         events.into_iter().for_each(&mut **sink);
     }
 
-    fn trouble(&self, mac: Mac, name: &str, why: &str) {
-        self.tell(vec![Event::new("error", mac).machine(name).detail(why)]);
+    fn emit_error(&self, mac: Mac, name: &str, why: &str) {
+        self.emit(vec![Event::new("error", mac).machine(name).detail(why)]);
     }
 
-    fn http(&self, peer: Ipv4Addr, mac: Option<Mac>, ask: &http::Ask) -> Answer {
-        let (answer, events) = self.core.borrow_mut().http(self.now(), peer, mac, ask, &mut fresh);
-        self.tell(events);
+    fn http(&self, peer: Ipv4Addr, mac: Option<Mac>, request: &http::Request) -> Answer {
+        let (answer, events) =
+            self.core.borrow_mut().http(self.now(), peer, mac, request, &mut random_token);
+        self.emit(events);
         answer
     }
 
@@ -154,7 +154,7 @@ impl Shared {
         }
     }
 
-    /// A file that everybody may have.
+    /// A public file.
     fn file(&self, name: &str) -> std::result::Result<Vec<Bytes>, String> {
         let one = match name {
             "vmlinuz" => &self.dir.vmlinuz,
@@ -162,18 +162,18 @@ impl Shared {
             "undionly.kpxe" => &self.dir.undionly,
             "snponly.efi" => &self.dir.snponly,
             _ => {
-                let mut kept = self.public_uki.borrow_mut();
-                if kept.is_none() {
+                let mut cached = self.public_uki.borrow_mut();
+                if cached.is_none() {
                     let uki = Uki::new(&self.dir.parts("", None)).map_err(|e| e.to_string())?;
-                    *kept = Some(uki.segments);
+                    *cached = Some(uki.segments);
                 }
-                return Ok(kept.clone().unwrap_or_default());
+                return Ok(cached.clone().unwrap_or_default());
             }
         };
         Ok(vec![one.clone()])
     }
 
-    /// A file that TFTP has.
+    /// A file served by TFTP.
     fn loader(&self, name: &str) -> Option<Bytes> {
         match name {
             "undionly.kpxe" => Some(self.dir.undionly.clone()),
@@ -183,8 +183,8 @@ impl Shared {
     }
 }
 
-/// Sixteen random bytes. Not to be had only on a kernel that has not started: then no answer is better than a guess.
-fn fresh() -> Token {
+/// A random token. `getrandom` blocks only in early boot, when waiting beats a guessable token.
+fn random_token() -> Token {
     let mut token = [0; 16];
     let mut have = 0;
     while have < token.len() {
@@ -194,51 +194,56 @@ fn fresh() -> Token {
     token
 }
 
-async fn answer_dhcp(shared: &Shared, port: &mut Port, late: bool) -> std::io::Error {
+async fn answer_dhcp(shared: &ServerState, port: &mut Port, late: bool) -> std::io::Error {
     let mut buffer = [0; dhcp::MESSAGE_BYTES_MAX + 1];
     loop {
         let (len, from) = match port.receive(&mut buffer, &shared.neighbours).await {
             Ok(got) => got,
-            Err(error) if passing(&error) => continue,
+            Err(error) if is_transient(&error) => continue,
             Err(error) => return error,
         };
         let SocketAddr::V4(from) = from else { continue };
-        let (send, events) =
-            shared.core.borrow_mut().dhcp(shared.now(), late, from, &buffer[..len], &mut fresh);
-        shared.tell(events);
+        let (send, events) = shared.core.borrow_mut().dhcp(
+            shared.now(),
+            late,
+            from,
+            &buffer[..len],
+            &mut random_token,
+        );
+        shared.emit(events);
         if let Some(send) = send
             && let Err(error) = port.send(&send.bytes, send.to).await
-            && !passing(&error)
+            && !is_transient(&error)
         {
             return error;
         }
     }
 }
 
-/// A destination that is not there is the client's trouble, not ours.
-fn passing(error: &std::io::Error) -> bool {
+/// Whether an error concerns only one client.
+fn is_transient(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, Interrupted, NetworkUnreachable};
     matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | Interrupted)
 }
 
-async fn answer_tftp(shared: &Rc<Shared>, port: &mut Port) -> std::io::Error {
+async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Error {
     let mut buffer = [0; tftp::PACKET_BYTES_MAX];
     loop {
         let (len, from) = match port.receive(&mut buffer, &shared.neighbours).await {
             Ok(got) => got,
-            Err(error) if passing(&error) => continue,
+            Err(error) if is_transient(&error) => continue,
             Err(error) => return error,
         };
         let SocketAddr::V4(from) = from else { continue };
         let busy = shared.sessions.borrow().len() >= TFTP_SESSIONS_MAX;
-        // The same request once more: its session sends again by itself.
+        // A retransmitted request: its session retransmits on its own.
         if busy || shared.sessions.borrow().contains(&from) {
             continue;
         }
         match tftp::start(shared.now(), &buffer[..len], |name| shared.loader(name)) {
             tftp::Start::Ignore => {}
             tftp::Start::Refuse(packet, why) => {
-                tell_tftp(shared, from, "refused", &format!("TFTP: {why}"));
+                emit_tftp(shared, from, "refused", &format!("TFTP: {why}"));
                 let _ = port.send(&packet, from).await;
             }
             tftp::Start::Serve(session, first) => {
@@ -246,11 +251,11 @@ async fn answer_tftp(shared: &Rc<Shared>, port: &mut Port) -> std::io::Error {
                 let shared = Rc::clone(shared);
                 tokio::task::spawn_local(async move {
                     let (name, end) =
-                        (session.name().to_owned(), carry(&shared, session, first, from).await);
+                        (session.name().to_owned(), transfer(&shared, session, first, from).await);
                     shared.sessions.borrow_mut().remove(&from);
                     match end {
-                        Ok(()) => tell_tftp(&shared, from, "tftp", &format!("has {name}")),
-                        Err(why) => tell_tftp(&shared, from, "tftp", &format!("{name}: {why}")),
+                        Ok(()) => emit_tftp(&shared, from, "tftp", &format!("has {name}")),
+                        Err(why) => emit_tftp(&shared, from, "tftp", &format!("{name}: {why}")),
                     }
                 });
             }
@@ -259,8 +264,8 @@ async fn answer_tftp(shared: &Rc<Shared>, port: &mut Port) -> std::io::Error {
 }
 
 /// One download, from a port of its own (RFC 1350, 4).
-async fn carry(
-    shared: &Shared,
+async fn transfer(
+    shared: &ServerState,
     mut session: tftp::Session,
     first: Vec<u8>,
     to: SocketAddrV4,
@@ -288,23 +293,25 @@ async fn carry(
     }
 }
 
-fn tell_tftp(shared: &Shared, from: SocketAddrV4, what: &'static str, detail: &str) {
+fn emit_tftp(shared: &ServerState, from: SocketAddrV4, what: &'static str, detail: &str) {
     let mac = shared.neighbours.find(*from.ip()).unwrap_or(Mac([0; 6]));
     let name = shared.core.borrow().name_of(mac);
-    shared.tell(vec![
+    shared.emit(vec![
         Event::new(what, mac).machine(&name).address((*from.ip()).into()).detail(detail),
     ]);
 }
 
-async fn answer_http(shared: &Rc<Shared>, web: &mut Web) -> std::io::Error {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn answer_http(shared: &Rc<ServerState>, web: &mut Web) -> std::io::Error {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        // Before it is accepted, so that those who wait take no descriptor. The semaphore is never closed.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { continue };
-        let guest = match web.accept(&shared.neighbours).await {
-            Ok(Some(guest)) => guest,
+        // Acquired before `accept`, so that waiting clients use no descriptor. The semaphore is
+        // never closed.
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { continue };
+        let connection = match web.accept(&shared.neighbours).await {
+            Ok(Some(connection)) => connection,
             Ok(None) => continue,
-            // Out of descriptors, or the client went: others go on.
+            // Only `InvalidInput` is final. Lack of descriptors and aborted connections are
+            // retried.
             Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => return error,
             Err(_) => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -313,20 +320,20 @@ async fn answer_http(shared: &Rc<Shared>, web: &mut Web) -> std::io::Error {
         };
         let shared = Rc::clone(shared);
         tokio::task::spawn_local(async move {
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_one(&shared, guest)).await;
-            drop(place);
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_one(&shared, connection)).await;
+            drop(permit);
         });
     }
 }
 
-async fn serve_one(shared: &Shared, Guest { stream, from, .. }: Guest) {
+async fn serve_one(shared: &ServerState, Connection { stream, from, .. }: Connection) {
     let peer = *from.ip();
     let service = hyper::service::service_fn(|request| {
         let mac = shared.neighbours.find(peer);
         let response = web::answer(shared, peer, mac, &request);
         async move { Ok::<_, std::convert::Infallible>(response) }
     });
-    // A client that goes away has its reasons; it was told of when it asked.
+    // An early disconnect needs no event: the request was already reported.
     let _ = hyper::server::conn::http1::Builder::new()
         .timer(hyper_util::rt::TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)

@@ -1,4 +1,4 @@
-//! The machine we serve from: its interfaces, its sockets, its neighbours.
+//! The serving machine's interfaces, sockets and ARP table.
 
 use super::dhcp::Mac;
 use crate::{Error, Result};
@@ -8,10 +8,10 @@ use std::{
     path::Path,
 };
 
-/// Processes looked at to name who holds a port.
+/// The most processes searched for a port's owner.
 const PROCESSES_MAX: usize = 65_536;
 
-/// The interface a server stands on.
+/// The interface that a server listens on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
@@ -21,10 +21,10 @@ pub struct Interface {
 }
 
 impl Interface {
-    /// The interface of that name, or the only one that could be meant.
+    /// The interface with that name; without a name, the only candidate.
     ///
     /// # Errors
-    /// [`Error::Interface`], with those there are.
+    /// [`Error::Interface`], which lists the candidates.
     pub fn find(name: Option<&str>) -> Result<Self> {
         let all = interfaces()?;
         let list = || {
@@ -78,7 +78,7 @@ fn interfaces() -> Result<Vec<Interface>> {
 /// A UDP socket of one interface: `address` unspecified hears broadcasts, too.
 ///
 /// # Errors
-/// [`Error::Port`], with who holds it.
+/// [`Error::Port`], which names the port's owner.
 pub fn udp(interface: &str, address: Ipv4Addr, port: u16) -> Result<tokio::net::UdpSocket> {
     let make = || {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
@@ -94,7 +94,7 @@ pub fn udp(interface: &str, address: Ipv4Addr, port: u16) -> Result<tokio::net::
 /// A TCP listener.
 ///
 /// # Errors
-/// [`Error::Port`], with who holds it.
+/// [`Error::Port`], which names the port's owner.
 pub fn tcp(address: Ipv4Addr, port: u16) -> Result<tokio::net::TcpListener> {
     let make = || {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
@@ -113,7 +113,7 @@ pub(super) fn taken(protocol: &'static str, port: u16, source: std::io::Error) -
     Error::Port { protocol, port, holder, source }
 }
 
-/// Who holds a port: `dnsmasq (process 712)`.
+/// The process that holds a port, such as `dnsmasq (process 712)`.
 fn holder(protocol: &str, port: u16) -> Option<String> {
     let table = std::fs::read_to_string(format!("/proc/thread-self/net/{protocol}")).ok()?;
     let inodes: Vec<String> = inodes(&table, port).map(|n| format!("socket:[{n}]")).collect();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_a_port_is_named() {
+    fn the_owner_of_a_port_is_named() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = socket.local_addr().unwrap().port();
         let holder = holder("udp", port).unwrap();

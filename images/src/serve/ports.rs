@@ -1,7 +1,7 @@
-//! The ports a server answers on: this machine's own, or those of a machine that carries for it.
+//! The server's sockets: local ones, or those of a node that relays for it.
 
 use super::{
-    core::SEEN_MAX,
+    core::TRACKED_MAX,
     dhcp::Mac,
     net::{self, Interface},
 };
@@ -18,19 +18,19 @@ use tokio::{
     sync::mpsc,
 };
 
-/// A connection, whatever carries it.
+/// A local or relayed byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + std::marker::Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + std::marker::Send> Stream for T {}
 
-/// Somebody who has connected.
-pub struct Guest {
+/// An accepted TCP connection.
+pub struct Connection {
     pub stream: Box<dyn Stream>,
     pub from: SocketAddrV4,
     /// The hardware address behind it, where it is a neighbour.
     pub mac: Option<Mac>,
 }
 
-/// A datagram that came.
+/// A received datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Datagram {
     pub from: SocketAddrV4,
@@ -39,19 +39,19 @@ pub struct Datagram {
     pub bytes: Vec<u8>,
 }
 
-/// Sends a datagram from another machine.
+/// Sends a datagram through the relay.
 pub type Send = Box<dyn Fn(SocketAddrV4, &[u8])>;
 
-/// A UDP port of a machine that carries for us. Dropping it gives it back.
-pub struct Far {
-    /// What came; its end is the end of the other machine's service.
+/// A UDP socket on the relay. Dropping it closes the socket.
+pub struct RelaySocket {
+    /// Received datagrams; closed when the relay ends.
     pub inbox: mpsc::Receiver<Datagram>,
     pub send: Send,
-    /// Says that it is not needed any more.
+    /// Closes the socket on the relay.
     pub close: Option<Box<dyn FnOnce()>>,
 }
 
-impl Drop for Far {
+impl Drop for RelaySocket {
     fn drop(&mut self) {
         if let Some(close) = self.close.take() {
             close();
@@ -60,24 +60,24 @@ impl Drop for Far {
 }
 
 pub enum Port {
-    Here(UdpSocket),
-    There(Far),
+    Local(UdpSocket),
+    Relay(RelaySocket),
 }
 
 impl Port {
     /// The next datagram; one that is longer than the buffer is cut.
     ///
     /// # Errors
-    /// As `recvfrom(2)`; [`io::ErrorKind::BrokenPipe`] when the other machine is gone.
+    /// As `recvfrom(2)`; [`io::ErrorKind::BrokenPipe`] when the relay is gone.
     pub(super) async fn receive(
         &mut self,
         buffer: &mut [u8],
         known: &Neighbours,
     ) -> io::Result<(usize, SocketAddr)> {
         match self {
-            Self::Here(socket) => socket.recv_from(buffer).await,
-            Self::There(far) => {
-                let datagram = far.inbox.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+            Self::Local(socket) => socket.recv_from(buffer).await,
+            Self::Relay(relay) => {
+                let datagram = relay.inbox.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
                 known.learn(*datagram.from.ip(), datagram.mac);
                 let len = datagram.bytes.len().min(buffer.len());
                 buffer[..len].copy_from_slice(&datagram.bytes[..len]);
@@ -86,15 +86,15 @@ impl Port {
         }
     }
 
-    /// Sends one.
+    /// Sends a datagram.
     ///
     /// # Errors
-    /// As `sendto(2)`; what another machine sends is not known to have left.
+    /// As `sendto(2)`; a relay reports no errors.
     pub(super) async fn send(&self, bytes: &[u8], to: SocketAddrV4) -> io::Result<()> {
         match self {
-            Self::Here(socket) => socket.send_to(bytes, to).await.map(drop),
-            Self::There(far) => {
-                (far.send)(to, bytes);
+            Self::Local(socket) => socket.send_to(bytes, to).await.map(drop),
+            Self::Relay(relay) => {
+                (relay.send)(to, bytes);
                 Ok(())
             }
         }
@@ -103,73 +103,69 @@ impl Port {
 
 /// The web server's port.
 pub enum Web {
-    Here(TcpListener),
-    /// Connections that another machine took.
-    There(mpsc::Receiver<Guest>),
+    Local(TcpListener),
+    /// Connections that the relay accepted.
+    Relay(mpsc::Receiver<Connection>),
 }
 
 impl Web {
-    /// The next connection; none of a client that is not on IPv4.
+    /// The next connection; `None` for a client that does not use IPv4.
     ///
     /// # Errors
-    /// As `accept(2)`; [`io::ErrorKind::InvalidInput`] when there will be no further one.
-    pub(super) async fn accept(&mut self, known: &Neighbours) -> io::Result<Option<Guest>> {
+    /// As `accept(2)`; [`io::ErrorKind::InvalidInput`] when the relay is gone.
+    pub(super) async fn accept(&mut self, known: &Neighbours) -> io::Result<Option<Connection>> {
         match self {
-            Self::Here(listener) => {
+            Self::Local(listener) => {
                 let (stream, from) = listener.accept().await?;
                 let SocketAddr::V4(from) = from else { return Ok(None) };
-                Ok(Some(Guest { stream: Box::new(stream), from, mac: None }))
+                Ok(Some(Connection { stream: Box::new(stream), from, mac: None }))
             }
-            Self::There(guests) => {
-                let guest = guests.recv().await.ok_or(io::ErrorKind::InvalidInput)?;
-                known.learn(*guest.from.ip(), guest.mac);
-                Ok(Some(guest))
+            Self::Relay(connections) => {
+                let connection = connections.recv().await.ok_or(io::ErrorKind::InvalidInput)?;
+                known.learn(*connection.from.ip(), connection.mac);
+                Ok(Some(connection))
             }
         }
     }
 }
 
-/// How further ports are had, one a download by TFTP.
+/// Opens a socket for each TFTP transfer.
 pub enum Opener {
-    Here {
-        interface: String,
-        address: Ipv4Addr,
-    },
-    /// There, for one peer.
-    There(Box<dyn Fn(SocketAddrV4) -> Far>),
+    Local { interface: String, address: Ipv4Addr },
+    Relay(Box<dyn Fn(SocketAddrV4) -> RelaySocket>),
 }
 
 impl Opener {
-    /// A port that hears one peer only.
+    /// Opens a socket connected to one peer.
     ///
     /// # Errors
     /// [`crate::Error::Port`].
     pub(super) async fn open(&self, peer: SocketAddrV4) -> Result<Port> {
         match self {
-            Self::Here { interface, address } => {
+            Self::Local { interface, address } => {
                 let socket = net::udp(interface, *address, 0)?;
                 let connected = socket.connect(peer).await;
                 connected.map_err(|source| net::taken("udp", peer.port(), source))?;
-                Ok(Port::Here(socket))
+                Ok(Port::Local(socket))
             }
-            Self::There(open) => Ok(Port::There(open(peer))),
+            Self::Relay(open) => Ok(Port::Relay(open(peer))),
         }
     }
 }
 
-/// Who has which hardware address on the provisioning network.
+/// Maps IP addresses to MACs on the provisioning network.
 pub enum Neighbours {
-    /// As this machine's ARP table has it, on this interface.
-    Here(String),
-    /// As the other machine said last.
-    There(RefCell<BTreeMap<Ipv4Addr, Mac>>),
+    /// This machine's ARP table, for this interface.
+    Local(String),
+    /// The relay's latest reports.
+    Relay(RefCell<BTreeMap<Ipv4Addr, Mac>>),
 }
 
 impl Neighbours {
     fn learn(&self, address: Ipv4Addr, mac: Option<Mac>) {
-        let Self::There(known) = self else { return };
+        let Self::Relay(known) = self else { return };
         let mut known = known.borrow_mut();
-        if known.len() >= SEEN_MAX {
+        if known.len() >= TRACKED_MAX {
             known.clear();
         }
         match mac {
@@ -180,8 +176,8 @@ impl Neighbours {
 
     pub(super) fn find(&self, address: Ipv4Addr) -> Option<Mac> {
         match self {
-            Self::Here(interface) => net::neighbour(interface, address),
-            Self::There(known) => known.borrow().get(&address).copied(),
+            Self::Local(interface) => net::neighbour(interface, address),
+            Self::Relay(known) => known.borrow().get(&address).copied(),
         }
     }
 }
@@ -196,24 +192,23 @@ pub struct Ports {
     pub files: Port,
     pub web: Web,
     pub opener: Opener,
-    /// Who is who there.
     pub neighbours: Neighbours,
 }
 
 impl Ports {
-    /// This machine's, on one interface.
+    /// Binds the local sockets on one interface.
     ///
     /// # Errors
-    /// [`crate::Error::Port`], with who holds it.
-    pub fn here(interface: &Interface, http_port: u16) -> Result<Self> {
+    /// [`crate::Error::Port`], which names the port's owner.
+    pub fn local(interface: &Interface, http_port: u16) -> Result<Self> {
         let (name, address) = (&interface.name, interface.address);
         Ok(Self {
-            dhcp: Port::Here(net::udp(name, Ipv4Addr::UNSPECIFIED, 67)?),
-            late: Port::Here(net::udp(name, address, 4011)?),
-            files: Port::Here(net::udp(name, address, 69)?),
-            web: Web::Here(net::tcp(address, http_port)?),
-            opener: Opener::Here { interface: name.clone(), address },
-            neighbours: Neighbours::Here(name.clone()),
+            dhcp: Port::Local(net::udp(name, Ipv4Addr::UNSPECIFIED, 67)?),
+            late: Port::Local(net::udp(name, address, 4011)?),
+            files: Port::Local(net::udp(name, address, 69)?),
+            web: Web::Local(net::tcp(address, http_port)?),
+            opener: Opener::Local { interface: name.clone(), address },
+            neighbours: Neighbours::Local(name.clone()),
         })
     }
 }
@@ -223,8 +218,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_machine_says_of_its_neighbours_is_the_last_word() {
-        let known = Neighbours::There(RefCell::default());
+    fn the_latest_report_of_a_neighbour_wins() {
+        let known = Neighbours::Relay(RefCell::default());
         let (ip, mac) = ([10, 0, 0, 7].into(), "52:54:00:12:34:56".parse().unwrap());
         known.learn(ip, Some(mac));
         assert_eq!(known.find(ip), Some(mac));

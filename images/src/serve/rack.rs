@@ -9,9 +9,9 @@
 //! [[machine]]
 //! mac = "52:54:00:12:34:56"
 //! name = "a3-01"                    # [a-z0-9-]{1,63}, unique
-//! labels = { rack = "a3" }          # beside and before the defaults
-//! address = "10.0.0.21"             # optional: what DHCP gives it, where this is the DHCP server; its own name for itself
-//! state = "disk"                    # optional: quelea.state= of its command line: auto, memory, disk, format:WHICH
+//! labels = { rack = "a3" }          # added to the defaults, and overriding them
+//! address = "10.0.0.21"             # optional: its node address, and its lease under --dhcp
+//! state = "disk"                    # optional: quelea.state=: auto, memory, disk, format:WHICH
 //!
 //! [[machine]]                       # a whole rack at once
 //! mac = "52:54:00:13:*:*"           # whole bytes may be *
@@ -49,7 +49,7 @@ pub struct Rack {
     globs: Vec<([Option<u8>; 6], Machine)>,
 }
 
-/// What may be said of one machine and of all.
+/// Settings for one machine, or defaults for all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
@@ -83,7 +83,7 @@ struct Entry {
     address: Option<IpAddr>,
 }
 
-/// What one machine is.
+/// One machine's effective settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
     /// Its name in the flock.
@@ -101,7 +101,7 @@ impl Rack {
     /// Reads and checks a file's text.
     ///
     /// # Errors
-    /// What is wrong, with the line or the machine.
+    /// The text is invalid; the message names the line or the machine.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Err("the file is empty".into());
@@ -165,7 +165,8 @@ impl Rack {
         }
         let state = entry.state.as_ref().or(self.defaults.state.as_ref());
         if let Some(state) = state {
-            // The machine itself could only warn on its console, and would keep its files in memory.
+            // The machine itself could only warn on its console, and would keep its files in
+            // memory.
             Wish::parse(state).map_err(|why| format!("state = {state:?}: {why}"))?;
         }
         let cmdline = [
@@ -188,7 +189,7 @@ impl Rack {
         })
     }
 
-    /// How many machines are named one by one.
+    /// How many machines are listed individually.
     #[must_use]
     pub fn named(&self) -> usize {
         self.exact.len()
@@ -200,7 +201,7 @@ impl Rack {
         self.exact.contains_key(&mac)
     }
 
-    /// Addresses that are some machine's own.
+    /// The statically assigned addresses.
     pub fn addresses(&self) -> impl Iterator<Item = (Mac, IpAddr)> + '_ {
         self.exact.iter().filter_map(|(mac, machine)| Some((*mac, machine.address?)))
     }
@@ -221,7 +222,7 @@ impl Rack {
     /// A machine that no entry fits, named by a template.
     ///
     /// # Errors
-    /// When the template gives no name.
+    /// The template yields an invalid name.
     pub fn unnamed(
         &self,
         template: &str,

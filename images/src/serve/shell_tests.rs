@@ -1,4 +1,5 @@
-//! The server on real sockets: two network namespaces and a cable. Skips, by name, without root or ip(8).
+//! The server on real sockets: two network namespaces and a cable. Skips, by name, without root or
+//! ip(8).
 
 use super::*;
 use crate::bootdir::Manifest;
@@ -82,22 +83,22 @@ fn boot_dir() -> BootDir {
     }
 }
 
-struct Fixed;
+struct FixedKeys;
 
-impl Keys for Fixed {
+impl Keys for FixedKeys {
     fn files(&self, _: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String> {
         Ok(vec![("node.key".into(), format!("secret of {name}").into_bytes())])
     }
 }
 
-/// A running server; its events; how to stop it.
-struct Running {
+/// A running server with its events and its stop signal.
+struct TestServer {
     events: Arc<Mutex<Vec<Event>>>,
     stop: Option<tokio::sync::oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<Result<()>>>,
 }
 
-impl Running {
+impl TestServer {
     fn start(cable: &Cable, pool: Option<&str>) -> Self {
         let events = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -120,13 +121,13 @@ impl Running {
                     pool,
                     cmdline: "panic=30".into(),
                 },
-                keys: Some(Box::new(Fixed)),
+                keys: Some(Box::new(FixedKeys)),
                 events: Box::new(move |event| sink.lock().unwrap().push(event)),
             };
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                let serving = run(server, Ports::here(&interface, 7403)?, async {
+                let serving = run(server, Ports::local(&interface, 7403)?, async {
                     let _ = stopped.await;
                 });
                 tokio::pin!(serving);
@@ -158,7 +159,7 @@ fn discover(mac: u8, class: &[u8]) -> String {
     let socket = Std::bind("0.0.0.0:68").unwrap();
     socket.set_broadcast(true).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    // An address of our own is no way to broadcast, so say where.
+    // A broadcast needs an explicit interface.
     socket2::SockRef::from(&socket).bind_device(Some(b"v1")).unwrap();
     let user: &[u8] = if class.starts_with(b"PXE") { b"iPXE" } else { b"" };
     let mac = [0x52, 0x54, 0, 9, 0, mac];
@@ -214,9 +215,9 @@ fn tftp_get(name: &str, drop: u16) -> std::result::Result<Vec<u8>, String> {
 }
 
 #[test]
-fn a_machine_is_given_everything_and_nobody_else_its_keys() {
+fn a_machine_gets_its_files_and_no_other_gets_its_keys() {
     let Some(cable) = Cable::lay("all") else { return };
-    let running = Running::start(&cable, None);
+    let running = TestServer::start(&cable, None);
     let client = Cable::inside(&cable.client, || {
         assert_eq!(tftp_get("undionly.kpxe", 3).unwrap(), vec![3; 5000]);
         assert!(tftp_get("/etc/shadow", 0).unwrap_err().contains("there is no"));
@@ -229,7 +230,7 @@ fn a_machine_is_given_everything_and_nobody_else_its_keys() {
         assert_eq!(get("/vmlinuz", ""), (200, vec![1; 200_000]));
         assert_eq!(get("/vmlinuz", "Range: bytes=199990-\r\n"), (206, vec![1; 10]));
         assert_eq!(get("/../etc/shadow", "").0, 404);
-        // Another machine's script, asked for by us: ARP knows who we are.
+        // We request another machine's script; ARP gives us away.
         let other = discover(3, bios);
         assert_eq!(get(&other, "").0, 403);
         let (status, archive) = get(&node, "");
@@ -251,10 +252,10 @@ fn a_machine_is_given_everything_and_nobody_else_its_keys() {
 }
 
 #[test]
-fn a_second_server_is_told_who_has_the_port() {
+fn a_second_server_reports_the_owner_of_the_port() {
     let Some(cable) = Cable::lay("two") else { return };
-    let running = Running::start(&cable, Some("10.9.0.100-10.9.0.109"));
-    let second = Running::start(&cable, None);
+    let running = TestServer::start(&cable, Some("10.9.0.100-10.9.0.109"));
+    let second = TestServer::start(&cable, None);
     let error = second.stop().unwrap_err().to_string();
     let expected = format!("(process {})", std::process::id());
     assert!(error.contains("udp port 67 is taken by") && error.contains(&expected), "{error}");

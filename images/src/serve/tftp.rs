@@ -1,5 +1,5 @@
-//! TFTP, read-only, as a state machine without IO (RFC 1350, 2347, 2348, 2349). One block is under way at a time: it
-//! carries iPXE only, and that once a boot.
+//! A read-only TFTP state machine without IO (RFC 1350, 2347, 2348, 2349). One block is in flight
+//! at a time, which suffices for loading iPXE once per boot.
 
 use bytes::Bytes;
 use std::time::Duration;
@@ -13,12 +13,13 @@ pub const NAME_BYTES_MAX: usize = 128;
 /// Longest packet a client sends.
 pub const PACKET_BYTES_MAX: usize = 512;
 
-/// Longest pause between two packets that is agreed to, in seconds: one session lasts some six minutes at most.
+/// Longest pause between two packets that is agreed to, in seconds: one session lasts some six
+/// minutes at most.
 pub const TIMEOUT_S_MAX: usize = 10;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a request came to.
+/// The response to a client's first packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
     /// Serve it: send the packet from a new port, and go on with the session.
@@ -28,7 +29,7 @@ pub enum Start {
     Ignore,
 }
 
-/// What a session wants done.
+/// A session's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Send this and wait.
@@ -40,13 +41,13 @@ pub enum Step {
     Failed(String),
 }
 
-/// One file on its way to one client.
+/// The transfer of one file to one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
     name: String,
     file: Bytes,
     block_bytes: usize,
-    /// The block under way; 0 while the options are.
+    /// The block in flight; 0 while options are negotiated.
     block: u64,
     last: Vec<u8>,
     sends: u32,
@@ -54,7 +55,7 @@ pub struct Session {
     deadline: Duration,
 }
 
-/// Reads a client's first packet. `find` knows the files there are; nothing else can be had.
+/// Handles a client's first packet. `find` looks up the files that may be served.
 pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Bytes>) -> Start {
     let (opcode, rest) = match packet {
         [0, opcode @ (1 | 2), rest @ ..] => (*opcode, rest),
@@ -112,7 +113,7 @@ impl Session {
         self.deadline
     }
 
-    /// Takes a packet from the client.
+    /// Handles a packet from the client.
     pub fn input(&mut self, now: Duration, packet: &[u8]) -> Step {
         match packet {
             [0, 4, high, low]
@@ -127,7 +128,7 @@ impl Session {
                 self.sends = 0;
                 Step::Send(self.send(now))
             }
-            // PXE asks for the size first and then says no (error 8, or 0).
+            // PXE asks for the size first and then aborts (error 8, or 0).
             [0, 5, rest @ ..] => {
                 let text: String = String::from_utf8_lossy(rest.get(2..).unwrap_or_default())
                     .chars()
@@ -141,7 +142,7 @@ impl Session {
         }
     }
 
-    /// Takes the passing of time.
+    /// Retransmits or gives up.
     pub fn timeout(&mut self, now: Duration) -> Step {
         if now < self.deadline {
             Step::Wait
@@ -168,7 +169,8 @@ impl Session {
                     say("blksize", self.block_bytes);
                 }
                 ("tsize", Ok(_)) => say("tsize", self.file.len()),
-                // A longer one is passed over (RFC 2349): a place would be taken for hours.
+                // A longer timeout is ignored (RFC 2349): the session would hold its slot for
+                // hours.
                 ("timeout", Ok(n @ 1..=TIMEOUT_S_MAX)) => {
                     self.retry = Duration::from_secs(n as u64);
                     say("timeout", n);
@@ -190,7 +192,7 @@ impl Session {
 
     fn send(&mut self, now: Duration) -> Vec<u8> {
         self.sends += 1;
-        // Twice as long each time, up to eight times.
+        // Exponential backoff, up to a factor of eight.
         self.deadline = now + self.retry * (1 << (self.sends - 1).min(3));
         self.last.clone()
     }
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_can_be_had() {
+    fn other_requests_are_refused() {
         let refused = |packet: &[u8]| match start(ZERO, packet, find) {
             Start::Refuse(packet, what) => (packet[3], what),
             other => panic!("{other:?}"),
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_is_asked_again_and_then_given_up() {
+    fn retransmits_to_a_silent_client_then_gives_up() {
         let (mut session, first) = begin(&["snponly.efi", "octet"]);
         assert_eq!(session.timeout(ZERO), Step::Wait);
         let mut now = ZERO;

@@ -1,10 +1,10 @@
-//! The web server's shell: hyper connections in, byte strings out.
+//! Turns the core's decisions into hyper responses.
 
 use super::{
-    Shared,
+    ServerState,
     core::Answer,
     dhcp::Mac,
-    http::{Ask, Range, range},
+    http::{self, Range, range},
 };
 use crate::{Uki, node_archive};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::{
     task::{Context, Poll},
 };
 
-/// A body of byte strings that others share.
+/// A body made of shared byte strings.
 #[derive(Debug, Default)]
 pub(super) struct Parts(VecDeque<Bytes>);
 
@@ -62,7 +62,7 @@ fn cut(parts: &[Bytes], from: u64, to: u64) -> VecDeque<Bytes> {
 }
 
 pub(super) fn answer<B>(
-    shared: &Shared,
+    shared: &ServerState,
     peer: Ipv4Addr,
     mac: Option<Mac>,
     request: &hyper::Request<B>,
@@ -73,7 +73,7 @@ pub(super) fn answer<B>(
     }
     let wanted = request.headers().get(header::RANGE).and_then(|value| value.to_str().ok());
     let resumes = matches!(range(wanted, u64::MAX), Range::Part(from, _) if from > 0);
-    let ask = Ask { path: request.uri().path().to_owned(), head, resumes };
+    let ask = http::Request { path: request.uri().path().to_owned(), head, resumes };
     let (kind, parts) = match shared.http(peer, mac, &ask) {
         Answer::Refuse(status, why) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN);
@@ -87,7 +87,7 @@ pub(super) fn answer<B>(
         Answer::Node(given) => match node(shared, &given) {
             Ok(parts) => (kind_of(if given.uki { "uki.efi" } else { "node.cpio" }), parts),
             Err(why) => {
-                shared.trouble(given.mac, &given.machine.name, &why);
+                shared.emit_error(given.mac, &given.machine.name, &why);
                 return text(StatusCode::INTERNAL_SERVER_ERROR, why + "\n", head);
             }
         },
@@ -96,7 +96,7 @@ pub(super) fn answer<B>(
 }
 
 /// A machine's own archive, or the image with it inside.
-fn node(shared: &Shared, given: &super::core::ConfigHandout) -> Result<Vec<Bytes>, String> {
+fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> Result<Vec<Bytes>, String> {
     let mut files = vec![
         ("node.toml".to_owned(), given.node_toml.clone().into_bytes()),
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),
@@ -114,7 +114,7 @@ fn node(shared: &Shared, given: &super::core::ConfigHandout) -> Result<Vec<Bytes
 }
 
 fn kind_of(name: &str) -> &'static str {
-    // UEFI decides by it what it has loaded (UEFI 2.10, 24.7.7.2).
+    // UEFI uses the content type to identify the file (UEFI 2.10, 24.7.7.2).
     if name.ends_with(".efi") { "application/efi" } else { "application/octet-stream" }
 }
 
@@ -149,7 +149,7 @@ fn text(status: StatusCode, body: String, head: bool) -> Response<Parts> {
 }
 
 fn finish(builder: hyper::http::response::Builder, body: VecDeque<Bytes>) -> Response<Parts> {
-    // Our own headers are valid; if one were not, an empty answer is what is left to say.
+    // The headers are always valid; the fallback is an empty response.
     builder.body(Parts(body)).unwrap_or_default()
 }
 

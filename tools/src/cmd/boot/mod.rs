@@ -1,7 +1,7 @@
-//! `quelea boot`: what machines boot, built here and served from here.
+//! `quelea boot`: builds boot images and serves them over the network.
 
 mod build;
-mod far;
+mod relay;
 mod serve;
 
 use std::path::PathBuf;
@@ -15,18 +15,19 @@ use crate::cli::Global;
 /// `quelea boot`.
 #[derive(Subcommand, Debug)]
 pub enum Boot {
-    /// Make a boot directory: kernel, initramfs, iPXE script and unified kernel image
+    /// Build a boot directory: kernel, initramfs, iPXE script and unified kernel image
     Build(Build),
-    /// Boot machines over their network: DHCP, TFTP and HTTP from this machine, or through a running node
+    /// Boot machines over their network: DHCP, TFTP and HTTP from this machine, or through a
+    /// running node
     ///
-    /// Beside the site's own DHCP server, which goes on giving addresses; or with --dhcp as the only one. BIOS and UEFI
-    /// machines boot by PXE (iPXE comes by TFTP, the rest by HTTP), UEFI machines by HTTP boot, too. Each machine gets its
-    /// name, labels and keys with its image.
+    /// Runs as a proxy beside the site's DHCP server, or with --dhcp as the only one. BIOS and UEFI
+    /// machines boot by PXE (iPXE by TFTP, the rest by HTTP); UEFI machines can also use HTTP boot.
+    /// Each machine gets its name, labels and keys with its image.
     ///
-    /// What is protected: a machine's keys are given once for each time its hardware address asked by DHCP, soon after, to
-    /// the address that ARP knows as that hardware address, under a name used once. What is not: plain HTTP hides nothing
-    /// from who reads the network, and who pretends to be the machine while it boots is given its keys. Provision on a
-    /// network that only the rack is on, or give --no-credentials.
+    /// Keys are sent once per DHCP request, shortly after it, to the address that ARP maps to the
+    /// machine's MAC, under a one-time URL. They travel in plain HTTP: anyone who can sniff the
+    /// network, or impersonate the machine while it boots, gets them. Provision on a network that
+    /// only the rack is on, or use --no-credentials.
     Serve(Serve),
 }
 
@@ -35,36 +36,37 @@ pub enum Boot {
 pub struct Serve {
     /// The boot directory, made by `quelea boot build`
     pub dir: PathBuf,
-    /// Which machine is which, by hardware address (TOML)
+    /// Names and labels of machines, by MAC address (TOML)
     #[arg(long, value_name = "FILE")]
     pub rack: Option<PathBuf>,
     /// Serve through this node's network: NAME in the flock that --node leads to, or NAME@ADDRESS
     ///
-    /// The node opens the ports and carries bytes; files, names and keys stay here.
+    /// The node only relays traffic; files, names and keys stay on this machine.
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
-    /// The interface to the machines [default: the only one with an address; with --on the node's own]
+    /// The interface to the machines [default: the only one with an address; with --on the node's
+    /// own]
     #[arg(short, long, value_name = "NAME")]
     pub interface: Option<String>,
-    /// What becomes of machines that --rack does not name
+    /// What to do with machines that --rack does not list
     #[arg(long, value_enum, default_value_t = UnknownName::Maintenance)]
     pub unknown: UnknownName,
-    /// How those are named: {mac}, {mac6} and {mac4} are the last digits of the hardware address
+    /// Name template for those: {mac}, {mac6} and {mac4} are the last digits of the MAC
     #[arg(long, value_name = "TEMPLATE", default_value = "m-{mac6}")]
     pub names: String,
     /// Be the DHCP server, with these addresses; only on a network that has none
     #[arg(long, value_name = "FIRST-LAST")]
     pub dhcp: Option<String>,
-    /// Give no keys: machines have theirs on their state disk
+    /// Send no keys, for machines that have theirs on a state disk
     #[arg(long)]
     pub no_credentials: bool,
-    /// How long after its DHCP a machine can fetch its configuration
+    /// How long after its DHCP request a machine can fetch its configuration
     #[arg(long, value_name = "SECONDS", default_value_t = 180, value_parser = clap::value_parser!(u64).range(10..=3600))]
     pub window: u64,
-    /// Further kernel arguments
+    /// Additional kernel arguments
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
-    /// Where machines' credentials are kept, so that each boot gives the same [default: DIR/machines]
+    /// Where issued credentials are stored, so that each boot gets the same [default: DIR/machines]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
     /// Port of the web server
@@ -72,10 +74,10 @@ pub struct Serve {
     pub http_port: u16,
 }
 
-/// What becomes of machines that nobody named.
+/// The policy for unlisted machines.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnknownName {
-    /// They boot without keys and wait for somebody to look
+    /// They boot without keys and wait to be adopted
     Maintenance,
     /// They are not answered
     Ignore,
@@ -92,13 +94,14 @@ pub struct Build {
     /// The directory to write
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// For which machines
+    /// The set of kernel modules
     #[arg(long, value_enum, default_value_t = SetName::Rack)]
     pub set: SetName,
-    /// A kernel package of Debian's: a .deb, or a directory into which `dpkg-deb -x` put one [default: the newest 6.12, by apt]
+    /// A kernel package of Debian's: a .deb, or a directory into which `dpkg-deb -x` put one
+    /// [default: the newest 6.12, by apt]
     #[arg(long, value_name = "DEB|DIR")]
     pub kernel: Option<PathBuf>,
-    /// Further kernel arguments, such as console=ttyS1,115200 where there is such a port
+    /// Additional kernel arguments, such as console=ttyS1,115200 where there is such a port
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
     /// Where unpacked packages are kept [default: $XDG_CACHE_HOME/quelea, or ~/.cache/quelea]

@@ -23,7 +23,7 @@ use crate::output;
 const CREDENTIALS: [&str; 6] =
     ["flock.json", "ca.pem", "gossip.key", "node.pem", "node.key", identity::KEYRING_FILE];
 /// Where machines' credentials are kept, below the boot directory.
-const KEPT: &str = "machines";
+const CREDENTIALS_DIR: &str = "machines";
 
 pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
     let dir = BootDir::open(&args.dir)?;
@@ -48,10 +48,10 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         .build()
         .context("cannot start the runtime")?;
     let (interface, ports) = match &args.on {
-        Some(node) => runtime.block_on(through(node, args, global))?,
+        Some(node) => runtime.block_on(open_relay(node, args, global))?,
         None => {
             let interface = Interface::find(args.interface.as_deref())?;
-            let ports = runtime.block_on(async { Ports::here(&interface, args.http_port) })?;
+            let ports = runtime.block_on(async { Ports::local(&interface, args.http_port) })?;
             (interface, ports)
         }
     };
@@ -93,7 +93,7 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         images::serve::run(server, ports, stop).await
     });
     match &args.on {
-        Some(node) => served.with_context(|| format!("{node} carries no more"))?,
+        Some(node) => served.with_context(|| format!("{node} stopped relaying"))?,
         None => served?,
     }
     if format != Format::Json {
@@ -102,15 +102,15 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
     Ok(())
 }
 
-/// The ports of a node: one of the flock that is asked, or one that is asked itself.
-async fn through(node: &str, args: &Serve, global: &Global) -> Result<(Interface, Ports)> {
+/// Opens the server's sockets on a node, given as NAME or as NAME@ADDRESS.
+async fn open_relay(node: &str, args: &Serve, global: &Global) -> Result<(Interface, Ports)> {
     let endpoint = if node.contains('@') {
-        let asked = Global { node: Some(node.to_owned()), ..global.clone() };
-        Context::find(&asked)?.endpoint
+        let options = Global { node: Some(node.to_owned()), ..global.clone() };
+        Context::find(&options)?.endpoint
     } else {
         Context::find(global)?.reach(node).await?
     };
-    let opened = super::far::open(endpoint, args.interface.as_deref(), args.http_port).await;
+    let opened = super::relay::open(endpoint, args.interface.as_deref(), args.http_port).await;
     opened.with_context(|| format!("cannot serve through {node}"))
 }
 
@@ -127,28 +127,29 @@ fn keys(args: &Serve, global: &Global) -> Result<Option<Box<dyn Keys>>> {
     let bundle = Bundle::open(flock).with_context(|| {
         format!("{} holds no flock; make one with `quelea init flock`", flock.display())
     })?;
-    let kept = args.state.clone().unwrap_or_else(|| args.dir.join(KEPT));
-    Ok(Some(Box::new(Kept { bundle, dir: kept, lock: RefCell::new(()) })))
+    let dir = args.state.clone().unwrap_or_else(|| args.dir.join(CREDENTIALS_DIR));
+    Ok(Some(Box::new(CredentialStore { bundle, dir, lock: RefCell::new(()) })))
 }
 
 /// Credentials by hardware address: issued at the first boot, the same at every later one.
-struct Kept {
+struct CredentialStore {
     bundle: Bundle,
     dir: PathBuf,
     lock: RefCell<()>,
 }
 
-impl Keys for Kept {
+impl Keys for CredentialStore {
     fn files(&self, mac: Mac, name: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
         let _one_at_a_time = self.lock.borrow_mut();
         let dir = self.dir.join(mac.to_string().replace(':', "-"));
-        self.kept(&dir, name).map_err(|error| format!("no credentials for {name}: {error:#}"))
+        self.load_or_issue(&dir, name)
+            .map_err(|error| format!("no credentials for {name}: {error:#}"))
     }
 }
 
-impl Kept {
-    fn kept(&self, dir: &Path, name: &str) -> Result<Vec<(String, Vec<u8>)>> {
-        // Written last, so that what is there is whole; for another name or flock it is made anew.
+impl CredentialStore {
+    fn load_or_issue(&self, dir: &Path, name: &str) -> Result<Vec<(String, Vec<u8>)>> {
+        // The marker is written last. Another name or flock gets new credentials.
         let stamp = format!("{} {name}\n", self.bundle.info.id);
         let marker = dir.join("for");
         if std::fs::read_to_string(&marker).ok().as_deref() != Some(stamp.as_str()) {
@@ -158,7 +159,7 @@ impl Kept {
             std::fs::write(&marker, &stamp)
                 .with_context(|| format!("cannot write {}", marker.display()))?;
         }
-        // Of now, not of the machine's first boot: without the newest key it would be a stranger to the flock.
+        // Always the current key ring: without the newest key the machine could not gossip.
         let ring = self.bundle.dir().join(identity::rotation::FILE);
         if ring.exists() {
             std::fs::copy(&ring, dir.join(identity::rotation::FILE))
@@ -259,11 +260,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_kept_for_a_machine_and_made_anew_for_another_name() {
+    fn a_machine_keeps_its_keys_unless_it_is_renamed() {
         let dir = std::env::temp_dir().join(format!("quelea-boot-keys-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = Bundle::create(&dir.join("flock"), "test", "alice").unwrap();
-        let kept = Kept { bundle, dir: dir.join("machines"), lock: RefCell::new(()) };
+        let kept = CredentialStore { bundle, dir: dir.join("machines"), lock: RefCell::new(()) };
         let mac: Mac = "52:54:00:12:34:56".parse().unwrap();
         let key = |files: &[(String, Vec<u8>)]| {
             files.iter().find(|(name, _)| name == "node.key").unwrap().1.clone()

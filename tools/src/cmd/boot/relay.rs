@@ -1,4 +1,4 @@
-//! `quelea boot serve --on NODE`: the ports are a node's, everything else is here.
+//! `quelea boot serve --on NODE`: runs the server here and relays its sockets through a node.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,16 +10,18 @@ use client::{Endpoint, empty};
 use hyper_util::rt::TokioIo;
 use images::serve::Interface;
 use images::serve::TFTP_SESSIONS_MAX;
-use images::serve::ports::{Datagram, Far, Guest, Neighbours, Opener, Port, Ports, Web};
+use images::serve::ports::{
+    Connection, Datagram, Neighbours, Opener, Port, Ports, RelaySocket, Web,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
-/// Datagrams of one port, and connections, that wait to be looked at; further datagrams are lost.
+/// The queue length for one port's datagrams, and for connections. Further datagrams are dropped.
 const QUEUE_MAX: usize = 256;
-/// Frames that wait to be sent to the node: datagrams, further ones are lost, and a place for each session's end, which is not.
+/// The queue to the node. Excess datagrams are dropped; each session reserves a slot for `Close`.
 const FRAMES_MAX: usize = QUEUE_MAX + 2 * TFTP_SESSIONS_MAX;
 
-/// Where datagrams of a socket go.
+/// The receive queue of each socket.
 type Inboxes = Arc<Mutex<BTreeMap<u16, mpsc::Sender<Datagram>>>>;
 
 fn register(inboxes: &Inboxes, socket: u16) -> mpsc::Receiver<Datagram> {
@@ -28,7 +30,7 @@ fn register(inboxes: &Inboxes, socket: u16) -> mpsc::Receiver<Datagram> {
     inbox
 }
 
-/// Opens the ports of a node. They are closed when what is returned is dropped.
+/// Opens the ports of a node. Dropping the result closes them.
 ///
 /// # Errors
 /// The node is out of reach, or refuses: a port is taken, or another operator is there.
@@ -39,75 +41,76 @@ pub(super) async fn open(
 ) -> Result<(Interface, Ports)> {
     let mut path = format!("{PATH}?http={http_port}");
     if let Some(name) = interface {
-        // What no interface is named would be another query.
+        // Other characters would change the query string.
         if !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-@:".contains(&b)) {
-            bail!("{name:?} is no name of an interface");
+            bail!("{name:?} is not a valid interface name");
         }
         path += &format!("&interface={name}");
     }
     let response = endpoint.upgrade(&path, empty(), PROTOCOL).await?;
-    let stream = TokioIo::new(hyper::upgrade::on(response).await.context("the node ended it")?);
+    let stream =
+        TokioIo::new(hyper::upgrade::on(response).await.context("the node closed the connection")?);
     let (mut from, to) = tokio::io::split(stream);
-    let first = Frame::read(&mut from).await.context("the node ended it")?;
+    let first = Frame::read(&mut from).await.context("the node closed the connection")?;
     let Frame::Hello(hello) = first else { bail!("the node speaks another protocol") };
     let (frames, queue) = mpsc::channel(FRAMES_MAX);
     let inboxes = Inboxes::default();
     let mut ports = (0u16..).zip(PORTS).map(|(socket, _)| {
         let inbox = register(&inboxes, socket);
-        Port::There(far(socket, inbox, &frames, None))
+        Port::Relay(relay_socket(socket, inbox, &frames, None))
     });
     let (Some(dhcp), Some(late), Some(files)) = (ports.next(), ports.next(), ports.next()) else {
         bail!("three ports are expected")
     };
     drop(ports);
-    let (guests, connections) = mpsc::channel(QUEUE_MAX);
+    let (accepted, connections) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(write(to, queue));
-    tokio::spawn(read(from, Arc::clone(&inboxes), endpoint, guests));
+    tokio::spawn(read(from, Arc::clone(&inboxes), endpoint, accepted));
     let place = Interface { name: hello.interface, address: hello.address, prefix: hello.prefix };
-    let opener = Opener::There(opener(inboxes, frames));
-    let (web, neighbours) = (Web::There(connections), Neighbours::There(RefCell::default()));
+    let opener = Opener::Relay(opener(inboxes, frames));
+    let (web, neighbours) = (Web::Relay(connections), Neighbours::Relay(RefCell::default()));
     Ok((place, Ports { dhcp, late, files, web, opener, neighbours }))
 }
 
-fn far(
+fn relay_socket(
     socket: u16,
     inbox: mpsc::Receiver<Datagram>,
     frames: &mpsc::Sender<Frame>,
     close: Option<Box<dyn FnOnce()>>,
-) -> Far {
+) -> RelaySocket {
     let frames = frames.clone();
     let send = Box::new(move |at, bytes: &[u8]| {
-        // What stays free is for sessions that open. The end of the writer is the end of the reader, which says so.
+        // Leave room for new sessions. If the writer has ended, the reader reports it.
         if frames.capacity() > TFTP_SESSIONS_MAX {
             let _ =
                 frames.try_send(Frame::Datagram(socket, Peer { at, mac: None }, bytes.to_vec()));
         }
     });
-    Far { inbox, send, close }
+    RelaySocket { inbox, send, close }
 }
 
-/// Each has a number of its own; the server bounds how many there are.
+/// Opens numbered session sockets; the server limits how many exist.
 fn opener(
     inboxes: Inboxes,
     frames: mpsc::Sender<Frame>,
-) -> Box<dyn Fn(std::net::SocketAddrV4) -> Far> {
+) -> Box<dyn Fn(std::net::SocketAddrV4) -> RelaySocket> {
     let next = std::cell::Cell::new(SESSION_FIRST);
     Box::new(move |_| {
         let socket = next.get();
         next.set(socket.checked_add(1).unwrap_or(SESSION_FIRST));
         let inbox = register(&inboxes, socket);
-        // Its end has its place from the start.
+        // Reserve a queue slot for `Close` now.
         let Ok(end) = frames.clone().try_reserve_owned() else {
-            // The node takes nothing any more: to whoever reads it this port has ended already.
+            // The node has stopped reading: return a socket that is already closed.
             inboxes.lock().unwrap_or_else(PoisonError::into_inner).remove(&socket);
-            return far(socket, inbox, &frames, None);
+            return relay_socket(socket, inbox, &frames, None);
         };
         let inboxes = Arc::clone(&inboxes);
         let close = Box::new(move || {
             inboxes.lock().unwrap_or_else(PoisonError::into_inner).remove(&socket);
             end.send(Frame::Close(socket));
         });
-        far(socket, inbox, &frames, Some(close))
+        relay_socket(socket, inbox, &frames, Some(close))
     })
 }
 
@@ -124,12 +127,12 @@ async fn write(mut to: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Frame>
     }
 }
 
-/// Ends with the node's service; what waits for datagrams or connections hears of it then.
+/// Dispatches frames until the node disconnects, then closes all receive queues.
 async fn read(
     mut from: impl AsyncRead + Unpin,
     inboxes: Inboxes,
     endpoint: Endpoint,
-    guests: mpsc::Sender<Guest>,
+    accepted: mpsc::Sender<Connection>,
 ) {
     while let Ok(frame) = Frame::read(&mut from).await {
         match frame {
@@ -141,7 +144,7 @@ async fn read(
                 }
             }
             Frame::Connection(number, peer) => {
-                tokio::spawn(fetch(endpoint.clone(), number, peer, guests.clone()));
+                tokio::spawn(fetch(endpoint.clone(), number, peer, accepted.clone()));
             }
             Frame::Hello(_) | Frame::Close(_) | Frame::Ping => {}
         }
@@ -149,14 +152,14 @@ async fn read(
     inboxes.lock().unwrap_or_else(PoisonError::into_inner).clear();
 }
 
-/// Takes a connection that waits at the node. One that fails is closed there; its machine asks again.
-async fn fetch(endpoint: Endpoint, number: u32, peer: Peer, guests: mpsc::Sender<Guest>) {
+/// Takes over a connection from the node. On failure the node closes it and the client retries.
+async fn fetch(endpoint: Endpoint, number: u32, peer: Peer, accepted: mpsc::Sender<Connection>) {
     let path = format!("{PATH}/{number}");
     let Ok(response) = endpoint.upgrade(&path, empty(), PROTOCOL).await else { return };
     let Ok(upgraded) = hyper::upgrade::on(response).await else { return };
     let stream = Box::new(TokioIo::new(upgraded));
     let mac = peer.mac.map(images::serve::Mac);
-    let _ = guests.send(Guest { stream, from: peer.at, mac }).await;
+    let _ = accepted.send(Connection { stream, from: peer.at, mac }).await;
 }
 
 #[cfg(test)]
@@ -166,10 +169,9 @@ mod tests {
     const ANY: std::net::SocketAddrV4 =
         std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 69);
 
-    /// A node that reads nothing: datagrams are lost beyond the bound, every session's end is kept, and a session too many
-    /// begins with its end.
+    /// The node reads nothing. A session beyond the limit starts out closed.
     #[test]
-    fn what_a_node_does_not_take_is_bounded_and_no_end_is_lost() {
+    fn the_send_queue_is_bounded_and_never_drops_a_close() {
         let (frames, mut queue) = mpsc::channel(FRAMES_MAX);
         let inboxes = Inboxes::default();
         let open = opener(Arc::clone(&inboxes), frames);
@@ -179,7 +181,7 @@ mod tests {
         }
         assert_eq!(queue.len(), FRAMES_MAX - 1 - TFTP_SESSIONS_MAX, "one place is the first's end");
         let open_now = || inboxes.lock().unwrap().len();
-        let sessions: Vec<Far> = (0..TFTP_SESSIONS_MAX).map(|_| open(ANY)).collect();
+        let sessions: Vec<RelaySocket> = (0..TFTP_SESSIONS_MAX).map(|_| open(ANY)).collect();
         assert_eq!(open_now(), 1 + TFTP_SESSIONS_MAX);
         let mut refused = open(ANY);
         assert_eq!(open_now(), 1 + TFTP_SESSIONS_MAX);
