@@ -1,8 +1,9 @@
-//! Adoption: an operator gives a machine in maintenance, or one that no flock knows, a name, labels and credentials of its own.
+//! Adoption: an operator gives a name, labels and credentials to a machine that is in maintenance
+//! or belongs to no flock.
 //!
-//! What is given is checked as a whole before anything of it counts, then written beside `node.toml`, and, where the machine has a
-//! state disk, there as well: the boot image brings back its own `node.toml` at the next boot, and [`install`] puts the
-//! adopted one over it.
+//! The request is validated as a whole before any of it takes effect. It is then written beside
+//! `node.toml`, and to the state disk if there is one: the next boot restores the boot image's
+//! `node.toml`, and [`install`] replaces it with the adopted one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,8 +15,8 @@ use identity::{Credentials, write_public};
 
 use crate::config::NodeFile;
 
-/// Where they are kept on the state disk.
-const KEPT: &str = "adopted";
+/// The directory on the state disk that holds the adopted files.
+const ADOPTED_DIR: &str = "adopted";
 
 /// Where an adoption was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub struct AdoptionTarget {
 }
 
 impl AdoptionTarget {
-    /// Where that is and how long it lasts, for people. `in_memory`: the machine keeps nothing over a boot.
+    /// Describes where the files are and how long they last. `in_memory`: the machine has no disk.
     #[must_use]
     pub fn words(&self, in_memory: bool) -> String {
         match &self.disk {
@@ -41,12 +42,13 @@ impl AdoptionTarget {
     }
 }
 
-/// Checks what an operator gives and writes it. `flock`: the only one it may be into; `disk`: the state directory outlives a boot.
+/// Validates an adoption and writes it. `flock`, if request, is the only flock that the credentials
+/// may belong to. `disk`: the state directory survives a reboot.
 ///
 /// # Errors
-/// What is wrong with it, or what could not be written; what counted before still counts then.
+/// The request is invalid or cannot be written. The previous configuration then stays in effect.
 pub fn adopt(
-    given: &Adopt,
+    request: &Adopt,
     file: &NodeFile,
     file_path: &Path,
     flock: Option<&str>,
@@ -54,15 +56,15 @@ pub fn adopt(
 ) -> Result<AdoptionTarget, Error> {
     let bad = |reason: String| Error::Malformed { what: "adoption", reason };
     let mut labels = file.labels.clone();
-    labels.extend(given.labels.clone());
-    let join = if given.join.is_empty() { file.join.clone() } else { given.join.clone() };
-    let name = Some(given.name.clone());
+    labels.extend(request.labels.clone());
+    let join = if request.join.is_empty() { file.join.clone() } else { request.join.clone() };
+    let name = Some(request.name.clone());
     let adopted = NodeFile { join, name, maintenance: false, labels, ..file.clone() };
     let text = adopted.to_text().map_err(|e| bad(e.to_string()))?;
     NodeFile::parse(&text).map_err(bad)?;
-    // Written where nobody looks, read back as the agent will, and only then put into place.
+    // Write to a scratch directory and load it as the agent will, before replacing anything.
     let trial = file.run.join("adopting");
-    write_all(&trial, &given.files, &text)?;
+    write_all(&trial, &request.files, &text)?;
     let read = Credentials::open(&trial).and_then(|credentials| {
         identity::tls::server(&trial)?;
         identity::rotation::Ring::read(&trial.join(identity::rotation::FILE))?;
@@ -71,38 +73,39 @@ pub fn adopt(
     let removed = fs::remove_dir_all(&trial);
     let credentials = read?;
     removed.map_err(|e| Error::io("remove", &trial, e))?;
-    if credentials.node != given.name {
+    if credentials.node != request.name {
         return Err(bad(format!(
             "the credentials are those of {}, not {}",
-            credentials.node, given.name
+            credentials.node, request.name
         )));
     }
     if flock.is_some_and(|id| id != credentials.info.id) {
         return Err(bad("the credentials are of another flock".into()));
     }
-    let kept = disk.then(|| file.state.join(KEPT));
-    if let Some(dir) = &kept {
-        write_all(dir, &given.files, &text)?;
+    let stored = disk.then(|| file.state.join(ADOPTED_DIR));
+    if let Some(dir) = &stored {
+        write_all(dir, &request.files, &text)?;
     }
-    write_to(&file.credentials, file_path, &given.files, &text)?;
+    write_to(&file.credentials, file_path, &request.files, &text)?;
     forget_former(&file.state)?;
     let dir = file_path.parent().unwrap_or(Path::new("/")).to_owned();
-    Ok(AdoptionTarget { dir, disk: kept })
+    Ok(AdoptionTarget { dir, disk: stored })
 }
 
-/// Puts an adoption that is kept on the state disk over what the boot image brought. Whether there was one.
+/// Replaces the boot image's configuration with an adoption from the state disk. Returns whether
+/// there was one.
 ///
 /// # Errors
-/// It cannot be read or written.
+/// The files cannot be read or written.
 pub fn install(file: &NodeFile, file_path: &Path) -> Result<bool, Error> {
-    let kept = file.state.join(KEPT);
-    let node_toml = kept.join("node.toml");
+    let stored = file.state.join(ADOPTED_DIR);
+    let node_toml = stored.join("node.toml");
     if !node_toml.exists() {
         return Ok(false);
     }
     let text = identity::read_text(&node_toml)?;
     NodeFile::parse(&text).map_err(|reason| Error::Config { path: node_toml.clone(), reason })?;
-    write_to(&file.credentials, file_path, &identity::handed::files_of(&kept)?, &text)?;
+    write_to(&file.credentials, file_path, &identity::handed::files_of(&stored)?, &text)?;
     Ok(true)
 }
 
@@ -110,7 +113,7 @@ fn write_all(dir: &Path, files: &BTreeMap<String, String>, text: &str) -> Result
     write_to(dir, &dir.join("node.toml"), files, text)
 }
 
-/// The credentials first, `node.toml` last: it is what makes them count.
+/// Writes `node.toml` last, because it activates the credentials.
 fn write_to(
     dir: &Path,
     file_path: &Path,
@@ -121,7 +124,7 @@ fn write_to(
     write_public(file_path, text.as_bytes())
 }
 
-/// What the machine remembers under its former name would be taken for damage.
+/// Deletes state stored under the previous name, which the agent would report as corrupt.
 fn forget_former(state: &Path) -> Result<(), Error> {
     for name in ["gossip", "network.json"] {
         identity::handed::remove(&state.join(name))?;
@@ -136,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_adoption_counts_as_a_whole_or_not_at_all() {
+    fn adoption_is_all_or_nothing() {
         let dir = scratch::temp_dir("adopt");
         let bundle = Bundle::create(&dir.join("bundle"), "test", "alice").unwrap();
         let etc = dir.join("etc");
@@ -152,7 +155,7 @@ mod tests {
         let path = etc.join("node.toml");
         fs::write(&path, toml::to_string(&file).unwrap()).unwrap();
         fs::create_dir_all(file.state.join("gossip")).unwrap();
-        let given = Adopt {
+        let request = Adopt {
             name: "n7".into(),
             join: Vec::new(),
             labels: [("rack".to_owned(), "r1".to_owned())].into(),
@@ -160,14 +163,14 @@ mod tests {
         };
         let id = bundle.info.id.as_str();
 
-        let wrong = Adopt { name: "n8".into(), ..given.clone() };
-        let said = adopt(&wrong, &file, &path, Some(id), true).unwrap_err().to_string();
-        assert!(said.contains("those of n7, not n8"), "{said}");
-        let mut rotated = given.clone();
+        let wrong = Adopt { name: "n8".into(), ..request.clone() };
+        let error = adopt(&wrong, &file, &path, Some(id), true).unwrap_err().to_string();
+        assert!(error.contains("those of n7, not n8"), "{error}");
+        let mut rotated = request.clone();
         rotated.files.insert(identity::rotation::FILE.into(), "no ring".into());
-        let said = adopt(&rotated, &file, &path, Some(id), true).unwrap_err().to_string();
-        assert!(said.contains("gossip.ring") && !said.contains("no ring"), "{said}");
-        let mut short = given.clone();
+        let error = adopt(&rotated, &file, &path, Some(id), true).unwrap_err().to_string();
+        assert!(error.contains("gossip.ring") && !error.contains("no ring"), "{error}");
+        let mut short = request.clone();
         short.files.remove("node.key");
         assert!(
             adopt(&short, &file, &path, Some(id), true)
@@ -175,16 +178,17 @@ mod tests {
                 .to_string()
                 .contains("node.key")
         );
-        let said = adopt(&given, &file, &path, Some("00"), true).unwrap_err().to_string();
-        assert!(said.contains("another flock"), "{said}");
+        let error = adopt(&request, &file, &path, Some("00"), true).unwrap_err().to_string();
+        assert!(error.contains("another flock"), "{error}");
         assert_eq!(Credentials::open(&etc).unwrap().node, "new", "nothing has changed");
         assert!(!install(&file, &path).unwrap());
 
         // The flock's key has been rotated.
         let ring = bundle.keys().unwrap().next([]).unwrap();
         ring.write(&dir.join("n7").join(identity::rotation::FILE)).unwrap();
-        let given = Adopt { files: identity::handed::files_of(&dir.join("n7")).unwrap(), ..given };
-        let written = adopt(&given, &file, &path, Some(id), true).unwrap();
+        let request =
+            Adopt { files: identity::handed::files_of(&dir.join("n7")).unwrap(), ..request };
+        let written = adopt(&request, &file, &path, Some(id), true).unwrap();
         assert_eq!(written.disk, Some(file.state.join("adopted")));
         let now = NodeFile::open(&path).unwrap();
         assert!(!now.maintenance && now.name.as_deref() == Some("n7"));
@@ -192,17 +196,17 @@ mod tests {
         assert_eq!(Credentials::open(&etc).unwrap().node, "n7");
         assert!(!file.state.join("gossip").exists(), "that was another name's");
 
-        // The next boot brings what the image has; the disk knows better.
+        // The next boot restores the image's files; the state disk overrides them.
         bundle.issue_node("new", &etc).unwrap();
         fs::write(&path, toml::to_string(&file).unwrap()).unwrap();
         assert!(install(&file, &path).unwrap());
         assert_eq!(Credentials::open(&etc).unwrap().node, "n7");
         assert_eq!(NodeFile::open(&path).unwrap().name.as_deref(), Some("n7"));
 
-        // A later build has adopted it with a key of its own, and the machine went back to this one.
-        let kept = file.state.join("adopted/node.toml");
-        let later = fs::read_to_string(&kept).unwrap().replace("name =", "colour = 3\nname =");
-        fs::write(&kept, later).unwrap();
+        // A newer build wrote a key unknown to this one, and the machine was rolled back.
+        let stored = file.state.join("adopted/node.toml");
+        let later = fs::read_to_string(&stored).unwrap().replace("name =", "colour = 3\nname =");
+        fs::write(&stored, later).unwrap();
         assert!(install(&file, &path).unwrap());
         assert_eq!(NodeFile::open(&path).unwrap().before["colour"].as_integer(), Some(3));
         use std::os::unix::fs::PermissionsExt as _;
@@ -211,8 +215,9 @@ mod tests {
             identity::rotation::Ring::read(&etc.join(identity::rotation::FILE)).unwrap()
                 == Some(ring)
         );
-        let kept = ["node.key", "gossip.key", "gossip.ring"].map(|n| format!("state/adopted/{n}"));
-        for secret in kept.into_iter().chain(["etc/node.key".into(), "etc/gossip.ring".into()]) {
+        let stored =
+            ["node.key", "gossip.key", "gossip.ring"].map(|n| format!("state/adopted/{n}"));
+        for secret in stored.into_iter().chain(["etc/node.key".into(), "etc/gossip.ring".into()]) {
             assert_eq!(
                 fs::metadata(dir.join(&secret)).unwrap().permissions().mode() & 0o777,
                 0o600

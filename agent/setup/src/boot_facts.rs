@@ -1,12 +1,13 @@
-//! What the machine found out by itself: the files that PID 1 and its network keeper leave in the run directory. Pure.
+//! Parses the files that PID 1 and `quelea-netd` write to the run directory during boot.
 //!
-//! | file | from | says |
+//! | file | writer | contents |
 //! |---|---|---|
-//! | `net` | the network keeper | device, address, host name, `label=K=V`, `seed=IP:PORT` |
-//! | `boot` | PID 1 | `label=K=V` and `discover=` of the kernel command line, `state=disk\|memory`, `uuid=`, `fault=PHASE: REASON` |
+//! | `net` | `quelea-netd` | device, address, host name, `label=K=V`, `seed=IP:PORT` |
+//! | `boot` | PID 1 | `label=K=V`, `discover=`, `state=disk\|memory`, `uuid=`, `fault=PHASE: WHY` |
 //! | `labels` beside node.toml | the boot image | `K=V`, one a line |
 //!
-//! Lines are `key=value`; unknown keys and lines that are not understood are ignored: a later PID 1 may say more.
+//! Lines are `key=value`. Unknown keys and malformed lines are ignored, because a newer PID 1 may
+//! write more.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -22,7 +23,7 @@ pub const SEEDS_MAX: usize = 64;
 /// Faults of one boot that are kept; further ones are ignored.
 pub const FAULTS_MAX: usize = 16;
 
-/// What is on the network.
+/// The network configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Net {
     /// The device with the address.
@@ -35,18 +36,18 @@ pub struct Net {
     pub seeds: Vec<SocketAddr>,
 }
 
-/// What PID 1 found.
+/// Facts that PID 1 collected during boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Boot {
     /// Labels of the kernel command line.
     pub labels: Vec<(String, String)>,
-    /// `disk` or `memory`; empty where nobody said.
+    /// `disk` or `memory`; empty if unknown.
     pub state: String,
-    /// The machine's identity; empty where it has none that is its own.
+    /// The SMBIOS UUID; empty if it is missing or not unique.
     pub uuid: String,
-    /// Whether to look for nodes on the link, where the kernel command line says it.
+    /// The value of `quelea.discover`, if the kernel command line has one.
     pub discover: Option<Discover>,
-    /// What went wrong on the way up: `PHASE: REASON`.
+    /// Boot failures, each as `PHASE: REASON`.
     pub faults: Vec<String>,
 }
 
@@ -72,7 +73,7 @@ impl Net {
         net
     }
 
-    /// Reads the file in the run directory; nothing where it is not there (yet).
+    /// Reads the file in the run directory; returns the default if it does not exist yet.
     pub fn read(run: &Path) -> Self {
         Self::parse(&read(&run.join("net")))
     }
@@ -95,13 +96,13 @@ impl Boot {
         boot
     }
 
-    /// Reads the file in the run directory; nothing where there is none.
+    /// Reads the file in the run directory; returns the default if it does not exist.
     pub fn read(run: &Path) -> Self {
         Self::parse(&read(&run.join("boot")))
     }
 }
 
-/// Labels in a file of `K=V` lines; `#` begins a comment.
+/// Parses a file of `K=V` lines; `#` begins a comment.
 pub fn labels(text: &str) -> Vec<(String, String)> {
     let mut labels = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
@@ -110,13 +111,13 @@ pub fn labels(text: &str) -> Vec<(String, String)> {
     labels
 }
 
-/// At most [`FILE_BYTES_MAX`] of a file; empty where there is none.
+/// Reads at most [`FILE_BYTES_MAX`] of a file; empty if it does not exist.
 pub fn read(path: &Path) -> String {
     use std::io::Read as _;
 
     let mut bytes = Vec::new();
     if let Ok(file) = std::fs::File::open(path) {
-        // What could be read is what there is.
+        // After a read error, the bytes read so far are used.
         let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
@@ -142,8 +143,8 @@ fn take_label(text: &str, labels: &mut Vec<(String, String)>) {
     }
 }
 
-/// Whether a SMBIOS UUID tells machines apart. Boards come with all zeroes, all ones, or one of the values below, which
-/// vendors forgot to replace.
+/// Whether a SMBIOS UUID tells machines apart. Boards come with all zeroes, all ones, or one of the
+/// values below, which vendors forgot to replace.
 pub fn uuid_is_own(uuid: &str) -> bool {
     const DUMMIES: [&str; 6] = [
         "03000200-0400-0500-0006-000700080009",
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_network_says() {
+    fn parses_the_net_file() {
         let net = Net::parse(
             "device=eth0\naddress=10.0.0.7\nprefix=24\ngateway=10.0.0.1\nvia=dhcp\nlabel=rack=a3\nlabel=x=y=z\nseed=10.0.0.2:7400\nseed=nonsense\nlater=1\nno line",
         );
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pid_1_says() {
+    fn parses_the_boot_file() {
         let boot = Boot::parse(
             "phase=early start_us=1 end_us=2 ok=true\nlabel=rack=b\ndiscover=on\nstate=disk\nfault=net-up: no carrier\nuuid=4C4C4544-0042-3510-8057-B4C04F503533\n",
         );
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uuid_that_many_machines_have_is_none() {
+    fn placeholder_uuids_are_ignored() {
         for bad in [
             "",
             "00000000-0000-0000-0000-000000000000",

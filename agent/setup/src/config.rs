@@ -1,38 +1,6 @@
-//! A node's configuration: `node.toml`, and what the machine found out where it is silent.
+//! A node's configuration. `docs/node.md` describes every key.
 //!
-//! ```toml
-//! name = "n1"                        # [a-z0-9-]{1,63}, unique in the flock; default: whom the credentials name
-//! address = "10.0.0.11"              # where peers reach this machine; default: what the network gave it
-//! join = ["10.0.0.12:7400"]          # any running nodes; none for the first
-//! discover = "auto"                  # look for nodes on the link: "on", "off", or where `join` and the network name none
-//! credentials = "/etc/quelea"        # what `quelea init node` wrote for this node
-//! state = "/var/lib/quelea"          # images, records, boot counter
-//! run = "/run/quelea"                # sockets, pods, mounts; PID 1 leaves there what it found
-//! maintenance = false                # start without pods and wait for an operator
-//! dev = false                        # of `quelea dev`: no public CA reaches it, so certificates are internal
-//! [labels]                           # over those of `labels`, the kernel command line, the network, in this order
-//! row = "a"
-//! rack = "a3"
-//! power = "p1"
-//! [capacity]                         # for pods; measured where absent
-//! cpu = 7.5
-//! memory_mib = 30000                 # or as specs have it: "30Gi"; the same goes for times and numbers
-//! disk_class = "ssd"                 # for volumes with `class = "ssd"`
-//! [images]                           # how long and how much is kept of images that nothing needs
-//! unused_hours = 168
-//! max_mib = 20000                    # all images together; default: half of the file system
-//! loop_devices = false               # layers go through loop devices, as they do by themselves where the state is in memory
-//! unpack_layers = false              # layers are unpacked into directories, as they are by themselves on kernels before 6.12
-//! second_copies = true               # this node may keep the second copy of an image that only one other has
-//! [registry]                         # how this node reaches registries, see [`fetch::registry`]
-//! proxy = "http://10.0.0.2:3128"     # an HTTP proxy that takes CONNECT; with a login: http://USER:PASSWORD@HOST:PORT
-//! no_proxy = ["registry.lan", "10.0.0.0/8"]       # reached without it
-//! [grants]                           # what pods may have besides what is theirs, see [`pods::grants`]
-//! host_tools = ["/usr/sbin/smartd", "/usr/lib/"]
-//! host_paths = ["/srv/media", "/mnt/backup"]      # directories that pods may mount, and copies of volumes go to
-//! ```
-//!
-//! [`NodeFile`] is the file as written, [`NodeConfig`] what the node goes by.
+//! [`NodeFile`] is `node.toml` as written; [`NodeConfig`] adds what was detected at boot.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -47,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::boot_facts::{Boot, Net};
 use crate::join;
-use crate::spellings;
+use crate::units;
 use crate::unknown_keys;
 
 /// UDP port of gossip and control.
@@ -59,52 +27,48 @@ pub const OVERLAY_PORT: u16 = 7401;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeFile {
-    /// The node's name, unique in the flock; whom the credentials name where absent.
+    /// The node's name, unique in the flock. Default: the name in the credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The address at which peers reach this machine; what the network gave it where absent.
+    /// The address at which peers reach this machine. Default: the one configured at boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// Gossip addresses of any running nodes.
     #[serde(default, deserialize_with = "join::read")]
     pub join: Vec<SocketAddr>,
-    /// Whether to look for nodes on the link; what the kernel command line says where absent, else "auto".
+    /// Whether to discover peers by multicast. Default: the kernel argument, else `auto`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discover: Option<Discover>,
     /// The directory with this node's credentials.
     #[serde(default = "default_credentials")]
     pub credentials: PathBuf,
-    /// What outlives a reboot: images, records, the boot counter.
+    /// Persistent state: images, records, the boot counter.
     #[serde(default = "default_state")]
     pub state: PathBuf,
-    /// What does not: sockets, pods, mounts.
+    /// Runtime state, lost at a reboot: sockets, pods, mounts.
     #[serde(default = "default_run")]
     pub run: PathBuf,
     /// Start without pods and wait for an operator.
-    #[serde(default, deserialize_with = "spellings::truth")]
+    #[serde(default, deserialize_with = "units::truth")]
     pub maintenance: bool,
     /// A node of `quelea dev`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dev: bool,
-    /// Failure domains and whatever else placement may ask for.
+    /// Failure domains and other labels for placement.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// What pods may use.
     #[serde(default)]
     pub capacity: Capacity,
-    /// Ports, where the defaults do not suit.
     #[serde(default)]
     pub ports: Ports,
-    /// How long images that nothing needs are kept.
     #[serde(default)]
     pub images: Images,
-    /// How registries are reached.
     #[serde(default)]
     pub registry: Registry,
     /// Devices, host tools and filters that pods may have.
     #[serde(default)]
     pub grants: pods::grants::GrantsFile,
-    /// The file as it was read, with the keys of a later build: see [`unknown_keys`].
+    /// The original TOML, including keys of newer builds: see [`unknown_keys`].
     #[serde(skip)]
     pub before: toml::Table,
 }
@@ -132,7 +96,7 @@ impl Default for NodeFile {
     }
 }
 
-/// What a node goes by: its file, and what the machine found out where that is silent.
+/// The effective configuration: `node.toml`, with gaps filled from what was detected at boot.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// A node of `quelea dev`.
@@ -140,36 +104,32 @@ pub struct NodeConfig {
     pub name: String,
     /// The address at which peers reach this machine.
     pub address: IpAddr,
-    /// Where the address came from, in words.
+    /// The source of the address, for display.
     pub address_from: String,
     /// Gossip addresses of any running nodes.
     pub join: Vec<SocketAddr>,
-    /// Whether to look for nodes on the link.
     pub discover: Discover,
     /// The directory with this node's credentials.
     pub credentials: PathBuf,
-    /// What outlives a reboot.
+    /// Persistent state.
     pub state: PathBuf,
     pub run: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// Where each label came from, in words.
+    /// The source of each label, for display.
     pub label_from: BTreeMap<String, String>,
-    /// What pods may use.
     pub capacity: Capacity,
     pub ports: Ports,
-    /// How long images that nothing needs are kept.
     pub images: Images,
-    /// How registries are reached.
     pub registry: Registry,
-    /// What pods may have besides what is theirs.
+    /// Host resources that pods may use.
     pub grants: pods::grants::GrantsFile,
 }
 
-/// Whether a node looks for others on its link, by beacons that only its flock can read, and answers theirs.
+/// Whether a node sends and answers multicast beacons, which only its flock can decrypt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Discover {
-    /// Where nobody names it a node to join.
+    /// On if no seeds are configured.
     #[default]
     Auto,
     On,
@@ -177,7 +137,7 @@ pub enum Discover {
 }
 
 impl Discover {
-    /// As the kernel command line has it.
+    /// Parses the value of `quelea.discover`.
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "auto" => Some(Self::Auto),
@@ -188,17 +148,17 @@ impl Discover {
     }
 }
 
-/// What pods may use; measured where absent.
+/// Resources available to pods; measured if absent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Capacity {
-    #[serde(default, deserialize_with = "spellings::cpus")]
+    #[serde(default, deserialize_with = "units::cpus")]
     pub cpu: Option<f64>,
-    #[serde(default, deserialize_with = "spellings::mib")]
+    #[serde(default, deserialize_with = "units::mib")]
     pub memory_mib: Option<u64>,
-    #[serde(default, deserialize_with = "spellings::count")]
+    #[serde(default, deserialize_with = "units::count")]
     pub pods: Option<u32>,
-    /// What the disk of `state` is, for volumes that want one of a class: `ssd`.
+    /// The class of the state disk, such as `ssd`, for volumes that request one.
     pub disk_class: Option<String>,
 }
 
@@ -215,34 +175,35 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The same for the client. `localhost` is no place that all nodes share, so it is meant as the proxy sees it.
+    /// The settings for the registry client. `localhost` goes through the proxy too: it differs on
+    /// each node, so it can only mean the proxy's host.
     #[must_use]
     pub fn settings(&self) -> fetch::registry::Settings {
-        // One that cannot be read was refused with the file.
+        // `NodeFile::parse` has already rejected an invalid proxy.
         let proxy = self.proxy.as_deref().and_then(|proxy| Proxy::parse(proxy).ok());
         let proxy = proxy.map(|proxy| proxy.without(&self.no_proxy.join(",")));
         fetch::registry::Settings { proxy, proxy_loopback: true, ..Default::default() }
     }
 }
 
-/// How long and how much is kept of images that no pod and no spec needs.
+/// Limits for garbage collection of images that no pod or spec uses.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Images {
     /// Hours since the last use here.
-    #[serde(deserialize_with = "spellings::hours")]
+    #[serde(deserialize_with = "units::hours")]
     pub unused_hours: u64,
-    /// All images together, in MiB; half of their file system where absent. What is needed may take more.
-    #[serde(deserialize_with = "spellings::mib", skip_serializing_if = "Option::is_none")]
+    /// Total size of images in MiB; images in use may exceed it. Default: half the file system.
+    #[serde(deserialize_with = "units::mib", skip_serializing_if = "Option::is_none")]
     pub max_mib: Option<u64>,
-    /// This node may be the one that keeps a second copy of an image which only one other has.
-    #[serde(deserialize_with = "spellings::truth")]
+    /// Whether this node may store the second copy of an image that only one node has.
+    #[serde(deserialize_with = "units::truth")]
     pub second_copies: bool,
-    /// Layers go through loop devices, as where the state is in memory.
-    #[serde(deserialize_with = "spellings::truth", skip_serializing_if = "std::ops::Not::not")]
+    /// Mount layers through loop devices, as is automatic when state is in memory.
+    #[serde(deserialize_with = "units::truth", skip_serializing_if = "std::ops::Not::not")]
     pub loop_devices: bool,
-    /// Layers are unpacked into directories, as on kernels before 6.12.
-    #[serde(deserialize_with = "spellings::truth", skip_serializing_if = "std::ops::Not::not")]
+    /// Unpack layers into directories, as is automatic before Linux 6.12.
+    #[serde(deserialize_with = "units::truth", skip_serializing_if = "std::ops::Not::not")]
     pub unpack_layers: bool,
 }
 
@@ -258,7 +219,7 @@ impl Default for Images {
     }
 }
 
-/// The three ports of a node; the same on every node unless the network demands otherwise.
+/// The three ports of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ports {
@@ -325,7 +286,7 @@ impl NodeFile {
         Ok(config)
     }
 
-    /// What a machine writes of it.
+    /// Serialises the file as an adoption writes it.
     ///
     /// # Errors
     /// A number is too large for TOML.
@@ -334,8 +295,8 @@ impl NodeFile {
         Ok(unknown_keys::WRITTEN.to_owned() + &toml::to_string(&table)?)
     }
 
-    /// Fills in what the file leaves to the machine. `name` is whom the credentials name, `image` the labels that came
-    /// with the boot image. `None` while there is no address.
+    /// Fills in what the file leaves out. `name` is the name in the credentials, `image` the boot
+    /// image's labels. Returns `None` while the machine has no address.
     pub fn resolve(
         &self,
         name: &str,
@@ -351,7 +312,7 @@ impl NodeFile {
         let own: Vec<(String, String)> = self.labels.clone().into_iter().collect();
         let mut labels = BTreeMap::new();
         let mut label_from = BTreeMap::new();
-        // The first source that names a label decides; beyond the bound the last sources give way.
+        // The first source that sets a label wins. Beyond `LABELS_MAX`, later labels are dropped.
         for (from, source) in [
             ("node.toml", own.as_slice()),
             ("labels file", image),
@@ -391,7 +352,8 @@ impl NodeFile {
 }
 
 impl NodeConfig {
-    /// What is configured and cannot be meant so: no spec and no expression can name it, or it slipped below a header.
+    /// Warnings about likely mistakes: names that no spec or expression can refer to, and top-level
+    /// keys that ended up below `[labels]`.
     #[must_use]
     pub fn unnamed(&self) -> Vec<String> {
         let label = |(key, value): (&String, &String)| {
@@ -409,33 +371,30 @@ impl NodeConfig {
         labels.chain(class).chain(devices).collect()
     }
 
-    /// Where gossip listens and is reached.
     pub fn gossip_addr(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.ports.gossip)
     }
 
-    /// The multicast group in which this node looks for others, if it does and its address is on a link.
+    /// The multicast group for discovery, if discovery is on and the address is not loopback.
     pub fn discover_group(&self) -> Option<SocketAddr> {
-        let looks = match self.discover {
+        let discovers = match self.discover {
             Discover::On => true,
             Discover::Auto => self.join.is_empty(),
             Discover::Off => false,
         };
         let group = gossip::driver::group_for(self.address, self.ports.gossip);
-        group.filter(|_| looks)
+        group.filter(|_| discovers)
     }
 
-    /// Whether there is nobody to wait for: this node may be the first of its flock.
+    /// Whether this node has no peers to wait for, and so may be the first of its flock.
     pub fn is_first(&self) -> bool {
         self.join.is_empty() && self.discover != Discover::On
     }
 
-    /// Where the overlay listens and is reached.
     pub fn overlay_addr(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.ports.overlay)
     }
 
-    /// Where the API listens and is reached.
     pub fn api_addr(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.ports.api)
     }
@@ -455,6 +414,47 @@ mod tests {
         NodeFile::parse(text).unwrap().resolve("n7", &image, &Boot::parse(boot), &Net::parse(net))
     }
 
+    /// The keys that a table accepts, taken from serde's error for an unknown one.
+    fn keys_of(table: &str) -> Vec<String> {
+        let header = if table.is_empty() { String::new() } else { format!("[{table}]\n") };
+        let error = toml::from_str::<NodeFile>(&(header + "bogus = 1")).unwrap_err();
+        let (_, expected) = error.message().split_once("expected").unwrap();
+        expected.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn the_reference_page_has_every_key_and_its_default() {
+        let page = include_str!("../../../docs/node.md");
+        let (reference, ports) = page.split_once("\n## Ports").unwrap();
+        let rows: BTreeMap<&str, &str> = reference
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
+            .collect();
+        let defaults = toml::Value::try_from(NodeFile::default()).unwrap();
+        let mut keys = Vec::new();
+        for key in keys_of("") {
+            if key != "labels" && defaults.get(&key).is_some_and(toml::Value::is_table) {
+                keys.extend(keys_of(&key).iter().map(|inner| format!("{key}.{inner}")));
+            } else {
+                keys.push(key);
+            }
+        }
+        keys.sort();
+        assert_eq!(rows.keys().collect::<Vec<_>>(), keys.iter().collect::<Vec<_>>());
+        for (key, row) in rows {
+            if let Some(value) = key.split('.').try_fold(&defaults, |table, key| table.get(key)) {
+                assert!(row.starts_with(&format!("`{value}`")), "{key} defaults to {value}");
+            }
+        }
+        let Ports { gossip, overlay, api } = Ports::default();
+        for port in [format!("UDP {gossip}"), format!("UDP {overlay}"), format!("TCP {api}")] {
+            assert!(ports.contains(&port), "{port}");
+        }
+        for example in page.split("```toml\n").skip(1) {
+            NodeFile::parse(example.split_once("```").unwrap().0).unwrap();
+        }
+    }
+
     #[test]
     fn defaults_and_a_round_trip() {
         let file = NodeFile::parse("name = \"n1\"\naddress = \"10.0.0.1\"").unwrap();
@@ -467,25 +467,25 @@ mod tests {
     }
 
     #[test]
-    fn values_are_taken_in_the_spellings_of_specs() {
+    fn values_accept_the_units_of_specs() {
         let text = "maintenance = \"no\"\n[capacity]\ncpu = \"7500m\"\nmemory_mib = \"30Gi\"\npods = \"100\"\n[images]\nunused_hours = \"7d\"\nmax_mib = \"20000\"\nsecond_copies = \"off\"";
         let NodeFile { maintenance, capacity, images, .. } = NodeFile::parse(text).unwrap();
         assert!(!maintenance && !images.second_copies);
         let Capacity { cpu, memory_mib, pods, .. } = capacity;
         assert_eq!((cpu, memory_mib, pods), (Some(7.5), Some(30_720), Some(100)));
         assert_eq!((images.unused_hours, images.max_mib), (168, Some(20_000)));
-        for (text, told) in [
+        for (text, message) in [
             ("maintenance = \"perhaps\"", "neither true nor false"),
             ("[capacity]\nmemory_mib = \"much\"", "`much` is no size"),
             ("[capacity]\ncpu = \"two\"", "`7500m`"),
         ] {
             let error = NodeFile::parse(text).unwrap_err();
-            assert!(error.contains(told), "{error}");
+            assert!(error.contains(message), "{error}");
         }
     }
 
     #[test]
-    fn the_network_gives_what_the_file_leaves_out() {
+    fn address_and_seeds_default_to_those_of_the_network() {
         assert!(resolved("", "", "").is_none(), "no address yet");
         let net = "device=eth0\naddress=10.0.0.9\nseed=10.0.0.2:7400\nseed=10.0.0.9:7400\n";
         let config = resolved("join = [\"10.0.0.2:7400\"]", "", net).unwrap();
@@ -495,37 +495,37 @@ mod tests {
     }
 
     #[test]
-    fn discovery_by_the_file_then_the_kernel_then_for_want_of_seeds() {
-        let looks = |text: &str, boot: &str| {
+    fn discovery_follows_the_file_then_the_kernel_argument_then_the_seeds() {
+        let discovers = |text: &str, boot: &str| {
             let text = format!("address = \"10.0.0.1\"\n{text}");
             let config = resolved(&text, boot, "").unwrap();
             (config.discover_group().is_some(), config.is_first())
         };
         let join = "join = [\"10.0.0.2:7400\"]";
-        assert_eq!(looks("", ""), (true, true));
-        assert_eq!(looks(join, ""), (false, false));
-        assert_eq!(looks(join, "discover=on"), (true, false));
-        assert_eq!(looks("discover = \"off\"", "discover=on"), (false, true));
-        assert_eq!(looks("discover = \"on\"", "discover=off"), (true, false));
+        assert_eq!(discovers("", ""), (true, true));
+        assert_eq!(discovers(join, ""), (false, false));
+        assert_eq!(discovers(join, "discover=on"), (true, false));
+        assert_eq!(discovers("discover = \"off\"", "discover=on"), (false, true));
+        assert_eq!(discovers("discover = \"on\"", "discover=off"), (true, false));
         let own = resolved("address = \"127.0.0.1\"\ndiscover = \"on\"", "", "").unwrap();
         assert_eq!(own.discover_group(), None, "on no link");
     }
 
     #[test]
-    fn labels_by_rank_of_their_source() {
+    fn label_sources_have_a_precedence() {
         let config = resolved(
             "address = \"10.0.0.1\"\n[labels]\nrow = \"file\"",
             "label=row=kernel\nlabel=rack=kernel\nlabel=site=kernel",
             "label=site=dhcp\nlabel=zone=dhcp\nlabel=row=dhcp",
         )
         .unwrap();
-        let told: Vec<(&str, &str, &str)> = config
+        let message: Vec<(&str, &str, &str)> = config
             .labels
             .iter()
             .map(|(k, v)| (k.as_str(), v.as_str(), config.label_from[k].as_str()))
             .collect();
         assert_eq!(
-            told,
+            message,
             [
                 ("power", "p9", "labels file"),
                 ("rack", "i", "labels file"),
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_later_build_are_a_slip_of_people_and_none_of_machines() {
+    fn unknown_keys_are_refused_unless_an_adoption_wrote_the_file() {
         let text = "name = \"n1\"\naddress = \"10.0.0.1\"\ncolour = \"red\"\n[capacity]\ncpu = 2.0\ngpu = 1\n[power]\nmeter = 3\n";
         let refused = NodeFile::parse(text).unwrap_err();
         assert!(refused.contains("line 6") && refused.contains("gpu"), "{refused}");
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_to_join_need_no_port() {
+    fn seeds_default_to_the_gossip_port() {
         let file =
             NodeFile::parse("join = [\"10.0.0.2\", \"10.0.0.3:7500\", \"fd00::1\"]").unwrap();
         let join: Vec<String> = file.join.iter().map(ToString::to_string).collect();
@@ -563,30 +563,30 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_taken_as_everybody_writes_it() {
+    fn a_proxy_url_is_accepted() {
         let text = "[registry]\nproxy = \"http://10.0.0.2:3128\"\nno_proxy = [\"registry.lan\"]";
         let settings = NodeFile::parse(text).unwrap().registry.settings();
         assert_eq!(settings.proxy.unwrap().to_string(), "10.0.0.2:3128");
     }
 
     #[test]
-    fn names_that_no_spec_can_ask_for_are_told() {
+    fn unusable_names_cause_warnings() {
         let text = "[labels]\n\"disk \" = \" ssd\"\n\"a b\" = \"c\"\n[capacity]\ndisk_class = \"SSD\"\n[grants.devices]\nmy_gpu = [\"/dev/null\"]\nkvm = [\"/dev/kvm\"]";
         let file = NodeFile::parse(text).unwrap();
         assert_eq!(file.labels["disk"], "ssd");
         assert_eq!(file.capacity.disk_class.as_deref(), Some("ssd"));
         let config = resolved(&format!("address = \"10.0.0.1\"\n{text}"), "", "").unwrap();
-        let told = config.unnamed().join("\n");
-        assert!(told.contains("\"a b\"") && told.contains("my_gpu"), "{told}");
-        assert_eq!(config.unnamed().len(), 2, "{told}");
-        // It starts as before: what it was given is told in its conditions.
+        let message = config.unnamed().join("\n");
+        assert!(message.contains("\"a b\"") && message.contains("my_gpu"), "{message}");
+        assert_eq!(config.unnamed().len(), 2, "{message}");
+        // The node still starts, and reports the mistake as a condition.
         let slipped = "address = \"10.0.0.1\"\n[labels]\nrack = \"a3\"\nstate = \"/srv/quelea\"";
-        let told = resolved(slipped, "", "").unwrap().unnamed();
-        assert!(told.len() == 1 && told[0].contains("move the line above it"), "{told:?}");
+        let message = resolved(slipped, "", "").unwrap().unnamed();
+        assert!(message.len() == 1 && message[0].contains("move the line above it"), "{message:?}");
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_mistake() {
         let cases = [
             ("name = \"n1\"\naddress = \"10.0.0.1\"\njoined = []", "line 3"),
             ("discover = \"yes\"", "expected one of `auto`, `on`, `off`"),

@@ -1,12 +1,12 @@
-//! What this machine has: CPUs, memory, the agent's own size, and the clocks.
+//! Facts about this machine and process: CPUs, memory, kernel version and clocks.
 
 use std::time::Instant;
 
 pub use gossip::driver::wall_ms;
 
-/// Memory that pods never get, for the kernel and the agent: 256 MiB or a sixteenth, whichever is less.
+/// Memory reserved for the kernel and the agent: 256 MiB or a sixteenth, whichever is less.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// Pods on one node where the configuration says nothing; its IPv4 prefix holds 253.
+/// The default limit of pods on a node; its IPv4 prefix holds 253.
 pub const PODS_MAX: u32 = 250;
 
 /// Microseconds on a monotonic clock since this process started, and milliseconds since 1970.
@@ -32,23 +32,23 @@ impl Clock {
     }
 }
 
-/// Thousandths of all CPUs that this process may use.
+/// The CPUs that this process may use, in millicores.
 pub fn cpu_milli() -> u64 {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     u64::try_from(cpus).unwrap_or(1).saturating_mul(1000)
 }
 
-/// Bytes of memory for pods: all there is less a reserve.
+/// Bytes of memory for pods: the total less the reserve.
 pub fn memory_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = field_kib(&text, "MemTotal:").unwrap_or(0) << 10;
     total - RESERVE_BYTES_MAX.min(total / 16)
 }
 
-/// The first Linux on which Quelea is tested: an overlay over idmapped layers came shortly before, with 5.19.
+/// The oldest tested kernel. overlayfs on idmapped layers needs 5.19.
 const LINUX_MIN: (u32, u32) = (6, 1);
 
-/// What this machine's kernel is too old for, with the line that installs a newer one.
+/// An error message with upgrade instructions if this machine's kernel is too old.
 #[must_use]
 pub fn old_kernel() -> Option<String> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -56,7 +56,7 @@ pub fn old_kernel() -> Option<String> {
     too_old(release.trim(), &system)
 }
 
-/// The same of any machine, by its `uname -r` and /etc/os-release.
+/// Like [`old_kernel`], for a machine with this `uname -r` and /etc/os-release.
 #[must_use]
 pub fn too_old(release: &str, system: &str) -> Option<String> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
@@ -69,25 +69,23 @@ pub fn too_old(release: &str, system: &str) -> Option<String> {
         value.unwrap_or_default().trim_matches('"').to_owned()
     };
     let newer = match (field("ID").as_str(), field("VERSION_CODENAME").as_str()) {
-        ("debian", codename @ "bullseye") => format!(
-            "`apt-get install -t {codename}-backports linux-image-amd64` and start the machine again"
-        ),
-        ("ubuntu", "jammy") => {
-            "`apt-get install linux-generic-hwe-22.04` and start the machine again".to_owned()
+        ("debian", codename @ "bullseye") => {
+            format!("`apt-get install -t {codename}-backports linux-image-amd64` and reboot")
         }
+        ("ubuntu", "jammy") => "`apt-get install linux-generic-hwe-22.04` and reboot".to_owned(),
         _ => "install a newer one: Debian 12 and Ubuntu 24.04 have it".to_owned(),
     };
     let (major, minor) = LINUX_MIN;
     Some(format!("Linux {release} cannot run images, which takes {major}.{minor}: {newer}"))
 }
 
-/// Resident memory of this process, in bytes; 0 where /proc does not tell.
+/// Resident memory of this process, in bytes; 0 if unknown.
 pub fn rss_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     field_kib(&text, "VmRSS:").unwrap_or(0) << 10
 }
 
-/// Memory of this process that is no page of a file, in bytes.
+/// Anonymous resident memory of this process, in bytes.
 #[must_use]
 pub fn own_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -99,7 +97,7 @@ pub fn field_kib(text: &str, name: &str) -> Option<u64> {
     line.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// CPU time of this process since its start, in microseconds; 0 where the kernel does not tell.
+/// CPU time of this process since its start, in microseconds; 0 if unknown.
 pub fn own_cpu_us() -> u64 {
     use nix::sys::resource::{UsageWho, getrusage};
 
@@ -110,13 +108,13 @@ pub fn own_cpu_us() -> u64 {
     getrusage(UsageWho::RUSAGE_SELF).map_or(0, |u| us(u.user_time()) + us(u.system_time()))
 }
 
-/// The kernel's release; empty where it does not tell.
+/// The kernel's release; empty if unknown.
 pub fn kernel() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     text.trim().to_owned()
 }
 
-/// When the kernel started, in milliseconds since 1970 by the clock of now; 0 where it does not tell.
+/// When the kernel started, in milliseconds since 1970 by the current clock; 0 if unknown.
 pub fn booted_ms() -> u64 {
     let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
     let seconds = text.split_ascii_whitespace().next().and_then(|s| s.parse::<f64>().ok());
@@ -137,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_something() {
+    fn reads_cpus_and_memory() {
         assert!(cpu_milli() >= 1000);
         assert!(memory_bytes() > 64 << 20);
         assert!(rss_bytes() > 100 << 10 && own_bytes() < rss_bytes());
@@ -145,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn an_old_kernel_is_told_with_what_to_install() {
+    fn the_error_for_an_old_kernel_says_what_to_install() {
         for release in ["6.1.0-28-amd64", "6.8.0", "6.12.6-amd64", "7.0.1", "6.18.5", ""] {
             assert_eq!(too_old(release, ""), None, "{release}");
         }
         let bullseye = "ID=debian\nVERSION_CODENAME=bullseye\n";
-        let said = too_old("5.10.0-28-amd64", bullseye).unwrap();
-        assert!(said.contains("-t bullseye-backports") && said.contains("6.1"), "{said}");
+        let message = too_old("5.10.0-28-amd64", bullseye).unwrap();
+        assert!(message.contains("-t bullseye-backports") && message.contains("6.1"), "{message}");
         let jammy = "VERSION_CODENAME=jammy\nID=ubuntu\n";
         assert!(too_old("5.15.0-91-generic", jammy).unwrap().contains("hwe-22.04"));
         assert!(too_old("6.0.9", "ID=\"alpine\"").unwrap().contains("Debian 12"));

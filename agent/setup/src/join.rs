@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize as _, Deserializer};
 
-/// Stands for the flock's port until the whole file is read.
-const UNSAID: u16 = 0;
+/// A placeholder until `[ports]` has been parsed.
+const NO_PORT: u16 = 0;
 
 /// Reads a list of `IP` or `IP:PORT`.
 pub(crate) fn read<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr>, D::Error> {
@@ -14,7 +14,7 @@ pub(crate) fn read<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr
         let text = text.trim();
         text.parse::<SocketAddr>()
             .or_else(|_| {
-                text.trim_matches(['[', ']']).parse().map(|ip: IpAddr| (ip, UNSAID).into())
+                text.trim_matches(['[', ']']).parse().map(|ip: IpAddr| (ip, NO_PORT).into())
             })
             .map_err(|_| {
                 serde::de::Error::custom(format!(
@@ -25,7 +25,7 @@ pub(crate) fn read<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr
     texts.iter().map(one).collect()
 }
 
-/// Fills in the port where none was named: it is the same on every node.
+/// Sets the default port on addresses that have none.
 pub(crate) fn fill(join: &mut [SocketAddr], port: u16) {
-    join.iter_mut().filter(|at| at.port() == UNSAID).for_each(|at| at.set_port(port));
+    join.iter_mut().filter(|at| at.port() == NO_PORT).for_each(|at| at.set_port(port));
 }

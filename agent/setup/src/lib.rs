@@ -1,5 +1,6 @@
-//! How a machine becomes a node: its configuration ([`config`]), what it found out at boot ([`boot_facts`]), what it has ([`host`]),
-//! what an operator gives a machine without a flock ([`adopt`]), a node as a service of systemd ([`service`]), and the next kernel ([`upgrade`]).
+//! How a machine becomes a node: configuration ([`config`]), facts from boot ([`boot_facts`]) and
+//! about the host ([`host`]), adoption ([`adopt`]), the systemd service ([`service`]) and kernel
+//! upgrades ([`upgrade`]).
 
 pub mod adopt;
 pub mod boot_facts;
@@ -7,6 +8,6 @@ pub mod config;
 pub mod host;
 mod join;
 pub mod service;
-mod spellings;
+mod units;
 pub mod unknown_keys;
 pub mod upgrade;

@@ -1,17 +1,18 @@
-//! Keys of a later build in a `node.toml` that a machine wrote. What people write is refused where it has a key that nobody knows, for that is
-//! a slip; a machine makes none, and must start with what a later build left it. The keys stay in the file for that build.
+//! Forward compatibility of a generated `node.toml`. An unknown key in a handwritten file is a typo
+//! and is refused. In a generated file it comes from a newer build: the agent must still start, and
+//! keeps the key for that build.
 
 use serde::de::DeserializeOwned;
 use toml::Table;
 use toml::de::{DeTable, DeValue, Deserializer, Error};
 
-/// What such a file begins with.
+/// The first line of a generated file. Existing files are recognised by it, so it must not change.
 pub const WRITTEN: &str = "# Written at an adoption. Keys of later versions are passed over.\n";
 
-/// Reads a file that a machine wrote.
+/// Parses a generated file, skipping unknown keys.
 ///
 /// # Errors
-/// It is no TOML, or a known key does not hold what it should.
+/// The text is not TOML, or a known key has an invalid value.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let mut document = DeTable::parse(text)?;
     loop {
@@ -27,7 +28,7 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     }
 }
 
-/// Removes the key at this place of the text; false where there is none.
+/// Removes the key that starts at byte `at` of the text. Returns whether there was one.
 fn remove(table: &mut DeTable<'_>, at: usize) -> bool {
     if let Some(key) = table.keys().find(|key| key.span().start == at).cloned() {
         return table.remove(&key).is_some();
@@ -38,7 +39,7 @@ fn remove(table: &mut DeTable<'_>, at: usize) -> bool {
     })
 }
 
-/// What is written in place of `before`, with the keys that only `before` has.
+/// Adds to `new` the keys that only `before` has.
 #[must_use]
 pub fn keep(mut new: Table, before: &Table) -> Table {
     for (key, value) in before {

@@ -1,8 +1,9 @@
-//! Upgrades: what an operator signs, and how a new kernel is staged on a node before PID 1 starts it.
+//! Kernel upgrades: the order that an operator signs, and how a node stages it for PID 1.
 //!
-//! The body of the request is one stream: the length of the signed order (4 bytes, big endian), the order, the kernel, the
-//! initramfs. The order is verified before anything is written, the files against its digests before they count. The machine's own
-//! files go in front of the initramfs, which need not bring any: a boot image is the same for every machine.
+//! The request body is one stream: the length of the signed order (4 bytes, big endian), the order,
+//! the kernel, the initramfs. The signature is verified before anything is written, and the files'
+//! digests before they are used. The node's own files are prepended to the initramfs, so one boot
+//! image serves every machine.
 
 mod own;
 
@@ -16,7 +17,7 @@ use initd::machine::cmdline::TRIAL_S;
 use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-/// Keeps this use of an operator's key apart from all others.
+/// The domain separator of the signature.
 const DOMAIN: &[u8] = b"quelea upgrade v1\0";
 /// The largest kernel or initramfs, in bytes.
 pub const FILE_BYTES_MAX: u64 = 512 << 20;
@@ -24,10 +25,10 @@ pub const FILE_BYTES_MAX: u64 = 512 << 20;
 pub const CMDLINE_BYTES_MAX: usize = 2048;
 /// The largest signed order, in bytes.
 const ORDER_BYTES_MAX: usize = 8 * 1024;
-/// The word of the kernel command line that names the boot image, as an upgrade gave it.
+/// The kernel argument with the boot image's id.
 pub const IMAGE_WORD: &str = "quelea.image=";
-/// The word of the kernel command line that puts a kernel on trial: seconds until PID 1 goes back.
-const TRIAL_WORD: &str = "quelea.trial=";
+/// The kernel argument with the seconds after which PID 1 rolls back an unconfirmed kernel.
+const TRIAL_ARGUMENT: &str = "quelea.trial=";
 
 /// One file of a boot image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,23 +37,21 @@ pub struct Part {
     pub sha256: [u8; 32],
 }
 
-/// What a node is to run.
+/// An instruction to one node to boot another kernel and initramfs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// The node it is for.
     pub node: String,
     pub kernel: Part,
     pub initramfs: Part,
-    /// The kernel command line; that of now where absent.
+    /// The kernel command line; the current one if absent.
     pub cmdline: Option<String>,
-    /// Seconds after which PID 1 goes back unless the node is healthy; 0 for none.
+    /// Seconds after which PID 1 rolls back unless the node is healthy; 0 for no trial.
     pub trial_s: u32,
-    /// The operator's clock, in milliseconds since 1970; makes each order another.
+    /// The operator's clock, in milliseconds since 1970; makes each order unique.
     pub at_ms: u64,
 }
 
 impl Part {
-    /// Of a file's bytes.
     pub fn of(bytes: &[u8]) -> Self {
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, bytes).as_ref());
@@ -93,7 +92,7 @@ impl Order {
         Ok([&length.to_be_bytes()[..], &signed].concat())
     }
 
-    /// Verifies a signed order; the name is the operator's.
+    /// Verifies a signed order and returns it with the signing operator's name.
     pub fn verify<'a>(
         signed: &[u8],
         node: &str,
@@ -109,21 +108,21 @@ impl Order {
         Ok((order, name))
     }
 
-    /// By what a node says that it runs this image.
+    /// The id that a node reports while it runs this image.
     pub fn image(&self) -> String {
         let payload = postcard::to_stdvec(self).unwrap_or_default();
         identity::hex::encode(digest(&SHA256, &payload).as_ref()).chars().take(12).collect()
     }
 
-    /// The whole kernel command line; `running` is that of now.
+    /// The complete kernel command line; `running` is the current one.
     pub fn full_cmdline(&self, running: &str) -> String {
-        let own = [IMAGE_WORD, TRIAL_WORD, "BOOT_IMAGE=", "initrd="];
+        let own = [IMAGE_WORD, TRIAL_ARGUMENT, "BOOT_IMAGE=", "initrd="];
         let words = self.cmdline.as_deref().unwrap_or(running).split_ascii_whitespace();
         let mut words: Vec<String> =
             words.filter(|w| !own.iter().any(|o| w.starts_with(o))).map(str::to_owned).collect();
         words.push(format!("{IMAGE_WORD}{}", self.image()));
         if self.trial_s > 0 {
-            words.push(format!("{TRIAL_WORD}{}", self.trial_s));
+            words.push(format!("{TRIAL_ARGUMENT}{}", self.trial_s));
         }
         words.join(" ")
     }
@@ -135,7 +134,7 @@ enum State {
     Files,
 }
 
-/// Takes the stream of a request in, in pieces of any size.
+/// Receives the body of an upgrade request in chunks of any size.
 pub struct UpgradeReceiver {
     dir: PathBuf,
     node: String,
@@ -145,23 +144,23 @@ pub struct UpgradeReceiver {
     own: PathBuf,
     state: State,
     order: Option<(Order, String)>,
-    place: Option<Place>,
-    /// The file being written: which of the two, and what is missing of it.
+    staging: Option<StagingDir>,
+    /// The file being written: its index in `NAMES`, its hash so far and the bytes still expected.
     file: Option<(usize, File, Context, u64)>,
     done: usize,
 }
 
-/// The directory that is staged in. Nobody else stages there meanwhile: two uploads would mix their files.
-struct Place {
+/// The staging directory, locked so that two uploads cannot mix their files.
+struct StagingDir {
     dir: PathBuf,
     _lock: File,
-    whole: bool,
+    complete: bool,
 }
 
-impl Drop for Place {
-    /// Half a boot image is worth nothing, and takes memory where it lies in a tmpfs.
+impl Drop for StagingDir {
+    /// Deletes an incomplete image, which would use memory on a tmpfs.
     fn drop(&mut self) {
-        if !self.whole {
+        if !self.complete {
             let _ = fs::remove_dir_all(&self.dir);
         }
     }
@@ -171,8 +170,8 @@ const INITRD: &str = "initrd";
 const NAMES: [&str; 2] = ["kernel", INITRD];
 
 impl UpgradeReceiver {
-    /// Stages below `dir`, which is emptied. `running` is the kernel command line of now, `own` the directory of the files that
-    /// make this machine the node that it is.
+    /// Stages in `dir`, which is emptied first. `running` is the current kernel command line, `own`
+    /// the directory with the node's configuration and credentials.
     pub fn new(
         dir: &Path,
         node: &str,
@@ -188,16 +187,17 @@ impl UpgradeReceiver {
             own: own.into(),
             state: State::Length(Vec::new()),
             order: None,
-            place: None,
+            staging: None,
             file: None,
             done: 0,
         }
     }
 
-    /// Takes the next piece in.
+    /// Receives the next chunk.
     ///
     /// # Errors
-    /// It is not what an operator signed: nothing of it counts. Files that cannot be written.
+    /// The data does not match what an operator signed, or a file cannot be written. Nothing stays
+    /// staged.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             match &mut self.state {
@@ -230,12 +230,13 @@ impl UpgradeReceiver {
         let path = self.dir.with_extension("lock");
         let lock = File::create(&path).map_err(|e| Error::io("write", &path, e))?;
         lock.try_lock().map_err(|e| match e {
-            fs::TryLockError::WouldBlock => {
-                bad(format!("another upgrade of {} is being uploaded: wait for its end", self.node))
-            }
+            fs::TryLockError::WouldBlock => bad(format!(
+                "another upgrade of {} is being uploaded: wait for it to finish",
+                self.node
+            )),
             fs::TryLockError::Error(e) => Error::io("lock", &path, e),
         })?;
-        self.place = Some(Place { dir: self.dir.clone(), _lock: lock, whole: false });
+        self.staging = Some(StagingDir { dir: self.dir.clone(), _lock: lock, complete: false });
         match fs::remove_dir_all(&self.dir) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                 return Err(Error::io("remove", &self.dir, e));
@@ -252,7 +253,7 @@ impl UpgradeReceiver {
 
     fn file_bytes(&mut self, bytes: &mut &[u8]) -> Result<(), Error> {
         let (Some(part), Some(name)) = (self.part(), NAMES.get(self.done)) else {
-            return Err(bad("there is more than the files"));
+            return Err(bad("unexpected data after the initramfs"));
         };
         let path = self.dir.join(name);
         if self.file.is_none() {
@@ -281,14 +282,15 @@ impl UpgradeReceiver {
         Ok(())
     }
 
-    /// All of it has come: the directory for PID 1, the order, and who signed it.
+    /// Completes the upload. Returns the directory for PID 1, the order and its signer.
     ///
     /// # Errors
-    /// Something is missing; a file that cannot be written.
+    /// The upload is incomplete, or a file cannot be written.
     pub fn finish(self) -> Result<(PathBuf, Order, String), Error> {
         let all = self.done == NAMES.len();
-        let (Some((order, by)), Some(mut place)) = (self.order.filter(|_| all), self.place) else {
-            return Err(bad("it broke off"));
+        let (Some((order, by)), Some(mut staging)) = (self.order.filter(|_| all), self.staging)
+        else {
+            return Err(bad("the upload is incomplete"));
         };
         let path = self.dir.join("cmdline");
         let line = order.full_cmdline(&self.running);
@@ -296,7 +298,7 @@ impl UpgradeReceiver {
             return Err(bad(format!("the kernel command line has {} bytes", line.len())));
         }
         fs::write(&path, line).map_err(|e| Error::io("write", &path, e))?;
-        place.whole = true;
+        staging.complete = true;
         Ok((self.dir, order, by))
     }
 }
@@ -315,13 +317,13 @@ mod tests {
 
     use super::*;
 
-    struct Kit {
+    struct Fixture {
         dir: PathBuf,
         key: OperatorKey,
         operators: Vec<([u8; 32], String)>,
     }
 
-    impl Kit {
+    impl Fixture {
         fn new(name: &str) -> Self {
             let dir = scratch::temp_dir(name);
             let bundle = Bundle::create(&dir.join("b"), "b", "alice").unwrap();
@@ -348,18 +350,18 @@ mod tests {
         }
     }
 
-    fn stream(kit: &Kit, order: &Order) -> Vec<u8> {
-        [&order.sign(&kit.key).unwrap()[..], b"kernel", b"initramfs"].concat()
+    fn stream(fixture: &Fixture, order: &Order) -> Vec<u8> {
+        [&order.sign(&fixture.key).unwrap()[..], b"kernel", b"initramfs"].concat()
     }
 
     #[test]
     fn a_signed_image_is_staged_from_pieces_of_any_size() {
-        let kit = Kit::new("upgrade");
-        fs::create_dir(kit.dir.join("own")).unwrap();
-        fs::write(kit.dir.join("own/node.toml"), "name = n1").unwrap();
-        let bytes = stream(&kit, &order());
+        let fixture = Fixture::new("upgrade");
+        fs::create_dir(fixture.dir.join("own")).unwrap();
+        fs::write(fixture.dir.join("own/node.toml"), "name = n1").unwrap();
+        let bytes = stream(&fixture, &order());
         for size in [1, 7, 64, 1 << 20] {
-            let mut staging = kit.staging();
+            let mut staging = fixture.staging();
             for piece in bytes.chunks(size) {
                 staging.write(piece).unwrap();
             }
@@ -373,56 +375,56 @@ mod tests {
             let image = order().image();
             assert_eq!(line, format!("console=ttyS0 quelea.image={image} quelea.trial=60"));
         }
-        fs::remove_dir_all(&kit.dir).unwrap();
+        fs::remove_dir_all(&fixture.dir).unwrap();
     }
 
     #[test]
-    fn what_no_operator_signed_is_not_staged() {
-        let kit = Kit::new("upgrade-bad");
-        let staged = kit.dir.join("kexec");
-        let good = stream(&kit, &order());
-        let head = order().sign(&kit.key).unwrap().len();
+    fn unsigned_or_altered_data_is_not_staged() {
+        let fixture = Fixture::new("upgrade-bad");
+        let staged = fixture.dir.join("kexec");
+        let good = stream(&fixture, &order());
+        let head = order().sign(&fixture.key).unwrap().len();
         for at in 0..good.len() {
             let mut bytes = good.clone();
             bytes[at] ^= 1;
-            let mut staging = kit.staging();
+            let mut staging = fixture.staging();
             let result = staging.write(&bytes).and_then(|()| staging.finish().map(drop));
             assert!(result.is_err(), "byte {at} flipped and still staged");
             assert!(at >= head || !staged.exists(), "byte {at}: written before it was verified");
             assert!(!staged.join("cmdline").exists(), "byte {at}");
         }
-        let other = Kit::new("upgrade-other");
-        let mut staging = kit.staging();
+        let other = Fixture::new("upgrade-other");
+        let mut staging = fixture.staging();
         assert!(matches!(staging.write(&stream(&other, &order())), Err(Error::Untrusted { .. })));
         let elsewhere = Order { node: "n2".into(), ..order() };
-        let said = kit.staging().write(&stream(&kit, &elsewhere)).unwrap_err().to_string();
-        assert!(said.contains("signed for n2"), "{said}");
+        let error = fixture.staging().write(&stream(&fixture, &elsewhere)).unwrap_err().to_string();
+        assert!(error.contains("signed for n2"), "{error}");
         for (order, words) in [
             (Order { trial_s: 9999, ..order() }, "trial"),
             (Order { cmdline: Some("a\nb".into()), ..order() }, "one line"),
             (Order { kernel: Part::of(b""), ..order() }, "kernel has 0 bytes"),
         ] {
-            assert!(order.sign(&kit.key).unwrap_err().to_string().contains(words), "{words}");
+            assert!(order.sign(&fixture.key).unwrap_err().to_string().contains(words), "{words}");
         }
-        let mut broken = kit.staging();
+        let mut broken = fixture.staging();
         broken.write(good.get(..good.len() - 1).unwrap()).unwrap();
         assert!(staged.exists());
         drop(broken);
         assert!(!staged.exists(), "an upload that broke off is left behind");
-        let mut first = kit.staging();
+        let mut first = fixture.staging();
         first.write(good.get(..good.len() - 1).unwrap()).unwrap();
-        assert!(kit.staging().finish().is_err(), "nothing was sent");
-        let said = kit.staging().write(&good).unwrap_err().to_string();
-        assert!(said.contains("another upgrade of n1"), "{said}");
+        assert!(fixture.staging().finish().is_err(), "nothing was sent");
+        let error = fixture.staging().write(&good).unwrap_err().to_string();
+        assert!(error.contains("another upgrade of n1"), "{error}");
         first.write(&good[good.len() - 1..]).unwrap();
         first.finish().unwrap();
-        let mut short = kit.staging();
+        let mut short = fixture.staging();
         short.write(good.get(..good.len() - 1).unwrap()).unwrap();
         assert!(short.finish().is_err());
-        let mut long = kit.staging();
+        let mut long = fixture.staging();
         assert!(long.write(&[&good[..], b"x"].concat()).is_err());
-        for kit in [kit, other] {
-            fs::remove_dir_all(&kit.dir).unwrap();
+        for fixture in [fixture, other] {
+            fs::remove_dir_all(&fixture.dir).unwrap();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `quelea doctor`: what stands against a machine as a node, or troubles one, with the line that mends it.
+//! `quelea doctor`: checks whether machines can be nodes, and prints a fix for each problem.
 
 use std::io::Write as _;
 use std::process::{Command, ExitCode, Stdio};
@@ -18,24 +18,24 @@ use crate::output;
 /// `quelea doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
-    /// Machines, as `quelea up` takes them; this one where none is named
+    /// Machines, as `quelea up` takes them [default: this machine]
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
 }
 
-/// A finding as programs read it.
+/// A finding in the JSON output.
 #[derive(Serialize)]
 struct Row {
-    /// As it was named; empty for this machine.
+    /// The host as given; empty for this machine.
     host: String,
     #[serde(flatten)]
     finding: Finding,
 }
 
-/// Looks at machines and prints what it finds. It ends with 1 where one of them cannot be a node.
+/// Checks machines and prints the findings. Exits with 1 if one of them cannot be a node.
 ///
 /// # Errors
-/// A machine cannot be looked at.
+/// A machine is unreachable.
 pub fn run(args: &Doctor, format: Format) -> Result<ExitCode> {
     let script = service::look();
     let mut rows = Vec::new();
@@ -44,15 +44,15 @@ pub fn run(args: &Doctor, format: Format) -> Result<ExitCode> {
         rows.extend(all.map(|finding| Row { host: host.into(), finding }));
     };
     if args.hosts.is_empty() {
-        let facts = Facts::parse(&here(&script)?);
+        let facts = Facts::parse(&run_locally(&script)?);
         add("", &facts, facts.clock_s);
     }
     let sockets = Sockets::new()?;
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     for (number, host) in args.hosts.iter().enumerate() {
         match Ssh::open(&sockets, number, host).and_then(|ssh| ssh.script(&script)) {
-            Ok(said) => add(host, &Facts::parse(&said), now_s()),
-            Err(error) => silent.push(format!("{host}: {error:#}")),
+            Ok(output) => add(host, &Facts::parse(&output), now_s()),
+            Err(error) => unreachable.push(format!("{host}: {error:#}")),
         }
     }
     match format {
@@ -64,17 +64,17 @@ pub fn run(args: &Doctor, format: Format) -> Result<ExitCode> {
         }
         Format::Table | Format::Wide => output::print(format_args!("{}", table(&rows))),
     }
-    if !silent.is_empty() {
-        bail!("{}", silent.join("\n"));
+    if !unreachable.is_empty() {
+        bail!("{}", unreachable.join("\n"));
     }
     let fault = rows.iter().any(|row| row.finding.level == Level::Fault);
     Ok(ExitCode::from(u8::from(fault)))
 }
 
-/// What a script prints on this machine.
-fn here(script: &str) -> Result<String> {
+/// Runs a script on this machine and returns its output.
+fn run_locally(script: &str) -> Result<String> {
     if !nix::unistd::geteuid().is_root() {
-        eprintln!("not everything is seen without root: `sudo quelea doctor`");
+        eprintln!("some checks need root: `sudo quelea doctor`");
     }
     let mut child = Command::new("sh")
         .arg("-s")
@@ -87,7 +87,7 @@ fn here(script: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&child.wait_with_output()?.stdout).into_owned())
 }
 
-/// One line a finding, and what mends it below.
+/// One line per finding, with the fix below it.
 fn table(rows: &[Row]) -> String {
     let (mut text, mut last) = (String::new(), "");
     for Row { host, finding: Finding { check, level, found, mend } } in rows {

@@ -1,4 +1,4 @@
-//! `quelea remove`: takes a node out of the flock and off its machine.
+//! `quelea remove`: removes a node from the flock and uninstalls it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::flocks::{self, Host, Hosts};
 use crate::output;
 
-/// How long the others may take to see that it has left.
+/// How long to wait until the other nodes see that it has left.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `quelea remove`.
@@ -27,10 +27,10 @@ pub struct Remove {
     /// The node's name, or its machine as `quelea up` takes it
     #[arg(value_name = "NODE|HOST")]
     target: String,
-    /// Delete its state, too: images, logs, and what its volumes still hold, which is named first
+    /// Also delete its images, logs and volumes; the volumes are listed first
     #[arg(long)]
     purge: bool,
-    /// Do not wait for its pods to run elsewhere: they end with it
+    /// Stop its pods without waiting for them to run elsewhere
     #[arg(long)]
     force: bool,
     /// Give up after this many seconds if pods cannot move; nothing is removed then
@@ -38,24 +38,24 @@ pub struct Remove {
     timeout: u64,
 }
 
-/// Drains the node, ends it, cleans its machine and forgets it.
+/// Drains, stops, uninstalls and forgets the node.
 ///
 /// # Errors
-/// Why it stays, or what of it does.
+/// The node cannot be drained or reached, or was volumes partly uninstalled.
 pub fn run(args: &Remove, global: &Global) -> Result<()> {
-    // What another flock has left goes without its keys.
+    // With --force, another flock's node can be removed without that flock's keys.
     let dir = match flocks::directory(global) {
         Err(_) if args.force => None,
         dir => Some(dir?),
     };
     let _lock = dir.as_deref().map(|dir| flocks::lock(Some(dir))).transpose()?;
     let mut hosts = dir.as_deref().map(Hosts::read).transpose()?.unwrap_or_default();
-    let is_meant = |host: &&Host| {
+    let is_target = |host: &&Host| {
         host.name == args.target
             || host.ssh == args.target
             || host.address.to_string() == args.target
     };
-    let known = hosts.nodes.iter().find(is_meant).cloned();
+    let known = hosts.nodes.iter().find(is_target).cloned();
     let sockets = Sockets::new()?;
     let ssh = known.as_ref().map_or(args.target.as_str(), |host| host.ssh.as_str());
     let ssh = Ssh::open(&sockets, 0, ssh)?;
@@ -65,7 +65,7 @@ pub fn run(args: &Remove, global: &Global) -> Result<()> {
     let other = facts.flock.as_ref().filter(is_other);
     if let Some(other) = other.filter(|_| !args.force) {
         bail!(
-            "{} is a node of another flock, {:?} ({}): name that one by --flock; --force takes it off the machine without a word to its flock",
+            "{} is a node of another flock, {:?} ({}): select that flock with --flock; --force uninstalls the node without notifying its flock",
             args.target,
             other.name,
             other.id
@@ -75,18 +75,18 @@ pub fn run(args: &Remove, global: &Global) -> Result<()> {
     let name = named.or(known.map(|host| host.name));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let context = match (&name, &dir) {
-        (Some(name), Some(dir)) if other.is_none() => others(global, dir, &hosts, name),
+        (Some(name), Some(dir)) if other.is_none() => other_node(global, dir, &hosts, name),
         _ => None,
     };
     match (&name, &context) {
         (Some(name), Some(context)) => runtime.block_on(leave(context, name, args))?,
-        (Some(name), None) if !args.force && facts.active => bail!(
-            "no other node answers, so nobody takes over what {name} runs: --force ends that with it"
-        ),
+        (Some(name), None) if !args.force && facts.active => {
+            bail!("no other node answers, so the pods of {name} cannot move: --force stops them")
+        }
         _ => {}
     }
     ssh.script(&service::remove(args.purge))
-        .context("a part of the node remains: the same command goes on")?;
+        .context("the node is only partly removed: repeat the command")?;
     if let (Some(name), Some(dir), None) = (&name, &dir, other) {
         if let Some(context) = &context {
             runtime.block_on(forget(context, name))?;
@@ -115,8 +115,8 @@ pub fn run(args: &Remove, global: &Global) -> Result<()> {
     }
 }
 
-/// Another node of the flock, by which this one is drained and forgotten. `None`: it is the last one, or no other answers.
-fn others(global: &Global, dir: &Path, hosts: &Hosts, name: &str) -> Option<Context> {
+/// Connects to another node, which drains and forgets this one. `None` if no other node answers.
+fn other_node(global: &Global, dir: &Path, hosts: &Hosts, name: &str) -> Option<Context> {
     let others = hosts.nodes.iter().filter(|host| host.name != name);
     let others: Vec<&Host> = others.collect();
     let (other, addr) = flocks::first_answer(&others)?;
@@ -124,7 +124,7 @@ fn others(global: &Global, dir: &Path, hosts: &Hosts, name: &str) -> Option<Cont
     Context::find(&Global { node, flock: Some(dir.into()), ..global.clone() }).ok()
 }
 
-/// Has its pods moved, and names what is lost with its disk.
+/// Drains the node and lists the volumes that exist only on its disk.
 async fn leave(context: &Context, name: &str, args: &Remove) -> Result<()> {
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     let Some(node) = nodes.nodes.iter().find(|node| node.name == *name) else { return Ok(()) };
@@ -134,25 +134,27 @@ async fn leave(context: &Context, name: &str, args: &Remove) -> Result<()> {
     if !args.force {
         drained(context, name, args.timeout)
             .await
-            .with_context(|| format!("{name} is not removed; --force ends what is left there"))?;
+            .with_context(|| format!("{name} is not removed; --force stops its remaining pods"))?;
     }
     let endpoint = context.way_to(&nodes.answered_by, name)?;
     let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await.unwrap_or_default();
-    let only: BTreeSet<String> = volumes
+    let volumes: BTreeSet<String> = volumes
         .iter()
         .filter(|volume| volume.live)
         .map(|volume| format!("{}/{}.{}", volume.namespace, volume.app, volume.slot))
         .collect();
-    let only: Vec<String> = only.into_iter().collect();
-    match (only.as_slice(), args.purge, args.force) {
+    let volumes: Vec<String> = volumes.into_iter().collect();
+    match (volumes.as_slice(), args.purge, args.force) {
         ([], ..) => {}
-        (only, true, false) => bail!(
+        (volumes, true, false) => bail!(
             "these have their files on {name} alone, and would lose them: {}; move them by `quelea volume move`, or give --force as well; `quelea uncordon {name}` ends the drain",
-            only.join(", ")
+            volumes.join(", ")
         ),
-        (only, true, true) => eprintln!("deleted with {name}: the files of {}", only.join(", ")),
-        (only, false, _) => {
-            eprintln!("{name} keeps the files of {} in /var/lib/quelea", only.join(", "))
+        (volumes, true, true) => {
+            eprintln!("deleted with {name}: the files of {}", volumes.join(", "))
+        }
+        (volumes, false, _) => {
+            eprintln!("{name} keeps the files of {} in /var/lib/quelea", volumes.join(", "))
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! `quelea up`: makes nodes of machines that run systemd and sshd.
+//! `quelea up`: installs nodes on machines that run systemd and sshd.
 //!
-//! All machines are looked at before one is changed. What is done there is decided by `setup::service::plan`; each step may be done again, so a call that was
-//! interrupted is repeated.
+//! All machines are checked before any is changed; `setup::service::plan` decides the changes.
+//! Every step is idempotent, so an interrupted call can be repeated.
 
 pub(super) mod renew;
 pub(super) mod ssh;
@@ -20,6 +20,7 @@ use client::types::Nodes;
 use identity::range;
 use setup::service::check::{Level, findings};
 use setup::service::facts::Facts;
+use setup::service::libc::{GlibcVersion, required_glibc};
 use setup::service::plan::{self, InstallRequest, Plan};
 use setup::service::{self, FILES, QUELEAD};
 
@@ -28,27 +29,29 @@ use crate::cli::Global;
 use crate::context::Context;
 use crate::flocks::{self, Host, Hosts};
 
-/// The flock's name where none is given and there is none.
+/// The name of a new flock if `--name` is not given.
 const DEFAULT_NAME: &str = "flock";
 
 /// `quelea up`.
 #[derive(Args, Debug)]
 pub struct Up {
-    /// The machines, as `ssh` takes them: root@10.0.0.11, ssh://root@10.0.0.11:2222 or a `Host` of ~/.ssh/config
+    /// The machines, as `ssh` takes them: root@10.0.0.11, ssh://root@10.0.0.11:2222 or a `Host` of
+    /// ~/.ssh/config
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
-    /// The flock, whose keys are in ~/.config/quelea/NAME; made if there is none [default: the only one there, else `flock`]
+    /// The flock whose keys are in ~/.config/quelea/NAME; created if missing [default: the only
+    /// flock there, else `flock`]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// A label of these machines, by which apps are placed; several may be given
+    /// Node label for these machines (repeatable)
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
-    /// Put this build of quelead also on nodes that run another one, one node after the other; their pods stay
+    /// Also replace a different build of quelead, one node at a time; pods keep running
     #[arg(long)]
     upgrade: bool,
 }
 
-/// A machine that was looked at, and what is done there.
+/// A machine that passed the checks, with its plan.
 struct Machine {
     ssh: Ssh,
     facts: Facts,
@@ -60,40 +63,37 @@ struct Machine {
 struct Files {
     bytes: BTreeMap<String, Vec<u8>>,
     sha256: BTreeMap<String, String>,
+    glibc: Option<GlibcVersion>,
 }
 
 /// Installs, starts, waits and prints the nodes.
 ///
 /// # Errors
-/// What stands against a machine, with the way out; then none was changed. Or what failed on which one.
+/// A machine failed the checks, and none was changed; or the installation failed on some.
 pub fn run(args: &Up, global: &Global) -> Result<()> {
     let labels = super::node::labels(&args.labels)?;
     let files = Files::read()?;
-    // Both would write down nodes, each without the other's.
+    // Two concurrent calls would overwrite each other's list of hosts.
     let _lock = flocks::lock(global.flock.as_deref().filter(|_| args.name.is_none()))?;
     let (dir, flock) = find_flock(args, global)?;
     let sockets = Sockets::new()?;
-    // Who has no authority's key can make no nodes.
+    // Issuing credentials needs the CA's key: fail early without it.
     flock.as_ref().map(Bundle::authority).transpose()?;
     let nodes: BTreeSet<String> =
         flock.as_ref().map(Bundle::nodes).transpose()?.into_iter().flatten().collect();
     let mut machines = look(&sockets, &args.hosts, |facts| {
-        let flock = flock.as_ref().map(|flock| &flock.info);
-        let (sha256, clock_s) = (&files.sha256, now_s());
-        let wanted =
-            InstallRequest { flock, nodes: &nodes, sha256, upgrade: args.upgrade, clock_s };
-        plan::plan(facts, &wanted)
+        files.plan(facts, flock.as_ref(), &nodes, args.upgrade)
     })?;
     let mut hosts = Hosts::read(&dir)?;
-    // Others were forgotten.
+    // Drop forgotten nodes.
     hosts.nodes.retain(|host| nodes.contains(&host.name));
     name_all(&mut machines, &hosts, nodes)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asked = Global { flock: Some(dir.clone()), node: None, ..global.clone() };
+    let options = Global { flock: Some(dir.clone()), node: None, ..global.clone() };
     if !hosts.nodes.is_empty() {
-        runtime.block_on(check_names(&asked, &machines))?;
+        runtime.block_on(check_names(&options, &machines))?;
     }
-    // Labels that cannot be written are refused before there is a flock.
+    // Reject invalid labels before the flock is created.
     let others: Vec<IpAddr> = hosts.nodes.iter().map(|host| host.address).collect();
     let others = [machines.iter().map(|machine| machine.host.address).collect(), others].concat();
     let node_file = |host: &Host| plan::node_toml(&host.name, host.address, &others, &labels);
@@ -107,7 +107,7 @@ pub fn run(args: &Up, global: &Global) -> Result<()> {
     for machine in &machines {
         hosts.put(machine.host.clone());
     }
-    // Before anything is installed: a call that is repeated gives each machine the same name.
+    // Saved before the installation, so that a repeated call gives each machine the same name.
     hosts.write(&dir)?;
     let credentials = machines
         .iter()
@@ -121,14 +121,14 @@ pub fn run(args: &Up, global: &Global) -> Result<()> {
         eprintln!("{}", outcome(machine, !labels.is_empty()));
     }
     start::all(&runtime, &dir, &machines, &hosts, &files)?;
-    let context = Context::find(&flocks::choose(asked)?)?;
+    let context = Context::find(&flocks::choose(options)?)?;
     runtime.block_on(async {
         start::seen_by(&context.endpoint, &machines).await;
         super::list::nodes(&context, global.output).await
     })
 }
 
-/// What was done on a machine, for people.
+/// Describes what was done on a machine.
 fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String {
     let name = &host.name;
     let mut text = format!("{}: {name}, {}, Linux {}", ssh.host, facts.system(), facts.kernel);
@@ -138,10 +138,10 @@ fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String
         _ => ": installation completed",
     };
     if plan.other_build {
-        text += "; it runs another build of quelead: --upgrade puts this one there";
+        text += "; it runs another build of quelead: --upgrade replaces it";
     }
     if labels && !plan.credentials {
-        text += &format!("; it keeps its labels: change them by `quelea label {name} KEY=VALUE`");
+        text += &format!("; it keeps its labels: change them with `quelea label {name} KEY=VALUE`");
     }
     text
 }
@@ -152,25 +152,35 @@ pub(super) fn now_s() -> i64 {
 }
 
 impl Files {
-    /// `quelead`, which lies beside `quelea`, and the settings.
+    /// Reads `quelead` from the directory of `quelea` and adds the units and settings.
     fn read() -> Result<Self> {
         let path = std::env::current_exe()?.with_file_name("quelead");
         let quelead = std::fs::read(&path).with_context(|| {
-            format!(
-                "cannot read {}: it belongs beside `quelea`, and is what nodes run",
-                path.display()
-            )
+            format!("cannot read {}: it must be in the same directory as `quelea`", path.display())
         })?;
+        let glibc = required_glibc(&quelead);
         let settings = FILES.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
         let bytes: BTreeMap<_, _> =
             settings.into_iter().chain([(QUELEAD.to_owned(), quelead)]).collect();
         let sha256 = bytes.iter().map(|(path, bytes)| (path.clone(), sha256(bytes))).collect();
-        Ok(Self { bytes, sha256 })
+        Ok(Self { bytes, sha256, glibc })
     }
-}
 
-impl Files {
-    /// Writes what a machine's plan names, and its credentials.
+    /// Decides what to install on a machine, or lists why it cannot be a node.
+    fn plan(
+        &self,
+        facts: &Facts,
+        flock: Option<&Bundle>,
+        nodes: &BTreeSet<String>,
+        upgrade: bool,
+    ) -> Result<Plan, Vec<String>> {
+        let (flock, sha256) = (flock.map(|flock| &flock.info), &self.sha256);
+        let request = InstallRequest { flock, nodes, sha256, upgrade, clock_s: now_s() };
+        let plan = plan::plan(facts, &request)?;
+        plan::missing_glibc(facts, &plan, self.glibc).map_or(Ok(plan), |reason| Err(vec![reason]))
+    }
+
+    /// Writes the files of a machine's plan, and its credentials.
     fn install(&self, machine: &Machine, credentials: &[NodeFile]) -> Result<()> {
         let own = machine.plan.files.iter().map(|path| {
             let mode = if path == QUELEAD { 0o755 } else { 0o644 };
@@ -184,13 +194,13 @@ impl Files {
 }
 
 impl Machine {
-    /// It is a node that serves, and gets another build.
-    fn is_renewed(&self) -> bool {
+    /// Whether this is a running node that gets another build.
+    fn needs_upgrade(&self) -> bool {
         self.facts.active && !self.plan.credentials && !self.plan.files.is_empty()
     }
 }
 
-/// The directory of the flock that is meant, and the flock if it is there.
+/// The selected flock's directory, and the flock if it exists.
 fn find_flock(args: &Up, global: &Global) -> Result<(PathBuf, Option<Bundle>)> {
     let dir = match (&args.name, &global.flock) {
         (Some(name), _) => {
@@ -209,7 +219,7 @@ fn find_flock(args: &Up, global: &Global) -> Result<(PathBuf, Option<Bundle>)> {
             [] => flocks::root()?.join(DEFAULT_NAME),
             [one] => flocks::root()?.join(one),
             several => bail!(
-                "which flock? There are {}: say by --name, which also makes a new one",
+                "which flock? There are {}: select one with --name, which can also create a new one",
                 several.join(", ")
             ),
         },
@@ -218,7 +228,7 @@ fn find_flock(args: &Up, global: &Global) -> Result<(PathBuf, Option<Bundle>)> {
     Ok((dir, flock))
 }
 
-/// Its pods get addresses that none of the machines uses.
+/// Creates a flock with a pod network that overlaps none of the machines' routes.
 fn create_flock(dir: &Path, machines: &[Machine]) -> Result<Bundle> {
     let routes: String = machines.iter().map(|machine| machine.facts.routes.as_str()).collect();
     let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or(DEFAULT_NAME);
@@ -230,7 +240,7 @@ fn create_flock(dir: &Path, machines: &[Machine]) -> Result<Bundle> {
     Ok(bundle)
 }
 
-/// Looks at all machines. If one cannot be a node, none is changed.
+/// Checks all machines and plans their changes. Fails if any of them cannot be a node.
 fn look(
     sockets: &Sockets,
     hosts: &[String],
@@ -239,14 +249,14 @@ fn look(
     let script = service::look();
     let mut machines: Vec<Machine> = Vec::new();
     let mut reasons = Vec::new();
-    // One after the other: `ssh` may ask for a passphrase.
+    // Sequential, because `ssh` may ask for a passphrase.
     for (number, name) in hosts.iter().enumerate() {
-        let looked = Ssh::open(sockets, number, name).and_then(|ssh| {
+        let result = Ssh::open(sockets, number, name).and_then(|ssh| {
             let facts = Facts::parse(&ssh.script(&script)?);
             Ok((ssh, facts))
         });
-        let (ssh, facts) = match looked {
-            Ok(looked) => looked,
+        let (ssh, facts) = match result {
+            Ok(result) => result,
             Err(error) => {
                 reasons.push(format!("{name}: {error:#}"));
                 continue;
@@ -255,7 +265,7 @@ fn look(
         let address = ssh.address.parse::<IpAddr>().ok().filter(|address| !address.is_loopback());
         let Some(address) = address else {
             reasons.push(format!(
-                "{name}: `ssh` comes to it at {:?}, where no other machine reaches it: give the address that it has on the network",
+                "{name}: `ssh` reaches it at {:?}, which other machines cannot: give its network address",
                 ssh.address
             ));
             continue;
@@ -276,8 +286,8 @@ fn look(
                 let host = Host { name: String::new(), address, hostname, ssh: name.clone() };
                 machines.push(Machine { ssh, facts, plan, host });
             }
-            Err(against) => {
-                reasons.extend(against.iter().map(|reason| format!("{name}: {reason}")))
+            Err(refusals) => {
+                reasons.extend(refusals.iter().map(|reason| format!("{name}: {reason}")))
             }
         }
     }
@@ -287,7 +297,7 @@ fn look(
     Ok(machines)
 }
 
-/// Gives each machine its node's name: the one that it has, else the one that it had, else that of the machine.
+/// Names each node: its current name, else its recorded name, else its host name.
 fn name_all(machines: &mut [Machine], hosts: &Hosts, mut taken: BTreeSet<String>) -> Result<()> {
     taken.extend(hosts.nodes.iter().map(|host| host.name.clone()));
     let mut given = BTreeMap::<String, String>::new();
@@ -312,10 +322,11 @@ fn name_all(machines: &mut [Machine], hosts: &Hosts, mut taken: BTreeSet<String>
     Ok(())
 }
 
-/// Refuses to set a node up anew that the flock still counts on: others do not hear a second machine of its name. A flock of which no node
-/// answers has nothing to say yet.
-async fn check_names(asked: &Global, machines: &[Machine]) -> Result<()> {
-    let Ok(context) = flocks::choose(asked.clone()).and_then(|asked| Context::find(&asked)) else {
+/// Refuses to reinstall a node that the flock still knows, because peers ignore a second machine
+/// with that name. Passes if no node answers.
+async fn check_names(options: &Global, machines: &[Machine]) -> Result<()> {
+    let Ok(context) = flocks::choose(options.clone()).and_then(|options| Context::find(&options))
+    else {
         return Ok(());
     };
     let Ok(known) = context.endpoint.get::<Nodes>("/v1/nodes").await else { return Ok(()) };
@@ -332,10 +343,10 @@ async fn check_names(asked: &Global, machines: &[Machine]) -> Result<()> {
     Ok(())
 }
 
-/// A file of a node: its path there, its mode, what is in it.
+/// A file to install: path, mode and contents.
 type NodeFile = (String, u32, Vec<u8>);
 
-/// Makes a node's credentials and its `node.toml`, `flock.json` last: who has that has all.
+/// Issues a node's credentials and `node.toml`. `flock.json` comes last and marks them complete.
 fn issue(
     flock: &Bundle,
     host: &Host,
@@ -368,14 +379,14 @@ fn issue(
         .collect())
 }
 
-/// Writes all files, on all machines at once. What fails on one is told; the others are finished. Nodes that are renewed get theirs in turn.
+/// Writes the files to all machines in parallel, except to those that get a rolling upgrade.
 fn install_all(machines: &[Machine], files: &Files, credentials: &[Vec<NodeFile>]) -> Result<()> {
     let host = |(machine, _): &(&Machine, &Vec<NodeFile>)| machine.ssh.host.clone();
-    let machines = machines.iter().zip(credentials).filter(|(machine, _)| !machine.is_renewed());
+    let machines = machines.iter().zip(credentials).filter(|(machine, _)| !machine.needs_upgrade());
     on_all(machines, host, |(machine, credentials)| files.install(machine, credentials))
 }
 
-/// Does something on all machines at once. What fails on one holds up no other.
+/// Runs `act` on all machines in parallel. A failure on one does not stop the others.
 fn on_all<T: Sync>(
     items: impl Iterator<Item = T>,
     host: impl Fn(&T) -> String,
@@ -388,13 +399,13 @@ fn on_all<T: Sync>(
         let results = threads.into_iter().zip(&items).map(|(thread, item)| match thread.join() {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(format!("{}: {error:#}", host(item))),
-            Err(_) => Some(format!("{}: its thread fell", host(item))),
+            Err(_) => Some(format!("{}: its thread panicked", host(item))),
         });
         results.flatten().collect()
     });
     if !failed.is_empty() {
         bail!(
-            "{} of {} machines are not finished; the same command goes on where it was:\n  {}",
+            "{} of {} machines are not finished; repeat the command to resume:\n  {}",
             failed.len(),
             items.len(),
             failed.join("\n  ")

@@ -1,4 +1,4 @@
-//! `quelea upgrade`: another kernel and initramfs on a node, and what became of them.
+//! `quelea upgrade NODE`: boots a node into another kernel and initramfs and reports the result.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -40,7 +40,7 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &Upgrade) -
     let started: UpgradeResponse =
         endpoint.json(Method::POST, "/v1/node/upgrade", full(body)).await?;
     eprintln!("{}: the boot image {} is verified and started", target, started.image);
-    // A node on trial is done when it is healthy, or when it has gone back.
+    // A trial ends when the node is healthy or has rolled back.
     let trial = args.trial > 0;
     let done = |node: &Node| {
         let back = node.boot > started.boot && node.state == "alive";

@@ -1,4 +1,4 @@
-//! Machines with systemd that join by an invite, get another build and are taken out again.
+//! Machines with systemd that join by an invite, are upgraded and are removed.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::{QUELEA, Said, eventually, hello_spec};
 use crate::up::{Machines, address, root};
 
-/// What a node may have left on its machine; nothing is printed where nothing is there.
+/// Prints everything that a node has left on its machine.
 const REMAINS: &str = "\
 ls -d /etc/quelea /run/quelea /var/lib/quelea/* /usr/bin/quelead* /usr/local/bin/quelead* /usr/lib/*/*quelea* /usr/lib/systemd/*/*quelea* 2>/dev/null
 ip -o link show mesh0 2>/dev/null
@@ -18,8 +18,8 @@ pgrep -a quelea
 true";
 
 impl Machines {
-    /// As [`Machines::say`], by another build of `quelea`.
-    fn say_by(&self, quelea: &Path, args: &[&str]) -> Said {
+    /// Like [`Machines::quelea`], with another build.
+    fn quelea_from(&self, quelea: &Path, args: &[&str]) -> Said {
         let path = format!("{}/bin:{}", self.flock.dir.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new(quelea);
         command.args(args).env("PATH", path).env("HOME", &self.flock.dir);
@@ -38,7 +38,7 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     }
     machines.ok(&["up", &root(1)]);
 
-    // Who has neither a certificate nor an invite learns nothing.
+    // A client with neither a certificate nor an invite learns nothing.
     let api = format!("https://{}:7402", address(1));
     let said = machines.on(2, &format!("curl -sk {api}/v1/nodes {api}/join/x"));
     assert!(
@@ -55,7 +55,7 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     assert_eq!(machines.on(2, "systemctl show -P MainPID quelea"), agent);
     let node: Value = serde_json::from_str(&machines.ok(&["node", "n2", "-o", "json"])).unwrap();
     assert_eq!(node["labels"]["rack"], "a2");
-    // No other machine gets in by it, and none that is a node.
+    // The invite admits no second machine, and no machine that is already a node.
     let (script, _) = line.split_once(" | ").unwrap();
     let said = machines.on(1, script);
     assert!(said.contains("works once: `quelea invite n2` makes another line"), "{said}");
@@ -63,7 +63,7 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     let said = machines.on(1, &format!("{{ {}; }} 2>&1", other.trim()));
     assert!(said.contains("this machine is the node n1 of the flock"), "{said}");
 
-    // From now on it is known by `ssh` as well, at another port.
+    // `up` records its SSH address, here with another port.
     machines.on(2, "dropbear -R -s -p 2222");
     machines.ok(&["up", &format!("ssh://{}:2222", root(2))]);
     let found = machines.ok(&["doctor", &root(2), "-o", "json"]);
@@ -82,7 +82,7 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     };
     let before = pods();
 
-    // Another build; then one that does not run: the first node goes back, the other one is left as it is.
+    // A good build, then a broken one: the first node rolls back and the second is not touched.
     let dir = machines.flock.dir.join("build");
     std::fs::create_dir(&dir).unwrap();
     let (quelea, quelead) = (dir.join("quelea"), dir.join("quelead"));
@@ -90,15 +90,15 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     std::fs::copy(Path::new(QUELEA).with_file_name("quelead"), &quelead).unwrap();
     let append = format!("echo another >>{}", quelead.display());
     assert!(Command::new("sh").args(["-c", &append]).status().unwrap().success());
-    let upgraded = machines.say_by(&quelea, &["upgrade", "--all"]);
+    let upgraded = machines.quelea_from(&quelea, &["upgrade", "--all"]);
     assert_eq!(upgraded.code, 0, "{}", upgraded.err);
     let build = |number| machines.on(number, "tail -c 8 /usr/bin/quelead");
     assert_eq!([build(1), build(2)], ["another\n", "another\n"]);
     assert_eq!(pods(), before, "pods outlive it");
     std::fs::write(&quelead, "#!/bin/sh\nexit 1\n").unwrap();
-    let upgraded = machines.say_by(&quelea, &["upgrade", "--all"]);
+    let upgraded = machines.quelea_from(&quelea, &["upgrade", "--all"]);
     assert_eq!(upgraded.code, 1);
-    assert!(upgraded.err.contains("runs the former one again"), "{}", upgraded.err);
+    assert!(upgraded.err.contains("was rolled back"), "{}", upgraded.err);
     assert!(upgraded.err.contains("not begun: n2"), "{}", upgraded.err);
     assert_eq!([build(1), build(2)], ["another\n", "another\n"]);
     eventually("the same pods are ready", || pods() == before);

@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::support::{Flock, Said, eventually, hello_spec};
 
-/// The operator's machine is the network namespace of the test's thread; the others hang on its bridge.
+/// Test machines on a bridge in the test thread's network namespace, which is the operator's host.
 pub(crate) struct Machines {
     pub(crate) flock: Flock,
     running: Vec<Child>,
@@ -22,7 +22,6 @@ pub(crate) fn run(program: &str, args: &str) -> String {
     said.out
 }
 
-/// A machine's address.
 pub(crate) fn address(number: usize) -> String {
     format!("10.45.0.{}", 10 + number)
 }
@@ -41,7 +40,7 @@ impl Machines {
         let machines = Self { flock: Flock::named(test), running: Vec::new() };
         let dir = machines.flock.dir.display();
         run("ssh-keygen", &format!("-q -t ed25519 -N  -f {dir}/key"));
-        // `ssh` looks for its configuration where the user's home is, whatever HOME says.
+        // `ssh` finds its configuration by the user's passwd entry, not by HOME.
         let ssh = format!("#!/bin/sh\nexec /usr/bin/ssh -F {dir}/config \"$@\"\n");
         std::fs::create_dir(machines.flock.dir.join("bin")).unwrap();
         std::fs::write(machines.ssh(), ssh).unwrap();
@@ -57,7 +56,7 @@ impl Machines {
         self.flock.dir.join("bin/ssh")
     }
 
-    /// Where the machines' disks are, as those of dev flocks.
+    /// The machines' disks, beside those of dev flocks.
     pub(crate) fn disks(&self) -> PathBuf {
         Path::new("/var/lib/quelea-dev").join(&self.flock.name)
     }
@@ -67,7 +66,7 @@ impl Machines {
         root.join(format!("{}-{number}", self.flock.name))
     }
 
-    /// Switches the next machine on, whose host name is `name`.
+    /// Boots the next machine, with the host name `name`.
     pub(crate) fn boot(&mut self, name: &str) {
         let number = self.running.len() + 1;
         let (dir, cgroup) = (self.disks().join(format!("m{number}")), self.cgroup(number));
@@ -84,7 +83,7 @@ impl Machines {
         self.running[number - 1] = self.switch_on(number, name);
     }
 
-    /// It gets its link once it has a network of its own.
+    /// Starts a machine and attaches it to the bridge once its network namespace exists.
     fn switch_on(&self, number: usize, name: &str) -> Child {
         let (dir, cgroup) = (self.disks().join(format!("m{number}")), self.cgroup(number));
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flock/up/machine.sh");
@@ -119,17 +118,17 @@ impl Machines {
         command.env_remove("XDG_CONFIG_HOME").stdin(Stdio::null()).output().unwrap().into()
     }
 
-    pub(crate) fn say(&self, args: &[&str]) -> Said {
+    pub(crate) fn quelea(&self, args: &[&str]) -> Said {
         self.command(Path::new("quelea"), args)
     }
 
     pub(crate) fn ok(&self, args: &[&str]) -> String {
-        let said = self.say(args);
+        let said = self.quelea(args);
         assert_eq!(said.code, 0, "quelea {}: {}{}", args.join(" "), said.out, said.err);
         said.out
     }
 
-    /// The image `hello`, for all of them.
+    /// Imports the image `hello`.
     pub(crate) fn import_hello(&self) {
         let (files, image) = (self.flock.dir.join("files"), self.flock.dir.join("hello.oci"));
         std::fs::create_dir(&files).unwrap();
@@ -141,7 +140,7 @@ impl Machines {
         self.ok(&["image", "import", &image]);
     }
 
-    /// What a command prints on a machine.
+    /// Runs a command on a machine and returns its output.
     pub(crate) fn on(&self, number: usize, command: &str) -> String {
         self.command(&self.ssh(), &[&root(number), command]).out
     }
@@ -164,6 +163,49 @@ impl Drop for Machines {
 }
 
 #[test]
+fn up_explains_bad_input_and_completes_a_partial_installation() {
+    let mut machines = Machines::new("refuse");
+    machines.boot("n1");
+    eventually("it lets the operator in", || machines.on(1, "echo up") == "up\n");
+    let refused = |args: &[&str], expected: &str| {
+        let said = machines.quelea(&[&["up"], args].concat());
+        assert!(said.code == 1 && said.err.contains(expected), "{expected}: {}", said.err);
+    };
+    let (root, ann) = (root(1), format!("ann@{}", address(1)));
+
+    let known_hosts = machines.flock.dir.join("known");
+    let other_key = std::fs::read_to_string(machines.flock.dir.join("key.pub")).unwrap();
+    std::fs::write(&known_hosts, format!("{} {other_key}", address(1))).unwrap();
+    refused(&[&root], "ssh-keygen -R");
+    std::fs::remove_file(known_hosts).unwrap();
+
+    machines.on(1, "useradd -m -p x ann; cp -r /root/.ssh ~ann; chown -R ann ~ann");
+    machines
+        .on(1, "echo \"127.0.0.1 n1\" >>/etc/hosts; echo 'ann ALL=(ALL) ALL' >/etc/sudoers.d/ann");
+    refused(&[&ann], "a password is required");
+    machines.on(1, "echo 'ann ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ann");
+
+    machines.on(1, "systemd-run -q -p Type=forking --unit=squatter dropbear -R -s -p 7402");
+    refused(&[&root], "TCP 7402 is taken by dropbear");
+    machines.on(1, "systemctl stop squatter; mount -t tmpfs -o size=200m small /var/lib");
+    refused(&[&root], "/var/lib has 200 MiB free");
+    machines.on(1, "umount /var/lib");
+    assert_eq!(machines.on(1, "ls -d /etc/quelea /usr/bin/quelead 2>/dev/null"), "");
+
+    // The files arrive and the start fails; then two of the files are damaged.
+    machines.on(1, "systemctl mask quelea.service");
+    refused(&[&ann], "1 of 1 machines");
+    machines.on(1, "systemctl unmask quelea.service; truncate -s 1000 /usr/bin/quelead");
+    machines.on(1, "rm /etc/quelea/flock.json");
+    machines.ok(&["up", &ann]);
+    assert_eq!(machines.ok(&["nodes", "-o", "name"]), "n1\n");
+
+    refused(&[&root, "--name", "second"], "credentials of another flock");
+    let said = machines.quelea(&["invite", "n1"]);
+    assert!(said.code == 1 && said.err.contains("n1"), "the name is taken: {}", said.err);
+}
+
+#[test]
 fn machines_with_sshd_become_a_flock_by_one_command() {
     let mut machines = Machines::new("up");
     machines.boot("n1");
@@ -173,18 +215,18 @@ fn machines_with_sshd_become_a_flock_by_one_command() {
         eventually("it lets the operator in", || machines.on(number, "echo up") == "up\n");
     }
 
-    // One that cannot be reached: no other is changed.
-    let said = machines.say(&["up", &root(1), "ssh://root@10.45.0.12:2222"]);
+    // If one machine is unreachable, no other is changed.
+    let said = machines.quelea(&["up", &root(1), "ssh://root@10.45.0.12:2222"]);
     assert!(said.code == 1 && said.err.contains("no machine was changed"), "{}", said.err);
     assert!(said.err.contains("does sshd run there"), "{}", said.err);
     assert_eq!(machines.on(1, "ls -d /etc/quelea /usr/bin/quelead 2>/dev/null"), "");
 
     machines.ok(&["up", &root(1), &root(2), "--label", "rack=a1"]);
-    // One more, and one that is there.
+    // Adds a machine and repeats an existing one.
     let before = machines.on(1, "systemctl show -P MainPID quelea");
     machines.ok(&["up", &root(1), &root(3)]);
     assert_eq!(machines.on(1, "systemctl show -P MainPID quelea"), before, "nothing is done anew");
-    // Without a flag: `quelea` knows the flock.
+    // No flag is needed to find the flock.
     assert_eq!(machines.ok(&["nodes", "-o", "name"]), "n1\nn1-2\nn3\n");
     assert_eq!(machines.on(2, "stat -c %a /etc/quelea/node.key"), "600\n");
 

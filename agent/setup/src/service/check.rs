@@ -1,44 +1,44 @@
-//! What stands against a machine as a node, or will trouble it, each with the line that mends it. No IO.
+//! Preflight checks of `quelea doctor` and `quelea up`. Each problem comes with a fix. No IO.
 
 use serde::Serialize;
 
 use super::facts::Facts;
 use crate::host;
 
-/// Free room that a node needs to begin with, by directory. Its images take more.
-const ROOM_MIB: [(&str, u64); 2] = [("/usr/bin", 300), ("/var/lib", 1024)];
-/// Clocks further apart mislead whoever reads logs, and certificates of registries fail.
-const CLOCK_APART_MAX_S: i64 = 60;
-/// The least that the overlay does with: that of IPv6 and of most VPNs.
+/// Free space that a new node needs, by directory. Images need more.
+const FREE_MIB_MIN: [(&str, u64); 2] = [("/usr/bin", 300), ("/var/lib", 1024)];
+/// A larger skew makes logs misleading and registry certificates fail.
+const CLOCK_SKEW_MAX_S: i64 = 60;
+/// The smallest MTU that the overlay supports: that of IPv6 and of most VPNs.
 const MTU_MIN: u32 = 1280;
-/// Controllers without which limits of pods do nothing.
+/// The cgroup controllers that enforce pods' limits.
 const CONTROLLERS: [&str; 4] = ["cpu", "io", "memory", "pids"];
 const PORTS: &str = "UDP 7400 and 7401 and TCP 7402";
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     Ok,
-    /// A node runs, and something will not work.
+    /// A node can run, but some feature will not work.
     Warning,
-    /// It cannot be a node.
+    /// The machine cannot be a node.
     Fault,
 }
 
-/// One thing that was looked at.
+/// One result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What it is about: `clock`.
+    /// The check's name, such as `clock`.
     pub check: &'static str,
     pub level: Level,
     pub found: String,
-    /// What to do, mostly a line to type; empty where nothing is wrong.
+    /// The fix, usually a command; empty if nothing is wrong.
     pub mend: String,
 }
 
 impl Finding {
-    /// For people, in one line.
+    /// The problem and its fix in one line.
     #[must_use]
     pub fn words(&self) -> String {
         if self.mend.is_empty() {
@@ -69,34 +69,35 @@ impl Check {
     }
 }
 
-/// All that can be said of a machine; each check says something. `clock_s`: another machine's clock as this one was looked at.
+/// Runs all checks; each yields at least one finding. `clock_s` is the operator's clock at the time
+/// when the facts were collected.
 #[must_use]
 pub fn findings(facts: &Facts, clock_s: i64) -> Vec<Finding> {
-    type Look = fn(&Facts, &mut Check);
-    let checks: [(&'static str, String, Look); 9] = [
+    type CheckFn = fn(&Facts, &mut Check);
+    let checks: [(&'static str, String, CheckFn); 9] = [
         ("system", format!("{}, {}", facts.system(), facts.arch), system),
         ("kernel", format!("Linux {}", facts.kernel), kernel),
         ("cgroup", format!("v2 with {}", facts.controllers), cgroup),
         ("disk", room(facts), disk),
-        ("ports", format!("{PORTS} are free, or the node's"), ports),
-        ("firewall", "none that keeps nodes or pods apart".into(), firewall),
+        ("ports", format!("{PORTS} are free or used by the node"), ports),
+        ("firewall", "none that blocks nodes or pods".into(), firewall),
         ("mtu", facts.mtu.map_or("unknown".into(), |mtu| mtu.to_string()), mtu),
-        ("namespaces", "as many as pods need".into(), namespaces),
+        ("namespaces", "user namespaces are available".into(), namespaces),
         ("resolver", format!("{} in /etc/resolv.conf", facts.resolvers.join(", ")), resolver),
     ];
     let mut findings = Vec::new();
-    let mut run = |name, fine: String, look: &dyn Fn(&mut Check)| {
+    let mut run = |name, ok_text: String, check_fn: &dyn Fn(&mut Check)| {
         let mut check = Check { name, findings: Vec::new() };
-        look(&mut check);
+        check_fn(&mut check);
         if check.findings.is_empty() {
-            check.add(Level::Ok, fine, "");
+            check.add(Level::Ok, ok_text, "");
         }
         findings.append(&mut check.findings);
     };
-    for (name, fine, look) in checks {
-        run(name, fine, &|check| look(facts, check));
+    for (name, ok_text, check_fn) in checks {
+        run(name, ok_text, &|check| check_fn(facts, check));
     }
-    run("clock", "right".into(), &|check| clock(facts, clock_s, check));
+    run("clock", "synchronised".into(), &|check| clock(facts, clock_s, check));
     findings
 }
 
@@ -104,15 +105,12 @@ fn system(facts: &Facts, check: &mut Check) {
     let own = std::env::consts::ARCH;
     if facts.arch != own {
         let bits = if matches!(&*facts.arch, "i386" | "i586" | "i686" | "armv6l" | "armv7l") {
-            "a 32-bit one, which no `quelead` is made for"
+            "32-bit systems are not supported"
         } else {
             "run a `quelea` that was built for it"
         };
         check.fault(
-            format!(
-                "it is a machine of kind {:?}, and this `quelea` brings a `quelead` for {own}",
-                facts.arch
-            ),
+            format!("its architecture is {:?}, but this `quelead` is built for {own}", facts.arch),
             bits,
         );
     }
@@ -131,8 +129,8 @@ fn kernel(facts: &Facts, check: &mut Check) {
     }
     if !facts.has_tun {
         check.fault(
-            "it has no /dev/net/tun, by which pods reach each other",
-            "`modprobe tun`; in a container or a VPS its owner has to allow it",
+            "/dev/net/tun is missing, and the pod network needs it",
+            "`modprobe tun`; in a container or VPS, the provider has to allow it",
         );
     }
 }
@@ -141,7 +139,7 @@ fn cgroup(facts: &Facts, check: &mut Check) {
     if facts.cgroup != "v2" {
         check.fault(
             "/sys/fs/cgroup is not cgroup v2",
-            "take `systemd.unified_cgroup_hierarchy=0` off its kernel command line and start it again",
+            "remove `systemd.unified_cgroup_hierarchy=0` from the kernel command line and reboot",
         );
         return;
     }
@@ -149,12 +147,12 @@ fn cgroup(facts: &Facts, check: &mut Check) {
     let missing: Vec<&str> = CONTROLLERS.into_iter().filter(|wanted| !has(wanted)).collect();
     if !missing.is_empty() {
         let mend = if missing.contains(&"memory") {
-            "put `cgroup_enable=memory` on its kernel command line and start it again"
+            "add `cgroup_enable=memory` to the kernel command line and reboot"
         } else {
-            "take `cgroup_disable=` off its kernel command line and start it again"
+            "remove `cgroup_disable=` from the kernel command line and reboot"
         };
         let missing = missing.join(", ");
-        check.warn(format!("cgroup v2 lacks {missing}: such limits of pods do nothing"), mend);
+        check.warn(format!("cgroup v2 lacks {missing}: those pod limits are not enforced"), mend);
     }
 }
 
@@ -164,7 +162,7 @@ fn room(facts: &Facts) -> String {
 }
 
 fn disk(facts: &Facts, check: &mut Check) {
-    for (dir, mib) in ROOM_MIB {
+    for (dir, mib) in FREE_MIB_MIN {
         let free = facts.free_kib.get(dir).copied().unwrap_or_default() / 1024;
         if free >= mib {
             continue;
@@ -176,22 +174,22 @@ fn disk(facts: &Facts, check: &mut Check) {
                 "`quelea image ls` there, `apt-get clean`, `journalctl --vacuum-size=100M`",
             );
         } else {
-            check.fault(found, "make room");
+            check.fault(found, "free some space");
         }
     }
 }
 
 fn clock(facts: &Facts, clock_s: i64, check: &mut Check) {
     let ahead = facts.clock_s - clock_s;
-    if ahead.abs() > CLOCK_APART_MAX_S {
+    if ahead.abs() > CLOCK_SKEW_MAX_S {
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         check.fault(
             format!("its clock is {} s {way} this machine's", ahead.abs()),
-            "set the wrong one, by `timedatectl set-ntp true` for example",
+            "correct the wrong clock, for example with `timedatectl set-ntp true`",
         );
     } else if !facts.keeps_time {
         check.warn(
-            "no service keeps its clock right",
+            "no time synchronisation service is running",
             "`apt-get install systemd-timesyncd`, `timedatectl set-ntp true`",
         );
     }
@@ -207,31 +205,29 @@ fn ports(facts: &Facts, check: &mut Check) {
         let holder = words.next().unwrap_or("another program");
         check.fault(
             format!("{port} is taken by {holder}, and a node needs {PORTS}"),
-            "end it, or give it another port",
+            "stop it, or move it to another port",
         );
     }
 }
 
 fn firewall(facts: &Facts, check: &mut Check) {
-    // Opened by number, by range or by an address that may come in.
+    // A rough match, because ports may be opened by number or by range.
     let open = |ports: &str| ports.contains("7402") && ports.contains("740");
     match &facts.ufw {
-        Some(ports) if !open(ports) => check.warn(
-            format!("ufw keeps the other nodes out of {PORTS}"),
-            "`ufw allow 7400:7401/udp`, `ufw allow 7402/tcp`",
-        ),
+        Some(ports) if !open(ports) => check
+            .warn(format!("ufw blocks {PORTS}"), "`ufw allow 7400:7401/udp`, `ufw allow 7402/tcp`"),
         _ => {}
     }
     match &facts.firewalld {
         Some(ports) if !open(ports) => check.warn(
-            format!("firewalld keeps the other nodes out of {PORTS}"),
+            format!("firewalld blocks {PORTS}"),
             "`firewall-cmd --permanent --add-port=7400-7401/udp --add-port=7402/tcp`, `firewall-cmd --permanent --zone=trusted --add-interface=mesh0`, `firewall-cmd --reload`",
         ),
         _ => {}
     }
     if facts.drops_forwarded {
         check.warn(
-            "its firewall drops what is forwarded, as Docker sets it up: the agent will exempt pods and their published ports",
+            "its firewall drops forwarded packets, as Docker configures it: the agent will exempt pods and their published ports",
             "`iptables -I FORWARD -i mesh0 …` with a rule of your own keeps the agent from adding any",
         );
     }
@@ -240,7 +236,7 @@ fn firewall(facts: &Facts, check: &mut Check) {
 fn mtu(facts: &Facts, check: &mut Check) {
     if let Some(mtu) = facts.mtu.filter(|mtu| *mtu < MTU_MIN) {
         check.fault(
-            format!("packets of its link have at most {mtu} bytes, and nodes need {MTU_MIN}"),
+            format!("its MTU is {mtu}, and nodes need {MTU_MIN}"),
             format!(
                 "`ip link set dev LINK mtu {MTU_MIN}`, and the same in the network's configuration"
             ),
@@ -252,7 +248,7 @@ fn namespaces(facts: &Facts, check: &mut Check) {
     if facts.user_namespaces == Some(0) {
         check.fault(
             "user.max_user_namespaces is 0, and each pod has a user namespace",
-            "`sysctl -w user.max_user_namespaces=65536`, and take the line out of /etc/sysctl.d",
+            "`sysctl -w user.max_user_namespaces=65536`, and remove the setting from /etc/sysctl.d",
         );
     }
     if facts.apparmor_limits {
@@ -266,7 +262,7 @@ fn namespaces(facts: &Facts, check: &mut Check) {
 fn resolver(facts: &Facts, check: &mut Check) {
     if facts.resolvers.is_empty() {
         check.warn(
-            "/etc/resolv.conf names no server: pods resolve nothing outside, and images come by address alone",
+            "/etc/resolv.conf names no server: pods cannot resolve external names, and registries work only by address",
             "`echo nameserver ADDRESS >>/etc/resolv.conf`",
         );
     }
@@ -279,7 +275,7 @@ pub fn installation(facts: &Facts) -> Finding {
         (_, Some(Err(error))) => (
             Level::Fault,
             format!("/etc/quelea/node.toml cannot be read: {}", error.trim()),
-            "mend it, then `systemctl restart quelea`",
+            "fix it, then `systemctl restart quelea`",
         ),
         (Some(flock), Some(Ok(node))) => {
             let node = node.name.as_deref().unwrap_or("a node");
@@ -298,8 +294,8 @@ pub fn installation(facts: &Facts) -> Finding {
         (None, None) if !facts.has_state => (Level::Ok, "none yet".into(), ""),
         _ => (
             Level::Warning,
-            "a part of an installation is there".into(),
-            "the command that made it goes on from there; `quelea remove HOST` takes it away",
+            "the installation is incomplete".into(),
+            "repeat the command that began it, or undo it with `quelea remove HOST`",
         ),
     };
     Finding { check: "node", level, found, mend: mend.into() }
@@ -332,7 +328,7 @@ free_kib=9000000 /var/lib
     }
 
     #[test]
-    fn a_machine_without_faults_has_one_line_a_check() {
+    fn a_healthy_machine_has_one_finding_per_check() {
         let all = findings(&Facts::parse(FINE), 1000);
         let checks: std::collections::BTreeSet<&str> =
             all.iter().map(|found| found.check).collect();
@@ -343,7 +339,7 @@ free_kib=9000000 /var/lib
     }
 
     #[test]
-    fn each_finding_comes_with_the_line_that_mends_it() {
+    fn each_problem_comes_with_a_fix() {
         use Level::{Fault, Warning};
 
         let cases = [
@@ -351,7 +347,7 @@ free_kib=9000000 /var/lib
             ("arch=aarch64\n", Fault, "built for it"),
             ("tun=no\n", Fault, "`modprobe tun`"),
             ("controllers=cpu io pids\n", Warning, "`cgroup_enable=memory`"),
-            ("free_kib=204800 /var/lib\n", Fault, "make room"),
+            ("free_kib=204800 /var/lib\n", Fault, "free some space"),
             ("free_kib=204800 /var/lib\nservice=active\n", Warning, "journalctl --vacuum"),
             ("clock_s=4600\n", Fault, "timedatectl"),
             ("keeps_time=no\n", Warning, "systemd-timesyncd"),
@@ -374,17 +370,17 @@ free_kib=9000000 /var/lib
     }
 
     #[test]
-    fn what_is_installed_is_told() {
+    fn reports_the_state_of_the_installation() {
         let flock = "flock={\"id\": \"11\", \"name\": \"lab\"}\nnode=name = \"n1\"\n";
-        let told = |text: &str| {
+        let report = |text: &str| {
             let found = installation(&Facts::parse(text));
             (found.level, found.words())
         };
-        assert_eq!(told(""), (Level::Ok, "none yet".into()));
-        let runs = told(&format!("{flock}service=active\n"));
+        assert_eq!(report(""), (Level::Ok, "none yet".into()));
+        let runs = report(&format!("{flock}service=active\n"));
         assert_eq!(runs, (Level::Ok, "n1 of the flock \"lab\"".into()));
-        assert!(told(flock).1.contains("systemctl enable --now quelea"));
-        assert!(told("state=images\n").1.contains("quelea remove HOST"));
-        assert_eq!(told("node=name = 7\n").0, Level::Fault);
+        assert!(report(flock).1.contains("systemctl enable --now quelea"));
+        assert!(report("state=images\n").1.contains("quelea remove HOST"));
+        assert_eq!(report("node=name = 7\n").0, Level::Fault);
     }
 }

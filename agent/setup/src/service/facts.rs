@@ -1,70 +1,74 @@
-//! What `look.sh` finds out about a machine.
+//! Parses the output of `facts.sh`.
 
 use std::collections::BTreeMap;
 
 use identity::FlockInfo;
 
+use super::libc::{self, GlibcVersion};
 use crate::config::NodeFile;
 
-/// What a machine is and has.
+/// The properties of a machine that matter to an installation.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub hostname: String,
-    /// As `uname -m` has it.
+    /// The output of `uname -m`.
     pub arch: String,
     pub kernel: String,
+    /// `None` on a system with another C library, such as musl.
+    pub glibc: Option<GlibcVersion>,
     /// /etc/os-release
     pub os_release: String,
     /// The name of PID 1.
     pub first_process: String,
-    /// `v2` where that is at /sys/fs/cgroup.
+    /// `v2` if cgroup v2 is mounted at /sys/fs/cgroup.
     pub cgroup: String,
-    /// Controllers of cgroup v2, with blanks between.
+    /// The cgroup v2 controllers, separated by spaces.
     pub controllers: String,
-    /// There is /dev/net/tun.
+    /// Whether /dev/net/tun exists.
     pub has_tun: bool,
     /// `user.max_user_namespaces`
     pub user_namespaces: Option<u64>,
-    /// AppArmor lets only root of the machine make user namespaces that can do anything.
+    /// Whether AppArmor restricts unprivileged user namespaces.
     pub apparmor_limits: bool,
-    /// Of the link with the default route.
+    /// The MTU of the interface with the default route.
     pub mtu: Option<u32>,
     /// Servers that /etc/resolv.conf names.
     pub resolvers: Vec<String>,
-    /// What ufw lets in, where it is on.
+    /// The ports that ufw allows, if it is active.
     pub ufw: Option<String>,
-    /// What firewalld lets in, where it runs.
+    /// The ports that firewalld allows, if it is running.
     pub firewalld: Option<String>,
-    /// What is forwarded from and to pods is dropped.
+    /// Whether iptables drops forwarded pod traffic.
     pub drops_forwarded: bool,
-    /// Something keeps its clock right.
+    /// Whether an NTP service is active.
     pub keeps_time: bool,
-    /// Its clock, in seconds since 1970.
+    /// The machine's clock, in seconds since 1970.
     pub clock_s: i64,
     /// Free KiB by directory.
     pub free_kib: BTreeMap<String, u64>,
-    /// Ports of a node at which something listens: `UDP 7400 nginx`.
+    /// Node ports that are in use, such as `UDP 7400 nginx`.
     pub taken: Vec<String>,
-    /// Its /proc/net/route.
+    /// The contents of /proc/net/route.
     pub routes: String,
-    /// The flock whose credentials it has.
+    /// The flock that the installed credentials belong to.
     pub flock: Option<FlockInfo>,
-    /// Its node.toml, or why that cannot be read.
+    /// The parsed node.toml, or the parse error.
     pub node: Option<Result<NodeFile, String>>,
-    /// There is something in /var/lib/quelea.
+    /// Whether /var/lib/quelea has any files.
     pub has_state: bool,
-    /// The service runs.
+    /// Whether the service is running.
     pub active: bool,
-    /// Its files came with a package, which also renews them.
+    /// Whether the Debian package owns the files, and so upgrades them.
     pub packaged: bool,
-    /// The service starts with the machine.
+    /// Whether the service starts at boot.
     pub enabled: bool,
-    /// SHA-256 by path of the files that are asked for and there.
+    /// The SHA-256 of each requested file that exists, by path.
     pub sha256: BTreeMap<String, String>,
 }
 
 impl Facts {
-    /// Of lines `name=value`. What is missing is empty, and is refused where it is needed.
+    /// Parses `name=value` lines. Missing facts are left empty, which fails the checks that need
+    /// them.
     pub fn parse(text: &str) -> Self {
         let mut facts = Self::default();
         let (mut flock, mut node) = (String::new(), None::<String>);
@@ -74,6 +78,7 @@ impl Facts {
                 "hostname" => facts.hostname = value.into(),
                 "arch" => facts.arch = value.into(),
                 "kernel" => facts.kernel = value.into(),
+                "libc" => facts.glibc = value.strip_prefix("glibc ").and_then(libc::parse),
                 "first_process" => facts.first_process = value.into(),
                 "cgroup" => facts.cgroup = value.into(),
                 "controllers" => facts.controllers = value.into(),
@@ -114,7 +119,7 @@ impl Facts {
         facts
     }
 
-    /// Its system, for people: `Debian GNU/Linux 13 (trixie)`.
+    /// The name of the operating system, such as `Debian GNU/Linux 13 (trixie)`.
     pub fn system(&self) -> &str {
         let name = self.os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
         name.map_or("an unnamed system", |name| name.trim_matches('"'))

@@ -1,8 +1,8 @@
-//! What is installed on a machine, by path. Packages are made from it, too (`cargo xtask package`).
+//! The files installed on a machine, by `quelea up` and by the packages (`cargo xtask package`).
 
-/// Where a node's own program lies: where a package has it, too, so that neither hides the other.
+/// The agent's path. Packages use the same one, so that neither copy shadows the other.
 pub const QUELEAD: &str = "/usr/bin/quelead";
-/// What makes a systemd machine a node, beside `quelead`, its credentials and `node.toml`.
+/// Units and settings, by path.
 pub const FILES: [(&str, &str); 6] = [
     ("/usr/lib/systemd/system/quelea.service", include_str!("files/quelea.service")),
     ("/usr/lib/systemd/system/quelea-pods.service", include_str!("files/quelea-pods.service")),

@@ -1,22 +1,24 @@
-//! A node as a service of systemd: its files ([`FILES`]), what a machine is and has ([`facts`]), what is
-//! wrong with it ([`check`]), and what is to be done there ([`plan`]).
+//! A node as a systemd service: its files ([`FILES`]), facts about a machine ([`facts`]), preflight
+//! checks ([`check`]) and the installation plan ([`plan`]).
 
 pub mod check;
 pub mod facts;
 mod files;
+pub mod libc;
 pub mod plan;
 
 pub use files::{FILES, QUELEAD};
 
-/// Prints the [`facts::Facts`] of the machine on which `sh` runs it as root; its arguments are the files to compare.
-pub const LOOK: &str = include_str!("look.sh");
-/// Makes the service run as its files say now. What cannot be set in a container is told by `sysctl` and does no harm.
+/// A shell script that prints a machine's [`facts::Facts`]. Its arguments are the files to hash.
+const FACTS: &str = include_str!("facts.sh");
+/// A shell script that applies the installed settings and restarts the service. `sysctl` may fail
+/// in a container, which is harmless.
 pub const START: &str = include_str!("start.sh");
 
-/// Before other files take the place of `$files`: has the machine go back to these by itself after `$within` seconds.
-pub const RENEW: &str = include_str!("renew.sh");
+/// A shell script that saves `$files` and sets a timer to restore them after `$within` seconds.
+pub const ARM_ROLLBACK: &str = include_str!("arm_rollback.sh");
 
-/// Takes a node off the machine on which `sh` runs it as root. `purge`: its state is deleted, too.
+/// A shell script that uninstalls a node. With `purge` it also deletes the node's state.
 #[must_use]
 pub fn remove(purge: bool) -> String {
     let files: Vec<&str> = FILES.iter().map(|(path, _)| *path).collect();
@@ -25,9 +27,9 @@ pub fn remove(purge: bool) -> String {
     format!("purge='{purge}' files='{files}' quelead={QUELEAD}\n{script}")
 }
 
-/// [`LOOK`] with its arguments: [`QUELEAD`] and [`FILES`].
+/// A shell script that prints a machine's facts, with the hashes of [`QUELEAD`] and [`FILES`].
 #[must_use]
 pub fn look() -> String {
     let paths: Vec<&str> = FILES.iter().map(|(path, _)| *path).chain([QUELEAD]).collect();
-    format!("set -- {}\n{LOOK}", paths.join(" "))
+    format!("set -- {}\n{FACTS}", paths.join(" "))
 }

@@ -1,4 +1,4 @@
-//! Decides, from a machine's facts, whether it can be a node and what is to be done there. No IO.
+//! Decides from a machine's facts whether it can be a node, and what to install. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,69 +8,70 @@ use serde::Serialize;
 
 use super::check::{Level, findings};
 use super::facts::Facts;
+use super::libc::GlibcVersion;
 use crate::config::{GOSSIP_PORT, NodeFile};
 
-/// More nodes to join help no more.
+/// The most seeds written to `join`; more would not help.
 const SEEDS_MAX: usize = 8;
-/// What a name that was taken gets behind it: `-2` to `-9999`.
+/// Room for the suffix that makes a name unique: `-2` to `-9999`.
 const SUFFIX_BYTES: usize = 5;
-/// The longest name of a node (host names of machines are as long).
+/// The longest node name, as for host names.
 const NAME_BYTES_MAX: usize = 63;
 
-/// What is installed.
+/// The desired state of a machine.
 pub struct InstallRequest<'a> {
-    /// The flock; `None` where it is made in this call.
+    /// The flock; `None` if it does not exist yet.
     pub flock: Option<&'a FlockInfo>,
-    /// Its nodes: those whose credentials count.
+    /// The flock's nodes whose credentials are valid.
     pub nodes: &'a BTreeSet<String>,
     /// SHA-256 of `quelead` and of [`super::FILES`], by path.
     pub sha256: &'a BTreeMap<String, String>,
-    /// Another build of `quelead` is replaced, too.
+    /// Also replace a different build of `quelead`.
     pub upgrade: bool,
     /// This machine's clock, in seconds since 1970.
     pub clock_s: i64,
 }
 
-/// What is to be done on a machine.
+/// The changes that a machine needs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Files that are missing there or differ, of [`InstallRequest::sha256`].
+    /// The files of [`InstallRequest::sha256`] that are missing or differ.
     pub files: BTreeSet<String>,
-    /// It has no credentials of this flock yet, or only some of them.
+    /// Whether credentials for this flock are missing or incomplete.
     pub credentials: bool,
     pub service: Service,
-    /// It runs another build, which stays.
+    /// Whether the machine runs a different build, which is left in place.
     pub other_build: bool,
 }
 
-/// What is to be done with the service.
+/// What to do with the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Service {
-    /// It runs.
+    /// It is already running.
     #[default]
     Keep,
     Start,
-    /// It runs an earlier build.
+    /// It is running with outdated files.
     Restart,
 }
 
 impl Plan {
-    /// Whether the machine is as it should be.
+    /// Whether nothing needs to change.
     pub fn is_done(&self) -> bool {
         self.files.is_empty() && !self.credentials && self.service == Service::Keep
     }
 }
 
-/// Whether a machine can be a node and what for is missing. Otherwise every reason, with the way out.
-pub fn plan(facts: &Facts, wanted: &InstallRequest<'_>) -> Result<Plan, Vec<String>> {
-    let is_member =
-        facts.flock.is_some() && facts.flock.as_ref().map(|f| &f.id) == wanted.flock.map(|f| &f.id);
-    // A node that was forgotten needs new ones.
-    let counts = match &facts.node {
-        Some(Ok(file)) => file.name.as_ref().is_none_or(|name| wanted.nodes.contains(name)),
+/// Plans the installation, or returns every reason why the machine cannot be a node.
+pub fn plan(facts: &Facts, request: &InstallRequest<'_>) -> Result<Plan, Vec<String>> {
+    let is_member = facts.flock.is_some()
+        && facts.flock.as_ref().map(|f| &f.id) == request.flock.map(|f| &f.id);
+    // A forgotten node needs new credentials.
+    let has_credentials = match &facts.node {
+        Some(Ok(file)) => file.name.as_ref().is_none_or(|name| request.nodes.contains(name)),
         _ => false,
     };
-    let faults = findings(facts, wanted.clock_s).into_iter().filter(|f| f.level == Level::Fault);
+    let faults = findings(facts, request.clock_s).into_iter().filter(|f| f.level == Level::Fault);
     let mut reasons: Vec<String> = faults.map(|fault| fault.words()).collect();
     reasons.extend(leftovers(facts, is_member));
     if !reasons.is_empty() {
@@ -80,9 +81,9 @@ pub fn plan(facts: &Facts, wanted: &InstallRequest<'_>) -> Result<Plan, Vec<Stri
         !facts.packaged && facts.sha256.get(*path) != Some(hash)
     };
     let files: BTreeSet<String> =
-        wanted.sha256.iter().filter(differs).map(|(path, _)| path.clone()).collect();
-    let credentials = !is_member || !counts;
-    if facts.active && !credentials && !wanted.upgrade {
+        request.sha256.iter().filter(differs).map(|(path, _)| path.clone()).collect();
+    let credentials = !is_member || !has_credentials;
+    if facts.active && !credentials && !request.upgrade {
         let service = if facts.enabled { Service::Keep } else { Service::Start };
         return Ok(Plan { other_build: !files.is_empty(), service, ..Plan::default() });
     }
@@ -94,16 +95,27 @@ pub fn plan(facts: &Facts, wanted: &InstallRequest<'_>) -> Result<Plan, Vec<Stri
     Ok(Plan { files, credentials, service, other_build: false })
 }
 
-/// What another installation has left.
+/// Why the `quelead` that `plan` copies would not start on the machine. `required` is the glibc
+/// that it needs, `None` for a static build.
+pub fn missing_glibc(facts: &Facts, plan: &Plan, required: Option<GlibcVersion>) -> Option<String> {
+    let required = required.filter(|_| plan.files.contains(super::QUELEAD));
+    let (major, minor) = required.filter(|required| facts.glibc < Some(*required))?;
+    let found = facts.glibc.map_or("none".into(), |(major, minor)| format!("{major}.{minor}"));
+    Some(format!(
+        "this quelead is linked dynamically and needs glibc {major}.{minor}, but the machine has {found}: use the static build of `cargo xtask package`"
+    ))
+}
+
+/// Why the remains of another installation block this one.
 fn leftovers(facts: &Facts, is_member: bool) -> Option<String> {
     const REMOVE: &str = "`quelea remove --force --purge HOST` (its volumes are lost)";
     match (&facts.flock, &facts.node) {
         (Some(flock), _) if !is_member => Some(format!(
-            "it has the credentials of another flock, {:?} ({}): give that one by --name or --flock, or take it out: {REMOVE}",
+            "it has the credentials of another flock, {:?} ({}): select that flock with --name or --flock, or uninstall the node: {REMOVE}",
             flock.name, flock.id
         )),
         (_, Some(Err(error))) => {
-            Some(format!("its /etc/quelea/node.toml cannot be read: {}: mend it", error.trim()))
+            Some(format!("its /etc/quelea/node.toml cannot be read: {}: fix it", error.trim()))
         }
         (None, _) if facts.has_state => Some(format!(
             "/var/lib/quelea holds the files of a node whose credentials are gone: move them away, or {REMOVE}"
@@ -112,7 +124,7 @@ fn leftovers(facts: &Facts, is_member: bool) -> Option<String> {
     }
 }
 
-/// A node's name: that of its machine, made valid, and with a number where it is taken.
+/// Derives a valid node name from a host name, with a numeric suffix if it is taken.
 pub fn name(hostname: &str, taken: &BTreeSet<String>) -> String {
     let first = hostname.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let valid = first.replace(|c: char| !c.is_ascii_lowercase() && !c.is_ascii_digit(), "-");
@@ -127,7 +139,7 @@ pub fn name(hostname: &str, taken: &BTreeSet<String>) -> String {
 /// The text of `node.toml`.
 ///
 /// # Errors
-/// A label cannot be written, or is not allowed.
+/// A label is invalid.
 pub fn node_toml(
     name: &str,
     address: IpAddr,
@@ -191,12 +203,12 @@ enabled=not-found
     fn decide(more: &str, upgrade: bool) -> Result<Plan, Vec<String>> {
         let (flock, sha256, nodes) = (info("11"), hashes(), ["db1".to_owned()].into());
         let flock = Some(&flock);
-        let wanted =
-            InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade, clock_s: 1000 };
-        plan(&Facts::parse(&format!("{FRESH}{more}")), &wanted)
+        let (nodes, sha256) = (&nodes, &sha256);
+        let request = InstallRequest { flock, nodes, sha256, upgrade, clock_s: 1000 };
+        plan(&Facts::parse(&format!("{FRESH}{more}")), &request)
     }
 
-    /// What a complete node prints besides.
+    /// The additional facts of a completely installed node.
     fn complete() -> String {
         let flock = flock("11");
         let files: String = hashes().keys().map(|path| format!("sha256=aa  {path}\n")).collect();
@@ -212,19 +224,32 @@ enabled=not-found
     }
 
     #[test]
-    fn a_node_that_runs_is_left_as_it_is() {
+    fn a_running_node_is_left_unchanged() {
         assert!(decide(&format!("{}{RUNS}", complete()), false).unwrap().is_done());
         assert!(decide(&format!("{}{RUNS}", complete()), true).unwrap().is_done());
     }
 
     #[test]
-    fn files_of_a_package_are_left_to_it() {
+    fn a_dynamic_build_is_refused_on_musl_and_on_an_older_glibc() {
+        let refusal = |more: &str, required| {
+            missing_glibc(&Facts::parse(more), &decide(more, false).unwrap(), required)
+        };
+        let dynamic = |more| refusal(more, Some((2, 39)));
+        assert!(dynamic("libc=\n").unwrap().contains("2.39, but the machine has none"));
+        assert!(dynamic("libc=glibc 2.4\n").unwrap().contains("the machine has 2.4:"));
+        assert!(dynamic("libc=glibc 2.39\n").is_none() && dynamic("libc=glibc 3.0\n").is_none());
+        assert!(dynamic("libc=\npackaged=yes\n").is_none(), "it is not copied");
+        assert!(refusal("libc=\n", None).is_none(), "a static build runs on musl");
+    }
+
+    #[test]
+    fn packaged_files_are_not_replaced() {
         let plan = decide("packaged=yes\n", false).unwrap();
         assert_eq!((plan.files.len(), plan.credentials, plan.service), (0, true, Service::Start));
     }
 
     #[test]
-    fn an_interrupted_installation_goes_on_where_it_was() {
+    fn an_interrupted_installation_resumes() {
         let half = format!("sha256=aa  {QUELEAD}\n");
         let plan = decide(&half, false).unwrap();
         assert_eq!((plan.files.len(), plan.credentials, plan.service), (6, true, Service::Start));
@@ -252,7 +277,7 @@ enabled=not-found
     }
 
     #[test]
-    fn each_reason_against_a_machine_is_told_with_the_way_out() {
+    fn each_refusal_names_its_cause() {
         let foreign = format!("flock={}\n", flock("22"));
         let cases = [
             ("arch=armv7l\n", "armv7l"),
@@ -276,7 +301,7 @@ enabled=not-found
     }
 
     #[test]
-    fn names_are_those_of_machines_made_valid_and_unique() {
+    fn host_names_become_valid_unique_node_names() {
         let taken: BTreeSet<String> = ["db1", "db1-2"].map(str::to_owned).into();
         let cases = [
             ("web", "web"),

@@ -1,7 +1,7 @@
-//! A machine's own files (name, labels, keys) as an archive in front of the next initramfs: the same node under another kernel.
+//! Archives a node's configuration and keys, so that it keeps its identity under the next kernel.
 //!
-//! The kernel unpacks archives one after the other (Documentation/driver-api/early-userspace/buffer-format.rst): what the initramfs
-//! itself brings comes later and counts.
+//! The archive is prepended to the initramfs. The kernel unpacks archives in order
+//! (Documentation/driver-api/early-userspace/buffer-format.rst), so the initramfs's own files win.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,20 +9,20 @@ use std::path::Path;
 
 use identity::Error;
 
-/// The most files that are taken along.
+/// More files are an error.
 const FILES_MAX: usize = 256;
-/// The most bytes of them.
+/// A larger total size is an error.
 const BYTES_MAX: u64 = 4 << 20;
-/// How deep below the directory they lie at most.
+/// Deeper directories are skipped.
 const DEPTH_MAX: usize = 4;
 /// Types of entries (inode(7)).
 const DIRECTORY: u32 = 0o040_000;
 const REGULAR: u32 = 0o100_000;
 
-/// All regular files below `dir`, at the same path; empty where there is no such directory.
+/// Archives all regular files below `dir` under the same paths; empty if `dir` does not exist.
 ///
 /// # Errors
-/// A file that cannot be read; more than an initramfs should carry.
+/// A file cannot be read, or a limit is exceeded.
 pub(super) fn archive(dir: &Path) -> Result<Vec<u8>, Error> {
     let mut out = Archive::default();
     if !dir.is_dir() {
@@ -38,7 +38,7 @@ pub(super) fn archive(dir: &Path) -> Result<Vec<u8>, Error> {
     Ok(out.bytes)
 }
 
-/// An archive in the making: `newc`, the one format that the kernel reads.
+/// A cpio archive in the `newc` format, the only one that the kernel reads.
 #[derive(Default)]
 struct Archive {
     bytes: Vec<u8>,
@@ -62,7 +62,7 @@ impl Archive {
                 self.read += meta.len();
                 if self.files > FILES_MAX || self.read > BYTES_MAX {
                     return Err(super::bad(format!(
-                        "{} and what lies beside it has more than {FILES_MAX} files or {BYTES_MAX} bytes: too much to take along",
+                        "at {} the node's configuration exceeds {FILES_MAX} files or {BYTES_MAX} bytes",
                         path.display()
                     )));
                 }
@@ -73,13 +73,13 @@ impl Archive {
         Ok(())
     }
 
-    /// One entry; root's, without a date.
+    /// Appends an entry owned by root, with a zero timestamp.
     fn entry(&mut self, path: &Path, mode: u32, content: &[u8]) {
         let name = path.strip_prefix("/").unwrap_or(path).to_string_lossy();
         if name.is_empty() {
             return;
         }
-        // Only what is linked twice is known by its number: there is no such thing here.
+        // Inode numbers matter only for hard links, and there are none.
         let (ino, links, date) = (0, 1, 0);
         let (size, name_size) = (content.len(), name.len() + 1);
         let head = format!(
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn own_files_keep_their_places_and_secrets_stay_secret() {
+    fn the_archive_keeps_paths_and_modes() {
         let dir = scratch::temp_dir("own");
         let etc = dir.join("etc");
         fs::create_dir_all(etc.join("flock")).unwrap();
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(below, expected.iter().collect::<Vec<_>>());
         assert!(archive(&dir.join("nothing")).unwrap().is_empty());
         fs::write(etc.join("large"), vec![0; 1 + BYTES_MAX as usize]).unwrap();
-        assert!(archive(&etc).unwrap_err().to_string().contains("too much to take along"));
+        assert!(archive(&etc).unwrap_err().to_string().contains("exceeds 256 files"));
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -76,30 +76,17 @@ fn print(built: &BuildReport, args: &Build, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// A node has no dynamic loader: say so now and not on a rack's console.
+/// The initramfs has no dynamic loader, so a dynamic binary would fail only at boot.
 fn check_binary(path: &std::path::Path) -> Result<()> {
     let bytes = std::fs::read(path)
         .with_context(|| format!("cannot read the node binary {}", path.display()))?;
     if bytes.get(..4) != Some(b"\x7fELF") {
-        bail!("{} is no program (give quelead's own file by --quelead)", path.display());
+        bail!("{} is not an ELF program (--quelead takes the quelead binary)", path.display());
     }
-    if has_interpreter(&bytes).unwrap_or(false) {
+    if setup::service::libc::is_dynamic(&bytes) {
         bail!("{} is dynamically linked; a machine boots only a static one", path.display());
     }
     Ok(())
-}
-
-/// Whether an ELF64 file names a dynamic loader (PT_INTERP).
-fn has_interpreter(elf: &[u8]) -> Option<bool> {
-    let u16_at = |at: usize| Some(u16::from_le_bytes(elf.get(at..at + 2)?.try_into().ok()?));
-    let table = usize::try_from(u64::from_le_bytes(elf.get(0x20..0x28)?.try_into().ok()?)).ok()?;
-    let (size, count) = (usize::from(u16_at(0x36)?), usize::from(u16_at(0x38)?));
-    (0..count)
-        .map(|n| {
-            let at = table.checked_add(n * size)?;
-            Some(elf.get(at..at.checked_add(4)?)? == [3, 0, 0, 0])
-        })
-        .try_fold(false, |any, one| Some(any | one?))
 }
 
 fn cache_dir() -> Result<PathBuf> {
@@ -120,6 +107,6 @@ mod tests {
         // Tests are static, as nodes are.
         check_binary(&std::env::current_exe().unwrap()).unwrap();
         let error = check_binary(std::path::Path::new("/etc/passwd")).unwrap_err().to_string();
-        assert!(error.contains("is no program"), "{error}");
+        assert!(error.contains("is not an ELF program"), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! Another build on nodes that run, one after the other. A node whose new build does not get ready goes back by itself, also when nobody is
-//! there any more to tell it.
+//! Rolling upgrade of running nodes. A node whose new build does not become ready rolls back on its
+//! own timer, even if the operator's connection is gone.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,40 +9,38 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::types::{App, Nodes};
 use setup::service;
-use setup::service::plan::{self, InstallRequest};
 use tokio::runtime::Runtime;
 
 use super::ssh::Sockets;
 use super::start::wait;
-use super::{Files, Machine, look, now_s};
+use super::{Files, Machine, look};
 use crate::cli::Global;
 use crate::context::Context;
 use crate::flocks::{self, Hosts};
 
-/// A node goes back after this time: longer than it is waited for.
-const BACK_AFTER_S: u32 = 240;
-/// How long apps may take to be whole again after a node's agent was renewed.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at them.
-const WHOLE_EVERY: Duration = Duration::from_millis(500);
-/// The new build stays.
-const KEEP: &str = "\
+/// The rollback timer; longer than the wait for readiness.
+const ROLLBACK_AFTER_S: u32 = 240;
+/// How long apps may take to be healthy again after a node's upgrade.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Cancels the rollback.
+const COMMIT: &str = "\
 printf -- '--- quelea\\n'
 systemctl stop quelea-back.timer 2>/dev/null
 rm -f /run/quelea-back.sh
 for file in $files; do rm -f \"$file.old\"; done
 ";
-/// It does not: as the timer would do.
-const BACK: &str = "\
+/// Rolls back now, as the timer would.
+const ROLL_BACK: &str = "\
 printf -- '--- quelea\\n'
 systemctl stop quelea-back.timer 2>/dev/null
 [ ! -e /run/quelea-back.sh ] || sh /run/quelea-back.sh
 ";
 
-/// `quelea upgrade --all`: this build of `quelead` on all machines that `quelea up` has made nodes.
+/// `quelea upgrade --all`: installs this build of `quelead` on every node that `quelea up` knows.
 ///
 /// # Errors
-/// What is not healthy, on which machine it stopped, and what was done until then.
+/// The flock is unhealthy or an upgrade failed. The message lists the nodes already upgraded.
 pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
     let files = Files::read()?;
     let dir = flocks::directory(global)?;
@@ -52,20 +50,15 @@ pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
         bail!("no node of {} is known by `ssh`: `quelea up HOST...` names them", dir.display());
     }
     let nodes: BTreeSet<String> = hosts.nodes.iter().map(|host| host.name.clone()).collect();
-    let asked = Global { flock: Some(dir.clone()), node: None, ..global.clone() };
-    let context = || Context::find(&flocks::choose(asked.clone())?);
+    let options = Global { flock: Some(dir.clone()), node: None, ..global.clone() };
+    let context = || Context::find(&flocks::choose(options.clone())?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let nobody = "nothing was upgraded";
-    runtime.block_on(whole(&context()?)).context(nobody)?;
+    let unchanged = "nothing was upgraded";
+    runtime.block_on(check_health(&context()?)).context(unchanged)?;
     let sockets = Sockets::new()?;
     let named: Vec<String> = hosts.nodes.iter().map(|host| host.ssh.clone()).collect();
-    let mut machines = look(&sockets, &named, |facts| {
-        let (flock, sha256) = (Some(&flock.info), &files.sha256);
-        plan::plan(
-            facts,
-            &InstallRequest { flock, nodes: &nodes, sha256, upgrade: true, clock_s: now_s() },
-        )
-    })?;
+    let mut machines =
+        look(&sockets, &named, |facts| files.plan(facts, Some(&flock), &nodes, true))?;
     for machine in &mut machines {
         let known = hosts.nodes.iter().find(|host| host.ssh == machine.ssh.host);
         machine.host = known.context("a machine that was not named")?.clone();
@@ -84,30 +77,30 @@ pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
         machines.iter().map(|machine| machine.host.name.clone()).collect()
     };
     let list = |names: &[String]| if names.is_empty() { "none".into() } else { names.join(", ") };
-    let mut renewed = names(&done);
+    let mut upgraded = names(&done);
     for (at, machine) in due.iter().enumerate() {
         let name = machine.host.name.as_str();
         let result = one(&runtime, &dir, machine, &hosts, &files).and_then(|()| {
-            runtime.block_on(until_whole(&context()?)).with_context(|| {
+            runtime.block_on(wait_until_healthy(&context()?)).with_context(|| {
                 format!("{name} runs the new build, and the flock is not healthy since")
             })
         });
         if let Err(error) = result {
-            let (renewed, rest) = (list(&renewed), list(&names(&due[at + 1..])));
-            bail!("{error:#}\n  with the new build: {renewed}\n  not begun: {rest}");
+            let (upgraded, rest) = (list(&upgraded), list(&names(&due[at + 1..])));
+            bail!("{error:#}\n  with the new build: {upgraded}\n  not begun: {rest}");
         }
-        eprintln!("{name}: renewed");
-        renewed.push(name.to_owned());
+        eprintln!("{name}: upgraded");
+        upgraded.push(name.to_owned());
     }
     runtime.block_on(async {
         let context = context()?;
-        others(&context, &nodes).await?;
+        report_skipped_nodes(&context, &nodes).await?;
         super::super::list::nodes(&context, global.output).await
     })
 }
 
-/// Nodes that came by other ways than `ssh` are told of.
-async fn others(context: &Context, known: &BTreeSet<String>) -> Result<()> {
+/// Prints how to upgrade the nodes that were not installed over SSH.
+async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Result<()> {
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     for node in nodes.nodes.iter().filter(|node| !known.contains(&node.name)) {
         let address = node.api.rsplit_once(':').map_or(node.api.as_str(), |(address, _)| address);
@@ -121,10 +114,10 @@ async fn others(context: &Context, known: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Renews one node.
+/// Upgrades one node.
 ///
 /// # Errors
-/// It runs its former build again, and why.
+/// The new build did not become ready, and the node rolls back.
 pub(super) fn one(
     runtime: &Runtime,
     bundle: &Path,
@@ -134,36 +127,36 @@ pub(super) fn one(
 ) -> Result<()> {
     let (name, ssh) = (&machine.host.name, &machine.ssh);
     let paths: Vec<&str> = machine.plan.files.iter().map(String::as_str).collect();
-    let values = format!("files='{}' within={BACK_AFTER_S}\n", paths.join(" "));
+    let values = format!("files='{}' within={ROLLBACK_AFTER_S}\n", paths.join(" "));
     let begun = ssh
-        .script(&(values.clone() + service::RENEW))
+        .script(&(values.clone() + service::ARM_ROLLBACK))
         .and_then(|_| files.install(machine, &[]))
         .and_then(|()| ssh.script(service::START))
         .and_then(|_| wait(runtime, bundle, &[machine], hosts));
     if let Err(why) = begun {
-        let back = ssh.script(BACK).and_then(|_| wait(runtime, bundle, &[machine], hosts));
+        let back = ssh.script(ROLL_BACK).and_then(|_| wait(runtime, bundle, &[machine], hosts));
         match back {
-            Ok(()) => bail!(
-                "{name} did not get ready with the new build and runs the former one again: {why:#}"
-            ),
+            Ok(()) => {
+                bail!("{name} did not get ready with the new build and was rolled back: {why:#}")
+            }
             Err(error) => bail!(
-                "{name} did not get ready with the new build: {why:#}; it goes back by itself within {BACK_AFTER_S} s: {error:#}"
+                "{name} did not get ready with the new build: {why:#}; it rolls back on its own within {ROLLBACK_AFTER_S} s: {error:#}"
             ),
         }
     }
-    ssh.script(&(values + KEEP)).map(drop)
+    ssh.script(&(values + COMMIT)).map(drop)
 }
 
-/// Whether all nodes are there and all apps have what they want.
+/// Checks that all nodes are alive and all apps have their replicas.
 ///
 /// # Errors
-/// What is not as it should be.
-async fn whole(context: &Context) -> Result<()> {
+/// Names the first unhealthy node or app.
+async fn check_health(context: &Context) -> Result<()> {
     let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
     if let Some(node) = nodes.nodes.iter().find(|node| node.state != "alive") {
         let name = &node.name;
         bail!(
-            "the node {name} is {}: bring it back, or `quelea forget {name}`; `quelea up --upgrade HOST` does one machine all the same",
+            "the node {name} is {}: bring it back, or `quelea forget {name}`; `quelea up --upgrade HOST` upgrades one machine regardless",
             node.state
         );
     }
@@ -172,7 +165,7 @@ async fn whole(context: &Context) -> Result<()> {
     if let Some(app) = apps.iter().find(lacks) {
         let name = crate::output::name(&app.namespace, &app.app);
         bail!(
-            "{name} has {} of {} replicas ready: `quelea why {name}`; `quelea up --upgrade HOST` does one machine all the same",
+            "{name} has {} of {} replicas ready: `quelea why {name}`; `quelea up --upgrade HOST` upgrades one machine regardless",
             app.ready,
             app.desired
         );
@@ -180,11 +173,13 @@ async fn whole(context: &Context) -> Result<()> {
     Ok(())
 }
 
-async fn until_whole(context: &Context) -> Result<()> {
+async fn wait_until_healthy(context: &Context) -> Result<()> {
     let started = Instant::now();
     loop {
-        match whole(context).await {
-            Err(_) if started.elapsed() < WHOLE_TIMEOUT => tokio::time::sleep(WHOLE_EVERY).await,
+        match check_health(context).await {
+            Err(_) if started.elapsed() < HEALTHY_TIMEOUT => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
             done => return done,
         }
     }

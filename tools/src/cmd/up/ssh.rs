@@ -1,4 +1,5 @@
-//! The system's own `ssh`, with the user's configuration, agent and known hosts. One connection a machine carries all commands.
+//! Runs the system's `ssh`, with the user's configuration, agent and known hosts. All commands for
+//! a machine share one connection.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -8,19 +9,19 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 
-/// What `ssh` ends with where it failed itself, not the program on the other machine.
+/// The exit code with which `ssh` reports its own failure, as opposed to the remote command's.
 const SSH_FAILED: i32 = 255;
-/// Who is logged in, from where, and whether root may be had without a password.
+/// Prints the user, the connection's addresses, and whether root is available without a password.
 const LOGIN: &str = include_str!("login.sh");
-/// Begins what a script prints: a login shell may greet first.
+/// Marks the start of a script's output, because a login shell may print a greeting first.
 const MARK: &str = "--- quelea\n";
 
-/// Private directories of connections' sockets.
+/// A private directory for the control sockets.
 pub(in crate::cmd) struct Sockets(PathBuf);
 
 impl Sockets {
     /// # Errors
-    /// There is no room for temporary files.
+    /// The temporary directory cannot be created.
     pub(in crate::cmd) fn new() -> Result<Self> {
         let mut id = [0; 6];
         identity::random(&mut id)?;
@@ -44,14 +45,14 @@ pub(in crate::cmd) struct File<'a> {
     pub(in crate::cmd) bytes: &'a [u8],
 }
 
-/// A machine that is reached.
+/// A connection to a machine.
 pub(in crate::cmd) struct Ssh {
     /// As the operator named it.
     pub(in crate::cmd) host: String,
     /// Its address on the network that the connection came through.
     pub(in crate::cmd) address: String,
     socket: PathBuf,
-    /// What makes a command root's.
+    /// The prefix that runs a command as root.
     sudo: &'static str,
 }
 
@@ -59,12 +60,12 @@ impl Ssh {
     /// Connects, and finds out how to be root there.
     ///
     /// # Errors
-    /// Why not, and what to do.
+    /// The login fails or cannot become root; the message suggests a fix.
     pub(in crate::cmd) fn open(sockets: &Sockets, number: usize, host: &str) -> Result<Self> {
         let socket = sockets.0.join(number.to_string());
         let mut ssh = Self { host: host.into(), address: String::new(), socket, sudo: "" };
-        let said = ssh.script(LOGIN)?;
-        let field = |name: &str| said.lines().find_map(|line| line.strip_prefix(name));
+        let text = ssh.script(LOGIN)?;
+        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
         // "client port server port", see ssh(1).
         let connection = field("connection=").unwrap_or_default();
         ssh.address = connection.split(' ').nth(2).unwrap_or_default().to_owned();
@@ -72,20 +73,20 @@ impl Ssh {
         Ok(ssh)
     }
 
-    /// What a script prints, run as root.
+    /// Runs a script as root and returns its output.
     ///
     /// # Errors
-    /// It cannot be run there, or fails: with what it said.
+    /// The connection or the script fails; the message ends with its stderr.
     pub(in crate::cmd) fn script(&self, script: &str) -> Result<String> {
-        let said = self.run("sh -s", script.as_bytes())?;
-        let after = said.split_once(MARK).map(|(_, after)| after.to_owned());
-        after.with_context(|| format!("`sh` there printed {:?} alone", said.trim()))
+        let text = self.run("sh -s", script.as_bytes())?;
+        let after = text.split_once(MARK).map(|(_, after)| after.to_owned());
+        after.with_context(|| format!("the remote `sh` printed only {:?}", text.trim()))
     }
 
-    /// Writes files. Each replaces its former one as a whole and in this order, once all have arrived.
+    /// Writes files. Once all have arrived, each is renamed into place, in this order.
     ///
     /// # Errors
-    /// They were not all written: why.
+    /// The transfer or a rename fails.
     pub(in crate::cmd) fn install(&self, files: &[File<'_>]) -> Result<()> {
         let mut archive = tar::Builder::new(Vec::new());
         let (mut hashes, mut moves) = (String::new(), String::new());
@@ -98,10 +99,10 @@ impl Ssh {
             let _ = write!(hashes, "{}  {path}.new\\n", sha256(bytes));
             let _ = write!(moves, "mv -f {path}.new {path}; ");
         }
-        // A connection that ends in between leaves the end of the archive out, which `tar` need not notice.
+        // The hashes catch a broken connection: `tar` may not notice a truncated archive.
         let command = format!(
             "sh -c 'set -e; umask 022; test -d /etc/quelea || mkdir -m 700 /etc/quelea; \
-             tar -xpof - -C /; printf \"{hashes}\" | sha256sum -c >/dev/null 2>&1 || {{ echo \"only a part arrived\" >&2; exit 1; }}; \
+             tar -xpof - -C /; printf \"{hashes}\" | sha256sum -c >/dev/null 2>&1 || {{ echo \"the transfer is incomplete\" >&2; exit 1; }}; \
              {moves}'"
         );
         self.run(&command, &archive.into_inner()?).context("cannot write files there")?;
@@ -112,11 +113,11 @@ impl Ssh {
         let command = format!("{}{command}", self.sudo);
         let output = self.spawn(&command, input);
         let output = output.context("cannot run `ssh`: `apt-get install openssh-client`")?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let text = String::from_utf8_lossy(&output.stderr);
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            Some(SSH_FAILED) => Err(anyhow!("{}", refused(&self.host, &said))),
-            _ => bail!("{}", last_lines(&said)),
+            Some(SSH_FAILED) => Err(anyhow!("{}", refused(&self.host, &text))),
+            _ => bail!("{}", last_lines(&text)),
         }
     }
 
@@ -133,7 +134,7 @@ impl Ssh {
             .spawn()?;
         let stdin = child.stdin.take();
         std::thread::scope(|scope| {
-            // Whoever ends before it has read all says why on standard error.
+            // A write error can be ignored: a command that exits early explains why on stderr.
             scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(input)));
             child.wait_with_output()
         })
@@ -159,7 +160,7 @@ impl Drop for Ssh {
     }
 }
 
-/// What makes a user root, by what `login.sh` found out.
+/// The prefix that makes `user` root, from the output of `login.sh`.
 fn sudo(user: &str, root: &str) -> Result<&'static str> {
     match root {
         "yes" => Ok(""),
@@ -168,7 +169,7 @@ fn sudo(user: &str, root: &str) -> Result<&'static str> {
             bail!("{user} is not root there, and there is no `sudo`: log in as root")
         }
         reason => bail!(
-            "{user} is not root there and cannot be by `sudo` without a password ({reason}): log in as root, or allow it by a line \
+            "{user} is not root there and cannot use `sudo` without a password ({reason}): log in as root, or add the line \
              `{user} ALL=(ALL) NOPASSWD: ALL` in /etc/sudoers.d/quelea"
         ),
     }
@@ -185,34 +186,33 @@ pub(in crate::cmd) fn sha256(bytes: &[u8]) -> String {
     identity::hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
 }
 
-/// Why `ssh` did not get there, with the way out.
-fn refused(host: &str, said: &str) -> String {
-    let way_out = [
+/// Explains a failure of `ssh` and suggests a fix.
+fn refused(host: &str, text: &str) -> String {
+    let hints = [
         (
             "IDENTIFICATION HAS CHANGED",
-            "another machine answers, or it was set up anew: in that case forget its former key by `ssh-keygen -R`",
+            "another machine answers, or it was reinstalled: in that case remove its old key with `ssh-keygen -R`",
         ),
         ("Host key verification failed", "log in once by hand and compare its key"),
         (
             "Too many authentication failures",
-            "name the key that it takes, by `IdentityFile` and `IdentitiesOnly yes` in ~/.ssh/config",
+            "select the right key with `IdentityFile` and `IdentitiesOnly yes` in ~/.ssh/config",
         ),
-        ("Permission denied", "put your public key there by `ssh-copy-id`"),
+        ("Permission denied", "install your public key with `ssh-copy-id`"),
         ("Could not resolve", "is the name right?"),
         ("Connection refused", "does sshd run there, at this port?"),
         ("timed out", "is it on, and is its port open?"),
         ("No route to host", "is it on, and on this network?"),
     ];
-    let hint = way_out.iter().find(|(text, _)| said.contains(text)).map(|(_, hint)| *hint);
-    let mut text = format!("`ssh {host}` fails: {}", last_lines(said));
-    let _ = write!(text, "; {}", hint.unwrap_or("it has to work before `quelea up` can"));
-    text
+    let hint = hints.iter().find(|(pattern, _)| text.contains(pattern)).map(|(_, hint)| *hint);
+    let hint = hint.unwrap_or("it has to work before `quelea up` can");
+    format!("`ssh {host}` fails: {}; {hint}", last_lines(text))
 }
 
-/// What a program said last, in one line.
-fn last_lines(said: &str) -> String {
+/// The last lines of a program's output, joined into one.
+fn last_lines(text: &str) -> String {
     const LINES: usize = 3;
-    let lines: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let text = lines[lines.len().saturating_sub(LINES)..].join(" / ");
     if text.is_empty() { "it does not say why".into() } else { text }
 }
@@ -222,15 +222,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_without_root_is_told_how_to_get_it() {
+    fn a_user_without_root_gets_a_hint() {
         assert_eq!((sudo("ann", "yes").unwrap(), sudo("ann", "sudo").unwrap()), ("", "sudo -n "));
-        let said = |reason: &str| sudo("ann", reason).unwrap_err().to_string();
-        assert!(said("sudo: a password is required").contains("`ann ALL=(ALL) NOPASSWD: ALL`"));
-        assert!(said("sh: 1: sudo: not found").contains("there is no `sudo`: log in as root"));
+        let text = |reason: &str| sudo("ann", reason).unwrap_err().to_string();
+        assert!(text("sudo: a password is required").contains("`ann ALL=(ALL) NOPASSWD: ALL`"));
+        assert!(text("sh: 1: sudo: not found").contains("there is no `sudo`: log in as root"));
     }
 
     #[test]
-    fn refusals_of_ssh_come_with_the_way_out() {
+    fn ssh_failures_come_with_a_hint() {
         let changed = "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n…\nHost key verification failed.\n";
         let cases = [
             (changed, "ssh-keygen -R"),
@@ -241,8 +241,8 @@ mod tests {
             ("Received disconnect: Too many authentication failures", "IdentitiesOnly"),
             ("", "does not say why"),
         ];
-        for (said, expected) in cases {
-            let text = refused("root@n1", said);
+        for (text, expected) in cases {
+            let text = refused("root@n1", text);
             assert!(text.contains(expected) && text.contains("`ssh root@n1`"), "{text}");
         }
     }

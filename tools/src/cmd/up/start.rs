@@ -16,16 +16,15 @@ use crate::flocks::Hosts;
 
 /// How long the nodes may take to find each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at them.
-const READY_EVERY: Duration = Duration::from_millis(300);
-/// Why a service does not run.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Prints the service's state and last log lines.
 const LOG: &str = "\
 printf -- '--- quelea\\n'
 systemctl is-active quelea.service
 journalctl -u quelea.service -n 4 -o cat --no-pager
 ";
 
-/// Starts what does not run. Nodes that serve already are started again one by one, each once the one before is back.
+/// Starts new nodes in parallel, then restarts running ones one at a time.
 pub(super) fn all(
     runtime: &Runtime,
     bundle: &Path,
@@ -40,7 +39,7 @@ pub(super) fn all(
     let start = |machine: &&Machine| machine.ssh.script(service::START).map(drop);
     on_all(new.iter().copied(), |machine| machine.ssh.host.clone(), start)?;
     for machine in serving {
-        if machine.is_renewed() {
+        if machine.needs_upgrade() {
             renew::one(runtime, bundle, machine, hosts, files)?;
         } else {
             on_all([machine].into_iter(), |machine| machine.ssh.host.clone(), start)?;
@@ -58,7 +57,7 @@ pub(super) fn wait(
     hosts: &Hosts,
 ) -> Result<()> {
     let names: BTreeSet<&str> = machines.iter().map(|machine| machine.host.name.as_str()).collect();
-    // Nodes that were there already have met the flock.
+    // Only new nodes have to show that they reach the existing flock.
     let is_new = machines.iter().all(|machine| machine.plan.credentials);
     let known = hosts.nodes.iter().map(|host| host.name.as_str());
     let others: BTreeSet<&str> = known.filter(|name| is_new && !names.contains(name)).collect();
@@ -77,7 +76,7 @@ pub(super) fn wait(
             return Ok(());
         }
         if started.elapsed() > READY_TIMEOUT {
-            let told = waiting.iter().zip(&reasons).map(|(machine, reason)| {
+            let details = waiting.iter().zip(&reasons).map(|(machine, reason)| {
                 let log = machine.ssh.script(LOG).unwrap_or_else(|error| format!("{error:#}"));
                 format!(
                     "{} ({}) {reason}; its service:\n    {}",
@@ -89,34 +88,31 @@ pub(super) fn wait(
             bail!(
                 "after {} s not all nodes know each other; the same command waits again:\n  {}",
                 READY_TIMEOUT.as_secs(),
-                told.collect::<Vec<_>>().join("\n  ")
+                details.collect::<Vec<_>>().join("\n  ")
             );
         }
-        std::thread::sleep(READY_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Waits a little until a node that was there before has heard of the new ones, too: it is the one whose list is printed.
+/// Waits briefly until the node whose list is printed knows the new nodes too.
 pub(super) async fn seen_by(endpoint: &Endpoint, machines: &[Machine]) {
-    const LOOKS: usize = 20;
+    const ATTEMPTS: usize = 20;
     let names = machines.iter().map(|machine| machine.host.name.as_str()).collect();
-    for _ in 0..LOOKS {
+    for _ in 0..ATTEMPTS {
         let seen = endpoint.get::<Nodes>("/v1/nodes").await;
         if seen.is_ok_and(|seen| knows(&seen.nodes, &names, &BTreeSet::new()).is_ok()) {
             return;
         }
-        tokio::time::sleep(READY_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The flock as a node sees it.
+/// Requests the member list from one node.
 async fn nodes(bundle: &Path, machine: &Machine) -> Result<Vec<Node>, String> {
     let host = &machine.host;
     let addr = host.reach().ok_or_else(|| {
-        format!(
-            "does not answer at {}, TCP 7402: does a firewall keep this machine out?",
-            host.address
-        )
+        format!("does not answer at {}, TCP 7402: is a firewall blocking it?", host.address)
     })?;
     let tls = identity::tls::client(bundle, "operator").map_err(|error| error.to_string())?;
     let endpoint = Endpoint::Https { addr, node: host.name.clone(), tls };
@@ -124,7 +120,7 @@ async fn nodes(bundle: &Path, machine: &Machine) -> Result<Vec<Node>, String> {
     Ok(nodes.nodes)
 }
 
-/// Whether a node that sees this knows all of `names`, and one of `others` if there are any.
+/// Checks that a member list has all of `names`, and one of `others` if that is not empty.
 fn knows(seen: &[Node], names: &BTreeSet<&str>, others: &BTreeSet<&str>) -> Result<(), String> {
     const FIREWALL: &str = "are UDP 7400 and 7401 and TCP 7402 open between the machines?";
     let is_up = |name: &str| {
@@ -133,10 +129,10 @@ fn knows(seen: &[Node], names: &BTreeSet<&str>, others: &BTreeSet<&str>) -> Resu
     };
     let missing: Vec<&str> = names.iter().copied().filter(|name| !is_up(name)).collect();
     if !missing.is_empty() {
-        return Err(format!("does not hear {}: {FIREWALL}", missing.join(", ")));
+        return Err(format!("does not see {}: {FIREWALL}", missing.join(", ")));
     }
     if !others.is_empty() && !others.iter().any(|name| is_up(name)) {
-        return Err(format!("hears no node that the flock had before: {FIREWALL}"));
+        return Err(format!("sees none of the flock's existing nodes: {FIREWALL}"));
     }
     Ok(())
 }
@@ -146,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_there_once_it_hears_the_new_ones_and_one_of_before() {
+    fn a_node_is_ready_once_it_knows_the_new_nodes_and_an_old_one() {
         let node = |name: &str, state: &str, prefix: &str| Node {
             name: name.into(),
             state: state.into(),
@@ -157,8 +153,8 @@ mod tests {
             [node("a", "alive", "10.98.1.0/24"), node("b", "alive", ""), node("c", "dead", "x")];
         let set = |names: &[&'static str]| names.iter().copied().collect::<BTreeSet<&str>>();
         assert_eq!(knows(&seen, &set(&["a"]), &set(&[])), Ok(()));
-        assert!(knows(&seen, &set(&["a", "b"]), &set(&[])).unwrap_err().contains("hear b:"));
-        assert!(knows(&seen, &set(&["a"]), &set(&["c"])).unwrap_err().contains("had before"));
+        assert!(knows(&seen, &set(&["a", "b"]), &set(&[])).unwrap_err().contains("see b:"));
+        assert!(knows(&seen, &set(&["a"]), &set(&["c"])).unwrap_err().contains("existing nodes"));
         assert_eq!(knows(&seen[..1], &set(&["a"]), &set(&["a", "c"])), Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Boots systemd with an SSH server on a copy-on-write view of this machine's own files.
-# machine.sh DIR NAME ADDRESS: in namespaces of its own, DIR with `key.pub`. It gets its link `eth0` from outside.
-# Its disk is in DIR, so that it can be booted again. Its address comes after the seconds that DIR/late has, if that is there.
+# machine.sh DIR NAME ADDRESS: run in new namespaces; DIR holds `key.pub`. The caller adds `eth0`.
+# The disk stays in DIR for the next boot. DIR/late, if present, delays the address by so many seconds.
 set -eu
 dir=$1 name=$2 address=$3 files=$1/files root=$1/files/root
 hostname "$name"
@@ -31,6 +31,8 @@ mount -t proc proc "$root/proc"
 mount -t sysfs sysfs "$root/sys"
 mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
 mount -t tmpfs -o mode=755,size=64m tmpfs "$root/run"
+# Otherwise systemd-tmpfiles spends the boot on deleting the overlay's view of the host's /tmp.
+mount -t tmpfs tmpfs "$root/tmp"
 mount -t tmpfs -o mode=755 tmpfs "$root/dev"
 mkdir "$root/dev/pts" "$root/dev/shm" "$root/dev/net"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"

@@ -1,5 +1,6 @@
-//! Values of `node.toml` in the spellings of specs: `memory_mib = "30Gi"`, `unused_hours = "7d"`, `cpu = "7500m"`, `second_copies = "no"`. A number
-//! alone has the unit that its key names.
+//! Deserialisers that accept the units of specs in `node.toml`: `memory_mib = "30Gi"`,
+//! `unused_hours = "7d"`, `cpu = "7500m"`, `second_copies = "no"`. A bare number has the unit that
+//! its key names.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use serde::de::{Deserializer, Error, Visitor};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Reads a value as its text, whichever kind it is.
+/// Deserialises any scalar as text.
 struct Text;
 
 impl Visitor<'_> for Text {
@@ -47,7 +48,6 @@ fn read<'de, D: Deserializer<'de>, T>(
     read(&text).map_err(D::Error::custom)
 }
 
-/// MiB.
 pub(crate) fn mib<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
     read(value, |text| match text.parse() {
         Ok(mib) => Ok(Some(mib)),
@@ -55,7 +55,7 @@ pub(crate) fn mib<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D:
     })
 }
 
-/// Hours; what is more than whole ones counts as one more.
+/// Rounds up to whole hours.
 pub(crate) fn hours<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
     read(value, |text| match text.parse() {
         Ok(hours) => Ok(hours),
@@ -63,10 +63,9 @@ pub(crate) fn hours<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error
     })
 }
 
-/// CPUs.
 pub(crate) fn cpus<'de, D: Deserializer<'de>>(value: D) -> Result<Option<f64>, D::Error> {
     read(value, |text| {
-        // As a whole number below 2^53.
+        // The cast is exact below 2^53.
         let cpus = units::cpu_milli(text).map(|milli| milli as f64 / 1000.0);
         cpus.map(Some).ok_or_else(|| {
             format!("capacity.cpu: `{text}` is no number of CPUs; write `7.5` or `7500m`")
@@ -74,12 +73,10 @@ pub(crate) fn cpus<'de, D: Deserializer<'de>>(value: D) -> Result<Option<f64>, D
     })
 }
 
-/// A whole number.
 pub(crate) fn count<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
     read(value, |text| text.parse().map(Some).map_err(|_| format!("`{text}` is no whole number")))
 }
 
-/// True or false.
 pub(crate) fn truth<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     read(value, |text| {
         units::truth(text).ok_or_else(|| format!("`{text}` is neither true nor false"))

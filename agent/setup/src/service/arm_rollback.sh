@@ -1,4 +1,4 @@
-# Puts a node back to the build that it had, unless somebody says within $within seconds that the new one serves. $files: what is replaced.
+# Saves $files and sets a timer that restores them after $within seconds unless it is cancelled.
 printf -- '--- quelea\n'
 set -e
 for file in $files; do
