@@ -19,10 +19,10 @@ use std::{
 /// Files for `/etc/quelea` of one machine.
 pub type Files = Vec<(String, Vec<u8>)>;
 
-/// What is special about one machine.
+/// One machine's overrides.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
-    /// Memory, where it is not that of the others.
+    /// Memory, if it differs from the cluster's.
     pub memory_mib: Option<u32>,
     /// Its own kernel arguments, after those of all.
     pub args: String,
@@ -35,9 +35,9 @@ pub struct Machine {
     pub uuid: Option<String>,
     /// Another network device than `virtio-net-pci`.
     pub nic: Option<&'static str>,
-    /// It is blank: its firmware boots it from the network, once [`Vm::freeze`] lets it go.
+    /// Boot from the network with this firmware, once [`Vm::freeze`] resumes the machine.
     pub firmware: Option<Firmware>,
-    /// It boots as racks do, whatever the others do; see [`Builder::product`].
+    /// Boot the production image; see [`Builder::product`].
     pub product: bool,
     /// Another kernel and initramfs than the tests' own, without a control channel.
     pub image: Option<(PathBuf, Vec<u8>)>,
@@ -84,7 +84,7 @@ pub fn name(n: usize) -> String {
 }
 
 impl Cluster {
-    /// A cluster of one machine with 128 MiB, DHCP and no agent, until told otherwise.
+    /// A builder with the defaults: one machine with 128 MiB, DHCP and no agent.
     #[must_use]
     pub fn builder<'e>(env: &'e Env, name: &str) -> Builder<'e> {
         Builder {
@@ -150,7 +150,7 @@ impl Builder<'_> {
         self
     }
 
-    /// All of one machine's `/etc/quelea`, as it gets it beside its image.
+    /// One machine's `/etc/quelea` as a second initrd.
     ///
     /// # Errors
     /// When there are too many files.
@@ -159,14 +159,15 @@ impl Builder<'_> {
         Ok(images::node_archive(files)?.to_bytes())
     }
 
-    /// No DHCP server in the switch: each machine is told its address on the command line.
+    /// Static addresses on the kernel command line, without a DHCP server.
     #[must_use]
     pub fn given_addresses(mut self) -> Self {
         self.dhcp = false;
         self
     }
 
-    /// Kernel and initramfs as racks boot them: compressed, without test helpers and so without a control channel.
+    /// Kernel and initramfs as racks boot them: compressed, without test helpers and so without a
+    /// control channel.
     #[must_use]
     pub fn product(mut self) -> Self {
         self.product = true;
@@ -202,7 +203,8 @@ impl Builder<'_> {
         })
     }
 
-    /// A reset (reboot, watchdog) boots the same kernel again, as firmware does. Otherwise it ends QEMU.
+    /// A reset (reboot, watchdog) boots the same kernel again, as firmware does. Otherwise it ends
+    /// QEMU.
     #[must_use]
     pub fn reboots(mut self) -> Self {
         self.reboots = true;
@@ -216,7 +218,7 @@ impl Builder<'_> {
         self
     }
 
-    /// Says what is special about each machine, by its number. After [`Builder::nodes`].
+    /// Customises each machine by its index. Call after [`Builder::nodes`].
     #[must_use]
     pub fn each(mut self, change: impl Fn(usize, &mut Machine)) -> Self {
         self.machines.resize(self.nodes, Machine::default());
@@ -318,7 +320,7 @@ impl Builder<'_> {
             seeds: String::new(),
             loader: None,
             lease_s: 3600,
-            mood: crate::fabric::Mood::Normal,
+            behaviour: crate::fabric::DhcpBehaviour::Normal,
             heard: 0,
             refused: 0,
         }
@@ -340,7 +342,7 @@ impl Cluster {
         Ok(times)
     }
 
-    /// Switches a machine on that is off. Its disks hold what they held.
+    /// Powers on a machine that is off. Its disks keep their contents.
     ///
     /// # Errors
     /// As [`Vm::start`].
@@ -349,7 +351,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A power cut of one machine, and on again.
+    /// Cuts a machine's power and restores it.
     ///
     /// # Errors
     /// As [`Vm::start`].

@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-/// An answer that takes longer does not come.
-const ANSWER: Duration = Duration::from_secs(120);
+/// The timeout of a request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to the helper in one guest.
 #[derive(Debug)]
@@ -33,17 +33,17 @@ impl Ctl {
                 UnixStream::connect(path).with_context(|| format!("connect {}", path.display()))?;
             stream.set_read_timeout(Some(Duration::from_secs(3)))?;
             let mut ctl = Self { stream: BufReader::new(stream), next: 0 };
-            ctl.ask(Op::Ping)?;
-            ctl.stream.get_mut().set_read_timeout(Some(ANSWER))?;
+            ctl.request(Op::Ping)?;
+            ctl.stream.get_mut().set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             Ok(ctl)
         })
     }
 
-    /// One request, one answer. Answers to earlier requests, given up on, are passed over.
+    /// Sends a request and waits for its response, skipping responses to abandoned requests.
     ///
     /// # Errors
-    /// When the channel breaks or the guest says it cannot.
-    pub fn ask(&mut self, op: Op) -> Result<Answer> {
+    /// The channel breaks, or the guest reports an error.
+    pub fn request(&mut self, op: Op) -> Result<Answer> {
         // Numbers are never used twice, not even by the next connection.
         self.next = self.next.max(u64::from(std::process::id()) << 32 | fresh()) + 1;
         let id = self.next;
@@ -66,10 +66,10 @@ impl Ctl {
         }
     }
 
-    /// Runs a program; its output when it ends with 0.
+    /// Runs a program and returns its output.
     ///
     /// # Errors
-    /// When it cannot be run or ends otherwise, with what it wrote.
+    /// It cannot be run or exits with an error; the message has its output.
     pub fn run(&mut self, argv: &[&str]) -> Result<String> {
         let answer = self.exec(argv)?;
         if answer.code != 0 {
@@ -78,7 +78,7 @@ impl Ctl {
         Ok(answer.out)
     }
 
-    /// Runs a program to its end, whatever that is.
+    /// Runs a program and returns its result, whatever the exit code.
     ///
     /// # Errors
     /// When it cannot be run.
@@ -95,18 +95,18 @@ impl Ctl {
         let timeout_ms = u64::try_from(timeout.as_millis())?;
         self.stream.get_mut().set_read_timeout(Some(timeout + Duration::from_secs(20)))?;
         let argv = argv.iter().map(|s| (*s).to_owned()).collect();
-        let answer = self.ask(Op::Exec { argv, timeout_ms });
-        self.stream.get_mut().set_read_timeout(Some(ANSWER))?;
+        let answer = self.request(Op::Exec { argv, timeout_ms });
+        self.stream.get_mut().set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         answer
     }
 
-    /// Starts a program that goes on by itself; its PID.
+    /// Starts a program in the background and returns its PID.
     ///
     /// # Errors
     /// When it cannot be started.
     pub fn spawn(&mut self, argv: &[&str], log: &str) -> Result<i32> {
         let argv = argv.iter().map(|s| (*s).to_owned()).collect();
-        Ok(self.ask(Op::Spawn { argv, log: log.into() })?.out.parse()?)
+        Ok(self.request(Op::Spawn { argv, log: log.into() })?.out.parse()?)
     }
 
     /// The text of a file in the guest.
@@ -114,7 +114,7 @@ impl Ctl {
     /// # Errors
     /// When it cannot be read.
     pub fn read(&mut self, path: &str) -> Result<String> {
-        Ok(self.ask(Op::Read { path: path.into() })?.out)
+        Ok(self.request(Op::Read { path: path.into() })?.out)
     }
 
     /// Names in a directory of the guest.
@@ -122,15 +122,15 @@ impl Ctl {
     /// # Errors
     /// When it cannot be listed.
     pub fn list(&mut self, path: &str) -> Result<Vec<String>> {
-        Ok(self.ask(Op::List { path: path.into() })?.out.lines().map(str::to_owned).collect())
+        Ok(self.request(Op::List { path: path.into() })?.out.lines().map(str::to_owned).collect())
     }
 
-    /// PIDs of the processes in the guest whose command line starts so.
+    /// PIDs of the guest's processes whose command line starts with `starts`.
     ///
     /// # Errors
     /// When the channel breaks.
     pub fn find(&mut self, starts: &str) -> Result<Vec<i32>> {
-        let out = self.ask(Op::Find { starts: starts.into() })?.out;
+        let out = self.request(Op::Find { starts: starts.into() })?.out;
         Ok(out.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
@@ -139,7 +139,7 @@ impl Ctl {
     /// # Errors
     /// When it cannot be written.
     pub fn write(&mut self, path: &str, text: &str) -> Result<()> {
-        self.ask(Op::Write { path: path.into(), text: text.into() }).map(drop)
+        self.request(Op::Write { path: path.into(), text: text.into() }).map(drop)
     }
 
     /// Sends a signal inside the guest.
@@ -147,7 +147,7 @@ impl Ctl {
     /// # Errors
     /// When there is no such process.
     pub fn kill(&mut self, pid: i32, signal: i32) -> Result<()> {
-        self.ask(Op::Kill { pid, signal }).map(drop)
+        self.request(Op::Kill { pid, signal }).map(drop)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Disks of machines: sparse raw files that outlive a power cut, and what a test does to them while the power is off.
+//! Disks of machines: sparse raw files that outlive a power cut, and what a test does to them while
+//! the power is off.
 
 use anyhow::{Context as _, Result, ensure};
 use std::{
@@ -14,7 +15,7 @@ const SUPERBLOCK_BYTES: usize = 1024;
 /// `s_magic` of ext2, 3 and 4.
 const EXT4_MAGIC: u16 = 0xef53;
 
-/// By what a machine sees a disk.
+/// The controller that a disk is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bus {
     /// `vda`.
@@ -27,7 +28,7 @@ pub enum Bus {
     Megasas,
     /// `sda`, behind VMware's adapter.
     Pvscsi,
-    /// Not at all, until the test plugs it in.
+    /// Not attached until the test plugs it in.
     Unplugged,
 }
 
@@ -66,14 +67,14 @@ impl Disk {
         Self::new(Bus::Ahci, size_mib)
     }
 
-    /// Refuses every write. AHCI disks cannot be that in QEMU.
+    /// Makes the disk read-only. QEMU does not support that for AHCI.
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.read_only = true;
         self
     }
 
-    /// Not blank: this writes what is on it before the first boot.
+    /// Sets a function that writes the disk's contents before the first boot.
     #[must_use]
     pub fn filled(mut self, fill: fn(&Path) -> Result<()>) -> Self {
         self.fill = Some(fill);
@@ -129,7 +130,7 @@ impl Disk {
         arguments
     }
 
-    /// Makes it larger, as a volume is grown below a machine that is off.
+    /// Grows the disk while the machine is off.
     ///
     /// # Errors
     /// When the file cannot be changed.
@@ -156,7 +157,7 @@ impl Disk {
         Ok(file.set_len(size_bytes)?)
     }
 
-    /// All bytes that are not holes, summed: has anything been written since?
+    /// A checksum of the disk's data, to detect writes.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -197,10 +198,10 @@ impl Disk {
         })
     }
 
-    /// What e2fsck(8) finds, without repairing.
+    /// Runs e2fsck(8) without repairing.
     ///
     /// # Errors
-    /// When it finds a fault; with what it says.
+    /// It finds a fault; the message has its output.
     pub fn check(&self) -> Result<()> {
         let out = run("e2fsck", &["-fn"], &self.path)?;
         ensure!(out.status.success(), "e2fsck: {}", String::from_utf8_lossy(&out.stdout));
@@ -214,7 +215,7 @@ pub struct Ext4 {
     pub label: String,
     /// Size of the file system, which may be less than the disk's.
     pub size_bytes: u64,
-    /// Unmounted in order, with nothing in the journal.
+    /// Cleanly unmounted, with an empty journal.
     pub clean: bool,
 }
 
@@ -228,7 +229,8 @@ pub fn ext4(path: &Path, label: &str) -> Result<()> {
     Ok(())
 }
 
-/// For [`Disk::filled`]: damages the primary superblock, whose checksum no longer holds, but not its label.
+/// For [`Disk::filled`]: damages the primary superblock, whose checksum no longer holds, but not
+/// its label.
 ///
 /// # Errors
 /// When the file cannot be changed.
@@ -270,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_sparse_grows_and_tells_what_is_on_it() {
+    fn a_disk_is_sparse_grows_and_reports_its_file_system() {
         let dir = crate::vm::test_dir("disk").expect("directory");
         let disk = Disk::virtio(16).make(&dir, 0, 0).expect("disk");
         assert!(disk.ext4().is_err(), "a blank disk has no file system");

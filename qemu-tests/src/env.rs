@@ -33,21 +33,22 @@ pub struct Options {
     pub stand_in: bool,
     /// Machines run the oldest kernel that nodes run on, in place of that of Quelea's images.
     pub oldest: bool,
+    /// The steps to run, in scenarios that have steps; all if empty.
+    pub only: Vec<String>,
 }
 
 /// Shared by the tests of a run.
 #[derive(Debug)]
 pub struct Env {
-    /// What it was made from.
-    options: Options,
-    /// The uncompressed kernel, which boots without unpacking itself, where it can be had.
+    pub(crate) options: Options,
+    /// The uncompressed kernel if available, which boots faster.
     pub vmlinux: PathBuf,
     /// The kernel as racks get it.
     pub vmlinuz: PathBuf,
     /// The initramfs as machines get it, without test helpers.
     pub product: Vec<u8>,
     pub release: String,
-    /// The helper as `/init`: the machine half without an agent.
+    /// An initramfs with the helper as `/init`: boots the machine, but runs no agent.
     pub bare: Vec<u8>,
     /// quelead as `/init`, with the helper in front; `None`: it does not build.
     pub node: Option<Vec<u8>>,
@@ -72,8 +73,8 @@ impl Env {
     /// Builds binaries and images.
     ///
     /// # Errors
-    /// When there is no kernel, or the helper cannot be built. A quelead that cannot be built is no error: the
-    /// tests that need it are skipped by name.
+    /// When there is no kernel, or the helper cannot be built. A quelead that cannot be built is no
+    /// error: the tests that need it are skipped by name.
     pub fn prepare(options: &Options) -> Result<Self> {
         let bin_dir = bin_dir()?;
         let target = bin_dir.parent().context("target directory")?;
@@ -168,7 +169,8 @@ fn bin_dir() -> Result<PathBuf> {
     Ok(dir.to_owned())
 }
 
-/// Built together, as the demo does it: alone each would have its dependencies built anew, for they have other features then.
+/// Built in one command, as the demo does. Separate builds would enable other features and
+/// recompile the dependencies.
 const SHIPPED: [&str; 3] = ["quelead", "quelea", "hello"];
 
 /// Builds a binary and returns its path.

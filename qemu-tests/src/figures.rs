@@ -8,18 +8,18 @@ pub struct Figure {
     pub metric: String,
     pub value: f64,
     pub unit: &'static str,
-    /// What it should be, if promised.
+    /// The promised value, if any.
     pub goal: Option<f64>,
     /// `lower` or `higher`.
     pub better: &'static str,
-    /// The same of another product, where measured.
+    /// The same figure for another product, if measured.
     pub peer: Option<f64>,
     /// Whether the goal is met; true without one.
     pub pass: bool,
 }
 
 impl Figure {
-    /// A figure of which less is better. It passes as it was measured, however busy the machine was.
+    /// A figure for which lower is better. The goal is not stretched on a busy machine.
     #[must_use]
     pub fn lower(
         bench: &str,

@@ -1,4 +1,5 @@
-//! Machines that are given no kernel: SeaBIOS with iPXE in the network card's ROM, or OVMF with its own network stack.
+//! Machines that are given no kernel: SeaBIOS with iPXE in the network card's ROM, or OVMF with its
+//! own network stack.
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::path::Path;
 const CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
-/// In the arguments of a device that says itself which ROM it has.
+/// Marks the arguments of a device that selects its own ROM.
 pub(crate) const ROM: &str = "rombar=1";
 
 /// What boots a blank machine.
@@ -14,8 +15,8 @@ pub(crate) const ROM: &str = "rombar=1";
 pub enum Firmware {
     /// SeaBIOS; the card's ROM is iPXE.
     Bios,
-    /// SeaBIOS; the site's DHCP server has the ROM load iPXE once more, as `undionly.kpxe`, which reaches the network through the
-    /// ROM's PXE functions alone.
+    /// SeaBIOS; the site's DHCP server has the ROM load iPXE once more, as `undionly.kpxe`, which
+    /// reaches the network through the ROM's PXE functions alone.
     BiosUndi,
     UefiPxe,
     UefiHttp,
@@ -27,7 +28,7 @@ impl Firmware {
         matches!(self, Self::Bios | Self::BiosUndi)
     }
 
-    /// The package whose firmware is missing here, if one is.
+    /// The Debian package to install if this firmware is missing.
     #[must_use]
     pub fn missing(self) -> Option<&'static str> {
         (!self.is_bios() && !Path::new(CODE).exists()).then_some("ovmf")
@@ -43,7 +44,7 @@ impl Firmware {
         }
     }
 
-    /// QEMU's arguments; the machine waits until it is let go. `variables` is where its own UEFI variables are kept.
+    /// QEMU's arguments; the machine starts paused. `variables` is the file for its UEFI variables.
     pub(crate) fn arguments(self, variables: &Path) -> Result<Vec<String>> {
         let mut arguments = vec!["-S".to_owned()];
         if self.is_bios() {

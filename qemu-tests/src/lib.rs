@@ -1,16 +1,17 @@
-//! What proves Quelea on a real kernel: QEMU clusters.
+//! End-to-end tests on real kernels, in clusters of QEMU machines.
 //!
 //! ```text
-//!  scenario ─▶ Cluster ─┬▶ Vm  = QEMU process + serial lines with times + QMP + control channel into the guest
+//!  scenario ─▶ Cluster ─┬▶ Vm  = QEMU process, timed serial lines, QMP, control channel
 //!                       ├▶ Vm
-//!                       └▶ Fabric = a switch in this process (cut, one_way, loss, delay, heal, DHCP, pcap)
+//!                       └▶ Fabric = a switch in this process (cuts, loss, delay, DHCP, pcap)
 //! ```
 //!
-//! Invariants: no root and no network device of the host; TCG only, so that it runs where CI runs; one cluster at a
-//! time; deadlines are written for an idle machine and stretched by [`pace`]; a test that fails keeps its directory
-//! (serial logs, capture, seed), one that passes leaves nothing.
+//! Invariants: no root and no host network device, except in the `debian_*` scenarios; TCG only, so
+//! that it runs in CI; one cluster at a time; deadlines are written for an idle machine and
+//! stretched by [`pace`]; a failed test keeps its directory (serial logs, capture, seed), and a
+//! passed one leaves nothing.
 //!
-//! Refused: mocks of the kernel. What needs none is tested beside the code.
+//! Tests that need no kernel of their own belong beside the code.
 
 pub mod cluster;
 pub mod ctl;

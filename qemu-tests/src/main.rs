@@ -14,7 +14,8 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
 
   NAME            run these (a prefix is enough); all when none is given
   --smoke         run the short set; what is skipped in it counts as failed
-  --list          say what there is
+  --list          list the scenarios
+  --only STEP     run only this step of debian_servers; may be repeated
   --quelead FILE  the node binary (default: cargo build --release -p quelead)
   --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
   --hello FILE    the example workload (default: cargo build --release -p hello)
@@ -27,7 +28,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --keep          keep the directory of tests that pass, too
 ";
 
-struct Asked {
+struct Args {
     names: Vec<String>,
     smoke: bool,
     list: bool,
@@ -46,8 +47,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse() -> Result<Option<Asked>> {
-    let mut asked = Asked {
+fn parse() -> Result<Option<Args>> {
+    let mut args = Args {
         names: Vec::new(),
         smoke: false,
         list: false,
@@ -57,46 +58,47 @@ fn parse() -> Result<Option<Asked>> {
     let mut parser = lexopt::Parser::from_env();
     while let Some(arg) = parser.next()? {
         match arg {
-            Value(name) => asked.names.push(name.string()?),
-            Long("smoke") => asked.smoke = true,
-            Long("list") => asked.list = true,
-            Long("json") => asked.json = true,
-            Long("keep") => asked.options.keep = true,
-            Long("quelead") => asked.options.quelead = Some(parser.value()?.into()),
-            Long("quelea") => asked.options.quelea = Some(parser.value()?.into()),
-            Long("hello") => asked.options.hello = Some(parser.value()?.into()),
-            Long("oldest") => asked.options.oldest = true,
-            Long("stand-in") => asked.options.stand_in = true,
-            Long("profile") => asked.options.profile = Some(parser.value()?.string()?),
-            Long("cache") => asked.options.cache = Some(parser.value()?.into()),
-            Long("seed") => asked.options.seed = parser.value()?.parse()?,
+            Value(name) => args.names.push(name.string()?),
+            Long("only") => args.options.only.push(parser.value()?.string()?),
+            Long("smoke") => args.smoke = true,
+            Long("list") => args.list = true,
+            Long("json") => args.json = true,
+            Long("keep") => args.options.keep = true,
+            Long("quelead") => args.options.quelead = Some(parser.value()?.into()),
+            Long("quelea") => args.options.quelea = Some(parser.value()?.into()),
+            Long("hello") => args.options.hello = Some(parser.value()?.into()),
+            Long("oldest") => args.options.oldest = true,
+            Long("stand-in") => args.options.stand_in = true,
+            Long("profile") => args.options.profile = Some(parser.value()?.string()?),
+            Long("cache") => args.options.cache = Some(parser.value()?.into()),
+            Long("seed") => args.options.seed = parser.value()?.parse()?,
             Long("help") | Short('h') => return Ok(None),
             other => return Err(other.unexpected().into()),
         }
     }
-    Ok(Some(asked))
+    Ok(Some(args))
 }
 
-fn chosen(asked: &Asked) -> Result<Vec<&'static Scenario>> {
-    for name in &asked.names {
+fn chosen(args: &Args) -> Result<Vec<&'static Scenario>> {
+    for name in &args.names {
         if !ALL.iter().any(|s| s.name.starts_with(name.as_str())) {
             bail!("no scenario {name}; --list names them");
         }
     }
     let wanted = |s: &&Scenario| {
-        let named = asked.names.iter().any(|name| s.name.starts_with(name.as_str()));
-        named || (asked.names.is_empty() && (!asked.smoke || s.smoke))
+        let named = args.names.iter().any(|name| s.name.starts_with(name.as_str()));
+        named || (args.names.is_empty() && (!args.smoke || s.smoke))
     };
     Ok(ALL.iter().filter(wanted).collect())
 }
 
 fn run() -> Result<bool> {
-    let Some(asked) = parse()? else {
+    let Some(args) = parse()? else {
         print!("{USAGE}");
         return Ok(true);
     };
-    let chosen = chosen(&asked)?;
-    if asked.list {
+    let chosen = chosen(&args)?;
+    if args.list {
         for s in chosen {
             println!("{:<36} {}{}", s.name, s.about, if s.smoke { " [smoke]" } else { "" });
         }
@@ -108,11 +110,11 @@ fn run() -> Result<bool> {
             println!("SKIP {}: qemu-system-x86_64 7.2 or later is not installed", s.name);
         }
         println!("0 passed, 0 failed, {} skipped", chosen.len());
-        return Ok(!asked.smoke);
+        return Ok(!args.smoke);
     }
     pace::probe();
-    let env = Env::prepare(&asked.options)?;
-    let say = |line: &str| if asked.json { eprintln!("{line}") } else { println!("{line}") };
+    let env = Env::prepare(&args.options)?;
+    let print = |line: &str| if args.json { eprintln!("{line}") } else { println!("{line}") };
     let begun = Instant::now();
     let mut table = Vec::new();
     for s in chosen {
@@ -121,20 +123,20 @@ fn run() -> Result<bool> {
         let took = start.elapsed().as_secs_f64();
         let word = match outcome {
             Ok(Outcome::Passed(figures)) => {
-                say(&format!("ok   {} ({took:.1} s)", s.name));
+                print(&format!("ok   {} ({took:.1} s)", s.name));
                 figures.iter().for_each(|figure| println!("{}", figure.line()));
                 passed += 1;
                 "passed"
             }
             Ok(Outcome::Skipped(why)) => {
-                say(&format!("SKIP {}: {why}", s.name));
+                print(&format!("SKIP {}: {why}", s.name));
                 skipped += 1;
                 "skipped"
             }
             Err(why) => {
-                say(&format!("FAIL {} ({took:.1} s): {why:#}", s.name));
+                print(&format!("FAIL {} ({took:.1} s): {why:#}", s.name));
                 let (seed, pace, dir) = (env.seed, pace::stretch(), vm::test_path(s.name));
-                say(&format!(
+                print(&format!(
                     "     seed {seed}, pace {pace:.1}; serial logs and capture in {}",
                     dir.display()
                 ));
@@ -145,13 +147,13 @@ fn run() -> Result<bool> {
         table.push(format!("  {:<36} {word:<8} {took:7.1} s", s.name));
     }
     if table.len() > 1 {
-        say(&format!("\n{}", table.join("\n")));
+        print(&format!("\n{}", table.join("\n")));
     }
     let took = begun.elapsed().as_secs_f64();
-    say(&format!(
+    print(&format!(
         "{passed} passed, {failed} failed, {skipped} skipped in {took:.0} s (pace {:.1})",
         pace::stretch()
     ));
     // The short set is what CI trusts: a scenario that could not be tried has not passed.
-    Ok(failed == 0 && !(asked.smoke && skipped > 0))
+    Ok(failed == 0 && !(args.smoke && skipped > 0))
 }

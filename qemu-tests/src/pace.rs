@@ -1,18 +1,18 @@
-//! How fast this machine is today: deadlines are written for an idle one and stretched for a slow or shared one.
+//! Scales deadlines, which are written for an idle machine, to the host's speed and load.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
-/// Stretch at most: what takes longer is broken, not slow.
+/// The largest factor; anything slower counts as broken.
 pub const STRETCH_MAX: f64 = 8.0;
 /// From QEMU's start to PID 1's first line on the machine the deadlines were written on.
 const FIRST_LINE: Duration = Duration::from_millis(3000);
 
 static STRETCH: AtomicU32 = AtomicU32::new(100);
 
-/// Measures how much of a CPU a busy loop gets, and stretches by what others take.
+/// Measures the CPU share of a busy loop and raises the factor to match.
 pub fn probe() {
     let (wall, cpu) = (Instant::now(), cpu_time());
     let mut x = 1u64;
@@ -25,7 +25,7 @@ pub fn probe() {
     raise(wall.elapsed().as_secs_f64() / used);
 }
 
-/// Takes a boot as a measure: emulation is what is slow here.
+/// Raises the factor to match the time that a boot took.
 pub fn booted(first_line: Duration) {
     raise(first_line.as_secs_f64() / FIRST_LINE.as_secs_f64());
 }
@@ -41,19 +41,19 @@ pub fn stretch() -> f64 {
     f64::from(STRETCH.load(Ordering::Relaxed)) / 100.0
 }
 
-/// Asks until the answer is there, for `timeout` times [`stretch`].
+/// Retries until `attempt` succeeds, for at most `timeout` times [`stretch`].
 ///
 /// # Errors
-/// The last refusal, with the time waited.
+/// The last error, with the time waited.
 pub fn eventually<T>(
     timeout: Duration,
     what: &str,
-    mut ask: impl FnMut() -> anyhow::Result<T>,
+    mut attempt: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let start = Instant::now();
     let timeout = timeout.mul_f64(stretch());
     loop {
-        match ask() {
+        match attempt() {
             Ok(value) => return Ok(value),
             Err(why) if start.elapsed() > timeout => {
                 return Err(

@@ -1,4 +1,5 @@
-//! One machine: a QEMU process, its serial line with the time of every line, its monitor and its control channel.
+//! One machine: a QEMU process, its serial line with the time of every line, its monitor and its
+//! control channel.
 
 use crate::{
     ctl::Ctl,
@@ -23,12 +24,13 @@ use std::{
 
 /// Serial lines kept in memory; later ones go to the log file only.
 const LINES_MAX: usize = 20_000;
-/// All that QEMU can emulate but a fifth level of page tables, which costs a fifth of a boot: each access that is not in its
-/// table of translations walks them.
+/// All that QEMU can emulate but a fifth level of page tables, which costs a fifth of a boot: each
+/// access that is not in its table of translations walks them.
 const CPU: &str = "max,la57=off";
 
-/// Kernel arguments of every test machine: what costs time under emulation and changes nothing we test is off. The last
-/// takes a quarter of the kernel's own instructions: a source of randomness that tries itself out, and names of tracing.
+/// Kernel arguments of every test machine: what costs time under emulation and changes nothing we
+/// test is off. The last takes a quarter of the kernel's own instructions: a source of randomness
+/// that tries itself out, and names of tracing.
 pub const KERNEL_ARGS: &str = "console=ttyS0 panic=-1 quiet mitigations=off no_timer_check tsc=reliable \
     lsm=capability audit=0 rodata=off cryptomgr.notests \
     initcall_blacklist=jent_mod_init,trace_eval_init,tracer_init_tracefs,init_kprobe_trace";
@@ -108,8 +110,8 @@ impl Vm {
         let machine = if plan.firmware.is_some() { "q35,graphics=off" } else { "q35" };
         let mut command = Command::new("qemu-system-x86_64");
         command
-            // One thread for all CPUs: with one each, a CPU may meet the breakpoint by which the kernel changes its own code after it is
-            // gone, and the kernel falls (`Oops: int3`).
+            // One thread for all CPUs: with one each, a CPU may meet the breakpoint by which the
+            // kernel changes its own code after it is gone, and the kernel falls (`Oops: int3`).
             .args(["-accel", "tcg,thread=single,tb-size=64", "-M", machine, "-cpu", CPU])
             .arg("-nodefaults")
             .args(["-no-user-config", "-display", "none"])
@@ -215,9 +217,9 @@ impl Vm {
             }
             let ended = self.child.try_wait()?;
             if ended.is_some() {
-                self.hear_out();
+                self.drain_serial();
             }
-            // One more look: the last words may have come between the two.
+            // Check again: the last lines may have arrived just before the exit.
             if let Some(found) = self.find_after(mark, text) {
                 return Ok(found);
             }
@@ -240,16 +242,16 @@ impl Vm {
         Some((place, line.clone()))
     }
 
-    /// Takes the last words of a QEMU that has ended: they are in the pipe when it is gone, and may not be in `lines` yet.
-    fn hear_out(&mut self) {
+    /// Drains the serial pipe after QEMU has exited.
+    fn drain_serial(&mut self) {
         if let Some(reader) = self.reader.take() {
             let _ = reader.join();
         }
     }
 
-    /// Whether a line with `text` has come.
+    /// Whether a serial line has contained `text`.
     #[must_use]
-    pub fn said(&self, text: &str) -> bool {
+    pub fn has_printed(&self, text: &str) -> bool {
         self.find_after(0, text).is_some()
     }
 
@@ -294,11 +296,11 @@ impl Vm {
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
-        self.hear_out();
+        self.drain_serial();
         Ok(())
     }
 
-    /// Stops the QEMU process: the guest's clock jumps when it goes on.
+    /// Stops or continues the QEMU process. The guest's clock jumps when it continues.
     ///
     /// # Errors
     /// When the signal cannot be sent.
@@ -333,7 +335,7 @@ impl Vm {
         self.qmp()?.command("set_link", serde_json::json!({"name": "n0", "up": up})).map(drop)
     }
 
-    /// Waits until QEMU ends by itself (power off, or reboot under `-no-reboot`); all its lines have come then.
+    /// Waits until QEMU exits (power off, or reboot under `-no-reboot`) and all its output is read.
     ///
     /// # Errors
     /// When it does not in time.
@@ -343,7 +345,7 @@ impl Vm {
             self.child.try_wait()?.map(|_| start.elapsed()).ok_or_else(|| anyhow!("still running"))
         });
         if done.is_ok() {
-            self.hear_out();
+            self.drain_serial();
         }
         done.with_context(|| self.tail())
     }
@@ -369,7 +371,7 @@ pub(crate) fn nic(device: &str, id: &str, dir: &Path, port: usize, mac: [u8; 6])
     let sockets =
         format!("local.type=unix,local.path={ours},remote.type=unix,remote.path={theirs}");
     let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
-    // A ROM costs time and boots nothing that has a kernel.
+    // An option ROM only costs time when a kernel is given.
     let rom = if device.contains(firmware::ROM) { "" } else { ",romfile=" };
     [
         "-netdev".into(),
@@ -379,7 +381,8 @@ pub(crate) fn nic(device: &str, id: &str, dir: &Path, port: usize, mac: [u8; 6])
     ]
 }
 
-/// User and system time of a process and its threads (proc_pid_stat(5), fields 14 and 15, in 1/100 s).
+/// User and system time of a process and its threads (proc_pid_stat(5), fields 14 and 15, in 1/100
+/// s).
 fn cpu_time(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
@@ -425,7 +428,7 @@ pub fn test_path(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("quelea-qemu-{}", std::process::id())).join(name)
 }
 
-/// The same, made anew and empty.
+/// Creates an empty [`test_path`].
 ///
 /// # Errors
 /// When it cannot be made.

@@ -1,4 +1,4 @@
-//! What the host and the helper inside a guest say to each other: JSON lines over a virtio serial port.
+//! The protocol between the host and the helper in a guest: JSON lines over a virtio serial port.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ pub const LINE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Request {
-    /// Comes back in the answer.
+    /// Echoed in the response.
     pub id: u64,
     pub op: Op,
 }
@@ -16,7 +16,6 @@ pub struct Request {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
-    /// Nothing: are you there?
     Ping,
     /// Run a program to its end.
     Exec {
@@ -63,6 +62,6 @@ pub struct Answer {
     pub code: i32,
     pub out: String,
     pub err: String,
-    /// Why it could not be done at all.
+    /// Why the request could not be carried out.
     pub error: Option<String>,
 }

@@ -1,13 +1,14 @@
 //! The helper inside a test machine, under several names.
 //!
-//! - as PID 1 (`rdinit=/usr/lib/quelea-guest`): starts itself as `ctl`, then becomes the real `/init`.
+//! - as PID 1 (`rdinit=/usr/lib/quelea-guest`): starts itself as `ctl`, then becomes the real
+//!   `/init`.
 //! - `ctl`: answers the host on the virtio serial port named `ctl`.
-//! - as `/init` itself, where a test wants the machine half alone: boots it and reaps; where there are a quelead and
-//!   a node configuration it keeps the agent running.
+//! - as `/init` itself: boots the machine and reaps children; keeps the agent running if quelead
+//!   and a node configuration exist.
 //! - as `ip`: all of ip(8) that test programs of other crates call, which is `ip link set lo up`.
-//! - `eat MIB`, `fork N`, `spin`: what a badly behaved workload does, for tests of limits.
-//! - `show PATH`: prints a file, as whoever it runs as may read it.
-//! - `term MS`: what a well behaved one does: at SIGTERM it takes its time and ends with 0.
+//! - `eat MIB`, `fork N`, `spin`: misbehaving workloads, for tests of limits.
+//! - `show PATH`: prints a file.
+//! - `term MS`: a workload that takes MS milliseconds to exit cleanly after SIGTERM.
 
 #[path = "../wire.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -55,7 +56,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// PID 1 for a moment.
+/// Starts the control channel, then executes the real `/init`.
 fn front() -> ExitCode {
     let _ = std::fs::create_dir_all(PROC);
     let _ = rustix::mount::mount("proc", PROC, "proc", rustix::mount::MountFlags::empty(), None);
@@ -79,7 +80,8 @@ fn copy(dir: Option<&OsString>) -> ExitCode {
 fn lo_up() -> ExitCode {
     use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, send, socket_with};
     let mut message = [0u8; 32];
-    // Length; type and flags (request); after pid, family and type: index, flags and change (IFF_UP).
+    // Length; type and flags (request); after pid, family and type: index, flags and change
+    // (IFF_UP).
     for (at, word) in [(0, 32u32), (4, 16 | 1 << 16), (20, 1), (24, 1), (28, 1)] {
         message[at..at + 4].copy_from_slice(&word.to_ne_bytes());
     }
@@ -115,14 +117,14 @@ fn show(path: Option<&OsString>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Waits for SIGTERM, needs that long to put its things in order, and ends.
+/// Waits for SIGTERM, then exits after `ms` milliseconds.
 fn term(ms: usize) -> ExitCode {
     if let Err(why) = sys::on_sigterm() {
         eprintln!("SIGTERM: {why}");
         return ExitCode::FAILURE;
     }
     println!("waiting");
-    while !sys::told_to_end() {
+    while !sys::got_sigterm() {
         std::thread::sleep(Duration::from_millis(20));
     }
     std::thread::sleep(Duration::from_millis(ms as u64));
@@ -130,7 +132,7 @@ fn term(ms: usize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Starts children that stay; says how many it got.
+/// Forks children that stay alive, and prints how many it got.
 fn fork(wanted: usize) -> ExitCode {
     let mut kept = Vec::new();
     for _ in 0..wanted {
@@ -147,7 +149,7 @@ fn fork(wanted: usize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Writes until that fails, and goes on without.
+/// Writes until a write fails, then keeps running.
 fn fill() -> ExitCode {
     use std::io::Write as _;
     let piece = [1; 16 << 10];
@@ -176,7 +178,7 @@ fn start_agent() -> Option<u32> {
     Command::new(quelead).args(config).spawn().map(|child| child.id()).ok()
 }
 
-/// The machine half without `initd::init`. PID 1 must not end.
+/// Boots the machine without `initd::init`. PID 1 must not exit.
 fn bare() -> ExitCode {
     let mut booted = machine::boot();
     eprintln!("quelea-guest: ready phase={}", booted.machine.phase().name());
@@ -203,7 +205,7 @@ fn bare() -> ExitCode {
     }
 }
 
-/// Finds the root that PID 1 has made by now, and answers for ever.
+/// Enters the root that PID 1 has set up and serves requests for ever.
 fn ctl() -> ExitCode {
     let root = Path::new(PROC).join("1/root");
     let port = loop {
@@ -233,7 +235,7 @@ fn ctl() -> ExitCode {
         }
         let Ok(Request { id, op }) = serde_json::from_str(&line) else { continue };
         let writer = Arc::clone(&writer);
-        // A program that runs long must not keep the next question waiting.
+        // A slow program must not block the next request.
         std::thread::spawn(move || {
             let answer = match run(op) {
                 Ok(answer) => Answer { id, ..answer },
@@ -385,7 +387,7 @@ mod sys {
         if old == libc::SIG_ERR { Err(std::io::Error::last_os_error()) } else { Ok(()) }
     }
 
-    pub(super) fn told_to_end() -> bool {
+    pub(super) fn got_sigterm() -> bool {
         TOLD.load(Ordering::Relaxed)
     }
 }

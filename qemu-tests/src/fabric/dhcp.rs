@@ -12,18 +12,19 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 /// How the server behaves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mood {
+pub enum DhcpBehaviour {
     #[default]
     Normal,
-    /// Hears and says nothing.
+    /// Never replies.
     Silent,
     /// Offers, then refuses the request.
     Nak,
-    /// A second server ([`SECOND`]) answers as well, first, and acknowledges whatever is asked of the other one.
+    /// A second server ([`SECOND`]) answers as well, first, and acknowledges whatever is asked of
+    /// the other one.
     TwoServers,
 }
 
-/// The second server of [`Mood::TwoServers`]; it gives address + 100.
+/// The second server of [`DhcpBehaviour::TwoServers`]; it gives address + 100.
 pub const SECOND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 
 /// What one machine is given.
@@ -37,7 +38,8 @@ pub struct Grant {
     pub labels: String,
 }
 
-/// What a machine is told to load at its first leases, whatever a boot server says: a loader of the site's own choice.
+/// What a machine is told to load at its first leases, whatever a boot server says: a loader of the
+/// site's own choice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loader {
     pub mac: [u8; 6],
@@ -53,7 +55,7 @@ pub struct Dhcp {
     /// Its address and default gateway.
     pub server: Ipv4Addr,
     pub mac: [u8; 6],
-    /// Machines by hardware address; strangers get no answer.
+    /// Machines by hardware address; unknown ones get no reply.
     pub grants: BTreeMap<[u8; 6], Grant>,
     /// Option 42: time servers; empty: not sent.
     pub ntp: Vec<Ipv4Addr>,
@@ -63,7 +65,7 @@ pub struct Dhcp {
     pub loader: Option<Loader>,
     /// Lease in seconds.
     pub lease_s: u32,
-    pub mood: Mood,
+    pub behaviour: DhcpBehaviour,
     /// Messages it understood, for assertions.
     pub heard: u64,
     /// Requests it refused, for assertions.
@@ -71,7 +73,7 @@ pub struct Dhcp {
 }
 
 impl Dhcp {
-    /// The answers to a frame; none when it is none of its business.
+    /// The replies to a frame; none unless it is DHCP or ARP for this server.
     pub fn answer(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
         let Ok(ethernet) = EthernetFrame::new_checked(frame) else { return Vec::new() };
         match ethernet.ethertype() {
@@ -117,19 +119,21 @@ impl Dhcp {
         let asked = DhcpRepr::parse(&packet).ok()?;
         let grant = self.grants.get(&asked.client_hardware_address.0)?;
         self.heard += 1;
-        let message_type = match (asked.message_type, self.mood) {
-            (_, Mood::Silent) => return None,
+        let message_type = match (asked.message_type, self.behaviour) {
+            (_, DhcpBehaviour::Silent) => return None,
             (DhcpMessageType::Discover, _) => DhcpMessageType::Offer,
-            (DhcpMessageType::Request, Mood::Nak) => {
+            (DhcpMessageType::Request, DhcpBehaviour::Nak) => {
                 self.refused += 1;
                 DhcpMessageType::Nak
             }
-            (DhcpMessageType::Request, Mood::Normal | Mood::TwoServers) => DhcpMessageType::Ack,
+            (DhcpMessageType::Request, DhcpBehaviour::Normal | DhcpBehaviour::TwoServers) => {
+                DhcpMessageType::Ack
+            }
             _ => return None,
         };
         let grant = grant.clone();
         let mut answers = Vec::new();
-        if self.mood == Mood::TwoServers {
+        if self.behaviour == DhcpBehaviour::TwoServers {
             let address = Ipv4Addr::from_bits(grant.address.to_bits() + 100);
             let second = Grant { address, ..grant.clone() };
             answers.push(self.reply(&asked, message_type, SECOND, &second));
@@ -155,7 +159,8 @@ impl Dhcp {
         let mine = |l: &&Loader| l.mac == asked.client_hardware_address.0 && l.leases > 0;
         let loader = self.loader.as_ref().filter(mine);
         let file = loader.map(|loader| loader.file.as_bytes()).unwrap_or_default();
-        // iPXE's own option in its own space (etherboot encapsulated options, no-pxedhcp): no other server is asked.
+        // iPXE's own option in its own space (etherboot encapsulated options, no-pxedhcp): no other
+        // server is asked.
         let alone: &[u8] = if loader.is_some() { &[0xb0, 1, 1] } else { &[] };
         let texts = [
             (67, file),
@@ -194,7 +199,8 @@ impl Dhcp {
             dns_servers: None,
             additional_options: if granted { &options } else { &[] },
         };
-        // UEFI hears only what is sent to all until it has an address, and says so (RFC 2131, 4.1).
+        // UEFI receives only broadcasts until it has an address, and sets this flag (RFC 2131,
+        // 4.1).
         let (to, address) = if asked.broadcast {
             (EthernetAddress::BROADCAST, Ipv4Addr::BROADCAST)
         } else {

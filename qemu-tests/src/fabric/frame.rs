@@ -12,7 +12,7 @@ pub(super) struct Udp4 {
 }
 
 impl Udp4 {
-    /// The datagram in a frame that is none of ours: where it came from, and its payload.
+    /// Parses a frame into its addresses and UDP payload.
     pub(super) fn read(frame: &[u8]) -> Option<(Self, &[u8])> {
         let ip = frame.get(14..)?;
         let udp = ip.get(usize::from(*ip.first()? & 15) * 4..)?;

@@ -1,7 +1,8 @@
-//! The network between machines: a switch in this process, over Unix datagram sockets, without root.
+//! The network between machines: a switch in this process, over Unix datagram sockets, without
+//! root.
 //!
-//! QEMU's side is `-netdev dgram` (7.2 or later). One thread owns the switch; tests change its rules through
-//! [`Fabric`]. Everything carried is written to a pcap file.
+//! QEMU's side is `-netdev dgram` (7.2 or later). One thread owns the switch; tests change its
+//! rules through [`Fabric`]. Everything carried is written to a pcap file.
 
 mod dhcp;
 mod frame;
@@ -10,7 +11,7 @@ mod router;
 mod switch;
 mod time;
 
-pub use dhcp::{Dhcp, Grant, Loader, Mood, SECOND};
+pub use dhcp::{Dhcp, DhcpBehaviour, Grant, Loader, SECOND};
 pub use router::Router;
 pub use switch::{Counters, Rule, Switch};
 pub use time::{ServerBehaviour, TimeServer};
@@ -30,19 +31,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest sleep of the switch's thread: how late it hears of a new rule or of its end.
+/// The longest sleep of the switch's thread, which bounds the delay of a rule change or a stop.
 const TICK: Duration = Duration::from_millis(20);
 
 /// A running switch. Dropping it ends it.
 #[derive(Debug)]
 pub struct Fabric {
-    shared: Arc<Shared>,
+    shared: Arc<FabricState>,
     ports: usize,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct FabricState {
     state: Mutex<State>,
     end: AtomicBool,
 }
@@ -56,7 +57,7 @@ struct State {
 }
 
 impl State {
-    /// What the servers in the switch say to a frame.
+    /// The replies of the built-in servers to a frame.
     fn answers(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
         let mut answers = self.dhcp.as_mut().map(|dhcp| dhcp.answer(frame)).unwrap_or_default();
         answers.extend(self.time.as_mut().and_then(|time| time.answer(frame)));
@@ -66,7 +67,8 @@ impl State {
 }
 
 impl Fabric {
-    /// Starts a switch of `ports` machines in `dir` (sockets `swN.sock`, capture `fabric.pcap`). Losses come from `seed`.
+    /// Starts a switch of `ports` machines in `dir` (sockets `swN.sock`, capture `fabric.pcap`).
+    /// Losses come from `seed`.
     ///
     /// # Errors
     /// When sockets or the capture file cannot be made.
@@ -83,7 +85,8 @@ impl Fabric {
         let pcap = Pcap::create(&dir.join("fabric.pcap"))?;
         // The server in the switch has the last port.
         let state = State { switch: Switch::new(ports + 1), dhcp, time: None, router: None };
-        let shared = Arc::new(Shared { state: Mutex::new(state), end: AtomicBool::new(false) });
+        let shared =
+            Arc::new(FabricState { state: Mutex::new(state), end: AtomicBool::new(false) });
         let carrier = Carrier {
             shared: Arc::clone(&shared),
             peers: (0..ports).map(|port| machine_path(dir, port)).collect(),
@@ -124,15 +127,15 @@ impl Fabric {
         self.change_all(|rule| rule.delay_us = us);
     }
 
-    /// Takes every fault back.
+    /// Removes all faults.
     pub fn heal(&self) {
         self.state().switch.heal();
     }
 
     /// How the DHCP server behaves from now on.
-    pub fn dhcp(&self, mood: Mood) {
+    pub fn dhcp(&self, behaviour: DhcpBehaviour) {
         if let Some(dhcp) = &mut self.state().dhcp {
-            dhcp.mood = mood;
+            dhcp.behaviour = behaviour;
         }
     }
 
@@ -142,18 +145,18 @@ impl Fabric {
         self.state().dhcp.as_ref().map_or((0, 0), |dhcp| (dhcp.heard, dhcp.refused))
     }
 
-    /// A time server at that address from now on, where somebody answers ARP for it (the DHCP server's own).
-    pub fn time(&self, address: std::net::Ipv4Addr, telling: ServerBehaviour) {
-        self.state().time = Some(TimeServer { address, telling, heard: 0 });
+    /// Starts a time server at `address`. Only the DHCP server's address is answered by ARP.
+    pub fn time(&self, address: std::net::Ipv4Addr, behaviour: ServerBehaviour) {
+        self.state().time = Some(TimeServer { address, behaviour, heard: 0 });
     }
 
-    /// Questions the time server has heard since it was set.
+    /// Requests that the time server has received.
     #[must_use]
-    pub fn time_heard(&self) -> u64 {
+    pub fn time_requests(&self) -> u64 {
         self.state().time.as_ref().map_or(0, |time| time.heard)
     }
 
-    /// An IPv6 router that advertises this /64 to whoever asks.
+    /// Starts an IPv6 router that advertises this /64 when solicited.
     pub fn router(&self, prefix: std::net::Ipv6Addr) {
         self.state().router = Some(Router { mac: [0x52, 0x54, 0, 0x71, 1, 6], prefix });
     }
@@ -171,7 +174,7 @@ impl Fabric {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic in a test must not hide behind the poison of its switch.
+        // Ignore poisoning, which would hide the test's own panic.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -216,7 +219,7 @@ pub fn machine_path(dir: &Path, port: usize) -> PathBuf {
 }
 
 struct Carrier {
-    shared: Arc<Shared>,
+    shared: Arc<FabricState>,
     sockets: Vec<UnixDatagram>,
     peers: Vec<PathBuf>,
     pcap: Pcap,
@@ -268,7 +271,7 @@ impl Carrier {
             let Some((port, frame)) = state.switch.due(now) else { return };
             if let (Some(socket), Some(peer)) = (self.sockets.get(port), self.peers.get(port)) {
                 drop(state);
-                // A machine that is off or does not read loses frames, as one does.
+                // Frames to a machine that is off or not reading are dropped.
                 let _ = socket.send_to(&frame, peer);
             } else {
                 for reply in state.answers(&frame) {

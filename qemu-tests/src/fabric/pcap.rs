@@ -7,7 +7,8 @@ use std::{
     path::Path,
 };
 
-/// Bytes after which nothing more is captured: a failure is explained by its start, and disks are finite.
+/// Bytes after which nothing more is captured: a failure is explained by its start, and disks are
+/// finite.
 const CAPTURE_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) struct Pcap {

@@ -1,4 +1,5 @@
-//! An IPv6 router that lives in the switch and does nothing but advertise a prefix (RFC 4861 §4.2, §4.6.2).
+//! An IPv6 router that lives in the switch and does nothing but advertise a prefix (RFC 4861 §4.2,
+//! §4.6.2).
 
 use super::frame::checksum;
 use std::net::Ipv6Addr;
@@ -25,7 +26,8 @@ impl Router {
     }
 
     fn advertisement(&self) -> Vec<u8> {
-        // Type, code, checksum, hop limit, flags, lifetime 1800 s, reachable and retransmission times unspecified.
+        // Type, code, checksum, hop limit, flags, lifetime 1800 s, reachable and retransmission
+        // times unspecified.
         let mut message = vec![134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
         // Source link-layer address.
         message.extend([1, 1]);

@@ -1,7 +1,7 @@
 //! The switch itself, without IO: frames in, frames out, at virtual times.
 //!
-//! Invariants: a frame never comes back out of the port it came in by; a cut pair exchanges nothing, learned
-//! addresses or not; the same seed and inputs give the same losses.
+//! Invariants: a frame never comes back out of the port it came in by; a cut pair exchanges
+//! nothing, learned addresses or not; the same seed and inputs give the same losses.
 
 use rand::{Rng, RngExt};
 use std::collections::BTreeMap;

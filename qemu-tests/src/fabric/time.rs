@@ -17,29 +17,29 @@ pub enum ServerBehaviour {
     Truth,
     /// A day in 1999, before any image was made.
     LastCentury,
-    /// The truth, without the echo that proves who was asked.
+    /// The correct time, without echoing the request's timestamp.
     WithoutEcho,
-    /// That it has no time itself.
+    /// Reports that it is unsynchronised.
     Unsynchronised,
 }
 
 #[derive(Debug, Clone)]
 pub struct TimeServer {
-    /// Its address; whoever has it in the switch answers ARP for it.
+    /// The server's address; the DHCP server answers ARP for it.
     pub address: Ipv4Addr,
-    pub telling: ServerBehaviour,
+    pub behaviour: ServerBehaviour,
     pub heard: u64,
 }
 
 impl TimeServer {
-    /// The answer to a frame, `None` when it is none of its business.
+    /// The reply to a frame; `None` unless it is an NTP request for this server.
     pub(super) fn answer(&mut self, frame: &[u8]) -> Option<Vec<u8>> {
         let (header, asked) = Udp4::read(frame)?;
         if header.to != self.address.octets() || header.to_port != 123 || asked.len() < 48 {
             return None;
         }
         self.heard += 1;
-        let now = match self.telling {
+        let now = match self.behaviour {
             ServerBehaviour::LastCentury => Duration::from_secs(946_684_799),
             _ => SystemTime::now().duration_since(UNIX_EPOCH).ok()?,
         };
@@ -48,10 +48,10 @@ impl TimeServer {
         let mut packet = [0; 48];
         packet[0] = 4 << 3 | 4;
         packet[1] = 2;
-        if self.telling == ServerBehaviour::Unsynchronised {
+        if self.behaviour == ServerBehaviour::Unsynchronised {
             packet[0] |= 3 << 6;
         }
-        if self.telling != ServerBehaviour::WithoutEcho {
+        if self.behaviour != ServerBehaviour::WithoutEcho {
             packet[24..32].copy_from_slice(&asked[40..48]);
         }
         packet[32..40].copy_from_slice(&stamp);

@@ -1,7 +1,7 @@
 //! One machine: from power to network, and off.
 
 use super::{Outcome, passed};
-use crate::{Cluster, Env, fabric::Mood, figures::Figure, pace, vm::Vm};
+use crate::{Cluster, Env, fabric::DhcpBehaviour, figures::Figure, pace, vm::Vm};
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
@@ -80,9 +80,9 @@ pub(super) fn network_up(env: &Env, name: &str) -> Result<Outcome> {
     ensure!(root.contains(" /var/lib/quelea "), "no place for state:\n{root}");
     let rss_kib = status_kib(&ctl.read("/proc/1/status")?, "VmRSS").context("VmRSS")?;
 
-    ctl.ask(crate::wire::Op::Write { path: "/run/power".into(), text: "off".into() })?;
+    ctl.request(crate::wire::Op::Write { path: "/run/power".into(), text: "off".into() })?;
     let off = vm.ended(SECONDS_20)?;
-    ensure!(vm.said("power-off: now"), "{}", vm.tail());
+    ensure!(vm.has_printed("power-off: now"), "{}", vm.tail());
     let figures = vec![
         Figure::lower("qemu_boot", "network_up_s", up.as_secs_f64(), "s", Some(4.0)),
         Figure::lower("qemu_boot", "network_up_cpu_s", up_cpu, "s", None),
@@ -116,25 +116,25 @@ pub(super) fn given_address(env: &Env, name: &str) -> Result<Outcome> {
 
 pub(super) fn dhcp_trouble(env: &Env, name: &str) -> Result<Outcome> {
     let mut cluster = Cluster::builder(env, name).args("quelea.net.wait=3").start()?;
-    cluster.fabric.dhcp(Mood::Silent);
+    cluster.fabric.dhcp(DhcpBehaviour::Silent);
     let vm = &mut cluster.vms[0];
     first_line(vm)?;
     vm.line("net: no address after 3 s", SECONDS_20)?;
     vm.line("quelea-guest: ready", SECONDS_20)?;
-    cluster.fabric.dhcp(Mood::Nak);
+    cluster.fabric.dhcp(DhcpBehaviour::Nak);
     vm.line("net: eth0 server 10.77.0.1 refuses: asking again later", SECONDS_20)?;
     let refused_at = pace::eventually(Duration::from_secs(30), "a refusal", || {
         let (heard, refused) = cluster.fabric.dhcp_counts();
         ensure!(refused > 0, "{heard} messages, none refused");
         Ok(heard)
     })?;
-    // Who asks again has heard the refusal.
+    // A new request shows that the NAK arrived.
     pace::eventually(Duration::from_secs(30), "another question", || {
         ensure!(cluster.fabric.dhcp_counts().0 > refused_at, "no question since the refusal");
         Ok(())
     })?;
-    ensure!(!vm.said("net: up "), "an address from a refusing server");
-    cluster.fabric.dhcp(Mood::Normal);
+    ensure!(!vm.has_printed("net: up "), "an address from a refusing server");
+    cluster.fabric.dhcp(DhcpBehaviour::Normal);
     vm.line("net: up device=eth0 address=10.77.0.10/24", SECONDS_20)?;
     Ok(passed(env, cluster, Vec::new()))
 }

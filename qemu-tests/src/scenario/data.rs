@@ -1,4 +1,4 @@
-//! What must not be lost, and what must not be found: files of a volume, and a secret.
+//! A volume's files survive a power cut, and a secret leaks nowhere.
 
 use super::{Outcome, operator::*, passed};
 use crate::{Disk, Env, cluster::name, ctl::Ctl, figures::Figure, pace::eventually};
@@ -53,7 +53,8 @@ command = ["/bin/sh", "-c", "until /pg/psql -h pg -U postgres -qc 'create table 
 require = ["node == n1"]
 "#;
 
-/// Counts visits in a file, each on the disk before it is answered; its secret keeps it on the second machine.
+/// Counts visits in a file, each on the disk before it is answered; its secret keeps it on the
+/// second machine.
 fn db(control: &str) -> String {
     format!(
         "app = \"db\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"8Mi\"\n\
@@ -72,8 +73,8 @@ fn visit(ctl: &mut Ctl) -> Result<u32> {
     answer.trim().parse().with_context(|| format!("it answered {answer:?}"))
 }
 
-/// A machine loses power while its database answers: what was answered is there once it is back, and meanwhile nobody starts it empty.
-/// The secret that it was given is nowhere but in its pod.
+/// Cuts the power of a database's machine. Acknowledged writes survive, no other node starts the
+/// database empty, and its secret appears nowhere outside its pod.
 pub(super) fn files_and_secrets(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
     let mut cluster = builder.each(|_, machine| machine.disks.push(Disk::virtio(128))).start()?;
@@ -94,7 +95,7 @@ pub(super) fn files_and_secrets(env: &Env, test: &str) -> Result<Outcome> {
     let load = format!("http://db:8080/visits {VISITS}");
     let argv = ["/usr/bin/quelea", "exec", "hello.0", "--", "/hello", "load"];
     ctls[0].run(&argv.into_iter().chain(load.split(' ')).collect::<Vec<_>>())?;
-    // An agent that has opened the secret leaves its memory behind, if anybody keeps that.
+    // If core dumps were enabled, this one would contain the secret.
     let pid = agent(&mut ctls[1])?;
     ctls[1].kill(pid, SIGABRT)?;
     ready(&mut ctls[0], "db", 1, seconds(60))?;
@@ -161,8 +162,8 @@ fn postgres(env: &Env, test: &str) -> Result<Archive> {
     Ok(files)
 }
 
-/// PostgreSQL confirms one row after the other when its machine loses power. It starts nowhere else, and has all of them when the machine
-/// is back.
+/// Cuts PostgreSQL's power during inserts. It starts on no other node, and has every committed row
+/// when the machine is back.
 pub(super) fn database(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
     let builder = builder.extra_of(0, postgres(env, test)?).each(|n, machine| {
@@ -208,7 +209,7 @@ pub(super) fn database(env: &Env, test: &str) -> Result<Outcome> {
     Ok(passed(env, cluster, figures))
 }
 
-/// Files below a directory that hold a text: disks, consoles, the capture of all packets, answers.
+/// The files below `dir` that contain `text`: disks, consoles, the packet capture, API responses.
 fn files_with(dir: &Path, text: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {

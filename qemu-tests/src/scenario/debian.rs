@@ -2,9 +2,11 @@
 
 mod load;
 mod servers;
+mod wireguard;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
 use self::servers::{ALL, OPERATOR, Servers, login, output};
+pub(super) use self::wireguard::compare as wireguard;
 use super::Outcome;
 use crate::cluster::name;
 use crate::figures::Figure;
@@ -32,55 +35,107 @@ const LEFTOVERS: &str = "{ ps -eo comm; cat /proc/mounts; ip -o link; nft list r
 type Change<'a> = &'a dyn Fn() -> Result<String>;
 type Step = fn(&Servers) -> Result<Vec<Figure>>;
 
+/// Each step starts with a healthy flock, so `--only` can run it alone.
+const STEPS: [(&str, Step); 6] = [
+    ("upgrades", upgrades),
+    ("reboots", reboots),
+    ("faults", faults),
+    ("mtus", mtus),
+    ("docker", docker),
+    ("removal", removal),
+];
+
 pub(super) fn servers(env: &Env, test: &str) -> Result<Outcome> {
-    let built = env.quelead.as_ref().and_then(|path| path.parent()).context("no quelead")?;
-    let (image, dir) = (servers::image(&env.cache)?, vm::test_dir(test)?);
-    fs::write(dir.join("probe.toml"), PROBE)?;
+    let only = &env.options.only;
+    let names = STEPS.map(|(name, _)| name);
+    ensure!(only.iter().all(|step| names.contains(&step.as_str())), "the steps are {names:?}");
+    let dir = operator_home(env, test)?;
     // Trailing bytes make another build.
-    let files = r#"mkdir root; cp "$0/hello" /bin/busybox root
-        for build in bin next deb1 deb2; do mkdir $build; cp "$0/quelea" "$0/quelead" $build; echo $build >>$build/quelead; done
-        bin/quelea image pack root --out hello.oci --tag hello --entrypoint /hello"#;
-    output(Command::new("sh").args(["-ec", files]).arg(built).current_dir(&dir))?;
+    let builds = "for build in next deb1 deb2; do cp -r bin $build; done
+        for build in bin next deb1 deb2; do echo $build >>$build/quelead; done";
+    output(Command::new("sh").args(["-ec", builds]).current_dir(&dir))?;
     for build in ["deb1", "deb2"].map(|build| dir.join(build)) {
         let mut package = Command::new("cargo");
-        package
-            .args(["xtask", "package", "--quick", "--built"])
-            .arg(&build)
-            .arg("--out")
-            .arg(&build);
-        output(package.current_dir(env!("CARGO_MANIFEST_DIR")))?;
+        package.args(["xtask", "package", "--quick", "--built"]).arg(&build);
+        output(package.arg("--out").arg(&build).current_dir(env!("CARGO_MANIFEST_DIR")))?;
     }
-    let run = || -> Result<Vec<Figure>> {
-        let servers = Servers::boot(&image, &dir)?;
-        let mut figures = install(&servers)?;
-        let steps: [(&str, Step); 6] = [
-            ("upgrades", upgrades),
-            ("reboots", reboots),
-            ("faults", faults),
-            ("MTUs", mtus),
-            ("Docker", docker),
-            ("removal", removal),
-        ];
-        // A boot is dear: one run tells of all steps.
+    with_servers(env, &dir, ALL.len(), |servers| {
+        let mut figures = install(servers)?;
+        // Booting takes minutes, so a failed step does not end the run.
         let mut failed = Vec::new();
-        for (name, step) in steps {
-            let result = healthy(&servers).and_then(|_| step(&servers));
-            eprintln!(
-                "     {name}: {}",
-                result.as_ref().map_or_else(|error| format!("{error:#}"), |_| "ok".into())
-            );
+        for (name, step) in STEPS {
+            if !only.is_empty() && !only.iter().any(|step| step == name) {
+                continue;
+            }
+            let start = Instant::now();
+            let result = healthy(servers).and_then(|_| step(servers));
+            let verdict =
+                result.as_ref().map_or_else(|error| format!("{error:#}"), |_| "ok".into());
+            eprintln!("     {name} ({} s): {verdict}", start.elapsed().as_secs());
             failed.extend(result.is_err().then_some(name));
             figures.extend(result.unwrap_or_default());
         }
         ensure!(failed.is_empty(), "{failed:?} failed; measured: {figures:?}");
         Ok(figures)
-    };
+    })
+}
+
+/// `cargo install --git` ignores `.cargo/config.toml`, so these binaries are linked dynamically.
+pub(super) fn cargo_install(env: &Env, test: &str) -> Result<Outcome> {
+    let dir = operator_home(env, test)?;
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no repository")?;
+    let profile = env.options.profile.as_deref().unwrap_or("release");
+    let target = std::path::absolute(env.cache.join("cargo-install"))?;
+    // Cargo takes a git checkout for immutable and would reuse the crates of an earlier commit.
+    let mut clean = Command::new("cargo");
+    clean.args(["clean", "--workspace", "--profile", profile, "--target-dir"]).arg(&target);
+    output(clean.arg("--manifest-path").arg(repository.join("Cargo.toml")).current_dir(&dir))?;
+    let mut install = Command::new("cargo");
+    install.args(["install", "--force", "--locked", "--git"]);
+    install.arg(format!("file://{}", repository.display())).args(["quelea", "quelead"]);
+    install.args(["--profile", profile, "--root"]).arg(&dir).arg("--target-dir").arg(&target);
+    // Symbols would take minutes to copy into an emulated machine.
+    install.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_PROFILE_DEV_STRIP", "true");
+    output(install.current_dir(&dir))?;
+    with_servers(env, &dir, 1, |servers| {
+        servers.local(&format!("quelea up {}", login(0)))?;
+        servers.local("quelea image import hello.oci; quelea run hello -p 80:8080 --detach")?;
+        wait_for_app(0).map(|()| Vec::new())
+    })
+}
+
+/// Creates the operator's home: both binaries in `bin`, the image `hello.oci` and `probe.toml`.
+fn operator_home(env: &Env, test: &str) -> Result<PathBuf> {
+    let built = env.quelead.as_ref().and_then(|path| path.parent()).context("no quelead")?;
+    let dir = vm::test_dir(test)?;
+    fs::write(dir.join("probe.toml"), PROBE)?;
+    let files = r#"mkdir root bin; cp "$0/hello" /bin/busybox root; cp "$0/quelea" "$0/quelead" bin
+        bin/quelea image pack root --out hello.oci --tag hello --entrypoint /hello"#;
+    output(Command::new("sh").args(["-ec", files]).arg(built).current_dir(&dir))?;
+    Ok(dir)
+}
+
+/// Boots `count` servers and runs `test` on its own thread, which gets a new network namespace.
+fn with_servers(
+    env: &Env,
+    dir: &Path,
+    count: usize,
+    test: impl FnOnce(&Servers) -> Result<Vec<Figure>> + Send,
+) -> Result<Outcome> {
+    let image = servers::image(&env.cache)?;
+    let run = || test(&Servers::boot(&image, dir, count)?);
     let figures = std::thread::scope(|scope| scope.spawn(run).join())
         .map_err(|_| anyhow!("a step panicked"))??;
     if !env.keep {
-        vm::remove_dir(&dir);
+        vm::remove_dir(dir);
     }
     Ok(Outcome::Passed(figures))
+}
+
+fn wait_for_app(n: usize) -> Result<()> {
+    pace::eventually(Duration::from_secs(60), "the app answers", || {
+        load::request(n, Duration::from_secs(1))
+    })
 }
 
 fn seconds(metric: &str, time: Duration, goal: Option<f64>) -> Figure {
@@ -108,14 +163,10 @@ fn healthy(servers: &Servers) -> Result<Vec<Value>> {
 fn install(servers: &Servers) -> Result<Vec<Figure>> {
     let start = Instant::now();
     servers.local(&format!("quelea up {}", ALL.map(login).join(" ")))?;
-    // In place of the download from a registry.
+    // Stands in for the download from a registry.
     servers.local("quelea image import hello.oci")?;
     servers.local("quelea run hello --replicas 6 -p 80:8080 --detach")?;
-    for n in ALL {
-        pace::eventually(Duration::from_secs(60), "the app answers", || {
-            load::request(n, Duration::from_secs(1))
-        })?;
-    }
+    ALL.into_iter().try_for_each(wait_for_app)?;
     let figure = seconds("first_app", start.elapsed(), Some(20.0));
     servers.local("quelea run probe.toml")?;
     Ok(vec![figure])
@@ -126,6 +177,17 @@ fn install_deb(servers: &Servers, n: usize, build: &str) -> Result<String> {
     servers.local(&format!("cat {build}/*.deb | ssh {} '{install}'", login(n)))
 }
 
+/// The installation of a package whose agent does not start fails, and the previous agent returns.
+fn install_broken_deb(servers: &Servers, n: usize) -> Result<String> {
+    servers.local(
+        "dpkg-deb -R deb2/*.deb tree; printf '#!/bin/sh\\nexit 1\\n' >tree/usr/bin/quelead
+        mkdir broken; dpkg-deb -z0 -b tree broken/quelea.deb",
+    )?;
+    let error = install_deb(servers, n, "broken").err().context("apt succeeded")?.to_string();
+    ensure!(error.contains("runs the previous version again"), "{error}");
+    Ok(error)
+}
+
 fn upgrades(servers: &Servers) -> Result<Vec<Figure>> {
     let pods = || -> Result<BTreeSet<String>> {
         Ok(healthy(servers)?
@@ -134,12 +196,15 @@ fn upgrades(servers: &Servers) -> Result<Vec<Figure>> {
             .collect())
     };
     let (before, mut sent) = (pods()?, 0);
-    let changes: [(&str, &str, Change<'_>); 5] = [
+    // A description, the build that runs afterwards, and the change.
+    let changes: [(&str, &str, Change<'_>); 7] = [
         ("restart", "bin", &|| servers.on(2, "systemctl restart quelea")),
         ("kill", "bin", &|| servers.on(2, "kill -9 $(systemctl show -P MainPID quelea); sleep 8")),
         ("upgrade", "next", &|| servers.local("next/quelea upgrade --all")),
         ("package", "deb1", &|| install_deb(servers, 2, "deb1")),
         ("package upgrade", "deb2", &|| install_deb(servers, 2, "deb2")),
+        ("broken package", "deb2", &|| install_broken_deb(servers, 2)),
+        ("package after a broken one", "deb1", &|| install_deb(servers, 2, "deb1")),
     ];
     for (what, build, change) in changes {
         sent += load::lossless(&ALL, || change().and_then(|_| healthy(servers)).map(drop))
@@ -207,7 +272,7 @@ fn mtus(servers: &Servers) -> Result<Vec<Figure>> {
     );
     let figures = [1500, 1450, 1340, 1280].into_iter().map(|mtu| {
         servers.local(&format!("ip link set tap0 mtu {mtu}; ip link set tap2 mtu {mtu}"))?;
-        // The first one meets the shrunken path.
+        // The first download triggers path MTU discovery.
         servers.local(&download)?;
         let start = Instant::now();
         ensure!(servers.local(&download)?.trim() == "10000000", "incomplete at MTU {mtu}");
@@ -230,7 +295,7 @@ fn docker(servers: &Servers) -> Result<Vec<Figure>> {
     Ok(Vec::new())
 }
 
-/// Two nodes go, and come back by the package and by the tarball.
+/// Removes two nodes, then reinstalls one from the package and one from the tarball.
 fn removal(servers: &Servers) -> Result<Vec<Figure>> {
     let reinstall = |n: usize, install: Change<'_>| -> Result<()> {
         let left = servers.on(n, LEFTOVERS)?;
@@ -239,6 +304,7 @@ fn removal(servers: &Servers) -> Result<Vec<Figure>> {
         servers.on(n, &servers.local(&format!("quelea invite {} --installed", name(n)))?)?;
         healthy(servers).map(drop)
     };
+    install_deb(servers, 2, "deb2")?;
     servers.on(2, "apt-get purge -y quelea")?;
     servers.local("quelea forget n3")?;
     reinstall(2, &|| install_deb(servers, 2, "deb2"))?;

@@ -1,4 +1,4 @@
-//! A node that stood still while the others went on: what it runs has been replaced, and it must stop before that shows.
+//! Fencing: a node that was paused must stop its pods that have been replaced meanwhile.
 
 use super::{Outcome, operator::*, passed};
 use crate::{Cluster, Env, ctl::Ctl, figures::Figure, pace, pace::eventually, vm::Vm};
@@ -10,7 +10,7 @@ use std::{
 
 /// How long the node stands still.
 const STILL: Duration = seconds(30);
-/// A slot may have two ready replicas for so long at most, and a replaced one must be gone by then.
+/// How long a slot may have two ready replicas.
 const DOUBLE_S_MAX: f64 = 2.0;
 
 /// Slots with more than one ready replica on live nodes.
@@ -25,12 +25,13 @@ fn doubled(ctl: &mut Ctl) -> Result<Vec<String>> {
     Ok(by_slot.into_iter().filter(|(_, n)| *n > 1).map(|(slot, _)| slot).collect())
 }
 
-/// How long the duplicates ran on, and the longest time that a slot was doubled in some view, in seconds.
+/// How long the duplicates ran on, and the longest time that a slot was doubled in some view, in
+/// seconds.
 fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<(f64, f64)> {
     let resumed = Instant::now();
     let (mut gone, mut since, mut longest) = (None, None::<Instant>, 0.0f64);
     let patience = seconds(30).mul_f64(pace::stretch());
-    // Until it is over, and a while longer: what was stopped must not come back.
+    // Keep watching for a while: stopped pods must not come back.
     let mut quiet = None::<Instant>;
     loop {
         if gone.is_none() && ctls[victim].find("/hello")?.is_empty() {
@@ -92,7 +93,7 @@ fn frozen(
     std::thread::sleep(STILL.saturating_sub(start.elapsed()));
     still(&cluster.vms[victim], false)?;
     let (gone, longest) = after_resume(&cluster, &mut ctls, victim)?;
-    // Three, nowhere four, and the resumed machine is as good as any.
+    // Exactly three replicas, on any of the machines.
     ready(&mut ctls[0], "hello", 3, seconds(30))?;
     one_view(&mut ctls.iter_mut().collect::<Vec<_>>(), 3, seconds(10))?;
     let limit = DOUBLE_S_MAX * pace::stretch();

@@ -13,20 +13,20 @@ fn mesh(env: &Env, test: &str, nodes: usize, goal_s: f64) -> Result<Outcome> {
     let took = cluster.vms[0].age().as_secs_f64();
     let mut figures =
         vec![Figure::lower("qemu_mesh", &format!("one_view_{nodes}_s"), took, "s", Some(goal_s))];
-    // What all of them took until the last had joined; a console tells it later than the API may.
+    // CPU time of all machines until the last has joined. The console may lag behind the API.
     let mut cpu = 0.0;
     for vm in &mut cluster.vms {
         vm.line(" joined: ", seconds(10))?;
         cpu += vm.cpu_at(" joined: ").context("no line of joining")?.as_secs_f64();
     }
     figures.push(Figure::lower("qemu_mesh", &format!("joined_{nodes}_cpu_s"), cpu, "s", None));
-    let status = ask(&mut ctls[0], &["status"])?;
+    let status = query(&mut ctls[0], &["status"])?;
     if let Some(rss) = status["rss_bytes"].as_f64() {
         let mib = rss / f64::from(1 << 20);
         figures.push(Figure::lower("qemu_mesh", "agent_rss_mib", mib, "MiB", Some(12.0)));
     }
-    // While it has just been busy, and as it is all day: a second after the last thing it did it lets go of its program,
-    // whose pages the initramfs holds anyway.
+    // Measured twice: after one idle second the agent drops its program's pages, which the
+    // initramfs holds anyway.
     for (state, wait, goal) in [("busy_", Duration::ZERO, None), ("", seconds(3), Some(2048.0))] {
         std::thread::sleep(wait);
         let status = ctls[0].read("/proc/1/status")?;
@@ -100,7 +100,7 @@ pub(super) fn kill9_reschedules_and_rejoins(env: &Env, test: &str) -> Result<Out
 
     cluster.vms[index].kill()?;
     let killed = std::time::Instant::now();
-    // Until it is missed, its replicas count as ready.
+    // Its replicas count as ready until the node is declared dead.
     eventually(seconds(60), "replicas elsewhere", || {
         let on = ready(&mut ctls[0], "hello", 3, Duration::ZERO)?;
         ensure!(!on.contains(victim), "the dead machine is said to run one: {on:?}");
@@ -129,7 +129,7 @@ pub(super) fn previous_build_shares_a_flock(env: &Env, test: &str) -> Result<Out
     submit(&mut ctls[0], "hello", &hello(6))?;
     let on = ready(&mut ctls[0], "hello", 6, seconds(60))?;
     ensure!((0..3).all(|n| on.contains(&name(n))), "on {on:?} alone");
-    // The old one tells the same, and takes part in an update.
+    // The old build reports the same and takes part in an update.
     ready(&mut ctls[1], "hello", 6, seconds(20))?;
     let next = hello(6).replace("cpu = 0.1", "cpu = 0.1\nenv = { VERSION = \"2\" }");
     let before = claims(&mut ctls[0])?;
@@ -141,7 +141,7 @@ pub(super) fn previous_build_shares_a_flock(env: &Env, test: &str) -> Result<Out
     })?;
     ready(&mut ctls[1], "hello", 6, seconds(20))?;
     let roots: Vec<_> =
-        ctls.iter_mut().map(|ctl| ask(ctl, &["status"])).collect::<Result<Vec<_>>>()?;
+        ctls.iter_mut().map(|ctl| query(ctl, &["status"])).collect::<Result<Vec<_>>>()?;
     ensure!(roots.iter().all(|status| status["map_root"] == roots[0]["map_root"]), "{roots:?}");
     Ok(passed(env, cluster, Vec::new()))
 }

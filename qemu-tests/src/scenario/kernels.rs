@@ -3,6 +3,7 @@
 use super::{Outcome, operator::*, passed};
 use crate::{
     Disk, Env,
+    cluster::address,
     ctl::Ctl,
     env::{GUEST, HELLO},
     figures::Figure,
@@ -10,7 +11,7 @@ use crate::{
 };
 use anyhow::{Context as _, Result, ensure};
 
-/// Replicas on two machines find each other over the overlay, are made anew after a power cut, and leave nothing of their image.
+/// Replicas on two machines reach each other, are recreated after a power cut, and leave no mounts.
 pub(super) fn older_kernel_runs_apps(env: &Env, test: &str) -> Result<Outcome> {
     let env = match env.oldest() {
         Ok(env) => env,
@@ -19,11 +20,11 @@ pub(super) fn older_kernel_runs_apps(env: &Env, test: &str) -> Result<Outcome> {
         }
         Err(why) => return Err(why),
     };
-    let flock = flock!(&env, test, 2).memory_mib(256).args("quelea.state=format:auto");
+    let flock = flock!(&env, test, 2).memory_mib(384).args("quelea.state=format:auto");
     let mut cluster = flock.disk(&Disk::virtio(256)).start()?;
     let mut ctls = up(&mut cluster)?;
     for ctl in &mut ctls {
-        let status = ask(ctl, &["status"])?;
+        let status = query(ctl, &["status"])?;
         ensure!(status["conditions"].to_string().contains("unpacked into directories"), "{status}");
         ensure!(status["layers"] == "on disk, bounded by project quotas", "{status}");
     }
@@ -37,7 +38,8 @@ pub(super) fn older_kernel_runs_apps(env: &Env, test: &str) -> Result<Outcome> {
         find_each_other(ctl, &program, 3)?;
     }
 
-    reads_its_secret(&mut ctls[0])?;
+    pod_reads_its_secret(&mut ctls[0])?;
+    demo_apps_count_visits(&mut ctls[0], &program)?;
 
     drop(ctls);
     cluster.power_cycle(1)?;
@@ -57,7 +59,7 @@ pub(super) fn older_kernel_runs_apps(env: &Env, test: &str) -> Result<Outcome> {
     Ok(passed(&env, cluster, figures))
 }
 
-/// One replica of `hello` asks so many others, wherever they are; `program` is the workload's own on that machine.
+/// Waits until a replica of `hello` reaches `others` peers. `program` is `hello` in the guest.
 pub(super) fn find_each_other(ctl: &mut Ctl, program: &str, others: usize) -> Result<()> {
     eventually(seconds(30), "answers of all peers", || {
         let pods = pods(ctl, "hello")?;
@@ -71,8 +73,23 @@ pub(super) fn find_each_other(ctl: &mut Ctl, program: &str, others: usize) -> Re
     })
 }
 
-/// A secret that root alone may read, seen by a container's own root.
-fn reads_its_secret(ctl: &mut Ctl) -> Result<()> {
+/// The demo's web app and its database, which use a volume, a service name and a published port.
+fn demo_apps_count_visits(ctl: &mut Ctl, program: &str) -> Result<()> {
+    submit(ctl, "db", include_str!("../../../images/examples/db.toml"))?;
+    submit(ctl, "visits", include_str!("../../../images/examples/visits.toml"))?;
+    ready(ctl, "db", 1, seconds(60))?;
+    ready(ctl, "visits", 2, seconds(60))?;
+    let url = format!("http://{}/visits", address(1));
+    let response = eventually(seconds(30), "a visit", || ctl.run(&[program, "get", &url]))?;
+    ensure!(response.starts_with("visit "), "{response:?}");
+    for app in ["visits", "db"] {
+        ctl.run(&["/usr/bin/quelea", "stop", app])?;
+    }
+    Ok(())
+}
+
+/// The container's root can read a secret of mode 0400.
+fn pod_reads_its_secret(ctl: &mut Ctl) -> Result<()> {
     let dir = "/tmp/tool-root";
     ctl.run(&[&format!("/{GUEST}"), "copy", dir])?;
     import(ctl, "tool", dir, "/tool")?;

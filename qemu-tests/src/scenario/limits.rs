@@ -1,4 +1,4 @@
-//! What holds inside an app: its limits, on a kernel that has them all.
+//! Resource limits of pods, on a kernel with all cgroup controllers.
 
 use super::{Outcome, operator::*, passed};
 use crate::{
@@ -61,14 +61,14 @@ fn cpu_share(ctl: &mut Ctl) -> Result<f64> {
     Ok(spent[1] / spent[0].max(1.0))
 }
 
-/// 64 MiB in a container of 24: killed by the kernel, and said to be, by `ps` and by `why`.
+/// Allocating 64 MiB under a limit of 24 causes an OOM kill, which `ps` and `why` report.
 fn out_of_memory(ctl: &mut Ctl) -> Result<()> {
     submit(ctl, "hog", &tool("hog", &["eat", "64"], "memory = \"24Mi\""))?;
     eventually(seconds(60), "an OOM kill that is called one", || {
         let pods = pods(ctl, "hog")?;
         let reason = pods.first().and_then(|p| p["reason"].as_str()).unwrap_or_default();
         ensure!(names_memory(reason), "{pods:?}");
-        says(ctl, "hog", &["it used all of its memory (OOM)", "raise `memory`"])
+        check_reported(ctl, "hog", &["it used all of its memory (OOM)", "raise `memory`"])
     })?;
     eventually(seconds(10), "its last words", || {
         let log = ctl.run(&["/usr/bin/quelea", "logs", "hog.0"])?;
@@ -78,7 +78,7 @@ fn out_of_memory(ctl: &mut Ctl) -> Result<()> {
     ctl.run(&["/usr/bin/quelea", "stop", "hog"]).map(drop)
 }
 
-/// A container whose spec names no memory: it gets what it takes, counts for that much, and would be the first to go.
+/// A container without a memory limit is accounted by its usage and is the first OOM victim.
 fn no_memory_given(ctl: &mut Ctl) -> Result<()> {
     submit(ctl, "free", &tool("free", &["eat", "160"], ""))?;
     ready(ctl, "free", 1, seconds(60))?;
@@ -93,7 +93,7 @@ fn no_memory_given(ctl: &mut Ctl) -> Result<()> {
     let score = ctl.read(&format!("/proc/{pid}/oom_score_adj"))?;
     ensure!(score.trim() == "1000", "oom_score_adj is {score}");
     eventually(seconds(40), "what it takes among what its node has given", || {
-        let seen = ask(ctl, &["nodes"])?;
+        let seen = query(ctl, &["nodes"])?;
         let node = &seen["nodes"][0];
         let bytes = |key: &str| node[key].as_u64().with_context(|| format!("no {key}: {seen}"));
         let held = bytes("memory_bytes")?.saturating_sub(bytes("memory_free_bytes")?);
@@ -103,8 +103,8 @@ fn no_memory_given(ctl: &mut Ctl) -> Result<()> {
     ctl.run(&["/usr/bin/quelea", "stop", "free"]).map(drop)
 }
 
-/// What an operator reads of an app, in `ps` and in `why`.
-pub(super) fn says(ctl: &mut Ctl, app: &str, words: &[&str]) -> Result<()> {
+/// Checks what `ps` and `why` report about an app.
+pub(super) fn check_reported(ctl: &mut Ctl, app: &str, words: &[&str]) -> Result<()> {
     for command in ["ps", "why"] {
         let said = ctl.run(&["/usr/bin/quelea", command, app])?;
         let all = words.iter().all(|word| said.contains(word));
@@ -130,11 +130,15 @@ fn fork_bomb(ctl: &mut Ctl) -> Result<()> {
     let dir = cgroup_of(ctl, &pid)?;
     let most = limit(ctl, &dir, "pids.max")?;
     ensure!(most == "16", "pids.max is {most}");
-    let (children, status) = (ctl.find("/proc/self/exe eat 0")?, ask(ctl, &["status"])?);
+    let (children, status) = (ctl.find("/proc/self/exe eat 0")?, query(ctl, &["status"])?);
     ensure!(children.len() < 16, "{} children of 16", children.len());
     ensure!(status["alive"] == 1, "the node did notice: {status}");
     eventually(seconds(20), "processes that were refused", || {
-        says(ctl, "bomb", &["was refused processes beyond its 16 (`pids`)", "raise `pids`"])
+        check_reported(
+            ctl,
+            "bomb",
+            &["was refused processes beyond its 16 (`pids`)", "raise `pids`"],
+        )
     })?;
     let pods = pods(ctl, "bomb")?;
     ensure!(pods[0]["restarts"] == 0 && pods[0]["ready"] == true, "it should go on: {pods:?}");
@@ -171,7 +175,7 @@ pub(super) fn runs_app_with_real_limits(env: &Env, test: &str) -> Result<Outcome
     no_memory_given(&mut ctl)?;
     fork_bomb(&mut ctl)?;
 
-    // Two that never rest, one asking for four times the other's share of the one CPU.
+    // Two busy loops on one CPU, with weights of one to four.
     for (app, cpu) in [("small", "0.1"), ("large", "0.4")] {
         submit(&mut ctl, app, &tool(app, &["spin"], &format!("memory = \"16Mi\"\ncpu = {cpu}")))?;
         ready(&mut ctl, app, 1, seconds(60))?;
@@ -206,7 +210,7 @@ pub(super) fn small_guest_runs_three_pods(env: &Env, test: &str) -> Result<Outco
         Ok(super::boot::status_kib(&status, key).context("no VmRSS")? as f64)
     };
     let agent = agent(ctl)?;
-    // PID 1 lets go of its program's pages when nothing has happened for a second: what it takes all day is meant.
+    // Measure the idle size: PID 1 drops its program's pages after a quiet second.
     std::thread::sleep(seconds(3));
     for (metric, pid, key, goal) in [
         ("small_pid1_rss_kib", 1, "VmRSS", Some(2048.0)),
@@ -222,6 +226,6 @@ pub(super) fn small_guest_runs_three_pods(env: &Env, test: &str) -> Result<Outco
         better: "higher",
         ..Figure::lower("qemu_flock", "small_available_kib", free, "KiB", None)
     });
-    ensure!(!cluster.vms[0].said("Out of memory"), "{}", cluster.vms[0].tail());
+    ensure!(!cluster.vms[0].has_printed("Out of memory"), "{}", cluster.vms[0].tail());
     Ok(passed(env, cluster, figures))
 }

@@ -23,7 +23,7 @@ use crate::{Cluster, Env, figures::Figure, vm::remove_dir};
 /// How a scenario ended.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It holds, with what was measured.
+    /// It passed, with these measurements.
     Passed(Vec<Figure>),
     /// It could not be tried.
     Skipped(String),
@@ -80,7 +80,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "boot_network_mends",
-        about: "a network that comes after the boot has given it up: the fault is gone from console, agent and file",
+        about: "the network comes up after the boot timed out: the fault clears from console, agent and file",
         smoke: false,
         run: network::mends,
     },
@@ -176,13 +176,13 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "frozen_then_resumed_node_fenced",
-        about: "a machine whose CPUs stood still for 30 s stops what was replaced; its clock stood still, too",
+        about: "a machine paused for 30 s, with its clock, stops its pods that were replaced",
         smoke: false,
         run: fence::frozen_then_resumed_node_fenced,
     },
     Scenario {
         name: "stopped_then_resumed_node_fenced",
-        about: "the same of a machine whose clock jumps when it goes on",
+        about: "the same for a machine whose clock jumps when it resumes",
         smoke: false,
         run: fence::stopped_then_resumed_node_fenced,
     },
@@ -194,7 +194,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "older_kernel_runs_apps",
-        about: "Debian 12's own kernel, a 6.1: images are unpacked, replicas find each other, also after a power cut",
+        about: "Debian 12's own kernel, a 6.1: images are unpacked, the demo's apps run, replicas find each other, also after a power cut",
         smoke: false,
         run: kernels::older_kernel_runs_apps,
     },
@@ -212,13 +212,13 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "state_disk_comes_late",
-        about: "a labelled disk that a controller finds after the boot: waited for, and said; one that never comes is not",
+        about: "a labelled disk that a controller finds after the boot: the boot waits for it; without one it continues",
         smoke: false,
         run: state::comes_late,
     },
     Scenario {
         name: "state_disk_bad_inputs",
-        about: "disks that are full, read-only, damaged, someone else's, two, or not to be formatted: said, and left alone",
+        about: "disks that are full, read-only, damaged, someone else's, two, or not to be formatted: reported, and not written",
         smoke: true,
         run: state::bad_disks,
     },
@@ -230,7 +230,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "files_and_secrets_outlive_power",
-        about: "a database's machine loses power: all that it answered is back with it, it starts empty nowhere; its secret is in no disk, log, answer or packet",
+        about: "a database's machine loses power: acknowledged writes survive and it never starts empty; its secret is in no disk, log, answer or packet",
         smoke: false,
         run: data::files_and_secrets,
     },
@@ -254,7 +254,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "agent_crash_loop_maintenance",
-        about: "an agent that falls again and again: Maintenance, seen from another node, with the reason",
+        about: "an agent in a crash loop: Maintenance, seen from another node, with the reason",
         smoke: false,
         run: power::agent_crash_loop_maintenance,
     },
@@ -318,6 +318,18 @@ pub const ALL: &[Scenario] = &[
         smoke: false,
         run: debian::servers,
     },
+    Scenario {
+        name: "debian_cargo_install",
+        about: "`cargo install --git` of the last commit, then `quelea up` on a Debian 13 server, runs an app",
+        smoke: false,
+        run: debian::cargo_install,
+    },
+    Scenario {
+        name: "debian_wireguard",
+        about: "CPU cost of the overlay, of kernel WireGuard and of plain routing between the same two servers",
+        smoke: false,
+        run: debian::wireguard,
+    },
 ];
 
 /// Removes the directory of a test that passed.
@@ -334,7 +346,7 @@ fn passed(env: &Env, cluster: Cluster, figures: Vec<Figure>) -> Outcome {
 mod tests {
     use super::*;
 
-    /// What tests may skip elsewhere is run here, and whole.
+    /// Every test that may be skipped elsewhere runs in some scenario.
     #[test]
     fn all_that_may_be_skipped_is_proven_by_a_scenario() {
         for lacks in skip::KnownGap::ALL {

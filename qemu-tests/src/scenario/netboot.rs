@@ -1,4 +1,5 @@
-//! Blank machines that boot over the network from a running node, beside the site's own DHCP server.
+//! Blank machines that boot over the network from a running node, beside the site's own DHCP
+//! server.
 
 use super::{Outcome, operator::*, passed};
 use crate::{
@@ -52,7 +53,8 @@ fn rack_toml() -> String {
     )
 }
 
-/// As [`rack_toml`], but its address is whatever the site's DHCP server gives, and its state is on its blank disk.
+/// As [`rack_toml`], but its address is whatever the site's DHCP server gives, and its state is on
+/// its blank disk.
 fn rack_toml_without_address() -> String {
     format!(
         "[defaults]\njoin = [\"{}\"]\nlabels = {{ row = \"b\" }}\n\
@@ -70,7 +72,7 @@ fn boot_dir(env: &Env, test: &str, rack: String) -> Result<Archive> {
         kernel: None,
         quelead: env.quelead.clone().context("no quelead")?,
         cache: env.cache.clone(),
-        // What costs time under emulation and changes nothing that is tested.
+        // Skips work that is slow under emulation and irrelevant to the test.
         cmdline: "quiet mitigations=off no_timer_check tsc=reliable".into(),
         extra: Vec::new(),
         out: out.clone(),
@@ -140,8 +142,8 @@ fn netboot(env: &Env, test: &str, firmware: Firmware) -> Result<Outcome> {
     // Ctrl-C ends it cleanly; the machine that it booted does not notice.
     ctl.kill(server, 2)?;
     eventually(seconds(10), "boot serve ends", || {
-        let left =
-            ctl.ask(crate::wire::Op::Find { starts: "/usr/bin/quelea -o json --flock".into() })?;
+        let left = ctl
+            .request(crate::wire::Op::Find { starts: "/usr/bin/quelea -o json --flock".into() })?;
         ensure!(left.out.is_empty(), "still there: {}", left.out);
         Ok(())
     })?;
@@ -156,8 +158,8 @@ fn netboot(env: &Env, test: &str, firmware: Firmware) -> Result<Outcome> {
     Ok(passed(env, cluster, figures))
 }
 
-/// Three machines: a node that has its image and its credentials and nothing else; a blank one; and the operator's, which is
-/// no node and is not asked by anybody but that node.
+/// Three machines: a node that has only its image and credentials, a blank machine, and the
+/// operator's host, which talks only to that node.
 pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
     let extra = boot_dir(env, test, rack_toml_without_address())?;
     let builder = flock!(env, test, 1);
@@ -199,7 +201,7 @@ pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
         .collect();
     let server = ctl.spawn(&argv, LOG)?;
     let view = |ctl: &mut crate::ctl::Ctl| {
-        ask(ctl, &["--flock", "/etc/quelea/flock", "--node", &at, "nodes"])
+        query(ctl, &["--flock", "/etc/quelea/flock", "--node", &at, "nodes"])
     };
     let events = |ctl: &mut crate::ctl::Ctl| {
         let flock = ["--flock", "/etc/quelea/flock", "--node", &at, "events"];
@@ -266,7 +268,7 @@ fn joined(cluster: &mut Cluster, ctl: &mut crate::ctl::Ctl, on: Instant) -> Resu
 /// The labels are those of rack.toml.
 fn check_labels(ctl: &mut crate::ctl::Ctl) -> Result<()> {
     eventually(seconds(20), "labels", || {
-        let view = ask(ctl, &["nodes"])?;
+        let view = query(ctl, &["nodes"])?;
         let nodes = view["nodes"].as_array().context("nodes")?;
         let node = nodes.iter().find(|node| node["name"] == "blank").context("no such node")?;
         let label = |key: &str| node["labels"][key].as_str().unwrap_or_default().to_owned();
@@ -275,7 +277,7 @@ fn check_labels(ctl: &mut crate::ctl::Ctl) -> Result<()> {
     })
 }
 
-/// It came the way its firmware goes.
+/// Checks that the machine took its firmware's boot path.
 fn check_log(log: &str, firmware: Firmware) -> Result<()> {
     let wanted: &[&str] = match firmware {
         Firmware::Bios => &["\"event\":\"ipxe\"", "\"event\":\"script\"", "\"detail\":\"vmlinuz\""],

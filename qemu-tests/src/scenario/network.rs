@@ -4,7 +4,7 @@ use super::{Outcome, operator::*, passed};
 use crate::{
     Cluster, Env,
     ctl::Ctl,
-    fabric::{Mood, SECOND, ServerBehaviour},
+    fabric::{DhcpBehaviour, SECOND, ServerBehaviour},
     figures::Figure,
     vm::Vm,
 };
@@ -20,7 +20,7 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const READY: &str = "quelea-guest: ready";
 const PREFIX: &str = "fd77::";
 
-/// The place of a line among those so far.
+/// The index of a serial line.
 fn place(vm: &Vm, text: &str) -> Result<usize> {
     let at = vm.serial().iter().position(|line| line.contains(text));
     at.with_context(|| format!("no line with {text:?}:\n{}", vm.tail()))
@@ -35,14 +35,14 @@ pub(super) fn two_dhcp_servers(env: &Env, name: &str) -> Result<Outcome> {
             machine.qemu = vec!["-smbios".into(), oem.into()];
         })
         .start()?;
-    cluster.fabric.dhcp(Mood::TwoServers);
+    cluster.fabric.dhcp(DhcpBehaviour::TwoServers);
     cluster.fabric.change_dhcp(|dhcp| dhcp.seeds = "10.77.0.9:7400 10.77.0.8:7400".into());
     let vm = &mut cluster.vms[0];
     vm.line("net: eth0 servers 10.77.0.1 and 10.77.0.2 answer: taking 10.77.0.1", SECONDS_30)?;
     let (_, line) = vm.line("net: up ", SECONDS_30)?;
     ensure!(line.contains("address=10.77.0.10/24 via=dhcp:10.77.0.1"), "{line}");
     vm.line(READY, SECONDS_30)?;
-    ensure!(!vm.said(&format!("dhcp:{SECOND}")), "{}", vm.tail());
+    ensure!(!vm.has_printed(&format!("dhcp:{SECOND}")), "{}", vm.tail());
     let mut ctl = vm.ctl()?;
     let net = ctl.read("/run/quelea/net")?;
     for line in [
@@ -66,7 +66,7 @@ pub(super) fn late_link(env: &Env, name: &str) -> Result<Outcome> {
     vm.link(false)?;
     vm.line("net: no address after 3 s; still waiting for a carrier", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
-    ensure!(!vm.said("asking for an address"), "asked without a carrier:\n{}", vm.tail());
+    ensure!(!vm.has_printed("asking for an address"), "asked without a carrier:\n{}", vm.tail());
     let before = vm.age();
     vm.link(true)?;
     vm.line("net: eth0 carrier up", SECONDS_30)?;
@@ -76,7 +76,7 @@ pub(super) fn late_link(env: &Env, name: &str) -> Result<Outcome> {
     Ok(passed(env, cluster, vec![figure]))
 }
 
-/// What was a fault of the boot is none any more once it has come right: for the console, the agent and the file.
+/// A boot fault clears from the console, the agent and the file once the network works.
 pub(super) fn mends(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = flock!(env, test, 1).args("quelea.net.wait=3").start()?;
     let vm = &mut cluster.vms[0];
@@ -136,7 +136,7 @@ pub(super) fn several_nics(env: &Env, name: &str) -> Result<Outcome> {
     let (_, line) = vm.line("net: up ", SECONDS_30)?;
     ensure!(line.contains("address=10.77.0.30/24"), "{line}");
     vm.line(READY, SECONDS_30)?;
-    ensure!(!vm.said("address=10.77.0.10/24"), "{}", vm.tail());
+    ensure!(!vm.has_printed("address=10.77.0.10/24"), "{}", vm.tail());
     Ok(passed(env, cluster, Vec::new()))
 }
 
@@ -146,12 +146,12 @@ pub(super) fn lease_lost(env: &Env, name: &str) -> Result<Outcome> {
     let vm = &mut cluster.vms[0];
     let (up, _) = vm.line("net: up device=eth0 address=10.77.0.10/24", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
-    cluster.fabric.dhcp(Mood::Silent);
+    cluster.fabric.dhcp(DhcpBehaviour::Silent);
     let (lost, _) = vm.line("net: eth0 lease ended: address 10.77.0.10 removed", SECONDS_30)?;
     let kept = lost.saturating_sub(up);
     ensure!(kept >= Duration::from_secs(11), "kept for {kept:?} of 12 s");
     let mut ctl = vm.ctl()?;
-    // It says so, and then takes everything back.
+    // It reports the loss and removes the address and routes.
     crate::pace::eventually(SECONDS_30, "no network", || {
         ensure!(ctl.read("/run/quelea/net").is_err(), "the file is still there");
         Ok(())
@@ -160,12 +160,12 @@ pub(super) fn lease_lost(env: &Env, name: &str) -> Result<Outcome> {
     ensure!(!addresses.contains("10.77.0.10"), "{addresses}");
     let routes = ctl.read("/proc/net/route")?;
     ensure!(!routes.contains("01004D0A"), "{routes}");
-    cluster.fabric.dhcp(Mood::Normal);
+    cluster.fabric.dhcp(DhcpBehaviour::Normal);
     crate::pace::eventually(SECONDS_30, "the address again", || ctl.read("/run/quelea/net"))?;
     Ok(passed(env, cluster, Vec::new()))
 }
 
-/// The guest's time minus ours, in seconds: the least that it can be, as an answer takes its time.
+/// A lower bound of the guest's clock offset, in seconds, allowing for the response time.
 fn clock_error(ctl: &mut Ctl) -> Result<f64> {
     let now =
         || Ok::<_, anyhow::Error>(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64());
@@ -184,12 +184,12 @@ fn clock_error(ctl: &mut Ctl) -> Result<f64> {
 }
 
 /// A machine whose clock stands an hour late.
-fn an_hour_late(env: &Env, name: &str, telling: ServerBehaviour) -> Result<Cluster> {
+fn an_hour_late(env: &Env, name: &str, behaviour: ServerBehaviour) -> Result<Cluster> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() - 3600;
     let base = format!("base={}", date(seconds));
     let cluster = Cluster::builder(env, name).qemu(&["-rtc", &base]).start()?;
     cluster.fabric.change_dhcp(|dhcp| dhcp.ntp = vec![SERVER]);
-    cluster.fabric.time(SERVER, telling);
+    cluster.fabric.time(SERVER, behaviour);
     Ok(cluster)
 }
 
@@ -231,10 +231,10 @@ pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
     vm.line(READY, SECONDS_30)?;
     cluster.fabric.time(SERVER, ServerBehaviour::WithoutEcho);
     crate::pace::eventually(SECONDS_30, "a question", || {
-        ensure!(cluster.fabric.time_heard() > 0, "none yet");
+        ensure!(cluster.fabric.time_requests() > 0, "none yet");
         Ok(())
     })?;
-    ensure!(!vm.said("clock: stepped"), "{}", vm.tail());
+    ensure!(!vm.has_printed("clock: stepped"), "{}", vm.tail());
     cluster.fabric.time(SERVER, ServerBehaviour::Unsynchronised);
     vm.line("not believed: it has no time itself", Duration::from_secs(90))?;
     // Now that the machine runs, one answer is not enough.
@@ -248,19 +248,19 @@ pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
 
 pub(super) fn ra_only(env: &Env, name: &str) -> Result<Outcome> {
     let mut cluster = Cluster::builder(env, name).start()?;
-    cluster.fabric.dhcp(Mood::Silent);
+    cluster.fabric.dhcp(DhcpBehaviour::Silent);
     cluster.fabric.router(PREFIX.parse()?);
     let vm = &mut cluster.vms[0];
     let (_, line) = vm.line("net: address6=", SECONDS_30)?;
     // From the prefix and the hardware address 52:54:00:71:00:00.
     ensure!(line.contains("address6=fd77::5054:ff:fe71:0/64 via=ra"), "{line}");
     vm.line(READY, SECONDS_30)?;
-    ensure!(!vm.said("net: no address after"), "the boot waited for IPv4:\n{}", vm.tail());
+    ensure!(!vm.has_printed("net: no address after"), "the boot waited for IPv4:\n{}", vm.tail());
     let net = vm.ctl()?.read("/run/quelea/net")?;
     ensure!(net.contains("address6=fd77::5054:ff:fe71:0/64\nvia=ra\n"), "{net}");
     ensure!(!net.contains("address="), "{net}");
-    // A server that wakes up later is heard all the same.
-    cluster.fabric.dhcp(Mood::Normal);
+    // A DHCP server that starts later is still used.
+    cluster.fabric.dhcp(DhcpBehaviour::Normal);
     vm.line("net: up device=eth0 address=10.77.0.10/24", SECONDS_30)?;
     Ok(passed(env, cluster, Vec::new()))
 }
@@ -295,7 +295,7 @@ pub(super) fn hotplug(env: &Env, name: &str) -> Result<Outcome> {
     ensure!(!loaded(&mut ctl)?, "virtio_scsi is loaded without a device");
     let device = json!({ "driver": "virtio-scsi-pci", "bus": "later", "id": "scsi" });
     vm.qmp()?.command("device_add", device)?;
-    // One that comes while hotplug starts is found by its first look at everything.
+    // A device added while hotplug starts is found by the initial scan.
     let (_, line) = vm.line("hotplug: ", SECONDS_30)?;
     ensure!(line.contains("hotplug: new device: 1") || line.contains("hotplug: late: 1"), "{line}");
     ensure!(loaded(&mut ctl)?, "virtio_scsi is not loaded:\n{}", vm.tail());

@@ -1,4 +1,4 @@
-//! What an operator does with a flock in a test, by the operator's own program.
+//! Operator actions for scenarios, carried out with `quelea`.
 
 use super::Outcome;
 use crate::{
@@ -12,15 +12,16 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::{path::Path, process::Command, time::Duration};
 
-/// For a machine with an agent and pods. The initramfs may fill half, and quick builds take 50 MB of it.
+/// For a machine with an agent and pods. The initramfs may fill half, and quick builds take 50 MB
+/// of it.
 pub(super) const MEMORY_MIB: u32 = 288;
 
 pub(super) const fn seconds(s: u64) -> Duration {
     Duration::from_secs(s)
 }
 
-/// Makes a flock's keys and every machine's files by the operator's own program. The first machine also gets the
-/// operator's bundle, so that specs are signed and submitted there.
+/// Makes a flock's keys and every machine's files by the operator's own program. The first machine
+/// also gets the operator's bundle, so that specs are signed and submitted there.
 pub(super) fn credentials(quelea: &Path, dir: &Path, nodes: usize) -> Result<Vec<Files>> {
     let bundle = dir.join("bundle");
     let run = |args: &[&str]| -> Result<()> {
@@ -86,7 +87,7 @@ pub(super) fn describe<'e>(
     Ok(Ok(Cluster::builder(env, test).nodes(nodes).memory_mib(MEMORY_MIB).agent(files?)))
 }
 
-/// A builder of a flock, or the scenario ends as skipped.
+/// Returns a flock's builder, or returns from the scenario as skipped.
 macro_rules! flock {
     ($env:expr, $test:expr, $nodes:expr) => {
         match $crate::scenario::operator::describe($env, $test, $nodes)? {
@@ -97,7 +98,7 @@ macro_rules! flock {
 }
 pub(super) use flock;
 
-/// Until all machines have an address and see each other; their control channels.
+/// Waits until all machines have an address and see each other; returns their control channels.
 pub(super) fn up(cluster: &mut Cluster) -> Result<Vec<Ctl>> {
     cluster.network_up()?;
     let mut ctls = controls(cluster)?;
@@ -106,8 +107,8 @@ pub(super) fn up(cluster: &mut Cluster) -> Result<Vec<Ctl>> {
     Ok(ctls)
 }
 
-/// Asks the agent of one machine.
-pub(super) fn ask(ctl: &mut Ctl, args: &[&str]) -> Result<Value> {
+/// Runs `quelea -o json` on one machine and parses the output.
+pub(super) fn query(ctl: &mut Ctl, args: &[&str]) -> Result<Value> {
     let mut argv = vec!["/usr/bin/quelea", "-o", "json"];
     argv.extend_from_slice(args);
     let out = ctl.run(&argv)?;
@@ -116,7 +117,7 @@ pub(super) fn ask(ctl: &mut Ctl, args: &[&str]) -> Result<Value> {
 
 /// Members that a machine sees in this state.
 pub(super) fn seen(ctl: &mut Ctl, state: &str) -> Result<Vec<String>> {
-    let view = ask(ctl, &["nodes"])?;
+    let view = query(ctl, &["nodes"])?;
     let nodes = view["nodes"].as_array().context("nodes")?;
     let of_state = nodes.iter().filter(|n| n["state"] == state);
     Ok(of_state.filter_map(|n| n["name"].as_str().map(str::to_owned)).collect())
@@ -142,7 +143,7 @@ pub(super) fn controls(cluster: &Cluster) -> Result<Vec<Ctl>> {
 pub(super) fn import(ctl: &mut Ctl, tag: &str, dir: &str, entrypoint: &str) -> Result<()> {
     let layout = format!("/tmp/{tag}");
     let pack = ["image", "pack", dir, "--out", &layout, "--tag", tag, "--entrypoint", entrypoint];
-    ask(ctl, &pack)?;
+    query(ctl, &pack)?;
     ctl.run(&["/usr/bin/quelea", "image", "import", &layout])?;
     Ok(())
 }
@@ -150,18 +151,18 @@ pub(super) fn import(ctl: &mut Ctl, tag: &str, dir: &str, entrypoint: &str) -> R
 /// Submits a spec and does not wait.
 pub(super) fn submit(ctl: &mut Ctl, name: &str, spec: &str) -> Result<()> {
     let path = format!("/tmp/{name}.toml");
-    ctl.ask(crate::wire::Op::Write { path: path.clone(), text: spec.into() })?;
+    ctl.request(crate::wire::Op::Write { path: path.clone(), text: spec.into() })?;
     ctl.run(&["/usr/bin/quelea", "run", "--detach", &path]).map(drop)
 }
 
 /// Replicas of an app, as one machine knows them.
 pub(super) fn pods(ctl: &mut Ctl, app: &str) -> Result<Vec<Value>> {
-    let view = ask(ctl, &["ps", app])?;
+    let view = query(ctl, &["ps", app])?;
     let list = view["pods"].as_array().or_else(|| view.as_array()).context("pods")?;
     Ok(list.iter().filter(|p| p["app"] == app).cloned().collect())
 }
 
-/// Until so many replicas are ready on live machines; their machines.
+/// Waits until `count` replicas are ready on live machines; returns those machines.
 pub(super) fn ready(
     ctl: &mut Ctl,
     app: &str,

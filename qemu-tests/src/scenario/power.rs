@@ -1,4 +1,4 @@
-//! A machine's way down and up again: in order, by its watchdog, by a new kernel; and an agent that will not stay up.
+//! Shutdown, watchdog resets, kernel upgrades and an agent in a crash loop.
 
 use super::{Outcome, operator::*, passed};
 use crate::{Disk, Env, ctl::Ctl, env::GUEST, figures::Figure, pace::eventually};
@@ -36,7 +36,7 @@ pub(super) fn power_button_orderly_shutdown(env: &Env, test: &str) -> Result<Out
         let caught =
             status.lines().find_map(|line| line.strip_prefix("SigCgt:")).context("SigCgt")?;
         let caught = u64::from_str_radix(caught.trim(), 16)?;
-        // A program that has only just started does not tidy up.
+        // A program that has just started has no signal handler yet.
         ensure!(caught & 1 << (15 - 1) != 0, "it does not handle SIGTERM yet: {caught:x}");
         Ok(())
     })?;
@@ -50,7 +50,7 @@ pub(super) fn power_button_orderly_shutdown(env: &Env, test: &str) -> Result<Out
     vm.in_order(mark, &down, seconds(1))?;
     let (ended, _) = vm.line_after(mark, "the agent ", seconds(1))?;
     let drained = (ended - pressed).as_secs_f64();
-    // Both lines are timed here, where they arrive: a little less than the machine took is possible.
+    // Both lines are timed on the host, so the interval may be slightly short.
     ensure!(
         drained >= TIDY_MS as f64 / 1000.0 * 0.8,
         "the pod was not given its time: {drained:.2} s\n{}",
@@ -89,10 +89,10 @@ pub(super) fn watchdog_resets_hung_agent(env: &Env, test: &str) -> Result<Outcom
     let ctl = &mut ctls[0];
     eventually(seconds(20), "another agent", || {
         ensure!(agent(ctl)? != hung, "it is still the same");
-        ask(ctl, &["status"])
+        query(ctl, &["status"])
     })?;
     let again = start.elapsed().as_secs_f64();
-    ensure!(!cluster.vms[0].said("watchdog: not petted"), "{}", cluster.vms[0].tail());
+    ensure!(!cluster.vms[0].has_printed("watchdog: not petted"), "{}", cluster.vms[0].tail());
 
     // PID 1 itself stands still: the hardware resets the machine.
     let mark = cluster.vms[0].mark();
@@ -126,10 +126,10 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
     let mut cluster = flock!(env, test, 2).start()?;
     let mut ctls = up(&mut cluster)?;
     let mark = cluster.vms[1].mark();
-    // Five falls within a minute; PID 1 takes longer between them each time.
+    // Five crashes within a minute, with growing backoff.
     let start = std::time::Instant::now();
     let mut falls = 0;
-    while !cluster.vms[1].said("maintenance: ") {
+    while !cluster.vms[1].has_printed("maintenance: ") {
         if let Ok(pid) = agent(&mut ctls[1]) {
             falls += u32::from(ctls[1].kill(pid, SIGKILL).is_ok());
         }
@@ -141,7 +141,7 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
     ensure!(falls >= 5, "after {falls} falls only");
     // The other node sees it, alive, with the reason; and it answers.
     let phase = eventually(seconds(30), "n2 in Maintenance, in n1's view", || {
-        let view = ask(&mut ctls[0], &["nodes"])?;
+        let view = query(&mut ctls[0], &["nodes"])?;
         let nodes = view["nodes"].as_array().context("nodes")?;
         let n2 = nodes.iter().find(|n| n["name"] == "n2").context("no n2")?;
         let phase = n2["phase"].as_str().unwrap_or_default().to_owned();
@@ -153,8 +153,8 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
     Ok(passed(env, cluster, Vec::new()))
 }
 
-/// Two boot images for `quelea upgrade` of the second machine, as files of the first: one for any machine, without a
-/// word about who it is, and one that brings a configuration which no agent takes.
+/// Two boot images for `quelea upgrade` of the second machine, as files of the first: a generic
+/// one, and one with a configuration that no agent accepts.
 fn upgrades(env: &Env) -> Result<Archive> {
     let node = env.node.as_ref().context("no quelead")?;
     let mut files = Archive::new();

@@ -1,4 +1,5 @@
-//! The image that racks get, on what racks have: the generic kernel with drivers of server NICs and disk controllers.
+//! The image that racks get, on what racks have: the generic kernel with drivers of server NICs and
+//! disk controllers.
 
 use super::{Outcome, operator::*, passed};
 use crate::{

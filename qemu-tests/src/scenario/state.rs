@@ -1,4 +1,4 @@
-//! Where a machine keeps what outlives a boot: its disk, or not at all.
+//! The state disk: formatting, growth, damage, and machines without one.
 
 use super::{Outcome, limits, operator::*, passed};
 use crate::{
@@ -56,7 +56,7 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
         let vm = &mut cluster.vms[n];
         vm.line(&format!("state: {device} was blank and is formatted now"), seconds(5))?;
         ensure!(state_of(&mut ctls[n])? == "disk", "{}", vm.tail());
-        boots.push(ask(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?);
+        boots.push(query(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?);
     }
     import(&mut ctls[0], "hello", &hello_dir(), "/hello")?;
     submit(&mut ctls[0], "hello", &hello(3))?;
@@ -78,15 +78,15 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
             seconds(5),
         )?;
         vm.line(&format!("state: {device} grown from {SMALL} to {LARGE} MiB"), seconds(20))?;
-        ensure!(!vm.said("is formatted now"), "{device} was formatted again");
+        ensure!(!vm.has_printed("is formatted now"), "{device} was formatted again");
         ensure!(state_mib(&mut ctls[n], device)? == LARGE, "{device} is not larger");
-        let boot = ask(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?;
+        let boot = query(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?;
         ensure!(boot > boots[n], "boot counter {boot} after {}", boots[n]);
     }
-    let known = ask(&mut ctls[0], &["nodes"])?;
+    let known = query(&mut ctls[0], &["nodes"])?;
     let members = known["nodes"].as_array().map_or(0, Vec::len);
     ensure!(members == 3, "other nodes than before the power cut: {known}");
-    // Nobody has imported or submitted anything in this life of theirs.
+    // Nothing was imported or submitted since this boot.
     ready(&mut ctls[0], "hello", 3, seconds(90))?;
     let back = cluster.vms[0].age().as_secs_f64();
     layer_is_bounded(&mut ctls)?;
@@ -102,10 +102,10 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
     Ok(passed(env, cluster, figures))
 }
 
-/// A container writes until its disk refuses it at its bound, goes on, and is said to be full.
+/// A container writes until it hits its quota, keeps running, and is reported as full.
 fn layer_is_bounded(ctls: &mut [Ctl]) -> Result<()> {
     for ctl in &mut *ctls {
-        let status = ask(ctl, &["status"])?;
+        let status = query(ctl, &["status"])?;
         ensure!(status["layers"] == "on disk, bounded by project quotas", "{status}");
     }
     let ctl = &mut ctls[0];
@@ -123,7 +123,7 @@ fn layer_is_bounded(ctls: &mut [Ctl]) -> Result<()> {
     let kib: u64 = filled.context("how much")?.parse()?;
     ensure!((3 << 10..=4 << 10).contains(&kib), "{kib} KiB of 4 MiB");
     eventually(seconds(25), "that it is full", || {
-        limits::says(ctl, "fill", &["its layer is full (4Mi)", "raise `disk`"])
+        limits::check_reported(ctl, "fill", &["its layer is full (4Mi)", "raise `disk`"])
     })?;
     let pods = pods(ctl, "fill")?;
     ensure!(pods[0]["restarts"] == 0 && pods[0]["ready"] == true, "it should go on: {pods:?}");
@@ -151,7 +151,7 @@ fn full(path: &Path) -> Result<()> {
     disk::fill(path)
 }
 
-struct Bad {
+struct BadDisk {
     what: &'static str,
     args: &'static str,
     disks: fn() -> Vec<Disk>,
@@ -160,39 +160,39 @@ struct Bad {
 }
 
 /// One machine each, all at once.
-const BAD: &[Bad] = &[
-    Bad {
+const BAD: &[BadDisk] = &[
+    BadDisk {
         what: "blank, and nobody said format",
         args: "",
         disks: || vec![Disk::virtio(SMALL)],
         line: "state: in memory only",
     },
-    Bad {
+    BadDisk {
         what: "someone else's",
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(someones)],
         line: "nothing was formatted: no blank disk of 128 MiB or more: \
                vda holds an ext file system labelled \"accounts\"",
     },
-    Bad {
+    BadDisk {
         what: "damaged",
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(corrupt)],
         line: "state: vda: ",
     },
-    Bad {
+    BadDisk {
         what: "read-only",
         args: "quelea.state=disk quelea.state.wait=2",
         disks: || vec![Disk::virtio(SMALL).filled(ours).read_only()],
         line: "vda is read-only",
     },
-    Bad {
+    BadDisk {
         what: "full",
         args: "quelea.state=disk",
         disks: || vec![Disk::virtio(SMALL).filled(full)],
         line: "vda is full: nothing is free of",
     },
-    Bad {
+    BadDisk {
         what: "two with our label",
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(ours), Disk::virtio(SMALL).filled(ours)],
@@ -218,13 +218,13 @@ pub(super) fn bad_disks(env: &Env, test: &str) -> Result<Outcome> {
         vm.line("quelea-guest: ready", seconds(10))?;
         let mut ctl = vm.ctl()?;
         ensure!(state_of(&mut ctl)? == "memory", "{}: {}", bad.what, vm.tail());
-        // It is of use: what is written there can be read there.
+        // The state directory still works.
         ctl.write(&format!("{STATE_DIR}/probe"), "x")?;
         let fault = ctl.read("/run/quelea/boot")?.contains("fault=state");
         ensure!(fault == (n > 0), "{}: fault={fault}", bad.what);
     }
     for (n, bad) in BAD.iter().enumerate() {
-        // A journal of our own disk may be replayed to see whether it is full; that is not somebody's data.
+        // Mounting our own disk to see whether it is full may replay its journal.
         if bad.what != "full" {
             cluster.vms[n].kill()?;
             ensure!(marks(&cluster.vms[n])? == before[n], "{}: the disk was written", bad.what);
@@ -233,8 +233,8 @@ pub(super) fn bad_disks(env: &Env, test: &str) -> Result<Outcome> {
     Ok(passed(env, cluster, Vec::new()))
 }
 
-/// Two machines with a SCSI controller, and nobody expects a disk. One is plugged in while the first still waits; the other
-/// waits in vain.
+/// Two machines with a SCSI controller and no `quelea.state`. The first gets a disk while it waits;
+/// the second times out.
 pub(super) fn comes_late(env: &Env, test: &str) -> Result<Outcome> {
     let builder = Cluster::builder(env, test).nodes(2).each(|n, machine| {
         machine.qemu = vec!["-device".into(), "virtio-scsi-pci,id=scsi".into()];
@@ -260,7 +260,8 @@ pub(super) fn comes_late(env: &Env, test: &str) -> Result<Outcome> {
     Ok(passed(env, cluster, Vec::new()))
 }
 
-/// All machines of a rack lose power at once, and only one of them has a disk; then all again, with none.
+/// All machines of a rack lose power at once, and only one of them has a disk; then all again, with
+/// none.
 pub(super) fn diskless_rack_power_cycle(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 3).each(|n, machine| {
         if n == 0 {
@@ -273,7 +274,7 @@ pub(super) fn diskless_rack_power_cycle(env: &Env, test: &str) -> Result<Outcome
     import(&mut ctls[0], "hello", &hello_dir(), "/hello")?;
     submit(&mut ctls[0], "hello", &hello(3))?;
     ready(&mut ctls[0], "hello", 3, seconds(60))?;
-    // What a machine without a disk will lose is said before it is lost.
+    // A diskless machine warns that its state will be lost.
     for (vm, ctl) in cluster.vms.iter_mut().zip(&mut ctls).skip(1) {
         vm.line("state: in memory only", seconds(5))?;
         ensure!(state_of(ctl)? == "memory", "{}", vm.tail());
@@ -295,10 +296,10 @@ pub(super) fn diskless_rack_power_cycle(env: &Env, test: &str) -> Result<Outcome
         cluster.power_on(n)?;
     }
     let mut ctls = up(&mut cluster)?;
-    let view = eventually(seconds(20), "an empty flock", || ask(&mut ctls[2], &["ps"]))?;
+    let view = eventually(seconds(20), "an empty flock", || query(&mut ctls[2], &["ps"]))?;
     let apps = view["apps"].as_array().map_or(0, Vec::len);
     ensure!(apps == 0, "apps that nobody can remember: {view}");
-    // The flock is of use again as soon as somebody tells it what to do.
+    // The flock accepts new work.
     import(&mut ctls[0], "hello", &hello_dir(), "/hello")?;
     submit(&mut ctls[0], "hello", &hello(3))?;
     ready(&mut ctls[0], "hello", 3, seconds(90))?;

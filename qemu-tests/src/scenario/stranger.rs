@@ -11,21 +11,21 @@ use crate::{
 };
 use anyhow::{Context as _, Result, ensure};
 
-/// What a machine shows that can be adopted, up to the digits.
-const TOLD: &str = "type: quelea adopt ";
+/// The console line of an adoptable machine, up to the fingerprint.
+const ADOPT_PROMPT: &str = "type: quelea adopt ";
 
 /// The fingerprint on a machine's console.
 fn fingerprint(vm: &mut Vm) -> Result<String> {
     let (first, _) = vm.line("is PID 1", seconds(30))?;
     pace::booted(first);
     vm.line("maintenance", seconds(30))?;
-    let (_, line) = vm.line(TOLD, seconds(30))?;
+    let (_, line) = vm.line(ADOPT_PROMPT, seconds(30))?;
     let words: Vec<&str> = line.split_whitespace().collect();
     let at = words.iter().position(|word| *word == "--fingerprint").context("no fingerprint")?;
     Ok((*words.get(at + 1).context("no digits")?).to_owned())
 }
 
-/// `quelea adopt` on the first machine; its words, whether it went well or not.
+/// Runs `quelea adopt` on the first machine; returns whether it succeeded, and its output.
 fn adopt(ctl: &mut Ctl, machine: usize, digits: &str, name: &str) -> Result<(bool, String)> {
     let at = address(machine).to_string();
     let label = ["--label", "rack=r9"];
@@ -61,7 +61,7 @@ pub(super) fn is_adopted(env: &Env, test: &str) -> Result<Outcome> {
 
     // Both are found by a node, with what their consoles show; the third is silent.
     eventually(seconds(30), "strangers", || {
-        let found = ask(&mut ctl, &["strangers"])?;
+        let found = query(&mut ctl, &["strangers"])?;
         let list = found.as_array().context("a list")?;
         ensure!(list.len() == 2, "{found}");
         for (n, digits) in digits.iter().enumerate() {
@@ -84,19 +84,19 @@ pub(super) fn is_adopted(env: &Env, test: &str) -> Result<Outcome> {
     ensure!(done && said.contains("kept on its disk"), "{said}\n{}", cluster.vms[1].tail());
     let (done, said) = adopt(&mut ctl, 2, &digits[1], "n8")?;
     ensure!(done && said.contains("until the next boot"), "{said}\n{}", cluster.vms[2].tail());
-    let node = ask(&mut ctl, &["node", "n7"])?;
+    let node = query(&mut ctl, &["node", "n7"])?;
     ensure!(node["labels"]["rack"] == "r9" && node["boot_state"] == "disk", "{node}");
-    // It listens to nobody any more.
+    // An adopted machine cannot be adopted again.
     let (done, said) = adopt(&mut ctl, 1, &digits[0], "n9")?;
     ensure!(!done, "adopted twice: {said}");
-    let left = ask(&mut ctl, &["strangers"])?;
+    let left = query(&mut ctl, &["strangers"])?;
     ensure!(left.as_array().is_some_and(Vec::is_empty), "{left}");
 
-    // Its disk remembers; nobody need come again.
+    // The adoption survives a reboot.
     cluster.power_cycle(1)?;
     cluster.vms[1].line("its configuration is on its disk", seconds(60))?;
     cluster.vms[1].line(" joined: ", seconds(60))?;
-    ensure!(!cluster.vms[1].said(TOLD), "it offers itself again");
+    ensure!(!cluster.vms[1].has_printed(ADOPT_PROMPT), "it offers itself again");
     eventually(seconds(60), "n7 is back", || {
         let names = seen(&mut ctl, "alive")?;
         ensure!(names.len() == 3 && names.iter().any(|n| n == "n7"), "{names:?}");

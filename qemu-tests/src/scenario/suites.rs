@@ -1,4 +1,5 @@
-//! The test programs of other crates, run on a kernel with everything: real cgroups, real limits, nothing else running.
+//! The test programs of other crates, run on a kernel with everything: real cgroups, real limits,
+//! nothing else running.
 
 use std::{
     path::Path,
@@ -29,8 +30,8 @@ pub(super) const SUITES: &[(&str, &[&str])] = &[
     ("pod", &["a_fork_bomb"]),
 ];
 
-/// For the tests: they may count everything there is; what is repeated is repeated less, as emulation is slow; a disk that may be
-/// written to; three pages of 2 MiB more than a test takes.
+/// The tests' environment: they are alone on the machine, repeat less because emulation is slow,
+/// may write to a disk, and have three spare 2 MiB pages.
 const ARGS: &str = "QUELEA_ALONE=1 QUELEA_TEST_PERCENT=16 QUELEA_TEST_DISK=/dev/vda hugepages=7";
 
 /// A test program that cargo has built.
@@ -39,7 +40,7 @@ struct Program {
     bytes: Vec<u8>,
 }
 
-/// A program without what only a debugger reads: emulated machines have little memory.
+/// A program without debug information, because emulated machines have little memory.
 fn stripped(path: &Path) -> Result<Vec<u8>> {
     let out = std::env::temp_dir().join(format!("quelea-stripped-{}", std::process::id()));
     let done = Command::new("strip").arg("-o").args([&out, path]).status();
@@ -52,8 +53,8 @@ fn stripped(path: &Path) -> Result<Vec<u8>> {
     bytes.with_context(|| format!("read {}", path.display()))
 }
 
-/// Builds the test programs of a package, and brings along the binaries that they start: the profile that `cargo test` and nextest use, so that
-/// they are there already where those have run.
+/// Builds a package's test programs and the binaries that they start, in the profile of `cargo
+/// test`, so that an existing build is reused.
 fn build<'t>(
     package: &str,
     tests: impl Iterator<Item = &'t str>,
@@ -88,7 +89,8 @@ fn build<'t>(
     Ok(programs)
 }
 
-/// The tests of `containers`: every way out of a container, leaks, limits. Here nothing of them may be skipped.
+/// The tests of `containers`: every way out of a container, leaks, limits. Here nothing of them may
+/// be skipped.
 pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome> {
     let mut files = Archive::new();
     let programs = build("containers", SUITES.iter().map(|(name, _)| *name), &mut files)?;
@@ -128,7 +130,7 @@ pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome
     for (name, took) in &times {
         eprintln!("     {name}: {:.1} s", took.as_secs_f64());
     }
-    // No promises: they tell that the tests ran, and which of them are slow.
+    // These figures have no goals; they show which tests ran and which are slow.
     let ran =
         Figure::lower("qemu_suites", "container_tests_passed", f64::from(count), "tests", None);
     let slowest = Figure::lower("qemu_suites", "slowest_s", longest.as_secs_f64(), "s", None);

@@ -5,17 +5,17 @@ use clap::Args;
 
 use crate::run;
 
-/// What the tests need, by Debian package.
+/// Required programs and files, each with its Debian package.
 const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("dpkg-deb", "dpkg"),
     ("mkfs.ext4", "e2fsprogs"),
-    // Firmware of machines that boot from the network: files, not programs.
+    // Firmware for network boot.
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "ovmf"),
     ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
 ];
 
-/// What is asked for.
+/// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
 pub(crate) struct Asked {
     /// Scenarios to run, a prefix is enough; all of them (up to 30 minutes) when none is named
@@ -23,22 +23,25 @@ pub(crate) struct Asked {
     /// Run the short set, 4 to 7 minutes
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
-    /// Name the scenarios and what each proves
+    /// Run only these steps of debian_servers: upgrades, reboots, faults, mtus, docker, removal
+    #[arg(long, value_name = "STEP", value_delimiter = ',')]
+    only: Vec<String>,
+    /// List the scenarios and what each proves
     #[arg(long)]
     list: bool,
-    /// Cargo profile of what the machines run: `fast` builds in a tenth of the time
+    /// Cargo profile of the guests' binaries: `fast` builds in a tenth of the time
     #[arg(long, default_value = "release")]
     profile: String,
-    /// Print figures alone on stdout, as JSON lines
+    /// Print only figures on stdout, as JSON lines
     #[arg(long)]
     json: bool,
     /// Keep serial logs and captures of scenarios that pass, too
     #[arg(long)]
     keep: bool,
-    /// On Debian 12's own kernel, the oldest that nodes run on
+    /// Use Debian 12's kernel, the oldest supported one
     #[arg(long)]
     oldest: bool,
-    /// Seed of the network's losses
+    /// Seed for simulated packet loss
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Where Debian's kernel packages are kept [default: target/kernels]
@@ -46,40 +49,41 @@ pub(crate) struct Asked {
     cache: Option<std::path::PathBuf>,
 }
 
-/// The short set, as CI runs it: of the build that the demo has made.
+/// Runs the smoke set as CI does, reusing the demo's build.
 pub(crate) fn smoke() -> Result<()> {
     qemu(&Asked { smoke: true, profile: "fast".into(), seed: 1, ..Asked::default() })
 }
 
-/// One scenario, by name.
+/// Runs one scenario.
 pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
     qemu(&Asked { names: vec![name.into()], profile: profile.into(), seed: 1, ..Asked::default() })
 }
 
 /// Builds what is needed and runs the scenarios.
-pub(crate) fn qemu(asked: &Asked) -> Result<()> {
+pub(crate) fn qemu(options: &Asked) -> Result<()> {
     let mut command = run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests"]);
-    if asked.profile != "release" {
-        command.args(["--profile", &asked.profile]);
+    if options.profile != "release" {
+        command.args(["--profile", &options.profile]);
     }
-    command.arg("--").args(&asked.names);
+    command.arg("--").args(&options.names);
     for (wanted, flag) in [
-        (asked.smoke, "--smoke"),
-        (asked.list, "--list"),
-        (asked.json, "--json"),
-        (asked.keep, "--keep"),
-        (asked.oldest, "--oldest"),
+        (options.smoke, "--smoke"),
+        (options.list, "--list"),
+        (options.json, "--json"),
+        (options.keep, "--keep"),
+        (options.oldest, "--oldest"),
     ] {
         command.args(wanted.then_some(flag));
     }
-    if asked.list {
+    command.args(options.only.iter().flat_map(|step| ["--only", step]));
+    if options.list {
         return run::check(&mut command);
     }
     run::install(PACKAGES)?;
-    if !asked.smoke {
-        // What `database_outlives_power` runs.
+    if !options.smoke {
+        // For `database_outlives_power`.
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
-        // What `debian_servers` needs.
+        // For the `debian_*` scenarios.
         run::install(&[
             ("mmdebstrap", "mmdebstrap"),
             ("ssh", "openssh-client"),
@@ -87,11 +91,11 @@ pub(crate) fn qemu(asked: &Asked) -> Result<()> {
             ("ip", "iproute2"),
         ])?;
     }
-    command.args(["--profile", &asked.profile, "--seed", &asked.seed.to_string()]);
-    // Where `cargo xtask image` keeps them, too, and CI from one run to the next.
-    let cache = asked.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
+    command.args(["--profile", &options.profile, "--seed", &options.seed.to_string()]);
+    // Shared with `cargo xtask image`; CI keeps it between runs.
+    let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     command.arg("--cache").arg(cache);
-    if asked.profile == "release" {
+    if options.profile == "release" {
         let built = run::build()?;
         for name in ["quelead", "quelea", "hello"] {
             command.arg(format!("--{name}")).arg(built.dir.join(name));

@@ -5,7 +5,7 @@ rm -rf root disk key key.pub
 mmdebstrap --quiet --variant=minbase --format=directory \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --include=systemd-sysv,udev,dbus,openssh-server,linux-image-cloud-amd64,zstd \
-    --include=nftables,iproute2,procps,docker.io trixie root
+    --include=nftables,iproute2,procps,docker.io,wireguard-tools trixie root
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys
 for n in 0 1 2; do

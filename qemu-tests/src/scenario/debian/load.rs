@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
@@ -25,11 +25,13 @@ pub(super) fn request(n: usize, timeout: Duration) -> Result<()> {
 
 /// Fails if a request through one of `nodes` is lost during `change`. Returns how many were sent.
 pub(super) fn lossless(nodes: &[usize], change: impl FnOnce() -> Result<()>) -> Result<usize> {
-    let done = AtomicBool::new(false);
+    let (done, start) = (AtomicBool::new(false), Instant::now());
     let client = |n: usize| {
         let mut results = Vec::new();
         while !done.load(Ordering::Relaxed) {
-            results.push(request(n, TIMEOUT).map_err(|error| format!("{}: {error}", address(n))));
+            let sent_s = start.elapsed().as_secs_f64();
+            let describe = |error| format!("{} at {sent_s:.1} s: {error}", address(n));
+            results.push(request(n, TIMEOUT).map_err(describe));
             thread::sleep(Duration::from_millis(200));
         }
         results

@@ -1,4 +1,4 @@
-//! Debian servers on a bridge. The calling thread's new network namespace is the operator's machine.
+//! Debian servers on a bridge. The calling thread's new network namespace is the operator's host.
 
 use std::cell::RefCell;
 use std::fs;
@@ -44,8 +44,8 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// `dir` is the operator's home, with `quelea` in `bin`.
-    pub(super) fn boot(image: &Path, dir: &Path) -> Result<Self> {
+    /// Boots `count` servers. `dir` is the operator's home, with `quelea` in `bin`.
+    pub(super) fn boot(image: &Path, dir: &Path, count: usize) -> Result<Self> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let mut servers =
             Self { dir: dir.to_owned(), image: image.to_owned(), machines: Vec::new() };
@@ -58,14 +58,14 @@ impl Servers {
         fs::write(dir.join("bin/ssh"), ssh)?;
         fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
         servers.local(&format!("ip link set lo up; ip link add lan up address 52:54:00:71:01:00 type bridge; ip addr add {OPERATOR}/24 dev lan"))?;
-        for n in ALL {
+        for n in 0..count {
             servers.local(&format!(
                 "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
             ))?;
             output(Command::new("cp").arg(image.join("disk")).arg(dir.join(format!("disk{n}"))))?;
             servers.machines.push(servers.power_on(n)?.into());
         }
-        for n in ALL {
+        for n in 0..count {
             pace::eventually(Duration::from_secs(240), "sshd answers", || servers.on(n, "true"))?;
         }
         Ok(servers)
@@ -78,8 +78,10 @@ impl Servers {
                  -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
                  -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
         );
+        // On a busy host the guest miscalibrates its TSC, and its clock runs up to four times fast.
+        let tsc = sys::tsc_khz().map(|khz| format!("tsc_early_khz={khz}")).unwrap_or_default();
         let args = format!(
-            "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
+            "{} {tsc} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
             vm::KERNEL_ARGS,
             name(n)
         );
@@ -115,6 +117,20 @@ impl Servers {
     /// Runs a script on a server.
     pub(super) fn on(&self, n: usize, script: &str) -> Result<String> {
         output(self.command("ssh").args([login(n), format!("set -e; {script}")]))
+    }
+
+    /// CPU time that the QEMU processes have used. It depends far less on load than wall time.
+    pub(super) fn cpu_time(&self) -> Result<Duration> {
+        let mut total = Duration::ZERO;
+        for machine in &self.machines {
+            for thread in fs::read_dir(format!("/proc/{}/task", machine.borrow().id()))? {
+                // An IO thread may exit meanwhile.
+                let stat = fs::read_to_string(thread?.path().join("schedstat")).unwrap_or_default();
+                let ns = stat.split(' ').next().and_then(|ns| ns.parse().ok());
+                total += Duration::from_nanos(ns.unwrap_or(0));
+            }
+        }
+        Ok(total)
     }
 
     pub(super) fn reboot(&self, n: usize) -> Result<()> {
