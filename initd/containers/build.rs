@@ -1,4 +1,5 @@
-//! Builds `pid1/main.rs`, the small init of containers, which needs no library and is a program of its own.
+//! Builds `pid1/main.rs`, the small init of containers, which needs no library and is a program of
+//! its own.
 
 use std::path::PathBuf;
 use std::process::Command;

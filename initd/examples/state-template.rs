@@ -1,4 +1,5 @@
-//! Makes `src/machine/disk/template.bin` and `template-quota.bin` again: needs e2fsprogs 1.47. The same bytes each time.
+//! Regenerates `src/machine/disk/template.bin` and `template-quota.bin`, reproducibly. Needs
+//! e2fsprogs 1.47.
 //!
 //! `cargo run -p initd --example state-template [DIR]`
 
@@ -7,9 +8,9 @@ use std::process::Command;
 const BLOCK_BYTES: usize = 4096;
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
     large_file,huge_file,dir_nlink,extra_isize,metadata_csum,metadata_csum_seed";
-/// A run ends where at least so many zeros follow.
+/// This many zeros in a row end a run.
 const GAP: usize = 8;
-/// A run of one byte is told as such from this length on.
+/// A repeated byte is run-length encoded from this length on.
 const FILL_MIN: usize = 16;
 const FILL: u16 = 0x8000;
 const RUN_MAX: usize = 0x7fff;
@@ -19,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .nth(1)
         .unwrap_or_else(|| concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/disk").to_owned());
     make(&format!("{dir}/template.bin"), FEATURES, "")?;
-    // For kernels that can mount it: what is below a directory can be bounded.
+    // With project quotas, for kernels that support them.
     make(
         &format!("{dir}/template-quota.bin"),
         &format!("{FEATURES},project,quota"),
@@ -36,8 +37,8 @@ fn make(out: &str, features: &str, extended: &str) -> Result<(), Box<dyn std::er
         .args(["-q", "-F", "-b", "4096", "-I", "256", "-N", "8192", "-m", "1", "-J", "size=32"])
         .args(["-L", "quelea-state", "-U", "71756c65-6100-4000-8000-000000000000"])
         .args(["-O", features, "-E"])
-        // The journal and the inode table are zeroed by whoever writes the template. `resize`: room for descriptors
-        // of 8 TiB; the kernel goes on with meta_bg beyond.
+        // The writer of the template zeroes the journal and the inode table. `resize` reserves
+        // group descriptors for 8 TiB; beyond that the kernel uses meta_bg.
         .arg(format!(
             "hash_seed=71756c65-6100-4000-8000-000000000001,lazy_itable_init=0,lazy_journal_init=0,nodiscard,\
              root_owner=0:0,resize=2147483647{extended}"
@@ -56,7 +57,7 @@ fn make(out: &str, features: &str, extended: &str) -> Result<(), Box<dyn std::er
 }
 
 fn encode(image: &[u8]) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
-    // Used blocks are those of the first group's bitmap, which is full: one group.
+    // The file system has one block group, so that group's bitmap lists all used blocks.
     let descriptor = image.get(BLOCK_BYTES..).ok_or("short")?;
     let bitmap = u32::from_le_bytes(descriptor[..4].try_into()?) as usize * BLOCK_BYTES;
     let used = (0..image.len() / BLOCK_BYTES)

@@ -1,11 +1,12 @@
-//! PID 1, and what it does on a machine: it boots it, keeps the agent running, and ends it in order.
+//! PID 1: boots the machine, keeps the agent running, and shuts down cleanly.
 //!
 //! ```text
 //!  kernel ──▶ PID 1 (init) ──▶ agent ──▶ shims (see the crate `containers`)
-//!                └──▶ machine: devices, network, state disk, time, watchdog, power, the next kernel
+//!                └──▶ machine: devices, network, state disk, time, watchdog, power, kexec
 //! ```
 //!
-//! Invariant: no byte of a network or a disk is parsed in PID 1; its helpers do that, with few rights.
+//! Invariant: PID 1 parses no data from a network or a disk. Helper processes with few privileges
+//! do that.
 
 pub mod init;
 pub mod machine;

@@ -51,7 +51,7 @@ impl Node {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// What the console shows of this.
+    /// The console line that contains `text`.
     fn console(&self, text: &str) -> Option<String> {
         self.lines("console").into_iter().find(|line| line.contains(text))
     }
@@ -68,7 +68,8 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // PID 1 first: `unshare` collects it when all of its namespace is gone, so that no process outlives the test.
+        // PID 1 is killed first. `unshare` reaps it once its namespace is empty, so no process
+        // outlives the test.
         match self.child() {
             Some(init) => _ = kill_process(init, Signal::KILL),
             None => _ = self.unshare.kill(),
@@ -86,7 +87,7 @@ fn the_agent_is_restarted_while_workloads_go_on_and_orphans_are_reaped() {
     // Each agent notes its PID and the PIDs it sees, starts an orphan that lives on, and ends.
     let mut node = Node::start("restarts", &["stub-agent", "falls"]);
     eventually("four agents", || node.lines("agents").len() >= 4);
-    // More of them come while we look: at some moment all have been reaped.
+    // Orphans keep coming, so wait for a moment at which all have been reaped.
     let init = node.init();
     eventually("no zombie", || zombies_of(init.as_raw_nonzero().get()) == 0);
     let living = node.lines("workload");
@@ -135,7 +136,7 @@ fn a_killed_pid_1_takes_everything_with_it() {
 }
 
 #[test]
-fn an_agent_that_speaks_is_drained_before_it_ends() {
+fn a_connected_agent_is_drained_before_it_exits() {
     if !root_or_skip("init_drains") {
         return;
     }
@@ -150,7 +151,7 @@ fn an_agent_that_speaks_is_drained_before_it_ends() {
 }
 
 #[test]
-fn an_agent_that_does_not_drain_has_its_time_and_no_more() {
+fn a_drain_is_cut_off_at_its_timeout() {
     if !root_or_skip("init_deaf") {
         return;
     }
@@ -164,14 +165,15 @@ fn an_agent_that_does_not_drain_has_its_time_and_no_more() {
 }
 
 #[test]
-fn what_an_agent_said_before_a_stop_counts_before_it() {
+fn a_message_sent_before_a_stop_is_handled_first() {
     if !root_or_skip("init_late") {
         return;
     }
     let mut node = Node::start("late", &["stub-agent", "late"]);
     eventually("the agent", || !node.lines("silent").is_empty());
     let init = node.init();
-    // PID 1 finds the first word and the stop when it looks next, both at once.
+    // While stopped, PID 1 gets both the first message and the stop signal, and then sees them at
+    // once.
     kill_process(init, Signal::STOP).expect("signal");
     std::fs::write(node.dir.join("speak"), "").expect("file");
     eventually("its word", || !node.lines("spoken").is_empty());
@@ -190,21 +192,22 @@ fn the_agent_ends_the_node_and_a_kernel_is_refused_in_a_namespace() {
     assert_eq!(node.end(), Some(0));
     assert!(node.console("draining: the agent asks for it").is_some());
     let node = Node::start("stages", &["stub-agent", "stages"]);
-    let refused = "refused this is no machine of its own".to_owned();
+    let refused = "refused kexec is not available here".to_owned();
     eventually("a refusal", || node.lines("told").contains(&refused));
 }
 
 #[test]
-fn an_agent_that_falls_at_once_is_started_for_maintenance() {
+fn a_crash_looping_agent_is_started_in_maintenance_mode() {
     if !root_or_skip("init_crashes") {
         return;
     }
-    // The directory comes first, so what PID 1 adds is what follows it.
+    // The directory is the last fixed argument, so PID 1's additions follow it.
     let node = Node::start("crashes", &["stub-agent", "crashes"]);
-    let expected = "--maintenance --reason the agent fell 5 times in 60 s; last, it ended: code 7";
+    let expected =
+        "--maintenance --reason the agent crashed 5 times in 60 s; last, it ended: code 7";
     eventually("maintenance", || node.lines("arguments").len() >= 6);
     assert_eq!(node.lines("arguments"), ["", "", "", "", "", expected]);
-    let line = node.console("maintenance: the agent fell 5 times").expect("the reason");
+    let line = node.console("maintenance: the agent crashed 5 times").expect("the reason");
     assert!(line.contains("code 7"), "{line}");
 }
 
@@ -260,13 +263,13 @@ fn a_thousand_orphans_a_second_leave_nothing() {
     let (made, after) = (node.lines("made"), (rss(), fds()));
     println!("orphans={made:?} worst_zombies={worst} anon_kib={before:?}->{after:?}");
     assert!(made[0].parse::<u64>().expect("count") >= 10_000, "{made:?}");
-    // One that it has open for a moment may have been counted before.
+    // The first count may include a descriptor that was open only briefly.
     assert!(after.1 <= before.1, "descriptors: {before:?} {after:?}");
     assert!(after.0 <= before.0 + 64, "anonymous memory of PID 1 grew: {before:?} {after:?} KiB");
     assert!(worst < 500, "{worst} zombies at once: half a second behind");
 }
 
-/// Children of PID 1 that nobody has reaped.
+/// The number of PID 1's children that are zombies.
 fn zombies_of(init: i32) -> usize {
     let children = std::fs::read_to_string(format!("/proc/{init}/task/{init}/children"));
     let children = children.unwrap_or_default();

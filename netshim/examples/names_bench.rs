@@ -1,6 +1,8 @@
-//! What an answer of the name server costs beside Debian's dnsmasq: CPU time of each, asked by pods of one node in turn. Prints a JSON line.
+//! Compares the CPU time per answer of the DNS server and of Debian's dnsmasq, queried in turn by
+//! pods of one node. Prints a JSON line.
 //!
-//! `cargo run --release -p netshim --example names_bench`. Needs root, `ip` and the package dnsmasq-base.
+//! `cargo run --release -p netshim --example names_bench`. Needs root, `ip` and the package
+//! dnsmasq-base.
 #![allow(clippy::unwrap_used)]
 
 use std::net::{Ipv4Addr, UdpSocket};
@@ -17,7 +19,7 @@ use support::{MTU, Net, Options, inside, spawn_inside};
 
 const ROUNDS: usize = 7;
 const QUESTIONS: u32 = 20_000;
-/// Questions under way at a time.
+/// The number of queries in flight.
 const WINDOW: u32 = 16;
 
 /// CPU time of a process, or of one thread of it, in nanoseconds.
@@ -31,7 +33,7 @@ fn cpu_ns(pid: u32, thread: Option<&str>) -> u64 {
     stat.map(|text| text.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
-/// Asks for `web` so often; returns how often it was answered.
+/// Queries `web` repeatedly and returns the number of answers.
 fn ask(server: Ipv4Addr, source: Ipv4Addr) -> u32 {
     let socket = UdpSocket::bind((source, 0)).unwrap();
     socket.connect((server, 53)).unwrap();

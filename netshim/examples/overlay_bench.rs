@@ -1,9 +1,11 @@
-//! The overlay against plain routed veth, in interleaved rounds on this machine. Prints JSON lines. Needs root, `ip` and `iperf3`.
+//! The overlay against plain routed veth, in interleaved rounds on this machine. Prints JSON lines.
+//! Needs root, `ip` and `iperf3`.
 //!
 //! `cargo run --release -p netshim --example overlay_bench [-- ROUNDS [SECONDS [TEST/WAY]]]`
 //!
-//! `... -- ROUNDS SECONDS cost` measures CPU time alone: of a service's address, of a pod's own, of wireguard-go if it is installed, and of the program
-//! that `$OVERLAY_FLOOR` names: one that carries packets between a TUN and a peer with the least that encryption takes.
+//! `... -- ROUNDS SECONDS cost` measures only CPU time: through a service address, through a pod
+//! address, of wireguard-go if it is installed, and of the program in `$OVERLAY_FLOOR`, a minimal
+//! encrypting tunnel that serves as the lower bound.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{Read, Write};
@@ -26,13 +28,13 @@ mod support;
 
 use support::{Net, Node, Options, Space, inside, ip, spawn_inside};
 
-/// Two namespaces and how to get from one to the other.
+/// Two namespaces and the transport between them.
 struct Way {
     name: &'static str,
     from: OwnedFd,
     to: OwnedFd,
     addr: IpAddr,
-    /// Processes beside this one that carry its packets.
+    /// Other processes that carry its packets.
     carriers: Vec<u32>,
 }
 
@@ -62,7 +64,7 @@ fn main() {
     let service = Service { backends: vec![backend], sticky: false };
     let table = Table { services: [(front, service)].into(), ..Table::default() };
     net.nodes[0].overlay().set_services(table).unwrap();
-    // The two speak with each other by a rule of each, as in a flock that is closed.
+    // Each side has an allow rule for the other, as in a default-deny cluster.
     let names = |number| Some(AllowList { apps: [number].into(), ..AllowList::default() }.into());
     let rules = Rules {
         pods: [(a.addr.ip4, 0), (b.addr.ip4, 1)].into(),
@@ -200,7 +202,7 @@ struct Round {
     cpu_s_per_gb: f64,
 }
 
-/// CPU seconds of this process, of its children that have ended, and of these.
+/// The CPU seconds of this process, of its reaped children and of `others`.
 fn cpu_s(others: &[u32]) -> f64 {
     let of = |u: Usage| (u.user_time() + u.system_time()).num_microseconds() as f64 / 1e6;
     [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN]
@@ -258,7 +260,7 @@ fn round_trip(way: &Way) -> f64 {
     let addr = way.addr;
     let (tell, told) = mpsc::channel();
     let server = spawn_inside(&way.to, move || {
-        // A service's address is none of its own.
+        // The client may connect to a service address, which this pod cannot bind.
         let listener = TcpListener::bind("[::]:0").unwrap();
         tell.send(listener.local_addr().unwrap().port()).unwrap();
         let (mut stream, _) = listener.accept().unwrap();
@@ -286,7 +288,7 @@ fn round_trip(way: &Way) -> f64 {
     median(times.into_iter())
 }
 
-/// What two overlays that carry nothing cost: memory of this process, CPU over three seconds.
+/// Measures two idle overlays: this process's memory, and its CPU time over three seconds.
 fn idle() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let rss_kib: f64 = status

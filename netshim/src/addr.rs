@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 /// How many node prefixes the largest IPv4 range holds.
 pub const PREFIX4_COUNT: u16 = 16_384;
-/// The range of a flock that names none, from before there was a choice: the shared address space of RFC 6598. New flocks
-/// never get it, as Tailscale and carriers use it.
+/// The default range of clusters created before the range was configurable: the shared address
+/// space of RFC 6598. New clusters never get it, because Tailscale and carriers use it.
 pub const OVERLAY4: Range4 = Range4(Prefix4 { net: 0x6440_0000, len: 10 });
 
-/// The IPv4 range of a flock's pods. Its first fifteen sixteenths are node prefixes, the last one is for the addresses of services.
+/// A cluster's IPv4 pod range. The first fifteen sixteenths are node prefixes; the last sixteenth
+/// holds service addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Range4(Prefix4);
 
@@ -20,7 +21,7 @@ impl Range4 {
     /// A range of 240 to 15,360 nodes.
     ///
     /// # Errors
-    /// In words: what the prefix should be.
+    /// A message that states the requirement that the prefix fails.
     pub fn new(prefix: Prefix4) -> Result<Self, &'static str> {
         let first = prefix.network();
         let last = Ipv4Addr::from_bits(prefix.net | !mask4(prefix.len));
@@ -29,7 +30,7 @@ impl Range4 {
         }
         let odd = |a: Ipv4Addr| a.is_loopback() || a.is_link_local() || a.octets()[0] == 0;
         if odd(first) || odd(last) || first.octets()[0] >= 224 {
-            return Err("must be of addresses that hosts may have");
+            return Err("must consist of unicast host addresses");
         }
         Ok(Self(prefix))
     }
@@ -40,7 +41,7 @@ impl Range4 {
 
     /// How many node prefixes it has.
     pub fn nodes(self) -> u16 {
-        // From /10 on at most 2^14.
+        // A range is /10 or longer, so this is at most 2^14.
         let all = 1u16 << (24 - self.0.len);
         all - all / 16
     }
@@ -64,7 +65,7 @@ impl Range4 {
         if prefix.len == 24 { self.index(prefix.network()) } else { None }
     }
 
-    /// Whether it holds an address, of a node or of a service.
+    /// Whether the range contains `addr`, as a node or service address.
     pub fn contains(self, addr: Ipv4Addr) -> bool {
         self.0.contains(addr)
     }
@@ -102,7 +103,6 @@ impl Prefix4 {
         (len <= 32).then(|| Self { net: addr.to_bits() & mask4(len), len })
     }
 
-    /// Whether `addr` lies in it.
     pub fn contains(self, addr: Ipv4Addr) -> bool {
         addr.to_bits() & mask4(self.len) == self.net
     }
@@ -113,7 +113,7 @@ impl Prefix4 {
         (self.net ^ other.net) & mask4(len) == 0
     }
 
-    /// The address at this place, counted from the first on; it wraps at the end.
+    /// The address at offset `at`, wrapping at the end of the prefix.
     pub fn address(self, at: u32) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.net | (at & !mask4(self.len)))
     }
@@ -152,7 +152,6 @@ impl Prefix6 {
         (len <= 128).then(|| Self { net: addr.to_bits() & mask6(len), len })
     }
 
-    /// Whether `addr` lies in it.
     pub fn contains(self, addr: Ipv6Addr) -> bool {
         addr.to_bits() & mask6(self.len) == self.net
     }
@@ -191,7 +190,7 @@ pub struct BadPrefix(String);
 
 impl fmt::Display for BadPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is no prefix (want address/length without host bits)", self.0)
+        write!(f, "{:?} is not a prefix (expected address/length without host bits)", self.0)
     }
 }
 
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_cannot_be_are_refused() {
+    fn invalid_ranges_are_rejected() {
         for bad in ["10.0.0.0/8", "10.1.2.0/24", "127.0.0.0/16", "169.254.0.0/16", "224.0.0.0/10"] {
             assert!(Range4::new(bad.parse().unwrap()).is_err(), "{bad}");
         }

@@ -1,8 +1,8 @@
-//! What the kernel remembers of datagrams (conntrack) when published ports change.
+//! Deletes stale UDP conntrack entries when published ports change.
 //!
-//! The kernel translates the first packet of a connection as the firewall says, and all that follow as it did the first. Datagrams have no end: a client that
-//! goes on sending from one port keeps its entry, whatever the firewall says by now, and never reaches an app that was published meanwhile. kube-proxy deletes
-//! such entries as well.
+//! The kernel applies NAT rules to the first packet of a flow and reuses the result for the rest. A
+//! UDP flow has no end: a client that keeps sending from one port keeps its entry and never reaches
+//! an app that was published meanwhile. kube-proxy deletes such entries too.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -26,7 +26,7 @@ const DELETE: u16 = 2;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 
-/// A side of an entry: source, destination and protocol.
+/// One direction of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Tuple {
     from: Place,
@@ -47,28 +47,33 @@ impl Tuple {
     }
 }
 
-/// Forgets datagrams to this machine that the kernel leads elsewhere than these ports do. `range` has the addresses of all services.
+/// Deletes the UDP entries for this machine whose translation disagrees with `ports`. `range`
+/// contains all service addresses.
 ///
 /// # Errors
-/// Of netlink. What was not forgotten is over once its client pauses for 30 s, or 120 s if it was answered.
-pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
+/// Netlink errors. A remaining entry expires once its client pauses for 30 s, or 120 s if it got a
+/// reply.
+pub(crate) fn delete_stale(ports: &[PortMapping], range: Range4) -> io::Result<()> {
     let datagrams = ports.iter().filter(|port| !port.tcp);
-    let leads: HashMap<(Option<Ipv4Addr>, u16), Place> =
+    let targets: HashMap<(Option<Ipv4Addr>, u16), Place> =
         datagrams.flat_map(|of| of.ports().map(|(port, to)| ((of.address, port), to))).collect();
     let (mut stale, mut local) = (Vec::new(), HashMap::new());
     request(GET, NLM_F_DUMP, &[], |body| {
         let side = |kind| find_attribute(body, kind);
         let Some((original, reply)) = side(ORIGINAL).zip(side(REPLY)) else { return };
-        let Some((asked, answer)) = Tuple::parse(original).zip(Tuple::parse(reply)) else { return };
-        let (ip, port) = asked.to;
-        let to = leads.get(&(Some(ip), port)).or_else(|| leads.get(&(None, port)));
-        let wrong = match to {
-            Some(place) => answer.from != *place,
-            None => range.contains(answer.from.0) && !range.contains(ip),
+        let Some((request_tuple, reply_tuple)) = Tuple::parse(original).zip(Tuple::parse(reply))
+        else {
+            return;
         };
-        // What only passes through, to such a port of another machine, goes on.
-        if asked.protocol == PROTOCOL_UDP
-            && wrong
+        let (ip, port) = request_tuple.to;
+        let to = targets.get(&(Some(ip), port)).or_else(|| targets.get(&(None, port)));
+        let is_stale = match to {
+            Some(place) => reply_tuple.from != *place,
+            None => range.contains(reply_tuple.from.0) && !range.contains(ip),
+        };
+        // Traffic that is only forwarded to the same port on another machine is left alone.
+        if request_tuple.protocol == PROTOCOL_UDP
+            && is_stale
             && *local.entry(ip).or_insert_with(|| is_local(ip))
         {
             stale.push(original.to_vec());
@@ -76,7 +81,7 @@ pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
     })?;
     for original in &stale {
         match request(DELETE, NLM_F_ACK, &attribute(ORIGINAL | NLA_F_NESTED, original), |_| {}) {
-            // It has ended by itself.
+            // The entry has expired meanwhile.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             result => result?,
         }
@@ -84,7 +89,7 @@ pub(crate) fn forget(ports: &[PortMapping], range: Range4) -> io::Result<()> {
     Ok(())
 }
 
-/// Only an address of this machine can be bound to.
+/// Only local addresses can be bound.
 fn is_local(ip: Ipv4Addr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }

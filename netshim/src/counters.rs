@@ -1,4 +1,4 @@
-//! What the data thread counts.
+//! The data thread's counters.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -30,7 +30,7 @@ counters! {
         SpoofedSource = "spoofed_source",
         /// A peer sent with a source outside of its prefixes.
         PeerSource = "peer_source",
-        /// A peer sent to an address that is not on this node; never forwarded again.
+        /// A peer sent to an address that is not on this node. Such packets are never relayed.
         NotMine = "not_mine",
         /// Multicast, broadcast, link-local, loopback or unspecified addresses.
         Martian = "martian",
@@ -40,19 +40,20 @@ counters! {
         NoPod = "no_pod",
         /// Outside of the overlay, and egress is off or there is no host interface.
         NoEgress = "no_egress",
-        /// A pod sent to the machine of another node: what listens there is not for pods.
+        /// A pod sent to another node's host address, which pods may not reach.
         Machine = "machine",
-        /// A service that nobody serves now, or a packet of no known connection to one: its sender was told at once.
+        /// The service has no backend, or the packet belongs to no known connection. The sender is
+        /// notified at once.
         NoBackend = "no_backend",
         /// A new connection to a service while the table is full of connections in use.
         FlowsFull = "flows_full",
-        /// The rules of the sender's app or of the receiver's are against it.
+        /// Denied by the network policy of the sender or the receiver.
         Policy = "policy",
         /// TTL or hop limit used up.
         TtlExceeded = "ttl_exceeded",
         /// Larger than the MTU.
         TooBig = "too_big",
-        /// A large-packet header from a TUN or a peer that makes no sense.
+        /// An invalid offload header from a TUN or a peer.
         BadOffload = "bad_offload",
         /// An outer datagram that is too short, too long, or of no known type or version.
         OuterMalformed = "outer_malformed",
@@ -63,7 +64,7 @@ counters! {
         Replayed = "replayed",
         /// A handshake without the flock's key, or from no known peer. Never answered.
         BadHandshake = "bad_handshake",
-        /// More handshakes than are worked on.
+        /// The handshake rate limit was exceeded.
         HandshakeLimit = "handshake_limit",
         /// A session that is too old to send or receive with.
         Expired = "expired",
@@ -71,7 +72,7 @@ counters! {
         PendingFull = "pending_full",
         /// No session came up in time.
         NoSession = "no_session",
-        /// A packet that came in pieces, of which one was lost.
+        /// One piece of a split packet was lost.
         Incomplete = "incomplete",
         /// The datagram is larger than the MTU of this machine's own link, which has just shrunk.
         UnderlayMtu = "underlay_mtu",
@@ -110,7 +111,7 @@ counters! {
     }
 }
 
-/// Shared between the data thread, which alone adds (so that it needs no locked instruction), and readers.
+/// Only the data thread writes these, so it needs no locked instructions; any thread may read them.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     drops: [AtomicU64; DropReason::ALL.len()],

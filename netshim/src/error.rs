@@ -1,60 +1,35 @@
-//! What can fail towards the caller. Packets that are refused are no errors: they are counted, see [`crate::DropReason`].
+//! The crate's errors. Dropped packets are not errors but are counted; see [`crate::DropReason`].
 
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
-/// An operation of this crate that failed. Every variant says what was attempted and on what.
+/// A failed operation. Every variant names what was attempted and on what.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// A file could not be opened or written (`/dev/net/tun`, a sysctl). Nothing was changed by this step.
-    File {
-        op: &'static str,
-        path: String,
-        /// What the kernel said.
-        errno: io::Error,
-    },
-    /// A TUN device refused an ioctl: no privilege, no `tun` module, or the name belongs to another device.
-    Tun {
-        op: &'static str,
-        device: String,
-        /// What the kernel said.
-        errno: io::Error,
-    },
-    /// The kernel refused an rtnetlink request. Steps before it stay done; `podnet` drops the whole netns then.
+    /// A file could not be opened or written (`/dev/net/tun`, a sysctl). Nothing was changed by
+    /// this step.
+    File { op: &'static str, path: String, errno: io::Error },
+    /// A TUN device refused an ioctl: no privilege, no `tun` module, or the name belongs to another
+    /// device.
+    Tun { op: &'static str, device: String, errno: io::Error },
+    /// The kernel rejected an rtnetlink request. Earlier steps are not undone, but `podnet` then
+    /// drops the whole namespace.
     Netlink {
         op: &'static str,
         /// On which device, address or route.
         object: String,
-        /// What the kernel said.
         errno: io::Error,
     },
     /// A network namespace could not be made or opened.
-    Netns {
-        op: &'static str,
-        /// What the kernel said.
-        errno: io::Error,
-    },
+    Netns { op: &'static str, errno: io::Error },
     /// The overlay's UDP socket could not be bound: port in use or address not ours.
-    Bind {
-        /// The address asked for.
-        addr: SocketAddr,
-        /// What the kernel said.
-        errno: io::Error,
-    },
+    Bind { addr: SocketAddr, errno: io::Error },
     /// The data thread could not be set up (epoll, waker, thread).
-    Thread {
-        op: &'static str,
-        /// What the kernel said.
-        errno: io::Error,
-    },
+    Thread { op: &'static str, errno: io::Error },
     /// A configuration that cannot work. Nothing was changed.
-    Config {
-        field: &'static str,
-        /// What is wrong with it.
-        why: &'static str,
-    },
+    Config { field: &'static str, why: &'static str },
     /// No free address: every host number of the node's prefix is in use or was released less than
     /// [`crate::ipam::REUSE_AFTER_US`] ago.
     AddressesExhausted {
@@ -63,7 +38,7 @@ pub enum Error {
     },
     /// A table is full: the limit is named. Nothing was changed.
     Full {
-        /// The `*_MAX` that was met.
+        /// The name of the `*_MAX` constant.
         limit: &'static str,
     },
     /// The data thread has ended; the overlay must be spawned again.
@@ -75,7 +50,7 @@ impl fmt::Display for Error {
         match self {
             Error::File { op, path, errno } => {
                 write!(f, "cannot {op} {path}: {errno}")?;
-                // The one file that a kernel may lack.
+                // This is the only file that a kernel may lack.
                 let no_tun = path == crate::podnet::TUN_PATH && errno.kind() != DENIED;
                 hint(f, no_tun, "load the module with `modprobe tun`")?;
                 hint(f, errno.kind() == DENIED, "run as root")
@@ -112,7 +87,7 @@ impl fmt::Display for Error {
 
 const DENIED: io::ErrorKind = io::ErrorKind::PermissionDenied;
 
-/// What the operator can do.
+/// Appends advice for the operator.
 fn hint(f: &mut fmt::Formatter<'_>, applies: bool, text: &str) -> fmt::Result {
     if applies { write!(f, " ({text})") } else { Ok(()) }
 }
@@ -136,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators_are_told_what_to_do() {
+    fn messages_include_advice_for_operators() {
         let errno = |code| io::Error::from_raw_os_error(code);
         let text = Error::File {
             op: "open",

@@ -1,14 +1,15 @@
-//! Where an inner packet goes: a pure function of who sent it, its addresses and the tables.
+//! Routes inner packets: a pure function of the sender, the addresses and the tables.
 //!
 //! ```text
 //!   pod ──own source?──┐                        ┌─▶ pod of this node
 //!   host ─own source?──┼─▶ destination, TTL ────┼─▶ host
 //!   peer ─in its prefix?┘   (peer: only mine)    └─▶ peer
-//!                                                    else: drop, counted, with an ICMP error where the sender may know
+//!   otherwise: dropped and counted, with an ICMP error if the sender may know why
 //! ```
 //!
-//! Invariants: a source is checked twice, where the packet enters (against the pod) and where it arrives (against the peer's prefix);
-//! what came from a peer is never sent to a peer; the tables are replaced whole, never edited under a packet.
+//! Invariants: a source address is checked twice, against the pod where the packet enters and
+//! against the peer's prefix where it arrives. A packet from a peer is never sent to a peer. Tables
+//! are replaced as a whole, never edited while a packet is in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,25 +21,23 @@ use crate::policy::Party;
 use crate::session::PeerId;
 use crate::wire::{self, Inner};
 
-pub mod icmp;
-pub mod reset;
+pub(crate) mod icmp;
+pub(crate) mod reset;
 
-/// Pods of one node.
-pub const PODS_MAX: usize = crate::ipam::PODS_MAX;
 /// The host number of the node itself in its prefixes.
 const GATEWAY: u32 = 1;
-/// Where the node's name server answers its pods, at the gateway's address.
-pub const NAMES_PORT: u16 = 53;
-/// Where it answers as well, as Docker's does.
-pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// The port of the node's DNS server, at the gateway address.
+pub(crate) const NAMES_PORT: u16 = 53;
+/// The DNS server's second address, the same as in Docker.
+pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// A pod's number on this node: the last byte of its addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PodId(pub u8);
+pub(crate) struct PodId(pub(crate) u8);
 
 /// Where a packet comes from or goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum End {
+pub(crate) enum End {
     /// A pod of this node.
     Pod(PodId),
     /// This node, through `mesh0`.
@@ -50,18 +49,18 @@ pub enum End {
 
 /// What to do with a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// Pass it on; TTL first, unless it came from a peer (whose node did that).
+pub(crate) enum Verdict {
+    /// Forward it. The TTL is decremented first, unless a peer has already done that.
     Forward(End),
     /// Drop and count it.
     Drop(DropReason),
-    /// Drop and count it, and tell the sender.
+    /// Drop and count it, and send an ICMP error.
     Refuse(DropReason, icmp::Reason),
 }
 
 /// Addresses of this node and of its peers. Built once for each change.
 #[derive(Debug, Clone)]
-pub struct Routes {
+pub(crate) struct Routes {
     range4: Range4,
     prefix4: Option<Prefix4>,
     prefix6: Prefix6,
@@ -78,37 +77,38 @@ pub struct Routes {
 
 /// The prefixes of one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerPrefixes {
-    pub id: PeerId,
+pub(crate) struct PeerPrefixes {
+    pub(crate) id: PeerId,
     /// A /24 of the flock's range.
-    pub prefix4: Option<Prefix4>,
+    pub(crate) prefix4: Option<Prefix4>,
     /// A /96 of the flock's prefix.
-    pub prefix6: Prefix6,
-    /// Its machine's address: what listens there is not for pods.
-    pub machine: IpAddr,
+    pub(crate) prefix6: Prefix6,
+    /// Its host address, which pods may not reach.
+    pub(crate) machine: IpAddr,
 }
 
 /// This node's part of [`Routes`].
 #[derive(Debug, Clone, Copy)]
-pub struct OwnPrefixes {
+pub(crate) struct OwnPrefixes {
     /// The flock's IPv4 range.
-    pub range4: Range4,
+    pub(crate) range4: Range4,
     /// A /24 of it, once claimed.
-    pub prefix4: Option<Prefix4>,
+    pub(crate) prefix4: Option<Prefix4>,
     /// This machine's own address.
-    pub machine: IpAddr,
+    pub(crate) machine: IpAddr,
     /// A /96 of `overlay6`.
-    pub prefix6: Prefix6,
+    pub(crate) prefix6: Prefix6,
     /// The flock's /48.
-    pub overlay6: Prefix6,
-    /// Whether pods may send outside of the overlay, through the host. IPv4 only: a machine that forwards IPv6 takes no more
-    /// router advertisements, and could lose its own way out.
-    pub egress: bool,
+    pub(crate) overlay6: Prefix6,
+    /// Whether pods may send outside the overlay, through the host. This is IPv4 only: a machine
+    /// that forwards IPv6 ignores router advertisements and could lose its own default route.
+    pub(crate) egress: bool,
 }
 
 impl Routes {
-    /// Builds the tables. Prefixes that are no node prefixes, or are ours or an earlier peer's, are left out.
-    pub fn new(own: OwnPrefixes, peers: &[PeerPrefixes]) -> Self {
+    /// Builds the tables. Prefixes that are no node prefixes, or are ours or an earlier peer's, are
+    /// left out.
+    pub(crate) fn new(own: OwnPrefixes, peers: &[PeerPrefixes]) -> Self {
         let index_of = |prefix: Option<Prefix4>| own.range4.index_of(prefix?);
         let my_index = index_of(own.prefix4);
         let (mut by_index, mut gateways) = (Vec::new(), Vec::new());
@@ -147,38 +147,39 @@ impl Routes {
     }
 
     /// This node's address of the family of `like`.
-    pub fn gateway(&self, like: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn gateway(&self, like: IpAddr) -> Option<IpAddr> {
         match like {
             IpAddr::V4(_) => Some(self.prefix4?.gateway().into()),
             IpAddr::V6(_) => Some(self.prefix6.gateway().into()),
         }
     }
 
-    /// Whether an address is one of the flock's, of whatever node or service.
-    pub fn in_overlay(&self, addr: IpAddr) -> bool {
+    /// Whether an address is in the cluster's range, for any node or service.
+    pub(crate) fn in_overlay(&self, addr: IpAddr) -> bool {
         match addr {
             IpAddr::V4(a) => self.range4.contains(a),
             IpAddr::V6(a) => self.overlay6.contains(a),
         }
     }
 
-    /// The gateway's address of a peer.
-    pub fn gateway_of(&self, peer: PeerId) -> Option<Ipv4Addr> {
+    /// A peer's gateway address.
+    pub(crate) fn gateway_of(&self, peer: PeerId) -> Option<Ipv4Addr> {
         *self.gateways.get(usize::from(peer.0))?
     }
 
     /// Whether an address is that of a service.
-    pub fn is_service(&self, addr: IpAddr) -> bool {
+    pub(crate) fn is_service(&self, addr: IpAddr) -> bool {
         matches!(addr, IpAddr::V4(a) if self.range4.services().contains(a))
     }
 
     /// Whether an address is that of one of the flock's machines.
-    pub fn is_machine(&self, addr: IpAddr) -> bool {
+    pub(crate) fn is_machine(&self, addr: IpAddr) -> bool {
         self.machines.contains(&addr)
     }
 
-    /// Whether a peer may bring packets from an address outside of the flock: of clients that asked it for a published port.
-    pub fn is_outside(&self, addr: IpAddr) -> bool {
+    /// Whether a peer may deliver packets from this external address, as it does for clients of a
+    /// published port.
+    pub(crate) fn is_outside(&self, addr: IpAddr) -> bool {
         self.egress && addr.is_ipv4() && !self.in_overlay(addr) && !wire::is_martian(addr)
     }
 
@@ -190,7 +191,7 @@ impl Routes {
     }
 
     /// The peer whose prefix holds an address.
-    pub fn peer_of(&self, addr: IpAddr) -> Option<PeerId> {
+    pub(crate) fn peer_of(&self, addr: IpAddr) -> Option<PeerId> {
         match addr {
             IpAddr::V4(a) => *self.by_index.get(usize::from(self.range4.index(a)?))?,
             IpAddr::V6(a) => {
@@ -203,13 +204,13 @@ impl Routes {
 }
 
 /// Whether `prefix` is a node's in this flock.
-pub fn is_node_prefix6(prefix: Prefix6, overlay6: Prefix6) -> bool {
+pub(crate) fn is_node_prefix6(prefix: Prefix6, overlay6: Prefix6) -> bool {
     prefix.len() == 96 && overlay6.contains(prefix.network())
 }
 
 /// The pods of this node.
 #[derive(Debug, Clone)]
-pub struct Pods {
+pub(crate) struct Pods {
     by_host: Vec<Option<PodAddr>>,
 }
 
@@ -221,28 +222,28 @@ impl Default for Pods {
 
 impl Pods {
     /// The number that a pod with these addresses has; `None` if the two do not belong together.
-    pub fn id(addr: PodAddr) -> Option<PodId> {
+    pub(crate) fn id(addr: PodAddr) -> Option<PodId> {
         let host = addr.ip4.octets()[3];
         let fits = addr.ip6.octets()[15] == host && u32::from(host) > GATEWAY && host != 255;
         fits.then_some(PodId(host))
     }
 
     /// Adds a pod, in place of one with the same number.
-    pub fn insert(&mut self, addr: PodAddr) -> Option<PodId> {
+    pub(crate) fn insert(&mut self, addr: PodAddr) -> Option<PodId> {
         let id = Self::id(addr)?;
         *self.by_host.get_mut(usize::from(id.0))? = Some(addr);
         Some(id)
     }
 
     /// Removes the pod with this address.
-    pub fn remove(&mut self, addr: IpAddr) -> Option<PodId> {
+    pub(crate) fn remove(&mut self, addr: IpAddr) -> Option<PodId> {
         let id = self.find(addr)?;
         *self.by_host.get_mut(usize::from(id.0))? = None;
         Some(id)
     }
 
     /// The pod with this address.
-    pub fn find(&self, addr: IpAddr) -> Option<PodId> {
+    pub(crate) fn find(&self, addr: IpAddr) -> Option<PodId> {
         let host = match addr {
             IpAddr::V4(a) => a.octets()[3],
             IpAddr::V6(a) => a.octets()[15],
@@ -260,28 +261,29 @@ impl Pods {
     }
 }
 
-/// All that a decision rests on.
+/// The state that routing decisions depend on.
 #[derive(Debug, Clone)]
-pub struct Path {
+pub(crate) struct Path {
     /// Prefixes of this node and its peers.
-    pub routes: Routes,
+    pub(crate) routes: Routes,
     /// Pods of this node.
-    pub pods: Pods,
+    pub(crate) pods: Pods,
     /// Whether there is a host interface.
-    pub host: bool,
+    pub(crate) host: bool,
     /// Whether there is a name server.
-    pub names: bool,
+    pub(crate) names: bool,
     /// Largest packet, in bytes.
-    pub mtu: u16,
+    pub(crate) mtu: u16,
 }
 
 impl Path {
-    /// Decides about a packet of `len` bytes; `large` if it will be segmented (then its segments were checked against the MTU).
-    pub fn decide(&self, from: End, inner: &Inner, len: usize, large: bool) -> Verdict {
+    /// Routes a packet of `len` bytes. `large` means that it will be segmented, and that its
+    /// segments were checked against the MTU.
+    pub(crate) fn decide(&self, from: End, inner: &Inner, len: usize, large: bool) -> Verdict {
         if let Err(why) = self.check_source(from, inner.source) {
             return Verdict::Drop(why);
         }
-        // Packets to it leave a pod by this one route.
+        // The pod has one special route for this address.
         if matches!(from, End::Pod(_)) && self.names && inner.destination == RESOLVER {
             return self.pass(from, End::Names, inner, len, large);
         }
@@ -295,8 +297,8 @@ impl Path {
         self.pass(from, to, inner, len, large)
     }
 
-    /// Where an address is: a pod of this node, a peer, or outside of the flock and reached through this machine.
-    pub fn end_of(&self, ip: Ipv4Addr) -> Option<End> {
+    /// Locates an address: a local pod, a peer, or an external host reached through this machine.
+    pub(crate) fn end_of(&self, ip: Ipv4Addr) -> Option<End> {
         if self.host && self.routes.is_outside(ip.into()) && !self.routes.is_machine(ip.into()) {
             return Some(End::Host);
         }
@@ -306,8 +308,8 @@ impl Path {
         self.routes.peer_of(ip.into()).map(End::Peer)
     }
 
-    /// Who has an address, as the apps' rules see it. Both addresses of a pod end in the same byte.
-    pub fn party(&self, addr: IpAddr) -> Party {
+    /// The owner of an address, for network policy. Both addresses of a pod end in the same byte.
+    pub(crate) fn party(&self, addr: IpAddr) -> Party {
         match addr {
             IpAddr::V4(ip) if self.routes.in_overlay(addr) => Party::Pod(ip),
             IpAddr::V4(ip) => Party::Outside(ip),
@@ -324,8 +326,15 @@ impl Path {
         }
     }
 
-    /// The last questions about a packet whose way is known.
-    pub fn pass(&self, from: End, to: End, inner: &Inner, len: usize, large: bool) -> Verdict {
+    /// The final checks on a packet whose destination is known.
+    pub(crate) fn pass(
+        &self,
+        from: End,
+        to: End,
+        inner: &Inner,
+        len: usize,
+        large: bool,
+    ) -> Verdict {
         if matches!(from, End::Peer(_)) {
             return Verdict::Forward(to);
         }
@@ -338,11 +347,11 @@ impl Path {
         Verdict::Forward(to)
     }
 
-    /// Whether a packet's source is its sender's to use.
+    /// Checks that the sender owns the packet's source address.
     ///
     /// # Errors
-    /// Why it is dropped.
-    pub fn check_source(&self, from: End, source: IpAddr) -> Result<(), DropReason> {
+    /// The reason to drop the packet.
+    pub(crate) fn check_source(&self, from: End, source: IpAddr) -> Result<(), DropReason> {
         let own = match from {
             End::Pod(id) => self.pods.get(id).is_some_and(|pod| match source {
                 IpAddr::V4(a) => pod.ip4 == a,
@@ -375,7 +384,7 @@ impl Path {
         let from_peer = matches!(from, End::Peer(_));
         let to = inner.destination;
         if from == End::Names {
-            // It answers, and asks nobody from here.
+            // The DNS server only replies to pods; its upstream queries use the host's namespace.
             return self.pods.find(to).map(End::Pod).ok_or(Verdict::Drop(DropReason::NoPod));
         }
         if self.routes.is_mine(to) {

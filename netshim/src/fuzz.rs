@@ -1,6 +1,6 @@
-//! What a fuzzer calls: plain functions over bytes, one per boundary. They panic if an invariant breaks.
+//! Fuzz entry points, one per trust boundary. They panic if an invariant breaks.
 //!
-//! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth keeping.
+//! `fuzz/` has a target for each, and `tests/corpus.rs` replays the corpora.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ pub use crate::names::fuzz::names;
 pub use crate::overlay::fuzz::{datagram, packet};
 pub use crate::service::fuzz::service;
 
-/// Steps of one run, and deadlines served in one pause.
+/// The most steps in one run, and the most deadlines handled in one time jump.
 const OPS_MAX: usize = 400;
 const TURNS_MAX: usize = 1_000;
 
-/// Any records and any time: no panic, no timer that never rests; a prefix is used only after its claim was written, and not
-/// after it was lost.
+/// Feeds arbitrary records and times. There must be no panic and no spinning timer, and a prefix is
+/// used only between writing its claim and losing it.
 pub fn ipam(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(prefix) = text.parse::<Prefix4>() {
@@ -29,12 +29,12 @@ pub fn ipam(bytes: &[u8]) {
     }
     let (mut ipam, mut now_us) = (Ipam::new("m", b"flock", OVERLAY4), 1);
     let (mut written, mut usable) = (None, None);
-    // Prefixes that records of this node's own name claim: written by it now, or in an earlier life.
+    // The prefixes claimed under this node's name, in this run or before a restart.
     let mut claimed = BTreeSet::new();
     for op in bytes.chunks_exact(3).take(OPS_MAX) {
         let [what, a, b] = [op[0], op[1], op[2]];
         let mut out = Vec::new();
-        // Mostly about the prefix that is ours.
+        // Most records concern this node's prefix.
         let index = written.filter(|_| a & 1 == 0).unwrap_or(u16::from(a >> 2) << 8 | u16::from(b));
         let node = ["a", "m", "z", "b"][usize::from(a >> 1 & 3)];
         match what % 6 {
@@ -72,7 +72,7 @@ pub fn ipam(bytes: &[u8]) {
                     let index = Claim::decode(&body).expect("a claim").index;
                     claimed.insert(index);
                     written = Some(index);
-                    // The map refuses one in four: it has to be written again.
+                    // The map rejects one write in four, which must then be repeated.
                     if what & 0xc0 != 0 {
                         let input = Input::Record { key: &key, body: Some(&body) };
                         ipam.step(now_us, input, &mut out);

@@ -1,8 +1,10 @@
-//! Large packets: split into what fits the wire, and rebuilt on the other side. Pure.
+//! Segmentation and coalescing of large packets (GSO and GRO). No IO.
 //!
-//! A TUN with offloads hands over up to 64 KiB of one TCP or UDP flow with a segment size. Each segment travels as an inner packet of its own, with
-//! correct headers but for the transport checksum, so that a lost one costs no other; the receiver joins those that arrive together and are
-//! contiguous, and lets the kernel see one large packet again. What is joined is decided by the inner headers, never by the sender's word alone.
+//! A TUN with offloads delivers up to 64 KiB of one TCP or UDP flow, with a segment size. Each
+//! segment travels as its own inner packet, with complete headers except for the transport
+//! checksum, so that losing one costs no other. The receiver coalesces contiguous segments that
+//! arrive together into one large packet for the kernel. It checks the inner headers for that and
+//! never trusts the sender's metadata alone.
 
 use std::ops::Range;
 
@@ -17,12 +19,12 @@ use crate::wire::{
 
 mod follow;
 
-pub use follow::OriginalHeaders;
+pub(crate) use follow::OriginalHeaders;
 
 /// Segments of one large packet; the kernel's smallest MSS makes no more than 1,365.
-pub const SEGMENTS_MAX: usize = 2_048;
-/// Segments joined on receipt: what one receive call brings.
-pub const JOINED_MAX: usize = 128;
+pub(crate) const SEGMENTS_MAX: usize = 2_048;
+/// The most segments coalesced into one packet: as many as one receive call returns.
+pub(crate) const COALESCED_MAX: usize = 128;
 const PACKET_MAX_BYTES: usize = 65_535;
 /// IPv4 with options and TCP with options.
 const HEADERS_MAX_BYTES: usize = 120;
@@ -34,7 +36,7 @@ const TCP_PSH: u8 = 0x08;
 const TCP_URG: u8 = 0x20;
 const TCP_CWR: u8 = 0x80;
 
-/// Headers of a TCP or UDP packet: where the transport begins and the payload.
+/// The offsets of the transport header and the payload in a TCP or UDP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Layout {
     part: Part,
@@ -81,7 +83,7 @@ impl Layout {
 
 /// A large packet, checked against its own headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Large {
+pub(crate) struct LargePacket {
     layout: Layout,
     ipv4: bool,
     segment_size: usize,
@@ -89,9 +91,9 @@ pub struct Large {
     cwr: bool,
 }
 
-impl Large {
-    /// Checks a large packet and its header from a TUN. `None` if the two do not fit each other.
-    pub fn parse(header: &VnetHdr, inner: &Inner, packet: &[u8]) -> Option<Self> {
+impl LargePacket {
+    /// Validates a large packet from a TUN against its header. Returns `None` if they disagree.
+    pub(crate) fn parse(header: &VnetHdr, inner: &Inner, packet: &[u8]) -> Option<Self> {
         let layout = Layout::of(inner, packet)?;
         let ecn = header.gso_type & wire::GSO_ECN != 0;
         let plain_type = header.gso_type & !wire::GSO_ECN;
@@ -109,18 +111,19 @@ impl Large {
     }
 
     /// How many segments it makes; at least one.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.payload_len.div_ceil(self.segment_size)
     }
 
     /// The length of the largest segment, headers included.
-    pub fn largest(&self) -> usize {
+    pub(crate) fn largest(&self) -> usize {
         self.layout.headers + self.segment_size.min(self.payload_len)
     }
 
-    /// The same in segments of at most `room` bytes, headers included. TCP may be cut anywhere; datagrams stay as they are.
+    /// Limits segments to `room` bytes, headers included. Only TCP can be cut; UDP datagrams keep
+    /// their size.
     #[must_use]
-    pub fn cut(self, room: usize) -> Self {
+    pub(crate) fn cut(self, room: usize) -> Self {
         if self.layout.part != Part::Tcp || self.largest() <= room {
             return self;
         }
@@ -128,18 +131,18 @@ impl Large {
     }
 
     /// The length of one segment, headers included.
-    pub fn segment_len(&self, index: usize) -> usize {
+    pub(crate) fn segment_len(&self, index: usize) -> usize {
         let from = index * self.segment_size;
         self.layout.headers + self.segment_size.min(self.payload_len.saturating_sub(from))
     }
 
-    /// What the segments are parts of.
-    pub fn part(&self) -> Part {
+    /// The metadata kind for its segments.
+    pub(crate) fn part(&self) -> Part {
         self.layout.part
     }
 
     /// The header for a TUN that takes the packet whole.
-    pub fn header(&self) -> VnetHdr {
+    pub(crate) fn header(&self) -> VnetHdr {
         let ecn = if self.cwr { wire::GSO_ECN } else { 0 };
         // Lengths are below 64 KiB, as they came from u16 fields and a packet's length.
         VnetHdr {
@@ -152,14 +155,15 @@ impl Large {
         }
     }
 
-    /// Writes one segment into `out`, which has [`Large::segment_len`] bytes. Its checksum field holds the pseudo-header's sum. `None`
-    /// if `packet` is not the parsed one or `out` is not of that length.
-    pub fn write(&self, packet: &[u8], index: usize, out: &mut [u8]) -> Option<()> {
+    /// Writes one segment into `out`, which has [`LargePacket::segment_len`] bytes. Its checksum
+    /// field holds the pseudo-header's sum. `None` if `packet` is not the parsed one or `out` is
+    /// not of that length.
+    pub(crate) fn write(&self, packet: &[u8], index: usize, out: &mut [u8]) -> Option<()> {
         self.heads(packet)?.write(packet, index, out)
     }
 
     /// Prepares the headers of all segments.
-    pub fn heads(&self, packet: &[u8]) -> Option<Heads> {
+    pub(crate) fn heads(&self, packet: &[u8]) -> Option<Heads> {
         let Layout { transport, headers, .. } = self.layout;
         let mut head: FixedVec<u8, HEADERS_MAX_BYTES> =
             FixedVec::from_slice(packet.get(..headers)?).ok()?;
@@ -179,9 +183,9 @@ impl Large {
     }
 }
 
-/// The headers of a large packet's segments: what they share is computed once.
-pub struct Heads {
-    large: Large,
+/// The headers of a large packet's segments, with the common parts computed once.
+pub(crate) struct Heads {
+    large: LargePacket,
     /// Payload of each segment but maybe the last.
     len: usize,
     /// IPv4: the first one's identification, and the header's sum without it.
@@ -193,9 +197,9 @@ pub struct Heads {
 }
 
 impl Heads {
-    /// As [`Large::write`].
-    pub fn write(&self, packet: &[u8], index: usize, out: &mut [u8]) -> Option<()> {
-        let Large { layout, ipv4, segment_size, .. } = self.large;
+    /// As [`LargePacket::write`].
+    pub(crate) fn write(&self, packet: &[u8], index: usize, out: &mut [u8]) -> Option<()> {
+        let LargePacket { layout, ipv4, segment_size, .. } = self.large;
         let from = layout.headers + index.checked_mul(segment_size)?;
         let to = (from + segment_size).min(packet.len());
         let (head, payload) = out.split_at_mut_checked(layout.headers)?;
@@ -234,7 +238,8 @@ impl Heads {
     }
 }
 
-/// Sets all lengths for a payload of `len` bytes, the IPv4 checksum, and the unfinished transport checksum.
+/// Sets all lengths for a payload of `len` bytes, the IPv4 checksum, and the unfinished transport
+/// checksum.
 fn finish_headers(head: &mut [u8], layout: &Layout, ipv4: bool, len: usize) -> Option<()> {
     let transport_len = layout.headers - layout.transport + len;
     if ipv4 {
@@ -256,16 +261,16 @@ fn finish_headers(head: &mut [u8], layout: &Layout, ipv4: bool, len: usize) -> O
     Some(())
 }
 
-/// The pseudo-header's sum from an IP header alone (the packet's length is not at hand yet).
+/// The pseudo-header sum from the IP header alone, as the packet's length is not yet known.
 fn pseudo_of(head: &[u8], ipv4: bool, len: usize) -> Option<u64> {
     let (addresses, protocol) =
         if ipv4 { (head.get(12..20)?, head.get(9)?) } else { (head.get(8..40)?, head.get(6)?) };
     Some(wire::sum_words(0, addresses) + len as u64 + u64::from(*protocol))
 }
 
-/// Prepares a single packet whose transport checksum the sender left open: puts the pseudo-header's sum into the field and gives the header for the
-/// TUN. `None` if it has no such checksum.
-pub fn open_checksum(inner: &Inner, packet: &mut [u8]) -> Option<VnetHdr> {
+/// Prepares a single packet with a partial checksum: stores the pseudo-header sum in the field and
+/// returns the header for the TUN. Returns `None` if the packet has no transport checksum.
+pub(crate) fn open_checksum(inner: &Inner, packet: &mut [u8]) -> Option<VnetHdr> {
     let offset = inner.checksum_offset()?;
     let len = packet.len().checked_sub(inner.header_len)?;
     let sum = fold(pseudo_sum(inner, len));
@@ -282,39 +287,39 @@ pub fn open_checksum(inner: &Inner, packet: &mut [u8]) -> Option<VnetHdr> {
     })
 }
 
-/// Packets joined to one: headers, and where in the receive buffer the payloads lie.
+/// A coalesced packet: its headers, and the positions of its payloads in the receive buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CoalescedPacket {
-    pub to: End,
+pub(crate) struct CoalescedPacket {
+    pub(crate) to: End,
     /// The header for the TUN.
-    pub header: VnetHdr,
+    pub(crate) header: VnetHdr,
     /// IP and transport headers.
-    pub head: FixedVec<u8, HEADERS_MAX_BYTES>,
+    pub(crate) head: FixedVec<u8, HEADERS_MAX_BYTES>,
     /// Payloads in order, as ranges of the receive buffer.
-    pub payloads: FixedVec<Range<usize>, JOINED_MAX>,
+    pub(crate) payloads: FixedVec<Range<usize>, COALESCED_MAX>,
     /// Bytes of head and payloads.
-    pub len: usize,
+    pub(crate) len: usize,
 }
 
-/// What became of a packet given to [`Rebuild::push`].
+/// The result of [`Coalescer::push`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PushResult {
+pub(crate) enum PushResult {
     /// It is part of the large packet under construction.
     Taken,
-    /// It may begin one, but another must be finished first.
+    /// It could start a new large packet, once the current one is finished.
     NotNow,
-    /// It cannot be part of any; finish the open one before it, to keep the order.
+    /// It cannot be coalesced. Finish the current packet first, to keep the order.
     Never,
 }
 
-/// Joins packets of one receive call.
-pub struct Rebuild {
+/// Coalesces the packets of one receive call.
+pub(crate) struct Coalescer {
     joined: CoalescedPacket,
-    state: Option<Open>,
+    state: Option<Continuation>,
 }
 
 /// What the next segment of the open packet must look like.
-struct Open {
+struct Continuation {
     meta: Meta,
     layout: Layout,
     ipv4: bool,
@@ -327,11 +332,11 @@ struct Open {
     last_flags: u8,
     /// A short or final segment ends it.
     closed: bool,
-    /// The last segment as its peer sent it.
+    /// The last segment's headers as the peer sent them.
     seen: Option<OriginalHeaders>,
 }
 
-impl Default for Rebuild {
+impl Default for Coalescer {
     fn default() -> Self {
         let joined = CoalescedPacket {
             to: End::Host,
@@ -344,9 +349,9 @@ impl Default for Rebuild {
     }
 }
 
-impl Rebuild {
-    /// Takes a packet with an open checksum that lies at `at` in the receive buffer.
-    pub fn push(
+impl Coalescer {
+    /// Adds a packet with a partial checksum, located at `at` in the receive buffer.
+    pub(crate) fn push(
         &mut self,
         to: End,
         meta: Meta,
@@ -369,16 +374,16 @@ impl Rebuild {
             None => self.begin(to, meta, inner, layout, packet),
         };
         match taken {
-            // There is room: a new packet has none yet, and a full one was sorted out above.
+            // There is room: a new packet has no payload yet, and a full one was rejected above.
             Some(()) if self.joined.payloads.push(payload).is_ok() => PushResult::Taken,
             _ => PushResult::Never,
         }
     }
 
-    /// Ends what is open.
-    pub fn finish(&mut self) -> Option<&CoalescedPacket> {
+    /// Finishes the packet under construction.
+    pub(crate) fn finish(&mut self) -> Option<&CoalescedPacket> {
         let open = self.state.take()?;
-        let Open { layout, ipv4, .. } = open;
+        let Continuation { layout, ipv4, .. } = open;
         let joined = &mut self.joined;
         if layout.part == Part::Tcp {
             *joined.head.get_mut(layout.transport + 13)? |= open.last_flags & (TCP_FIN | TCP_PSH);
@@ -415,7 +420,7 @@ impl Rebuild {
         self.joined.to = to;
         self.joined.head = FixedVec::from_slice(head).ok()?;
         self.joined.payloads.clear();
-        self.state = Some(Open {
+        self.state = Some(Continuation {
             meta,
             layout,
             ipv4: inner.is_ipv4(),
@@ -475,7 +480,7 @@ fn tcp_fields(layout: &Layout, packet: &[u8]) -> Option<(u32, u8)> {
     Some((u32::from_be_bytes(*tcp.get(4..)?.first_chunk()?), *tcp.get(13)?))
 }
 
-impl Open {
+impl Continuation {
     /// Whether the packet continues this one; counts it if so.
     fn extend(&mut self, meta: Meta, layout: &Layout, packet: &[u8]) -> bool {
         let payload = packet.len() - layout.headers;

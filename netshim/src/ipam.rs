@@ -1,30 +1,35 @@
-//! Who has which addresses, without a master.
+//! IP address management without a master.
 //!
-//! IPv6 needs no agreement: `ULA/48 of the flock ‖ 48-bit hash of the node's name ‖ 32-bit pod`. IPv4 is too narrow for a
-//! hash alone (12 % collide at 64 nodes): a node's name gives an order of all /24 prefixes; the node claims the first that nobody
-//! else claims, in its own record `p/<node>`, and uses the prefix after its claim stood for [`SETTLE_US`].
+//! IPv6 needs no agreement: `ULA/48 of the flock ‖ 48-bit hash of the node's name ‖ 32-bit pod`.
+//! IPv4 is too narrow for a hash alone (12 % collide at 64 nodes): a node's name gives an order of
+//! all /24 prefixes; the node claims the first that nobody else claims, in its own record
+//! `p/<node>`, and uses the prefix after its claim stood for [`SETTLE_US`].
 //!
 //! ```text
 //!   Waiting --Synced--> Claiming(index) --settled--> Holding(index)
 //!                          |  ^                          |
-//!                          |  +------ next free ---------+   a stronger claim to index is in the map: Lost, claim again
+//!                          |  +------ next free ---------+   a stronger claim: Lost, claim again
 //!                          +-- a stronger claim: next free
 //! ```
 //!
-//! **Two claims to one prefix.** An honest node never claims what another one claims, so this is a race, a partition that healed, or a
-//! stolen node. Every node decides alike from the claims alone: the prefix is held by the node in whose order it comes
-//! earlier, then by the lower name. The order follows from the name, which the flock's authority has certified; nothing that a node writes
-//! changes it. There is no counter and no clock in a claim: whoever lies best would have all prefixes.
+//! **Conflicts.** An honest node never claims a prefix that is already claimed, so a conflict comes
+//! from a race, a healed partition or a compromised node. Every node resolves it the same way from
+//! the claims alone: the prefix goes to the node that has it earlier in its probe order, then to
+//! the lower name. The order derives from the certified name, so nothing that a node writes changes
+//! it. A claim has no counter and no timestamp, because a node could forge those to win every
+//! prefix.
 //!
-//! **What a stolen node can still do**, until it is evicted: it holds one prefix at a time, and drives out only nodes that rank behind it
-//! there. Nearly all nodes hold the first of their order, where only a node with the same first choice and a lower name is stronger. Of 1,000
-//! nodes at worst 30 could drive out anybody, and each of them one node, whose pods get new addresses once (measured by a test of `claims`).
-//! Claiming a free prefix only makes a newcomer take the next one.
+//! **A compromised node**, until it is evicted, holds one prefix at a time and displaces only nodes
+//! that rank behind it for that prefix. Nearly all nodes hold their first choice, where only a node
+//! with the same first choice and a lower name wins. Among 1,000 nodes at most 30 could displace
+//! anyone, and each only one node, whose pods get new addresses once (measured by a test in
+//! `claims`). Claiming a free prefix only makes a new node take the next one.
 //!
-//! **A record that goes** (its node was forgotten or evicted) frees its prefix at once. Nobody delivers to the old node from then on, and packets from
-//! it are refused, because its other records went as well; a connection to an old address meets a reset. A node that comes back with a prefix on
-//! its disk but no claim in the map gives way to whoever claims it now. It writes again a claim that was lost or altered, at most once each
-//! [`SETTLE_US`], so that two machines with one key do not flood the flock.
+//! **A deleted record** (its node was forgotten or evicted) frees the prefix at once. Nothing is
+//! delivered to the old node any more, and its packets are rejected because its other records are
+//! gone too; a connection to an old address is reset. A node that returns with a prefix on disk but
+//! no claim in the map yields to the current claimant. A lost or altered claim is rewritten at most
+//! once per [`SETTLE_US`], so that two machines with the same key cannot flood the cluster.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -38,14 +43,14 @@ mod pods;
 use claims::Claims;
 pub use pods::{PODS_MAX, PodAddresses, REUSE_AFTER_US};
 
-/// How long a new claim stands unopposed before its prefix is used: several gossip rounds. A conflict that shows up later costs
-/// the loser new pod addresses.
+/// How long a new claim must be uncontested before its prefix is used: several gossip rounds. A
+/// later conflict costs the loser its pod addresses.
 pub const SETTLE_US: u64 = 1_000_000;
-/// Names longer than this are no node names; such records are ignored.
+/// Records with a longer node name are ignored.
 pub const NODE_NAME_MAX_BYTES: usize = 63;
 
-/// The body of a claim record `p/<node>` (postcard). Fields are only ever added at the end. Whose claim it is stands in the
-/// key, which only that node can write.
+/// The body of a claim record `p/<node>` (postcard). Fields are only ever appended. The key names
+/// the owner, and only that node can write it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// Which node prefix ([`Range4::node`]) it claims, below [`PREFIX4_COUNT`].
@@ -67,12 +72,13 @@ impl Claim {
 
 #[derive(Debug, Clone)]
 pub enum Input<'a> {
-    /// The map was synchronised with a peer, or there is nobody to ask: claiming may begin.
+    /// The map has been synchronised with a peer, or there is no peer, so claiming may begin.
     Synced,
-    /// A record `p/<node>` appeared, changed or went (`None`), this node's own included. Other keys are ignored.
+    /// A record `p/<node>` was added, changed or deleted, possibly this node's own. Other keys are
+    /// ignored.
     Record {
         key: &'a str,
-        /// The record's body, `None` when there is none any more.
+        /// `None` if the record was deleted.
         body: Option<&'a [u8]>,
     },
     /// `next_deadline` has passed.
@@ -81,17 +87,19 @@ pub enum Input<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Write this record into the map. It counts once it comes back as [`Input::Record`]; until then it is written again.
+    /// Write this record into the map. It counts once it comes back as [`Input::Record`]; until
+    /// then it is written again.
     Put {
         key: String,
         /// A [`Claim`].
         body: Vec<u8>,
     },
-    /// The prefix is ours to use: allocate pods from it, tell the overlay, gossip it in the node record.
+    /// The prefix is ours to use: allocate pods from it, tell the overlay, gossip it in the node
+    /// record.
     Usable(Prefix4),
     /// The prefix belongs to another node: its pods need new addresses. A new claim is under way.
     Lost { prefix: Prefix4, to: String },
-    /// Every prefix is claimed; nothing more is tried until one is given up.
+    /// Every prefix is claimed; nothing is tried until one is released.
     Exhausted,
 }
 
@@ -103,7 +111,8 @@ enum State {
     Exhausted,
 }
 
-/// One node's claim to an IPv4 prefix, and what the others have. Pure: the map's records come in, records to write go out.
+/// The state machine for this node's IPv4 prefix claim. Records from the map go in, and records to
+/// write come out.
 #[derive(Debug)]
 pub struct Ipam {
     node: String,
@@ -111,14 +120,15 @@ pub struct Ipam {
     range: Range4,
     state: State,
     synced: bool,
-    /// Every claim of the map: one a node.
+    /// All claims in the map, one per node.
     claims: Claims,
-    /// When the claim written last has stood for [`SETTLE_US`]; it is not written again before.
+    /// The last written claim settles at this time, and is not rewritten before.
     settled_us: u64,
 }
 
 impl Ipam {
-    /// A node without a prefix. `flock_id` and `range` are the same on all nodes of a flock, the former also different between flocks.
+    /// A node without a prefix. `flock_id` and `range` are the same on all nodes of a flock, the
+    /// former also different between flocks.
     pub fn new(node: &str, flock_id: &[u8], range: Range4) -> Self {
         Self {
             node: node.to_owned(),
@@ -131,8 +141,9 @@ impl Ipam {
         }
     }
 
-    /// Takes back the prefix that this node used before a restart (its pods may still run): usable at once, written into the map again if
-    /// it is not there. Call it before any other input. A prefix that is no node prefix is ignored.
+    /// Restores the prefix that this node used before a restart, as its pods may still run. It is
+    /// usable at once, and is written to the map again if it is missing there. Call this before any
+    /// other input. An invalid prefix is ignored.
     pub fn restore(&mut self, prefix: Prefix4, out: &mut Vec<Output>) {
         let Some(index) = self.range.index_of(prefix) else { return };
         self.hold(index, out);
@@ -162,8 +173,8 @@ impl Ipam {
         }
     }
 
-    /// The prefixes of any node, as everybody works them out; what a node says of itself does not count. The IPv4 one is missing
-    /// while the node claims none, or one that another node holds.
+    /// The prefixes of any node, derived from the claims and not from what the node announces.
+    /// There is no IPv4 prefix while the node claims none, or one that another node holds.
     pub fn prefixes_of(&self, node: &str) -> (Option<Prefix4>, Prefix6) {
         (self.prefix4_of(node), prefix6(&self.flock_id, node))
     }
@@ -188,7 +199,7 @@ impl Ipam {
         }
     }
 
-    /// Takes one input; appends what is to be done to `out`.
+    /// Handles one input and appends the resulting actions to `out`.
     pub fn step(&mut self, now_us: u64, input: Input<'_>, out: &mut Vec<Output>) {
         match input {
             Input::Synced => self.on_synced(now_us, out),
@@ -206,7 +217,8 @@ impl Ipam {
         self.synced = true;
         match self.state {
             State::Waiting => self.claim_next(now_us, out),
-            // The flock has forgotten our claim, and somebody else has taken the prefix in good faith.
+            // The cluster has forgotten our claim, and another node has legitimately taken the
+            // prefix.
             State::Holding { index } if !self.is_recorded(index) => {
                 if let Some(other) = self.claims.other(&self.node, index) {
                     let to = other.to_owned();
@@ -221,7 +233,7 @@ impl Ipam {
         let index = claim.map(|claim| claim.index).filter(|index| *index < self.range.nodes());
         let old = self.claims.set(node, index);
         match self.state {
-            // Our own from before a restart: nobody has taken it meanwhile.
+            // This is our own claim from before a restart, and it is still uncontested.
             State::Waiting if node == self.node => {
                 if let Some(index) = index
                     && self.claims.holds(node, index)
@@ -240,7 +252,8 @@ impl Ipam {
         }
     }
 
-    /// Does what time brings: a claim that stood long enough holds; one that is not in the map as written is written again.
+    /// Handles the timer: a settled claim becomes usable, and one that is missing from the map is
+    /// rewritten.
     fn settle(&mut self, now_us: u64, out: &mut Vec<Output>) {
         if self.next_deadline().is_none_or(|at| now_us < at) {
             return;
@@ -269,7 +282,7 @@ impl Ipam {
         }
     }
 
-    /// The prefix that we claim or hold is another node's.
+    /// Gives up the claimed or held prefix to another node.
     fn lose(&mut self, now_us: u64, index: u16, to: String, out: &mut Vec<Output>) {
         if let State::Holding { .. } = self.state
             && let Some(prefix) = self.range.node(index)

@@ -6,7 +6,7 @@ use rand::Rng;
 use snow::params::DHChoice;
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 
-/// A node's X25519 private key. Born on the node, never leaves it.
+/// A node's X25519 private key. It is generated on the node and never leaves it.
 #[derive(Clone)]
 pub struct SecretKey([u8; 32]);
 
@@ -50,7 +50,7 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// The flock's pre-shared key: without it a packet is not even looked at.
+/// The cluster's pre-shared key. Packets from senders without it are dropped unread.
 #[derive(Clone)]
 pub struct Psk([u8; 32]);
 

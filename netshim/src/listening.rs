@@ -1,6 +1,8 @@
-//! Sockets as the kernel lists them (sock_diag(7)): who has a port of this machine, and what goes on in a pod.
+//! Lists sockets through sock_diag(7): which program uses a host port, and how many connections a
+//! pod has.
 //!
-//! Each look walks through the connections of the whole machine, which takes milliseconds: not for a thread that others wait for.
+//! Each scan walks all of the machine's connections and takes milliseconds, so it must not run on a
+//! latency-sensitive thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,12 +27,12 @@ const LISTEN: u8 = 10;
 /// A datagram socket without a peer.
 const UNCONNECTED: u8 = 7;
 
-/// States of connections that are not over.
+/// The states of connections that are still open.
 const OPEN: u32 = 1 << ESTABLISHED | 1 << FIN_WAIT1 | 1 << CLOSE_WAIT;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Socket {
-    /// No address where it is an IPv6 one.
+    /// The address is `None` for IPv6.
     local: (Option<Ipv4Addr>, u16),
     /// Whether the other end is in the same namespace.
     remote_loopback: bool,
@@ -40,13 +42,14 @@ struct Socket {
 
 /// The sockets in some states of the calling thread's network namespace.
 fn sockets(tcp: bool, states: u32) -> Vec<Socket> {
-    let families = [libc::AF_INET, libc::AF_INET6].map(|family| ask(family as u8, tcp, states));
+    let families =
+        [libc::AF_INET, libc::AF_INET6].map(|family| query_diag(family as u8, tcp, states));
     let all: io::Result<Vec<Vec<Socket>>> = families.into_iter().collect();
-    all.map_or_else(|_| read(tcp, states), |all| all.into_iter().flatten().collect())
+    all.map_or_else(|_| read_proc(tcp, states), |all| all.into_iter().flatten().collect())
 }
 
-/// Asks by linux/inet_diag.h; an error where the kernel lacks `tcp_diag` or `udp_diag`.
-fn ask(family: u8, tcp: bool, states: u32) -> io::Result<Vec<Socket>> {
+/// Queries sock_diag (linux/inet_diag.h). Fails if the kernel lacks `tcp_diag` or `udp_diag`.
+fn query_diag(family: u8, tcp: bool, states: u32) -> io::Result<Vec<Socket>> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     /// An `inet_diag_req_v2`; its last 48 bytes stay zero to match any socket.
     const REQUEST_BYTES: usize = 56;
@@ -57,12 +60,12 @@ fn ask(family: u8, tcp: bool, states: u32) -> io::Result<Vec<Socket>> {
     let mut socket = File::from(sys::netlink_socket(libc::NETLINK_SOCK_DIAG)?);
     socket.write_all(&netlink::request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, 0, &request))?;
     let mut found = Vec::new();
-    read_replies(&mut socket, 0, |_, body| found.extend(answer(body)))?;
+    read_replies(&mut socket, 0, |_, body| found.extend(parse_diag(body)))?;
     Ok(found)
 }
 
 /// Reads an `inet_diag_msg`.
-fn answer(body: &[u8]) -> Option<Socket> {
+fn parse_diag(body: &[u8]) -> Option<Socket> {
     let [family, state] = *body.first_chunk::<2>()?;
     let address = |at: usize| {
         let bytes = *body.get(at..)?.first_chunk::<16>()?;
@@ -80,8 +83,8 @@ fn answer(body: &[u8]) -> Option<Socket> {
     })
 }
 
-/// The same from `/proc/PID/net` (proc_pid_net(5)), which takes the kernel a few times as long.
-fn read(tcp: bool, states: u32) -> Vec<Socket> {
+/// The fallback through `/proc/PID/net` (proc_pid_net(5)), which is several times slower.
+fn read_proc(tcp: bool, states: u32) -> Vec<Socket> {
     let files = if tcp { ["tcp", "tcp6"] } else { ["udp", "udp6"] };
     let text = files.map(|file| {
         fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default()
@@ -96,14 +99,15 @@ fn line(line: &str) -> Option<Socket> {
         let (ip, port) = fields.get(at)?.split_once(':')?;
         Some((address(ip)?, u16::from_str_radix(port, 16).ok()?))
     };
-    // There are twelve.
+    // The kernel has twelve states.
     let state = u8::from_str_radix(fields.get(3)?, 16).ok().filter(|state| *state < 32)?;
     let remote_loopback = place(2)?.0.is_some_and(|ip| ip.is_loopback());
     let inode = fields.get(9)?.parse().ok()?;
     Some(Socket { local: place(1)?, remote_loopback, state, inode })
 }
 
-/// Words in network order, printed as the machine reads them; `Some(None)` for an IPv6 address that is no IPv4 one.
+/// Parses an address that /proc prints as host-order words. Returns `Some(None)` for an IPv6
+/// address that is not IPv4-mapped.
 fn address(hex: &str) -> Option<Option<Ipv4Addr>> {
     let word = |at: usize| {
         let word = u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?;
@@ -124,17 +128,17 @@ fn as_v4(ip: Ipv6Addr) -> Option<Ipv4Addr> {
     }
 }
 
-/// A port that cannot lead to an app.
+/// A port that cannot be published because a host program uses it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InUse {
     pub tcp: bool,
     pub port: u16,
     pub address: Option<Ipv4Addr>,
-    /// The program that has it: `nginx (PID 812)`.
+    /// The program, such as `nginx (PID 812)`.
     pub by: String,
 }
 
-/// Which of these ports programs of this machine have.
+/// Returns those of `ports` that host programs use.
 #[must_use]
 pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
     let mut found: Vec<(InUse, u64)> = Vec::new();
@@ -147,10 +151,10 @@ pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
             let (ip, port) = socket.local;
             let clashes = |wanted: &&&PortMapping| {
                 let apart = match (ip, wanted.address) {
-                    // What listens on one IPv6 address is in nobody's way.
+                    // A listener on one IPv6 address does not conflict.
                     (None, _) => true,
                     (Some(ip), Some(address)) => !ip.is_unspecified() && ip != address,
-                    // Nor what only this machine itself can ask: see `on_loopback`.
+                    // Neither does a listener on loopback; see `on_loopback`.
                     (Some(ip), None) => ip.is_loopback(),
                 };
                 (wanted.port..=wanted.end_port).contains(&port) && !apart
@@ -173,7 +177,8 @@ pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
     found.into_iter().map(named).collect()
 }
 
-/// The ports of programs at 127.0.0.0/8 that are published for all addresses of this machine: there they lead to themselves.
+/// The ports that are published on all addresses while a host program listens on them in
+/// 127.0.0.0/8. On loopback they keep leading to that program.
 #[must_use]
 pub(crate) fn on_loopback(ports: &[PortMapping]) -> Vec<PortMapping> {
     let mut found = Vec::new();
@@ -197,7 +202,8 @@ pub(crate) fn on_loopback(ports: &[PortMapping]) -> Vec<PortMapping> {
     found
 }
 
-/// Who has sockets open. It looks at every process: only where somebody is to be told.
+/// Finds the processes that own these sockets. It scans every process, so it is used only for
+/// messages.
 fn owners(inodes: &BTreeSet<u64>) -> BTreeMap<u64, String> {
     let mut owners = BTreeMap::new();
     if inodes.is_empty() {
@@ -221,66 +227,67 @@ fn owners(inodes: &BTreeSet<u64>) -> BTreeMap<u64, String> {
     owners
 }
 
-/// Looks at pods that have not been asked about since then are forgotten: a process of another pod may have the number.
-const LOOK_LASTS: Duration = Duration::from_secs(1);
-/// Pause after a look, so many times as long as it took: however many pods are asked about, that costs a fifth of a core.
+/// A result is discarded after this time without a request, because another pod may reuse the PID.
+const SCAN_TTL: Duration = Duration::from_secs(1);
+/// After a scan the thread pauses this many times its duration, so scanning uses at most a fifth of
+/// a core.
 const PAUSE_SHARE: u32 = 4;
 
-/// What is known of the connections with a pod.
-enum Known {
-    /// A look is under way.
-    Asked,
+/// The cached connection count of a pod.
+enum ScanState {
+    /// A scan is in progress.
+    Pending,
     Seen(Instant, usize),
 }
 
-/// By the process that stands for the pod.
-static PODS: Mutex<BTreeMap<u32, Known>> = Mutex::new(BTreeMap::new());
+/// Keyed by the PID of a process in the pod.
+static PODS: Mutex<BTreeMap<u32, ScanState>> = Mutex::new(BTreeMap::new());
 
-/// Connections that others have with what listens in the namespace of a process, as the last look has found them; before the first it counts as one.
-/// Each call asks for another look, which has a thread of its own.
+/// The number of inbound connections in a process's network namespace, from the last scan; 1 before
+/// the first. Each call requests a new scan on a background thread.
 #[must_use]
 pub fn connections(pid: u32) -> usize {
-    static LOOKS: OnceLock<Option<Sender<u32>>> = OnceLock::new();
-    let looks = LOOKS.get_or_init(|| {
+    static SCANS: OnceLock<Option<Sender<u32>>> = OnceLock::new();
+    let scans = SCANS.get_or_init(|| {
         let (sender, pids) = crossbeam_channel::unbounded();
-        let look = move || pids.iter().for_each(look_at);
-        thread::Builder::new().name("sockets".into()).spawn(look).ok().map(|_| sender)
+        let scan = move || pids.iter().for_each(scan_loop);
+        thread::Builder::new().name("sockets".into()).spawn(scan).ok().map(|_| sender)
     });
     let mut pods = PODS.lock().unwrap_or_else(PoisonError::into_inner);
     let now = Instant::now();
     pods.retain(|_, known| match known {
-        Known::Asked => true,
-        Known::Seen(at, _) => now.duration_since(*at) < LOOK_LASTS,
+        ScanState::Pending => true,
+        ScanState::Seen(at, _) => now.duration_since(*at) < SCAN_TTL,
     });
     let seen = match pods.get(&pid) {
-        Some(Known::Asked) => return 1,
-        Some(Known::Seen(_, count)) => *count,
+        Some(ScanState::Pending) => return 1,
+        Some(ScanState::Seen(_, count)) => *count,
         None => 1,
     };
-    // At most one look a pod is asked for at a time: that bounds the queue.
-    if looks.as_ref().is_some_and(|looks| looks.send(pid).is_ok()) {
-        pods.insert(pid, Known::Asked);
+    // Each pod has at most one request queued, which bounds the queue.
+    if scans.as_ref().is_some_and(|scans| scans.send(pid).is_ok()) {
+        pods.insert(pid, ScanState::Pending);
     }
     seen
 }
 
-fn look_at(pid: u32) {
+fn scan_loop(pid: u32) {
     let began = Instant::now();
-    let count = look(pid);
+    let count = scan(pid);
     let mut pods = PODS.lock().unwrap_or_else(PoisonError::into_inner);
-    pods.insert(pid, Known::Seen(Instant::now(), count));
+    pods.insert(pid, ScanState::Seen(Instant::now(), count));
     drop(pods);
     thread::sleep(began.elapsed() * PAUSE_SHARE);
 }
 
-fn look(pid: u32) -> usize {
+fn scan(pid: u32) -> usize {
     let Ok(netns) = File::open(format!("/proc/{pid}/ns/net")) else { return 0 };
-    // On a thread that ends afterwards, because its namespace stays changed.
-    let look = move || {
+    // The thread exits afterwards, because it stays in the namespace.
+    let scan = move || {
         let entered = sys::enter_netns(netns.as_fd());
         entered.map_or(0, |()| open(&sockets(true, OPEN | 1 << LISTEN)))
     };
-    let looking = thread::Builder::new().name("sockets".into()).spawn(look);
+    let looking = thread::Builder::new().name("sockets".into()).spawn(scan);
     looking.ok().and_then(|looking| looking.join().ok()).unwrap_or(0)
 }
 
@@ -328,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_a_pod_holds_up_nobody() {
+    fn scanning_a_pod_does_not_block_the_caller() {
         let mut pod = std::process::Command::new("unshare").args(["-n", "sleep", "30"]).spawn();
         let pod = pod.as_mut().unwrap();
         assert_eq!(connections(pod.id()), 1, "not known yet");
@@ -342,10 +349,10 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_others_with_a_pod_are_counted() {
+    fn inbound_connections_of_a_pod_are_counted() {
         let (sender, receiver) = std::sync::mpsc::channel();
         let (end, ended) = std::sync::mpsc::channel::<()>();
-        // A namespace where the only address besides the loopback's is the other end's as well.
+        // Both ends of a connection use the namespace's only non-loopback address.
         let pod = thread::spawn(move || {
             sys::unshare_netns().unwrap();
             for args in ["link set lo up", "addr add 10.9.8.7/32 dev lo"] {
@@ -354,10 +361,10 @@ mod tests {
             }
             let listener = TcpListener::bind("[::]:80").unwrap();
             let mine = TcpStream::connect("127.0.0.1:80").unwrap();
-            let look = || (sockets(true, OPEN | 1 << LISTEN), read(true, OPEN | 1 << LISTEN));
-            let before = look();
+            let scan = || (sockets(true, OPEN | 1 << LISTEN), read_proc(true, OPEN | 1 << LISTEN));
+            let before = scan();
             let theirs = TcpStream::connect("10.9.8.7:80").unwrap();
-            sender.send((before, look())).unwrap();
+            sender.send((before, scan())).unwrap();
             ended.recv().unwrap_or_default();
             drop((listener, mine, theirs));
         });

@@ -1,4 +1,4 @@
-//! The maximum segment size that TCP announces (RFC 9293, 3.7.1), lowered where the path takes less than both ends believe. Pure.
+//! TCP MSS clamping (RFC 9293, 3.7.1), for paths with a smaller MTU than both ends assume. No IO.
 
 use crate::wire::{self, Inner, PROTOCOL_TCP};
 
@@ -10,8 +10,8 @@ const OPTION_END: u8 = 0;
 const OPTION_NOP: u8 = 1;
 const OPTION_MSS: u8 = 2;
 
-/// Lowers what a SYN or SYN-ACK announces to what packets of `mtu` bytes hold; other packets stay as they are. `open`: the transport checksum is
-/// still the pseudo-header's sum.
+/// Lowers the MSS in a SYN or SYN-ACK to fit packets of `mtu` bytes, and leaves other packets
+/// alone. `open` means that the transport checksum is still partial.
 pub(crate) fn clamp(packet: &mut [u8], inner: &Inner, mtu: usize, open: bool) {
     if inner.protocol != PROTOCOL_TCP || inner.fragment {
         return;
@@ -33,13 +33,14 @@ pub(crate) fn clamp(packet: &mut [u8], inner: &Inner, mtu: usize, open: bool) {
     }
     *value = most.to_be_bytes();
     if !open {
-        // A value at an odd place lies across two of the summed words: there its bytes have each other's weight.
+        // A value at an odd offset straddles two checksum words, which swaps the weights of its
+        // bytes.
         let word = |value: u16| if at % 2 == 0 { value } else { value.swap_bytes() };
         wire::adjust(tcp, CHECKSUM_AT, &[(word(announced), word(most))], false);
     }
 }
 
-/// Where the value of the option lies.
+/// The offset of the MSS option's value.
 fn find(tcp: &[u8]) -> Option<usize> {
     let end = 4 * usize::from(tcp.get(12)? >> 4);
     let mut at = TCP_HEADER;
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_syn_announces_what_the_path_takes() {
+    fn the_mss_of_a_syn_is_clamped_to_the_path() {
         for (ipv4, most) in [(true, 1_176), (false, 1_156)] {
             // 1,360, at an even place and at an odd one.
             for options in [&[2, 4, 5, 80, 1, 3, 3, 7][..], &[1, 2, 4, 5, 80, 3, 3, 7]] {

@@ -1,23 +1,25 @@
-//! Names: what a pod finds by DNS at its gateway's address, and at 127.0.0.11 as with Docker.
+//! The DNS server for pods. It listens at their gateway address and, as in Docker, at 127.0.0.11.
 //!
 //! ```text
 //!   pod ──:53──▶ data thread ──▶ namespace of its own ──▶ server ──▶ directory (apps, replicas)
-//!                                                            └─────▶ forwarder ──▶ the host's resolvers
+//!                                                            └─────▶ forwarder ──▶ upstreams
 //! ```
 //!
-//! The server's sockets are in a network namespace that holds nothing else: no port 53 of the host is in the way, no firewall of
-//! the host drops what pods ask, and pods reach nothing of the host by asking. What goes outside is sent from the host's own namespace.
+//! The server's sockets are in a network namespace of their own. So port 53 on the host does not
+//! conflict, the host's firewall cannot drop queries, and pods cannot reach the host through it.
+//! Upstream queries are sent from the host's namespace.
 //!
-//! | name | means |
+//! | name | resolves to |
 //! |---|---|
-//! | `web`, `web.NAMESPACE` | the app's address; where it has none as `pods.web` |
-//! | `pods.web`, `pods.web.NAMESPACE` | all ready replicas; while there are none, those that run |
-//! | `0.web`, `0.web.NAMESPACE` | one replica, ready or not: members of a cluster find each other before they serve |
+//! | `web`, `web.NAMESPACE` | the app's service address; without one, like `pods.web` |
+//! | `pods.web`, `pods.web.NAMESPACE` | all ready replicas; if there are none, the running ones |
+//! | `0.web`, `0.web.NAMESPACE` | one replica, even if not ready, so peers can find each other |
 //! | `_http._tcp.web` (SRV) | the same replicas with the port that the spec calls `http` |
 //! | `web` (TXT) | the app's labels |
-//! | any of them with `.quelea` behind it | the same, and never asked outside |
+//! | any of them with the suffix `.quelea` | the same, and never forwarded |
 //!
-//! A name of two or three labels that is no app's is asked outside: a namespace may be called like a top-level domain.
+//! A name of two or three labels that matches no app is forwarded, because a namespace may have the
+//! name of a top-level domain.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -31,7 +33,7 @@ mod server;
 pub use directory::Directory;
 pub use server::{Server, Stats};
 
-/// The newest directory, shared between who makes it and who answers from it.
+/// The latest directory, written by the agent and read by the DNS server.
 #[derive(Debug, Default)]
 pub struct Shelf(Mutex<Arc<Directory>>);
 
@@ -40,7 +42,7 @@ impl Shelf {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = directory;
     }
 
-    /// The one to answer from.
+    /// The current snapshot.
     pub fn get(&self) -> Arc<Directory> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

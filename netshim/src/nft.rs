@@ -1,19 +1,21 @@
-//! The host's firewall as the pods' network needs it: one table of nftables, written whole at each change, in one transaction and without
-//! the program `nft`. Nobody else's rules are touched.
+//! The host firewall for the pod network: one nftables table, rewritten in a single transaction on
+//! each change, without the `nft` program. Other tables are not touched.
 //!
 //! ```text
-//!  input        from mesh0: replies and pings; what else is meant for the host is refused
-//!  forward      TCP from and to mesh0 keeps to the MTU of the way out
-//!               to mesh0: replies and published ports; what a neighbour routes to pods by himself is dropped
-//!  prerouting   published ports ─▶ the address of their service, by two maps
-//!  output       the same for the machine's own programs, which ask 127.0.0.1 as well
-//!  postrouting  from mesh0 to anywhere else: masquerade
+//! input        from mesh0: accept replies and pings, reject the rest
+//! forward      clamp the MSS of TCP from and to mesh0
+//!              to mesh0: accept replies and published ports, drop the rest
+//! prerouting   DNAT of published ports to their service address, through two maps
+//! output       the same for the host's own programs, including 127.0.0.1
+//! postrouting  from mesh0 to anywhere else: masquerade
 //! ```
 //!
-//! Others may take it away: `flush ruleset`, with which Debian's `/etc/nftables.conf` begins, deletes the tables of all. [`Table`] notices.
-//! A table with an owner would be spared, but then a saved ruleset that names it could not be loaded any more.
+//! Other programs may delete it: Debian's `/etc/nftables.conf` begins with `flush ruleset`.
+//! [`Table`] detects that. An owned table would be spared, but then a saved ruleset that names it
+//! could no longer be loaded.
 //!
-//! IPv4 only, as [`crate::forwarding::OwnPrefixes::egress`]. Of IPv6 nothing is forwarded, and what is meant for the host is refused as well.
+//! Only IPv4 is forwarded (see `OwnPrefixes::egress`). IPv6 from pods is rejected, also when it is
+//! addressed to the host.
 
 mod message;
 mod rule;
@@ -33,30 +35,31 @@ use message::{
 };
 use rule::{ESTABLISHED, NFPROTO_IPV4, RELATED, Step, TCP, UDP};
 
-/// The name of the table.
 pub const TABLE: &str = "quelea";
 
-/// Elements of a map in one message: its length has 16 bits.
+/// The most map elements per message, because an attribute's length has 16 bits.
 const ELEMENTS_MAX: usize = 1024;
-/// Transactions of others between two of ours before the table counts as unknown.
+/// How often a write is repeated if other transactions interleave with it. After that the table's
+/// state counts as unknown.
 const TRIES_MAX: usize = 4;
 
-/// Ports of this machine that lead to a service.
+/// A range of host ports that is forwarded to a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortMapping {
     pub tcp: bool,
-    /// The port that the world asks, the first of a range.
+    /// The first host port.
     pub port: u16,
-    /// The last; the same where it is one.
+    /// The last host port; equal to `port` for a single one.
     pub end_port: u16,
-    /// Of this machine; all that it has where there is none. What is at 127.0.0.1 this machine alone reaches.
+    /// The host address; `None` means all of them. Only the host itself can reach a port on
+    /// 127.0.0.1.
     pub address: Option<Ipv4Addr>,
     /// The service, and its first port.
     pub to: (Ipv4Addr, u16),
 }
 
 impl PortMapping {
-    /// Each port, and where it leads.
+    /// Each host port with its target.
     pub fn ports(self) -> impl Iterator<Item = (u16, (Ipv4Addr, u16))> {
         let (ip, first) = self.to;
         (self.port..=self.end_port).zip(first..=u16::MAX).map(move |(port, to)| (port, (ip, to)))
@@ -71,7 +74,7 @@ impl PortMapping {
             && (self.port..=self.end_port).contains(&one.port)
     }
 
-    /// What is left of them without some, in ranges.
+    /// The ranges that remain without the ports in `some`.
     #[must_use]
     pub fn without(self, some: &[InUse]) -> Vec<Self> {
         let mut left: Vec<Self> = Vec::new();
@@ -81,7 +84,7 @@ impl PortMapping {
         let mut next = u32::from(self.port);
         for end in gone.into_iter().map(u32::from).chain([u32::from(self.end_port) + 1]) {
             if next < end {
-                // Both are ports, and the offset is below the number of them.
+                // Both values are ports, so they fit 16 bits.
                 let (port, end_port) = (next as u16, (end - 1) as u16);
                 let to = (self.to.0, self.to.1.saturating_add(port - self.port));
                 left.push(Self { port, end_port, to, ..self });
@@ -92,10 +95,10 @@ impl PortMapping {
     }
 }
 
-/// Writes the table anew.
+/// Replaces the table.
 ///
 /// # Errors
-/// [`Error::Netlink`]: no privilege, or a kernel without nf_tables. What was there before stays.
+/// [`Error::Netlink`] without privileges or nf_tables. The previous table stays.
 pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
     table(published).commit().map_err(|errno| failed("write the firewall's table", errno))
 }
@@ -107,7 +110,7 @@ pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
 pub fn remove() -> Result<(), Error> {
     let mut batch = Batch::default();
     let own = || attribute(1, &text(TABLE));
-    // Made if it is missing, so that it can be deleted.
+    // Creating it first makes the deletion succeed if it was missing.
     batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     batch.message(DELETE_TABLE, NLM_F_ACK, &[own()]);
     batch.commit().map_err(|errno| failed("delete the firewall's table", errno))
@@ -117,13 +120,13 @@ fn failed(op: &'static str, errno: io::Error) -> Error {
     Error::Netlink { op, object: format!("{TABLE} (nf_tables)"), errno }
 }
 
-/// Lets this machine pass packets on between its interfaces, as pods need it to reach the outside. `true` if it did not before.
+/// Enables IP forwarding, which pods need for egress. Returns `true` if it was disabled.
 ///
 /// # Errors
 /// [`Error::File`].
 pub fn forward() -> Result<bool, Error> {
     let mut changed = false;
-    // The first sets it for all interfaces, whatever they had.
+    // The first sysctl overrides the setting of every interface.
     for name in ["ip_forward", "conf/mesh0/forwarding"] {
         let path = format!("/proc/sys/net/ipv4/{name}");
         let failed = |op, errno| Error::File { op, path: path.clone(), errno };
@@ -133,7 +136,7 @@ pub fn forward() -> Result<bool, Error> {
                 std::fs::write(&path, "1").map_err(|errno| failed("write", errno))?;
                 changed = true;
             }
-            // An interface that is made later takes over what holds for all.
+            // An interface that is created later inherits the global setting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(errno) => return Err(failed("read", errno)),
         }
@@ -141,7 +144,8 @@ pub fn forward() -> Result<bool, Error> {
     Ok(changed)
 }
 
-/// The ports that the table leads to services, as an earlier agent may have left it; not those that programs of this machine keep at its loopback.
+/// The published ports in the kernel's table, which an earlier agent may have written. It omits
+/// loopback ports reserved for host programs.
 ///
 /// # Errors
 /// [`Error::Netlink`].
@@ -162,63 +166,64 @@ pub fn published() -> Result<Vec<PortMapping>, Error> {
     Ok(found)
 }
 
-/// The table as it was written last, to notice what others do to it.
+/// The table as it was last written, for detecting changes by other programs.
 #[derive(Debug, Default)]
 pub struct Table {
-    seen: Option<Seen>,
+    fingerprint: Option<Fingerprint>,
 }
 
 #[derive(Debug)]
-struct Seen {
-    /// The newest transaction of that time, whoever's.
+struct Fingerprint {
+    /// The ruleset generation at that time.
     generation: u32,
-    /// What the kernel said of the table: a rule that is deleted or added changes it.
+    /// A hash of the kernel's dump of the table.
     hash: u64,
 }
 
 impl Table {
-    /// Writes the table anew.
+    /// Replaces the table.
     ///
     /// # Errors
     /// As [`apply`].
     pub fn write(&mut self, published: &[PortMapping]) -> Result<(), Error> {
         let look = |errno| failed("read the firewall's table", errno);
-        self.seen = None;
+        self.fingerprint = None;
         for _ in 0..TRIES_MAX {
             let before = message::generation().map_err(look)?;
             apply(published)?;
             let hash = hash().map_err(look)?;
-            // If somebody else had a transaction meanwhile, this may be what it left. The kernel leaves out 0.
+            // If another transaction came in between, the hash may describe its result. The kernel
+            // skips generation 0.
             let generation = before.wrapping_add(1).max(1);
             if message::generation().map_err(look)? == generation {
-                self.seen = Some(Seen { generation, hash });
+                self.fingerprint = Some(Fingerprint { generation, hash });
                 break;
             }
         }
         Ok(())
     }
 
-    /// Whether the table is as it was written. One small question while nobody changes any firewall.
+    /// Whether the table is unchanged. While no ruleset changes, this costs one small request.
     ///
     /// # Errors
     /// [`Error::Netlink`].
-    pub fn is_whole(&mut self) -> Result<bool, Error> {
+    pub fn is_intact(&mut self) -> Result<bool, Error> {
         let look = |errno| failed("read the firewall's table", errno);
-        let Some(seen) = &mut self.seen else { return Ok(false) };
+        let Some(fingerprint) = &mut self.fingerprint else { return Ok(false) };
         let generation = message::generation().map_err(look)?;
-        if generation == seen.generation {
+        if generation == fingerprint.generation {
             return Ok(true);
         }
-        if hash().map_err(look)? != seen.hash {
+        if hash().map_err(look)? != fingerprint.hash {
             return Ok(false);
         }
-        // Of before the look: what came in between is looked at next time.
-        seen.generation = generation;
+        // This generation was read before the check, so a change in between is caught next time.
+        fingerprint.generation = generation;
         Ok(true)
     }
 }
 
-/// What the kernel has of the table, with the numbers that it gives to each thing only once.
+/// Hashes the kernel's dump of the table, including handles, which are never reused.
 fn hash() -> io::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let own = || attribute(1, &text(TABLE));
@@ -229,7 +234,7 @@ fn hash() -> io::Result<u64> {
     }
     found(message::dump(GET_RULE, &[own()], |body| body.hash(&mut hasher)))?;
     for map in [&BY_PORT, &BY_ADDRESS] {
-        // A hash table of the kernel's has no order.
+        // The kernel lists elements in no particular order.
         let mut sum = 0_u64;
         elements(map, |element| {
             let mut one = DefaultHasher::new();
@@ -250,7 +255,7 @@ fn elements(map: &Map, mut each: impl FnMut(&[u8])) -> io::Result<()> {
     }))
 }
 
-/// What is missing has nothing in it.
+/// Treats a missing object as empty.
 fn found(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| match error.raw_os_error() {
         Some(libc::ENOENT) => Ok(()),
@@ -258,7 +263,7 @@ fn found(result: io::Result<()>) -> io::Result<()> {
     })
 }
 
-/// Where packets are looked at, and when beside the rules of others (linux/netfilter_ipv4.h).
+/// A base chain with its hook and priority (linux/netfilter_ipv4.h).
 struct Chain {
     name: &'static str,
     kind: &'static str,
@@ -269,26 +274,27 @@ struct Chain {
 const PREROUTING: Chain = Chain { name: "prerouting", kind: "nat", hook: 0, priority: -100 };
 const INPUT: Chain = Chain { name: "input", kind: "filter", hook: 1, priority: 0 };
 const FORWARD: Chain = Chain { name: "forward", kind: "filter", hook: 2, priority: 0 };
-/// What the machine's own programs send to a published port.
+/// For connections from host programs to a published port.
 const OUTPUT: Chain = Chain { name: "output", kind: "nat", hook: 3, priority: -100 };
 const POSTROUTING: Chain = Chain { name: "postrouting", kind: "nat", hook: 4, priority: 100 };
 const CHAINS: [&Chain; 5] = [&PREROUTING, &INPUT, &FORWARD, &OUTPUT, &POSTROUTING];
 
-/// Where published ports lead. A rule for each port would cost each packet all of them.
+/// A map from published ports to targets. One rule per port would make every packet traverse them
+/// all.
 struct Map {
     name: &'static str,
     /// Its number within the transaction.
     id: u32,
-    /// Six bits for each part of a key, as `nft` numbers types: it prints them by this.
+    /// Six bits per key part, in the type numbering that `nft` needs to print the map.
     key_type: u32,
     key_len: u32,
 }
 
 const IP_AND_PORT: u32 = 7 << 6 | 13;
 const PROTOCOL_AND_PORT: u32 = 12 << 6 | 13;
-/// Ports of all addresses of this machine.
+/// Ports published on all host addresses.
 const BY_PORT: Map = Map { name: "published", id: 1, key_type: PROTOCOL_AND_PORT, key_len: 8 };
-/// Ports of one address alone.
+/// Ports published on one address.
 const BY_ADDRESS: Map =
     Map { name: "published_at", id: 2, key_type: 7 << 12 | PROTOCOL_AND_PORT, key_len: 12 };
 
@@ -300,7 +306,8 @@ fn table(published: &[PortMapping]) -> Batch {
     };
     let mut batch = Batch::default();
     let own = || attribute(1, &text(TABLE));
-    // Made if it is missing, so that it can be deleted; then made anew. All of it happens at once or not at all.
+    // Create, delete and create again, so that this works whether or not the table exists. The
+    // transaction is atomic.
     batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     batch.message(DELETE_TABLE, 0, &[own()]);
     batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
@@ -314,7 +321,8 @@ fn table(published: &[PortMapping]) -> Batch {
     }
     let from_pods = InterfaceIn(true);
     let to_pods = InterfaceOut(true);
-    // Only replies: what was begun while the table was missing does not go on.
+    // Only replies are accepted, which cuts connections that were opened while the table was
+    // missing.
     let replies = State(ESTABLISHED | RELATED);
     let v4 = Family(NFPROTO_IPV4);
     let (all, one) = (Translate(BY_PORT.name), TranslateByAddress(BY_ADDRESS.name));
@@ -324,19 +332,21 @@ fn table(published: &[PortMapping]) -> Batch {
         (&INPUT, &[from_pods, Protocol(58), IcmpType(128), Accept]),
         (&INPUT, &[from_pods, Protocol(TCP), Reset]),
         (&INPUT, &[from_pods, Refuse]),
-        // ICMP that would say so later is dropped by many, and an app's own address has nobody to hear it.
+        // Many networks drop ICMP "too big", and nothing receives it at a service address.
         (&FORWARD, &[from_pods, Protocol(TCP), Syn, ClampSegments]),
         (&FORWARD, &[to_pods, Protocol(TCP), Syn, ClampSegments]),
         (&FORWARD, &[to_pods, replies, Reply, Accept]),
         (&FORWARD, &[to_pods, Translated(true), Accept]),
         (&FORWARD, &[to_pods, Drop]),
-        // Nobody else reaches what is published at 127.0.0.1: a neighbour can send such packets, and they are translated before the kernel refuses them.
+        // A neighbour can send packets to 127.0.0.1, and DNAT runs before the kernel rejects them.
+        // They must not reach a port published on loopback.
         (&PREROUTING, &[v4, ToNoLoopback, one]),
         (&PREROUTING, &[v4, ToNoLoopback, ToThisMachine, all]),
         (&OUTPUT, &[v4, one]),
         (&OUTPUT, &[v4, ToThisMachine, all]),
         (&POSTROUTING, &[v4, from_pods, InterfaceOut(false), Masquerade]),
-        // A program of this machine that asks its own published port gets mesh0's address: to that every pod knows the way.
+        // A host program that connects to a published port gets mesh0's address, to which every pod
+        // has a route.
         (&POSTROUTING, &[v4, to_pods, FromThisMachine, Translated(true), Masquerade]),
     ] {
         let expressions: Vec<Vec<u8>> = rule.iter().flat_map(|step| step.expressions()).collect();
@@ -347,7 +357,7 @@ fn table(published: &[PortMapping]) -> Batch {
             &[own(), chain, nested(4, &expressions)],
         );
     }
-    // It is there already.
+    // The table already exists; this message only requests the acknowledgement.
     batch.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, &[own()]);
     batch
 }

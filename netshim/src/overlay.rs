@@ -1,4 +1,4 @@
-//! The data thread: TUNs and the UDP socket, driven by mio. Decides nothing itself.
+//! The overlay's public interface: starts the data thread and sends it commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,7 +20,7 @@ use crate::keys::{Psk, PublicKey, SecretKey};
 use crate::pmtu::PathState;
 use crate::policy::Rules;
 use crate::service::Table;
-pub use crate::session::PEERS_MAX;
+use crate::session::PEERS_MAX;
 use crate::session::{Identity, Sessions};
 use crate::{Error, podnet, sys};
 
@@ -31,15 +31,16 @@ use engine::Engine;
 pub(crate) use engine::fuzz;
 use thread::{DataThread, Parts, SystemRng};
 
-/// What an overlay is made of.
+/// The overlay's settings.
 #[derive(Clone)]
 pub struct Config {
     /// The UDP address to bind; port 0 picks one, see [`Overlay::local_addr`].
     pub bind: SocketAddr,
     pub static_key: SecretKey,
     pub psk: Psk,
-    /// Grows with every start of the overlay (a generation kept on disk, or the wall clock in ms): a recorded handshake of an earlier one is refused by
-    /// it. If it falls, peers refuse us until [`crate::session::REJECT_AFTER_US`] has passed.
+    /// Must increase with every start (a generation on disk, or the wall clock in ms), so that
+    /// replayed handshakes are rejected. If it decreases, peers reject this node for up to three
+    /// minutes.
     pub boot: u64,
     /// Largest packet of pods, in bytes; the same in [`crate::podnet::PodConfig`].
     pub mtu: u16,
@@ -51,7 +52,8 @@ pub struct Config {
     pub prefix6: Prefix6,
     /// The flock's IPv6 prefix.
     pub overlay6: Prefix6,
-    /// Whether pods may send to addresses outside of the overlay, through the host's interface (which must forward and masquerade).
+    /// Whether pods may send to addresses outside of the overlay, through the host's interface
+    /// (which must forward and masquerade).
     pub egress: bool,
     /// Whether to use UDP segmentation offload. `Auto` probes; `Off` is the kill switch.
     pub gso: Gso,
@@ -60,7 +62,7 @@ pub struct Config {
 /// Use of UDP_SEGMENT and UDP_GRO on the underlay socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gso {
-    /// Use what the kernel knows; given up at run time when a send with it fails.
+    /// Use offloads if the kernel supports them, and stop when a send with them fails.
     Auto,
     Off,
 }
@@ -86,19 +88,20 @@ pub struct RejectedPeer {
     pub why: &'static str,
 }
 
-/// A running overlay: one data thread. Dropping it ends the thread and closes its fds; TUNs and pods stay.
+/// A running overlay: one data thread. Dropping it ends the thread and closes its fds; TUNs and
+/// pods stay.
 pub struct Overlay {
     local_addr: SocketAddr,
     commands: Sender<Command>,
     waker: Arc<Waker>,
     closed: Receiver<OwnedFd>,
     counters: Arc<Counters>,
-    shared: Arc<Shared>,
-    list: Mutex<List>,
+    shared: Arc<SharedStatus>,
+    list: Mutex<RouteInputs>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the data thread is told.
+/// A command for the data thread.
 enum Command {
     Peers { peers: Vec<Peer>, own: OwnPrefixes },
     AddPod { addr: PodAddr, tun: OwnedFd, offload: bool },
@@ -111,18 +114,18 @@ enum Command {
     Stop,
 }
 
-/// What the data thread tells besides counters.
-struct Shared {
+/// The status that the data thread publishes, besides counters.
+struct SharedStatus {
     gso: AtomicBool,
     sessions: AtomicU64,
-    /// Where the peers are that have one.
+    /// The endpoints of peers with an established session.
     up: Mutex<Vec<SocketAddr>>,
-    /// The paths that take less than pods send.
+    /// The paths with a smaller MTU than the pods'.
     narrow: Mutex<BTreeMap<SocketAddr, PathState>>,
 }
 
-/// The lists that routes are made of; kept here because each of the two may change alone.
-struct List {
+/// The inputs of the routing table, kept because peers and own prefixes change separately.
+struct RouteInputs {
     own: OwnPrefixes,
     public_key: PublicKey,
     peers: Vec<Peer>,
@@ -144,7 +147,7 @@ impl Overlay {
         let (commands, inbox) = crossbeam_channel::bounded(COMMANDS_MAX);
         let (graveyard, closed) = crossbeam_channel::bounded(COMMANDS_MAX);
         let counters = Arc::new(Counters::default());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedStatus {
             gso: AtomicBool::new(gso),
             sessions: AtomicU64::new(0),
             up: Mutex::default(),
@@ -179,7 +182,7 @@ impl Overlay {
             .name("overlay".into())
             .spawn(move || data.run())
             .map_err(thread_error("start"))?;
-        let list = Mutex::new(List { own, public_key, peers: Vec::new() });
+        let list = Mutex::new(RouteInputs { own, public_key, peers: Vec::new() });
         let thread = Some(thread);
         Ok(Self { local_addr, commands, waker, closed, counters, shared, list, thread })
     }
@@ -188,8 +191,9 @@ impl Overlay {
         self.local_addr
     }
 
-    /// Replaces the whole list of peers. Sessions of peers whose key and endpoint did not change go on. Returns those left out: the prefix of
-    /// another peer or ours, no node prefix, our own key, or over [`PEERS_MAX`]; of two with the same prefix or key the lower name stays.
+    /// Replaces the list of peers. Sessions continue if a peer's key and endpoint are unchanged.
+    /// Returns the rejected peers: those with a duplicate or invalid prefix, with our own key, or
+    /// beyond `PEERS_MAX`. Of two with the same prefix or key, the lower name is kept.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -211,10 +215,12 @@ impl Overlay {
         self.send_list(&list)
     }
 
-    /// Connects a pod. A pod with the same addresses is replaced. `tun` becomes non-blocking, also for those who hold a duplicate.
+    /// Connects a pod, replacing any with the same addresses. `tun` becomes non-blocking, and so do
+    /// its duplicates.
     ///
     /// # Errors
-    /// [`Error::Config`] if the addresses do not belong together (see [`crate::ipam::PodAddresses`]), [`Error::Tun`] if `tun` is no TUN, [`Error::Full`],
+    /// [`Error::Config`] if the addresses do not belong together (see
+    /// [`crate::ipam::PodAddresses`]), [`Error::Tun`] if `tun` is no TUN, [`Error::Full`],
     /// [`Error::Stopped`].
     pub fn add_pod(&self, ip4: Ipv4Addr, ip6: Ipv6Addr, tun: OwnedFd) -> Result<(), Error> {
         let addr = PodAddr { ip4, ip6 };
@@ -228,7 +234,8 @@ impl Overlay {
         self.send(Command::AddPod { addr, tun, offload })
     }
 
-    /// Disconnects a pod, named by either address. Packets to it are answered with ICMP unreachable from then on.
+    /// Disconnects a pod, named by either address. Packets to it are answered with ICMP unreachable
+    /// from then on.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -245,7 +252,8 @@ impl Overlay {
         self.send(Command::Host { tun, offload })
     }
 
-    /// Connects the name server's namespace: what pods send to port 53 of their gateway goes there.
+    /// Connects the DNS server's namespace, which gets the packets that pods send to port 53 of
+    /// their gateway.
     ///
     /// # Errors
     /// As [`Overlay::add_pod`].
@@ -254,8 +262,8 @@ impl Overlay {
         self.send(Command::Names { tun, offload })
     }
 
-    /// Replaces the services and the ports by which they are reached from outside. Established connections to replicas that are not in it any more
-    /// are reset.
+    /// Replaces the services and published ports. Established connections to removed replicas are
+    /// reset.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -263,7 +271,7 @@ impl Overlay {
         self.send(Command::Services(Box::new(table)))
     }
 
-    /// Replaces the rules of who may speak with whom. Established connections go on.
+    /// Replaces the network policy. Established connections continue.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -271,18 +279,18 @@ impl Overlay {
         self.send(Command::Rules(Box::new(rules)))
     }
 
-    /// The peers, each with whether a session with it is up. One that was not spoken with has none.
+    /// Each peer and whether it has a session. Sessions are opened on demand.
     pub fn peers(&self) -> Vec<(Peer, bool)> {
-        // A panic while it was held left a whole list.
+        // The list stays consistent even if a holder panicked.
         let up = self.shared.up.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         let peers = self.list().peers.clone();
         peers.into_iter().map(|peer| (peer.clone(), up.contains(&peer.endpoint))).collect()
     }
 
-    /// The peers whose path takes less than pods send, each with its MTU in bytes; `None` where not even [`LINK_MTU_MIN`] passes. Pods send
-    /// as ever, in smaller segments and pieces.
+    /// The peers whose path MTU is below the pods' MTU, with that MTU; `None` if it is even below
+    /// [`LINK_MTU_MIN`]. Pod traffic still passes, in smaller segments and pieces.
     pub fn narrow_paths(&self) -> Vec<(String, Option<u16>)> {
-        // A panic while it was held left a whole list.
+        // The list stays consistent even if a holder panicked.
         let narrow = self.shared.narrow.lock();
         let narrow = narrow.unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         if narrow.is_empty() {
@@ -302,7 +310,8 @@ impl Overlay {
         known.collect()
     }
 
-    /// Keeps connections to services in a file, in memory at best, and goes on with those that it has: they outlive the agent.
+    /// Persists service connections in a file, ideally on tmpfs, and restores those in it, so that
+    /// they survive an agent restart.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -310,7 +319,8 @@ impl Overlay {
         self.send(Command::Flows(file))
     }
 
-    /// Whether pods may send outside of the overlay: only once the host's firewall keeps them from the host itself.
+    /// Allows or forbids egress. Allow it only once the firewall keeps pods from reaching the host
+    /// itself.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
@@ -329,12 +339,12 @@ impl Overlay {
         stats
     }
 
-    fn list(&self) -> MutexGuard<'_, List> {
-        // A panic of another caller left a whole list: it is replaced, never edited.
+    fn list(&self) -> MutexGuard<'_, RouteInputs> {
+        // The list is replaced as a whole, so it stays consistent even if a holder panicked.
         self.list.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn send_list(&self, list: &List) -> Result<(), Error> {
+    fn send_list(&self, list: &RouteInputs) -> Result<(), Error> {
         self.send(Command::Peers { peers: list.peers.clone(), own: list.own })
     }
 
@@ -347,7 +357,8 @@ impl Overlay {
         self.waker.wake().map_err(|errno| Error::Thread { op: "wake", errno })
     }
 
-    /// Closes the fds that the data thread is done with: not on that thread, as a close may take milliseconds.
+    /// Closes the descriptors that the data thread has released. A close may take milliseconds, too
+    /// long for that thread.
     fn collect(&self) {
         self.closed.try_iter().for_each(drop);
     }
@@ -356,7 +367,7 @@ impl Overlay {
 impl std::ops::Drop for Overlay {
     fn drop(&mut self) {
         let _ = self.send(Command::Stop);
-        // If the command did not fit, the channel's end does it.
+        // If the queue was full, closing the channel stops the thread.
         let (nowhere, _) = crossbeam_channel::bounded(1);
         self.commands = nowhere;
         let _ = self.waker.wake();
@@ -369,14 +380,15 @@ impl std::ops::Drop for Overlay {
 
 /// Commands that wait for the data thread; more are refused with [`Error::Full`].
 pub const COMMANDS_MAX: usize = 1_024;
-/// The least MTU of IPv6: of pods, and of what lies between two nodes.
+/// IPv6's minimum MTU, which applies to pods and to the path between nodes.
 pub const LINK_MTU_MIN: u16 = 1_280;
 /// A datagram must fit a batch.
 const MTU_MAX: u16 = 9_900;
 /// Socket buffers: some tens of large packets.
 const SOCKET_BUFFER_BYTES: libc::c_int = 4 << 20;
 
-/// How many full segments one send call takes: TCP of pods is told not to make larger packets, so that each is one call.
+/// The number of full segments per send call. Pods' GSO size is limited to this, so that each large
+/// packet is one call.
 pub(crate) fn batch_segments(mtu: u16) -> u32 {
     let datagram = usize::from(mtu) + crate::wire::DATA_OVERHEAD;
     let segments = (engine::BATCH_MAX_BYTES / datagram).clamp(1, engine::BATCH_MAX_SEGMENTS);
@@ -408,7 +420,7 @@ fn check(config: &Config) -> Result<OwnPrefixes, Error> {
     })
 }
 
-/// Binds and tunes the socket; says whether segmentation offload may be tried.
+/// Binds and tunes the socket, and returns whether segmentation offload is available.
 fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
     let bind_error = |errno| Error::Bind { addr: config.bind, errno };
     let udp = UdpSocket::bind(config.bind).map_err(bind_error)?;
@@ -416,7 +428,8 @@ fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
     for (force, plain) in
         [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
     {
-        // Without CAP_NET_ADMIN up to the system's limit; smaller buffers only drop sooner.
+        // Without CAP_NET_ADMIN the system's limit applies. Smaller buffers only drop packets
+        // sooner.
         if sys::set_option(&udp, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES).is_err() {
             let _ = sys::set_option(&udp, libc::SOL_SOCKET, plain, SOCKET_BUFFER_BYTES);
         }
@@ -432,7 +445,7 @@ fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
         return Ok((udp, false));
     }
     let _ = sys::set_option(&udp, libc::SOL_UDP, libc::UDP_GRO, 1);
-    // A kernel that knows the option may be asked per call; 0 leaves the socket itself as it is.
+    // This probes for the option, which is then set per call. A value of 0 changes nothing.
     let gso = sys::set_option(&udp, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
     Ok((udp, gso))
 }
@@ -447,8 +460,8 @@ fn has_aes() -> bool {
     aes
 }
 
-/// Sorts out the peers that cannot be.
-fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<RejectedPeer>) {
+/// Separates valid peers from rejected ones.
+fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPeer>) {
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     let mut refused = Vec::new();
     let mut kept: Vec<Peer> = Vec::new();
@@ -460,9 +473,9 @@ fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<RejectedPeer>) {
         } else if keys.contains(&peer.public_key) {
             Some("another peer has its key")
         } else if peer.prefix4.is_some_and(|p| own.range4.index_of(p).is_none()) {
-            Some("its IPv4 prefix is no node's /24 of the flock's range")
+            Some("its IPv4 prefix is not a node's /24 of the flock's range")
         } else if !forwarding::is_node_prefix6(peer.prefix6, own.overlay6) {
-            Some("its IPv6 prefix is no /96 of the flock's")
+            Some("its IPv6 prefix is not a /96 of the flock's")
         } else if peer.prefix6 == own.prefix6 || sixes.contains(&peer.prefix6) {
             Some("its IPv6 prefix is another node's")
         } else if kept.len() >= PEERS_MAX {
@@ -477,7 +490,8 @@ fn admit(mut peers: Vec<Peer>, list: &List) -> (Vec<Peer>, Vec<RejectedPeer>) {
         keys.insert(peer.public_key);
         sixes.insert(peer.prefix6);
         let mut peer = peer;
-        // A contested IPv4 prefix is settled by `ipam` soon; until then the peer keeps its IPv6 one.
+        // `ipam` soon resolves an IPv4 prefix conflict. Until then the peer keeps only its IPv6
+        // prefix.
         if let Some(prefix4) = peer.prefix4
             && (Some(prefix4) == own.prefix4 || !fours.insert(prefix4))
         {

@@ -1,18 +1,20 @@
-//! How long a datagram to each peer may be: found by probes (RFC 8899), as ICMP is often dropped and never authentic. Pure.
+//! Path MTU discovery by probing (RFC 8899), because ICMP is often dropped and never authenticated.
+//! No IO.
 //!
 //! ```text
-//!   session up ─▶ Greet ── the full size is answered ──────────────────────────▶ Idle(found)
-//!                  │ └──── a short probe alone is ─▶ Search ── nothing between ──▶ │  ▲
-//!                  │                                  ▲  what passes and what not  │  │ answered
-//!                  │                                  └──── not answered ── Check ◀┘──┘
-//!                  └─ nothing, [`GREETINGS_MAX`] times: an older build            in use, each second
+//! session up ─▶ DetectSupport ── full size answered ───────────────────▶ Idle(found)
+//!                │ └── only the short probe ─▶ Search ── converged ─────▶ │  ▲
+//!                │                              ▲            every second │  │ answered
+//!                │                              └── no answer ── Check ◀──┘──┘
+//!                └─ no answer, SUPPORT_PROBES_MAX times: an older build
 //! ```
 //!
-//! A probe is a datagram of its own that carries nothing, so that a search costs no packet of a pod and may send many sizes at once: each
-//! round leaves a tenth of the range. Idle peers get none.
+//! A probe is a separate datagram without payload, so a search loses no pod traffic and can try
+//! many sizes at once. Each round narrows the range to a tenth. Idle peers are not probed.
 //!
-//! Until a size was answered, and for good where not even that size is, datagrams are filled up to [`SAFE_BYTES`] only. A peer that answers
-//! no probe is an earlier build: its path is taken for full until this machine's own kernel refuses a datagram.
+//! Until a size is confirmed, and permanently if not even that size passes, datagrams are limited
+//! to [`SAFE_BYTES`]. A peer that answers no probe runs an earlier build; its path counts as
+//! full-size until this machine's kernel rejects a datagram.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,26 +24,30 @@ use heapless::Vec as FixedVec;
 use crate::session::PeerId;
 use crate::wire::DATA_OVERHEAD;
 
-/// What passes each underlay that carries IPv6 (MTU 1,280): BASE_PLPMTU of RFC 8899, less 48 bytes of IPv6 and UDP.
+/// The size that passes any IPv6-capable underlay (MTU 1,280): BASE_PLPMTU of RFC 8899, less 48
+/// bytes of IPv6 and UDP.
 pub(crate) const SAFE_BYTES: usize = 1_232;
-/// A probe that passes wherever a handshake does: whether the peer answers any.
-const GREETING_BYTES: usize = 64;
-/// Unanswered greetings after which a peer is taken for an earlier build.
-const GREETINGS_MAX: u8 = 3;
-/// What an earlier build's path is taken for once the kernel has refused the full size: pods' IPv6 needs 1,280 bytes.
+/// A probe small enough to pass wherever a handshake does. It tests whether the peer answers
+/// probes.
+const SUPPORT_PROBE_BYTES: usize = 64;
+/// After this many unanswered support probes, the peer is assumed to run an earlier build.
+const SUPPORT_PROBES_MAX: u8 = 3;
+/// The assumed size for an earlier build once the kernel has rejected the full size. Pods need
+/// 1,280 bytes for IPv6.
 const REFUSED_BYTES: usize = 1_280 + DATA_OVERHEAD;
 /// Probes of one round.
 const PROBES_MAX: usize = 12;
 
-/// An answer is waited for so long at most ...
-const ANSWER_US: u64 = 1_000_000;
-/// ... and after one has come, so long for those to probes that were sent together with it.
+/// The timeout of a round.
+const ROUND_TIMEOUT_US: u64 = 1_000_000;
+/// After the first reply, how long to wait for the others of the same round.
 const SPREAD_US: u64 = 100_000;
-/// The size in use is searched anew if a check of it is not answered by then.
-const DOUBT_US: u64 = 300_000;
-/// The size in use is checked so often: a path that shrinks holds TCP up for about as long.
+/// If the check of the current size is not answered within this time, a new search starts.
+const CHECK_TIMEOUT_US: u64 = 300_000;
+/// The interval of that check. A shrinking path stalls TCP for about this long.
 const CHECK_US: u64 = 1_000_000;
-/// A longer datagram is tried so often (PMTU_RAISE_TIMER; shorter than the 600 s of RFC 8899, as no data is lost by it).
+/// The interval for probing a larger size (PMTU_RAISE_TIMER). It is shorter than RFC 8899's 600 s,
+/// as probes carry no data.
 const RAISE_US: u64 = 10_000_000;
 /// A probe that found the socket full is sent again after this.
 const FULL_SOCKET_US: u64 = 10_000;
@@ -49,22 +55,22 @@ const FULL_SOCKET_US: u64 = 10_000;
 /// What is known of one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PathState {
-    /// Datagrams of pods' largest packets pass, or nothing is known to the contrary.
+    /// The pods' largest packets pass, or nothing is known to the contrary.
     Full,
     /// Longest datagram that passes, in bytes of UDP payload.
     Narrow(usize),
-    /// Not even [`SAFE_BYTES`] pass, though shorter ones do.
+    /// Not even `SAFE_BYTES` pass, though shorter ones do.
     TooNarrow,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Idle,
-    /// Asks whether the peer answers, for the n-th time.
-    Greet(u8),
-    /// Asks whether the size in use still passes.
+    /// Testing, for the n-th time, whether the peer answers probes.
+    DetectSupport(u8),
+    /// Checking that the current size still passes.
     Check,
-    /// Looks for the longest size between `passes` and `fails`.
+    /// Searching for the largest size between `passes` and `fails`.
     Search,
 }
 
@@ -74,21 +80,21 @@ struct Path {
     phase: Phase,
     /// The size in use.
     found: usize,
-    /// Whether `found` was confirmed, or given up to be.
+    /// Whether `found` is confirmed, or confirmation was abandoned.
     settled: bool,
-    /// Whether the peer answers probes, and so takes packets in pieces.
+    /// Whether the peer answers probes, which implies that it reassembles pieces.
     answers: bool,
     too_narrow: bool,
     /// Longest size that this search has confirmed; 0 for none.
     passes: usize,
     /// Shortest size that is known not to pass.
     fails: usize,
-    /// Sizes of the round under way, ascending, and the longest that was answered.
-    asked: FixedVec<usize, PROBES_MAX>,
-    heard: usize,
+    /// The sizes of the current round, ascending, and the largest that was answered.
+    probed: FixedVec<usize, PROBES_MAX>,
+    confirmed: usize,
     /// When the round ends.
     until_us: u64,
-    /// When the size in use, and a longer one, are to be asked for again.
+    /// When to check the current size again, and when to try a larger one.
     check_us: u64,
     raise_us: u64,
     armed_us: Option<u64>,
@@ -110,7 +116,7 @@ impl Paths {
         Self { full, paths: Vec::new(), timers: BTreeSet::new(), changed: false }
     }
 
-    /// Forgets the paths to peers that went or moved: their numbers are given again.
+    /// Drops the paths of removed or moved peers, because their ids are reused.
     pub(crate) fn set_peers(&mut self, endpoint: impl Fn(PeerId) -> Option<SocketAddr>) {
         for (n, slot) in (0..).zip(&mut self.paths) {
             if let Some(path) = slot.take_if(|path| endpoint(PeerId(n)) != Some(path.addr)) {
@@ -120,7 +126,7 @@ impl Paths {
         }
     }
 
-    /// A session with a peer was made or renewed: it may run another build than before.
+    /// Call this when a session is opened or renewed, as the peer may now run a different build.
     pub(crate) fn up(&mut self, now_us: u64, id: PeerId, addr: SocketAddr) {
         let at = usize::from(id.0);
         if self.paths.len() <= at {
@@ -131,7 +137,7 @@ impl Paths {
         let full = self.full;
         let path = slot.get_or_insert_with(|| Path::new(addr, full));
         if matches!(path.phase, Phase::Idle | Phase::Check) {
-            path.begin(Phase::Greet(1));
+            path.begin(Phase::DetectSupport(1));
             self.arm(id, now_us);
         }
     }
@@ -140,7 +146,8 @@ impl Paths {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Ends the rounds that are due and begins the next ones: `probe` is called with each datagram's size.
+    /// Ends the rounds that are due and begins the next ones: `probe` is called with each
+    /// datagram's size.
     pub(crate) fn timer(&mut self, now_us: u64, probes: &mut Vec<(PeerId, usize)>) {
         while let Some((at, id)) = self.timers.first().copied()
             && at <= now_us
@@ -150,14 +157,14 @@ impl Paths {
             let Some(path) = self.get_mut(id) else { continue };
             path.armed_us = None;
             let before = path.state(full);
-            if !path.asked.is_empty() && now_us >= path.until_us {
+            if !path.probed.is_empty() && now_us >= path.until_us {
                 path.conclude(now_us, full);
             }
-            if path.asked.is_empty() {
-                path.ask(now_us, full);
-                probes.extend(path.asked.iter().map(|size| (id, *size)));
+            if path.probed.is_empty() {
+                path.send_probes(now_us, full);
+                probes.extend(path.probed.iter().map(|size| (id, *size)));
             }
-            let until_us = (!path.asked.is_empty()).then_some(path.until_us);
+            let until_us = (!path.probed.is_empty()).then_some(path.until_us);
             let changed = path.state(full) != before;
             self.changed |= changed;
             if let Some(until_us) = until_us {
@@ -169,31 +176,32 @@ impl Paths {
     /// A peer has received a probe of this length.
     pub(crate) fn answered(&mut self, now_us: u64, id: PeerId, len: usize) {
         let Some(path) = self.get_mut(id) else { return };
-        // Not more than was asked, whatever is claimed.
-        let Some(longest) = path.asked.last().copied() else { return };
+        // The peer cannot confirm more than was probed.
+        let Some(longest) = path.probed.last().copied() else { return };
         path.answers = true;
-        path.heard = path.heard.max(len.min(longest));
-        let wait_us = if path.heard == longest { 0 } else { SPREAD_US };
+        path.confirmed = path.confirmed.max(len.min(longest));
+        let wait_us = if path.confirmed == longest { 0 } else { SPREAD_US };
         path.until_us = path.until_us.min(now_us + wait_us);
         let until_us = path.until_us;
         self.arm(id, until_us);
     }
 
-    /// This machine's kernel refused a datagram of this length: its own link is narrower.
+    /// Records that the local kernel rejected a datagram of this length, because its own link is
+    /// narrower.
     pub(crate) fn refused(&mut self, now_us: u64, id: PeerId, len: usize) {
         let full = self.full;
         let Some(path) = self.get_mut(id) else { return };
         let before = path.state(full);
         path.fails = path.fails.min(len);
-        path.asked.retain(|size| *size < len);
+        path.probed.retain(|size| *size < len);
         if path.found >= len {
             path.passes = 0;
             path.found = if path.answers { SAFE_BYTES } else { path.assumed(full) };
-            if path.answers && !matches!(path.phase, Phase::Greet(_)) {
+            if path.answers && !matches!(path.phase, Phase::DetectSupport(_)) {
                 path.begin(Phase::Search);
             }
         }
-        let again = path.asked.is_empty() && path.phase != Phase::Idle;
+        let again = path.probed.is_empty() && path.phase != Phase::Idle;
         let changed = path.state(full) != before;
         self.changed |= changed;
         if again {
@@ -204,16 +212,21 @@ impl Paths {
     /// The probes of a round could not be sent now.
     pub(crate) fn delayed(&mut self, now_us: u64, id: PeerId) {
         let Some(path) = self.get_mut(id) else { return };
-        path.asked.clear();
+        path.probed.clear();
         self.arm(id, now_us + FULL_SOCKET_US);
     }
 
-    /// Longest datagram for a peer. Called for those of [`SAFE_BYTES`] and more: who gets them is asked about it now and then.
+    /// The largest datagram for a peer. Calling this, for datagrams of [`SAFE_BYTES`] or more,
+    /// keeps the path's periodic probing active.
     pub(crate) fn room(&mut self, now_us: u64, id: PeerId) -> usize {
         let Some(path) = self.get_mut(id) else { return SAFE_BYTES };
         let found = path.found;
         if path.phase == Phase::Idle && now_us >= path.check_us {
-            path.begin(if path.answers { Phase::Check } else { Phase::Greet(GREETINGS_MAX) });
+            path.begin(if path.answers {
+                Phase::Check
+            } else {
+                Phase::DetectSupport(SUPPORT_PROBES_MAX)
+            });
             self.arm(id, now_us);
         }
         found
@@ -225,7 +238,7 @@ impl Paths {
         (path.state(self.full) != PathState::Full).then_some(path.found)
     }
 
-    /// Whether a peer puts packets together that come in several datagrams.
+    /// Whether the peer reassembles pieces.
     pub(crate) fn takes_pieces(&self, id: PeerId) -> bool {
         let path = self.paths.get(usize::from(id.0)).and_then(Option::as_ref);
         path.is_some_and(|path| path.answers)
@@ -237,7 +250,7 @@ impl Paths {
         all.filter(|(_, state)| *state != PathState::Full)
     }
 
-    /// Whether [`Paths::states`] is different since this was last asked.
+    /// Whether [`Paths::states`] has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -268,8 +281,8 @@ impl Path {
             too_narrow: false,
             passes: 0,
             fails: full + 1,
-            asked: FixedVec::new(),
-            heard: 0,
+            probed: FixedVec::new(),
+            confirmed: 0,
             until_us: 0,
             check_us: 0,
             raise_us: 0,
@@ -285,86 +298,87 @@ impl Path {
         }
     }
 
-    /// Whatever was asked before is of no interest any more.
+    /// Enters a phase and discards outstanding probes.
     fn begin(&mut self, phase: Phase) {
         self.phase = phase;
-        self.asked.clear();
+        self.probed.clear();
     }
 
-    /// Begins a round, if there is anything to be asked.
-    fn ask(&mut self, now_us: u64, full: usize) {
+    /// Starts a round, if there is anything to probe.
+    fn send_probes(&mut self, now_us: u64, full: usize) {
         // There is room for [`PROBES_MAX`].
-        let mut ask = |size| {
-            let _ = self.asked.push(size);
+        let mut send_probes = |size| {
+            let _ = self.probed.push(size);
         };
-        let mut wait_us = ANSWER_US;
+        let mut wait_us = ROUND_TIMEOUT_US;
         match self.phase {
             Phase::Idle => return,
-            Phase::Greet(_) => {
-                ask(GREETING_BYTES);
+            Phase::DetectSupport(_) => {
+                send_probes(SUPPORT_PROBE_BYTES);
                 if self.answers {
-                    ask(self.found);
+                    send_probes(self.found);
                 } else {
-                    // The kernel's word on both is what an earlier build's path is judged by.
+                    // For an earlier build, the local kernel's verdict on these two sizes decides.
                     self.fails = full + 1;
-                    ask(REFUSED_BYTES);
-                    ask(full);
+                    send_probes(REFUSED_BYTES);
+                    send_probes(full);
                 }
             }
             Phase::Check => {
-                ask(self.found);
-                wait_us = DOUBT_US;
+                send_probes(self.found);
+                wait_us = CHECK_TIMEOUT_US;
                 if self.found < full && now_us >= self.raise_us {
                     self.raise_us = now_us + RAISE_US;
                     self.fails = full + 1;
-                    ask(self.found + 1);
+                    send_probes(self.found + 1);
                 }
             }
             Phase::Search if self.passes == 0 => {
-                ask(GREETING_BYTES);
+                send_probes(SUPPORT_PROBE_BYTES);
                 let last = self.fails.saturating_sub(1).max(SAFE_BYTES);
                 let step = (last - SAFE_BYTES).div_ceil(PROBES_MAX - 2).max(1);
-                (SAFE_BYTES..last).step_by(step).for_each(&mut ask);
-                ask(last);
+                (SAFE_BYTES..last).step_by(step).for_each(&mut send_probes);
+                send_probes(last);
             }
             Phase::Search => {
                 let step = (self.fails - self.passes).div_ceil(PROBES_MAX).max(1);
-                // What is known to pass comes first: its answer says when the others are overdue.
-                (self.passes..self.fails).step_by(step).for_each(ask);
+                // A size known to pass goes first; its reply shows when the others are overdue.
+                (self.passes..self.fails).step_by(step).for_each(send_probes);
             }
         }
-        self.heard = 0;
+        self.confirmed = 0;
         self.until_us = now_us + wait_us;
     }
 
-    /// Ends a round: what was answered by now passes.
+    /// Ends a round; the sizes answered so far pass.
     fn conclude(&mut self, now_us: u64, full: usize) {
-        let heard = std::mem::take(&mut self.heard);
-        let lost = self.asked.iter().copied().find(|size| *size > heard);
-        self.asked.clear();
+        let confirmed = std::mem::take(&mut self.confirmed);
+        let lost = self.probed.iter().copied().find(|size| *size > confirmed);
+        self.probed.clear();
         match self.phase {
             Phase::Idle => {}
-            Phase::Greet(GREETINGS_MAX..) if heard == 0 => {
-                // One that did answer may be out of reach just now: its size stands until the next greeting.
+            Phase::DetectSupport(SUPPORT_PROBES_MAX..) if confirmed == 0 => {
+                // A peer that used to answer may be unreachable for now, so its size is kept until
+                // the next support probe.
                 if !std::mem::take(&mut self.answers) {
                     self.found = self.assumed(full);
                 }
                 self.rest(now_us, RAISE_US);
             }
-            Phase::Greet(n) if heard == 0 => self.phase = Phase::Greet(n + 1),
-            Phase::Greet(_) | Phase::Check if heard < self.found.max(SAFE_BYTES) => {
+            Phase::DetectSupport(n) if confirmed == 0 => self.phase = Phase::DetectSupport(n + 1),
+            Phase::DetectSupport(_) | Phase::Check if confirmed < self.found.max(SAFE_BYTES) => {
                 self.passes = 0;
                 self.fails = self.fails.min(lost.unwrap_or(self.fails).max(SAFE_BYTES) + 1);
                 self.phase = Phase::Search;
             }
-            // Silence is an outage, and says nothing of sizes.
-            Phase::Search if heard == 0 => self.rest(now_us, CHECK_US),
-            Phase::Search if heard < SAFE_BYTES => {
+            // No reply at all is an outage, which says nothing about sizes.
+            Phase::Search if confirmed == 0 => self.rest(now_us, CHECK_US),
+            Phase::Search if confirmed < SAFE_BYTES => {
                 (self.found, self.too_narrow) = (SAFE_BYTES, true);
                 self.rest(now_us, CHECK_US);
             }
-            Phase::Greet(_) | Phase::Check | Phase::Search => {
-                self.passes = self.passes.max(heard);
+            Phase::DetectSupport(_) | Phase::Check | Phase::Search => {
+                self.passes = self.passes.max(confirmed);
                 self.fails = lost.unwrap_or(self.fails).max(self.passes + 1);
                 (self.found, self.too_narrow) = (self.passes, false);
                 self.phase = Phase::Search;

@@ -1,4 +1,5 @@
-//! Network namespaces of pods and the host's own interface, made through rtnetlink and `/dev/net/tun`.
+//! Network namespaces of pods and the host's own interface, made through rtnetlink and
+//! `/dev/net/tun`.
 
 mod forward_policy;
 mod host_network;
@@ -26,23 +27,25 @@ pub const POD_INTERFACE: &str = "eth0";
 /// The name of the interface between a node and the overlay.
 pub const HOST_INTERFACE: &str = "mesh0";
 
-/// What a pod's network is made of.
+/// The settings of a pod's network.
 #[derive(Debug, Clone)]
 pub struct PodConfig {
     /// The pod's IPv4 address (/32; everything is reached through the default route).
     pub ip4: Ipv4Addr,
     /// The pod's IPv6 address (/128).
     pub ip6: Ipv6Addr,
-    /// Largest packet, in bytes: the underlay's MTU less [`crate::OVERHEAD_MAX_BYTES`].
+    /// The largest packet: the underlay's MTU less the overlay's overhead of at most 84 bytes.
     pub mtu: u16,
-    /// Whether to ask the kernel for large packets and unfinished checksums (vnet_hdr, TSO, USO). Off only to find faults.
+    /// Whether to enable large packets and partial checksums (vnet_hdr, TSO, USO). Turn it off only
+    /// for debugging.
     pub offload: bool,
-    /// Whether any process of the pod may listen on ports below 1024. The namespace belongs to the caller's user namespace: there
-    /// CAP_NET_BIND_SERVICE of the pod's own one counts for nothing, so this is how it is granted.
+    /// Whether any process of the pod may listen on ports below 1024. The namespace belongs to the
+    /// caller's user namespace, where the pod's CAP_NET_BIND_SERVICE has no effect, so a sysctl
+    /// grants this instead.
     pub low_ports: bool,
-    /// Whether [`RESOLVER`] leads to the node's name server, as images made for Docker expect.
+    /// Whether 127.0.0.11 leads to the node's name server, as images made for Docker expect.
     pub resolver: bool,
-    /// A network namespace to use instead of a new one, for a pod whose own user namespace is to have a say in it.
+    /// An existing network namespace to use, for a pod whose user namespace must own it.
     pub netns: Option<Arc<OwnedFd>>,
 }
 
@@ -50,13 +53,14 @@ pub struct PodConfig {
 pub struct PodNet {
     /// The network namespace. It lives as long as this fd, a process in it or a mount of it.
     pub netns: OwnedFd,
-    /// The other end of `eth0`: hand it to [`crate::Overlay::add_pod`], and a duplicate to the pod's shim. Persistent: the interface lives as long as its netns.
+    /// The other end of `eth0`: hand it to [`crate::Overlay::add_pod`], and a duplicate to the
+    /// pod's shim. Persistent: the interface lives as long as its netns.
     pub tun: OwnedFd,
-    /// What the kernel lacked, one line each, for the node's conditions (no IPv6, a sysctl that is missing).
+    /// One line for each feature that the kernel lacks (IPv6, a sysctl), for the node's conditions.
     pub missing: Vec<String>,
 }
 
-/// What the host's interface is made of.
+/// The settings of the host's interface.
 #[derive(Debug, Clone)]
 pub struct HostConfig {
     /// The node's IPv4 prefix; the interface gets its gateway address.
@@ -73,8 +77,8 @@ pub struct HostConfig {
     pub offload: bool,
 }
 
-/// Makes a network namespace with `lo` and `eth0`. Works on a thread of its own: the caller's namespace is never changed. Takes
-/// about half a millisecond.
+/// Makes a network namespace with `lo` and `eth0`. Works on a thread of its own: the caller's
+/// namespace is never changed. Takes about half a millisecond.
 ///
 /// # Errors
 /// [`Error::Netns`], [`Error::Tun`], [`Error::Netlink`] or [`Error::File`]; nothing remains then.
@@ -103,7 +107,8 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
     let mut missing = Vec::new();
     let low_ports = (PORT_START, if config.low_ports { "0" } else { PORT_START_DEFAULT });
     for (path, value) in SYSCTLS.iter().chain([&low_ports]) {
-        // Optional on purpose: kernels without IPv6 lack half of them, and a pod works with the defaults.
+        // Optional on purpose: kernels without IPv6 lack half of them, and a pod works with the
+        // defaults.
         if let Err(errno) = std::fs::write(path, value) {
             missing.push(format!("sysctl {path} = {value}: {errno}"));
         }
@@ -134,8 +139,8 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
     Ok(PodNet { netns, tun, missing })
 }
 
-/// Has [`RESOLVER`] lead to the node's name server in the pod behind this TUN, as [`create`] does for a new one. Pods outlive the agent: those
-/// that an earlier build has made lack it.
+/// Routes 127.0.0.11 to the node's DNS server in the pod behind this TUN, as [`create`] does.
+/// Pods that an earlier build started lack that route.
 ///
 /// # Errors
 /// [`Error::Netns`], [`Error::Netlink`].
@@ -148,7 +153,8 @@ pub fn add_resolver(tun: &OwnedFd, ip4: Ipv4Addr) -> Result<(), Error> {
     })
 }
 
-/// Sockets for datagrams at these addresses of a network namespace, and one for connections at all that it has.
+/// Opens a UDP socket at each of these addresses in a network namespace, and one TCP listener on
+/// all of its addresses.
 ///
 /// # Errors
 /// [`Error::Netns`], [`Error::Bind`].
@@ -175,7 +181,7 @@ pub(crate) fn listen(
     })
 }
 
-/// Does something in another network namespace, on a thread that ends afterwards.
+/// Runs a closure in another network namespace, on a temporary thread.
 fn inside<T: Send + 'static>(
     netns: OwnedFd,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
@@ -191,8 +197,9 @@ fn inside<T: Send + 'static>(
     worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Lets an interface to the data thread carry packets from and to 127.0.0.0/8, for [`RESOLVER`] and for published ports that this machine asks at
-/// 127.0.0.1. The data thread brings no others. `true` if it did not before.
+/// Allows 127.0.0.0/8 on an overlay interface, for 127.0.0.11 and for ports published on
+/// 127.0.0.1. The data thread passes no other loopback packets. Returns `true` if the setting was
+/// off.
 fn accept_loopback(interface: &str) -> Result<bool, Error> {
     let path = format!("/proc/sys/net/ipv4/conf/{interface}/route_localnet");
     let failed = |op, errno| Error::File { op, path: path.clone(), errno };
@@ -204,18 +211,20 @@ fn accept_loopback(interface: &str) -> Result<bool, Error> {
     Ok(closed)
 }
 
-/// Among the kernel's own routes: there 127.0.0.0/8 leads to `lo`.
+/// The route goes into the local table, where 127.0.0.0/8 would otherwise lead to `lo`.
 fn route_resolver(netlink: &mut Rtnetlink, eth0: u32, ip4: Ipv4Addr) -> Result<(), Error> {
     netlink
         .route_add_local(eth0, RESOLVER.into(), ip4.into())
         .map_err(|errno| route_failed(RESOLVER.into(), 32, ip4.into(), errno))
 }
 
-/// Makes `mesh0` in the caller's network namespace, or attaches to the one left by a former agent and brings its addresses and routes up to date.
+/// Makes `mesh0` in the caller's network namespace, or attaches to the one left by a former agent
+/// and brings its addresses and routes up to date.
 ///
 /// # Errors
-/// [`Error::Tun`] or [`Error::Netlink`]; a partly configured interface may remain, the next call completes it. While an overlay of this node holds the
-/// interface it is busy (EBUSY): use [`update_host`] then.
+/// [`Error::Tun`] or [`Error::Netlink`]; a partly configured interface may remain, the next call
+/// completes it. While an overlay of this node holds the interface it is busy (EBUSY): use
+/// [`update_host`] then.
 pub fn host(config: &HostConfig) -> Result<OwnedFd, Error> {
     let mut missing = Vec::new();
     let tun = open_tun(HOST_INTERFACE, config.offload, &mut missing)?;
@@ -223,7 +232,8 @@ pub fn host(config: &HostConfig) -> Result<OwnedFd, Error> {
     Ok(tun)
 }
 
-/// Brings the addresses and routes of an existing `mesh0` up to date, as when the node got another prefix. The overlay goes on using it.
+/// Brings the addresses and routes of an existing `mesh0` up to date, as when the node got another
+/// prefix. The overlay goes on using it.
 ///
 /// # Errors
 /// [`Error::Netlink`]; a partly configured interface may remain, the next call completes it.
@@ -251,8 +261,9 @@ pub fn update_host(config: &HostConfig) -> Result<(), Error> {
     Ok(())
 }
 
-/// Puts back what another program of this machine has taken from `mesh0`: what it was, one thing each. `None` if there is no `mesh0` any more.
-fn mend_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
+/// Restores the settings that another program has removed from `mesh0`, and lists them. Returns
+/// `None` if `mesh0` itself is gone.
+fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     let Ok(mesh0) = sys::interface_index(HOST_INTERFACE) else { return Ok(None) };
     let mut netlink = open_netlink()?;
     let (up, mtu) = netlink.link(mesh0).map_err(|errno| Error::Netlink {
@@ -274,7 +285,7 @@ fn mend_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     let lacks = wanted.iter().filter(|(addr, _, _)| !present.iter().any(|(had, _)| had == addr));
     missing.extend(lacks.map(|(addr, _, _)| format!("{HOST_INTERFACE} lacked its address {addr}")));
     if !missing.is_empty() {
-        // Routes go with either.
+        // Losing either of these also removes the routes.
         return update_host(config).map(|()| Some(missing));
     }
     for (addr, overlay, len) in wanted {
@@ -286,7 +297,7 @@ fn mend_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     Ok(Some(missing))
 }
 
-/// Takes `mesh0` down, if there is one: nothing passes between this machine and its pods.
+/// Takes `mesh0` down if it exists, which blocks all traffic between the host and its pods.
 fn close_host() -> Result<(), Error> {
     let Ok(mesh0) = sys::interface_index(HOST_INTERFACE) else { return Ok(()) };
     open_netlink()?.link_down(mesh0).map_err(|errno| Error::Netlink {
@@ -338,10 +349,10 @@ pub fn remove_host() -> Result<bool, Error> {
 pub(crate) const TUN_PATH: &str = "/dev/net/tun";
 /// Packets that wait for the data thread per interface; more are dropped by the kernel.
 const QUEUE_LEN_MAX: u32 = 1_000;
-/// The header before each packet: `struct virtio_net_hdr`.
+/// The size of `struct virtio_net_hdr`, which precedes each packet.
 const VNET_HDR_BYTES: i32 = crate::wire::VNET_HDR_LEN as i32;
 
-/// The first port that needs no capability (ip-sysctl.rst), and what it is by itself.
+/// The sysctl for the lowest unprivileged port (ip-sysctl.rst), and its default.
 const PORT_START: &str = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
 const PORT_START_DEFAULT: &str = "1024";
 
@@ -349,7 +360,8 @@ const PORT_START_DEFAULT: &str = "1024";
 const SYSCTLS: &[(&str, &str)] = &[
     // Containers need no CAP_NET_RAW for ping.
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
-    // Somewhere in the world a link drops long packets, and what says so is dropped as well, or is for an app's own address: TCP finds out by itself.
+    // With MTU probing, TCP copes when ICMP "too big" is dropped on the way or is addressed to a
+    // service address.
     ("/proc/sys/net/ipv4/tcp_mtu_probing", "1"),
     // There is no router and no neighbour on a TUN: no solicitations, no link-local address.
     ("/proc/sys/net/ipv6/conf/all/disable_ipv6", "0"),
@@ -387,7 +399,8 @@ fn open_tun(name: &str, offload: bool, missing: &mut Vec<String>) -> Result<Owne
     Ok(tun)
 }
 
-/// Makes a TUN fd ready for the data thread, whatever its former user did with it. Says whether its packets have headers.
+/// Resets a TUN descriptor's settings for the data thread. Returns whether its packets have vnet
+/// headers.
 pub(crate) fn adopt(tun: &OwnedFd) -> Result<bool, Error> {
     let failed = |device: &str, op| {
         let device = device.to_owned();

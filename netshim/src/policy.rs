@@ -1,7 +1,9 @@
-//! Who may speak with whom: asked of each packet that begins something, at its sender's node and again at its receiver's.
+//! Network policy. It is checked for each packet that opens a flow, on the sender's node and again
+//! on the receiver's.
 //!
-//! A TCP connection is judged by its first packet and an echo by its request: of what follows without them nothing comes. Datagrams have no beginning: an
-//! answer passes for as long as the one who asked may ask. An app without rules speaks with everybody; replicas of one app always reach each other.
+//! TCP is checked by its SYN and a ping by its request; later packets are useless without them. UDP
+//! has no handshake, so a reply passes as long as the original sender is still allowed. An app
+//! without rules may talk to any other, and replicas of one app can always reach each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,28 +12,28 @@ use std::sync::Arc;
 use crate::addr::Prefix4;
 use crate::wire::{Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP};
 
-/// Datagrams whose answers are awaited. One more is sent, and its answer dropped.
-pub const ANSWERS_MAX: usize = 16_384;
-/// An answer may take so long, as services keep datagrams.
-const ANSWER_US: u64 = 180_000_000;
-/// From one look for what is over to the next, while the table is full.
+/// The limit on tracked UDP flows. A further datagram is sent, but its reply is dropped.
+pub const TRACKED_FLOWS_MAX: usize = 16_384;
+/// How long a reply is accepted; the same as the UDP timeout of services.
+const REPLY_TIMEOUT_US: u64 = 180_000_000;
+/// The interval between sweeps for expired entries while the table is full.
 const SWEEP_US: u64 = 1_000_000;
 
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
-/// Apps and addresses that one side names.
+/// The apps and addresses that one rule allows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AllowList {
     pub apps: BTreeSet<u32>,
     /// Addresses outside of the flock.
     pub ranges: Vec<Prefix4>,
-    /// And these, on the receiver's ports that stand before them.
+    /// Further entries that apply only to the given ports of the receiver.
     pub on_ports: Vec<(Vec<u16>, AllowList)>,
 }
 
 impl AllowList {
-    /// Whether it names somebody for this port; without one, for any.
+    /// Whether the list allows a party on this port, or on any port if none is given.
     fn names(&self, party: Party, number: Option<u32>, port: Option<u16>) -> bool {
         let named = match (party, number) {
             (Party::Outside(ip), _) => self.ranges.iter().any(|range| range.contains(ip)),
@@ -47,12 +49,12 @@ impl AllowList {
     }
 }
 
-/// The rules of one app; none: everybody.
+/// The ingress and egress rules of one app. `None` allows everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sides {
-    /// Who may begin to speak with it.
+    /// The allowed sources.
     pub from: Option<Arc<AllowList>>,
-    /// With whom it may begin to.
+    /// The allowed destinations.
     pub to: Option<Arc<AllowList>>,
 }
 
@@ -68,30 +70,30 @@ pub struct Rules {
 /// Why a packet is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PolicyDenial {
-    /// The sender's app may not speak with the receiver.
+    /// The sender's egress rule denies it.
     Sender,
-    /// The receiver's app does not hear the sender.
+    /// The receiver's ingress rule denies it.
     Receiver,
-    /// One of them is a pod that this node does not know, maybe not yet: the next try may pass.
+    /// One side is a pod that this node does not know yet, so a retry may pass.
     Unknown,
 }
 
-/// An address as rules see it.
+/// The owner of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Party {
     /// A pod, by its IPv4 address.
     Pod(Ipv4Addr),
     /// Outside of the flock.
     Outside(Ipv4Addr),
-    /// In the flock's range, and nobody's.
+    /// An unassigned address in the cluster's range.
     Nobody,
 }
 
 impl Rules {
-    /// Whether one may begin to speak with the other on a port of it; without one, on any.
+    /// Whether `from` may open a flow to `to` on this port, or on any port if none is given.
     ///
     /// # Errors
-    /// Who is against it.
+    /// The side that denies it.
     pub fn judge(&self, from: Party, to: Party, port: Option<u16>) -> Result<(), PolicyDenial> {
         let number = |party| match party {
             Party::Pod(ip) => self.pods.get(&ip).copied(),
@@ -118,27 +120,28 @@ impl Rules {
 }
 
 /// Protocol, source and destination.
-type Way = (u8, (IpAddr, u16), (IpAddr, u16));
+type FlowKey = (u8, (IpAddr, u16), (IpAddr, u16));
 
-/// An answer that is awaited.
+/// A tracked UDP flow whose replies are allowed.
 #[derive(Debug, Clone, Copy)]
-struct Answer {
+struct TrackedFlow {
     until_us: u64,
-    /// Who asked, and who is to answer.
+    /// The sender and the receiver of the request.
     parties: [Party; 2],
 }
 
-/// The rules, and the answers that are awaited.
+/// The rules and the tracked UDP flows.
 #[derive(Debug, Default)]
-pub struct Policy {
+pub(crate) struct Policy {
     rules: Rules,
-    answers: HashMap<Way, Answer>,
+    answers: HashMap<FlowKey, TrackedFlow>,
     swept_us: u64,
 }
 
 impl Policy {
-    /// Takes new rules. What was asked by or of a pod that is gone has no answer: the next one with its address did not ask.
-    pub fn set(&mut self, rules: Rules) {
+    /// Replaces the rules. Flows of removed pods are dropped, so that the next pod with the same
+    /// address does not inherit them.
+    pub(crate) fn set(&mut self, rules: Rules) {
         let old = std::mem::replace(&mut self.rules, rules);
         let gone = |party: &Party| match party {
             Party::Pod(ip) => old.pods.contains_key(ip) && !self.rules.pods.contains_key(ip),
@@ -147,16 +150,16 @@ impl Policy {
         self.answers.retain(|_, answer| !answer.parties.iter().any(gone));
     }
 
-    /// Whether all may speak with all.
-    pub fn is_open(&self) -> bool {
+    /// Whether no app has rules.
+    pub(crate) fn is_open(&self) -> bool {
         self.rules.apps.is_empty()
     }
 
-    /// Judges a packet. `party` says who has an address.
+    /// Checks a packet. `party` maps an address to its owner.
     ///
     /// # Errors
-    /// Why it is dropped.
-    pub fn pass(
+    /// The reason to drop the packet.
+    pub(crate) fn pass(
         &mut self,
         now_us: u64,
         inner: &Inner,
@@ -165,7 +168,7 @@ impl Policy {
     ) -> Result<(), PolicyDenial> {
         let byte = |at: usize| packet.get(inner.header_len + at).copied().unwrap_or_default();
         let begins = match inner.protocol {
-            // Nothing without its first fragment.
+            // A later fragment is useless without the first, which is checked.
             _ if inner.later_fragment => false,
             PROTOCOL_TCP => byte(13) & (SYN | ACK) == SYN,
             PROTOCOL_ICMP => byte(0) == 8,
@@ -175,7 +178,7 @@ impl Policy {
         if !begins {
             return Ok(());
         }
-        // A ping asks no port: it passes where any would.
+        // A ping has no port, so it passes if any port is allowed.
         let port = inner.ports.map(|(_, port)| port);
         self.rules.judge(party(inner.source), party(inner.destination), port)
     }
@@ -189,15 +192,15 @@ impl Policy {
         let (source, destination) = inner.ports.unwrap_or_default();
         let (from, to) = ((inner.source, source), (inner.destination, destination));
         let (sender, receiver) = (party(inner.source), party(inner.destination));
-        // One in fragments shows no ports, and may be for any.
+        // A fragmented datagram shows no ports, so it may be for any.
         let ports = inner.ports.unzip();
         match self.rules.judge(sender, receiver, ports.1) {
             Ok(()) => {
                 if self.rules.judge(receiver, sender, ports.0).is_err() {
                     let parties = [sender, receiver];
-                    self.await_answer(now_us, (inner.protocol, to, from), parties);
-                    // One in fragments shows no ports.
-                    self.await_answer(now_us, (inner.protocol, (to.0, 0), (from.0, 0)), parties);
+                    self.track_flow(now_us, (inner.protocol, to, from), parties);
+                    // A fragmented reply shows no ports.
+                    self.track_flow(now_us, (inner.protocol, (to.0, 0), (from.0, 0)), parties);
                 }
                 Ok(())
             }
@@ -208,18 +211,18 @@ impl Policy {
         }
     }
 
-    fn await_answer(&mut self, now_us: u64, way: Way, parties: [Party; 2]) {
-        if self.answers.len() >= ANSWERS_MAX && !self.answers.contains_key(&way) {
+    fn track_flow(&mut self, now_us: u64, way: FlowKey, parties: [Party; 2]) {
+        if self.answers.len() >= TRACKED_FLOWS_MAX && !self.answers.contains_key(&way) {
             if now_us < self.swept_us + SWEEP_US {
                 return;
             }
             self.swept_us = now_us;
             self.answers.retain(|_, answer| now_us < answer.until_us);
-            if self.answers.len() >= ANSWERS_MAX {
+            if self.answers.len() >= TRACKED_FLOWS_MAX {
                 return;
             }
         }
-        self.answers.insert(way, Answer { until_us: now_us + ANSWER_US, parties });
+        self.answers.insert(way, TrackedFlow { until_us: now_us + REPLY_TIMEOUT_US, parties });
     }
 }
 
@@ -234,7 +237,7 @@ mod tests {
     const NEW: Ipv4Addr = Ipv4Addr::new(10, 1, 3, 2);
     const WORLD: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
 
-    /// The database hears the web app alone, which reaches 192.0.2.0/24 and the database.
+    /// The database accepts only the web app, which may reach 192.0.2.0/24 and the database.
     fn rules() -> Rules {
         let range = Prefix4::new(Ipv4Addr::new(192, 0, 2, 0), 24).unwrap();
         let named = |app, ranges| AllowList { apps: [app].into(), ranges, on_ports: vec![] }.into();
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_has_a_say() {
+    fn both_ingress_and_egress_rules_apply() {
         assert_eq!(judge(WEB, DB), Ok(()));
         assert_eq!(judge(WEB, WORLD), Ok(()));
         assert_eq!(judge(OTHER, WEB), Ok(()), "no rule of either");
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_pass_and_nobody_begins_by_them() {
+    fn replies_pass_but_do_not_open_flows() {
         let mut policy = Policy::default();
         assert!(policy.is_open());
         policy.set(rules());
@@ -311,13 +314,13 @@ mod tests {
         assert_eq!(pass(0, PROTOCOL_TCP, other, db, SYN), Err(PolicyDenial::Receiver));
         assert_eq!(pass(0, PROTOCOL_TCP, web, db, SYN), Ok(()));
         assert_eq!(pass(0, PROTOCOL_TCP, db, web, SYN | ACK), Ok(()));
-        // The web app may not speak with the other one, but answers it.
+        // The web app may not open a flow to the other one, but may reply to it.
         assert_eq!(pass(0, PROTOCOL_UDP, web, other, 0), Err(PolicyDenial::Sender));
         assert_eq!(pass(0, PROTOCOL_UDP, other, web, 0), Ok(()));
         assert_eq!(pass(1, PROTOCOL_UDP, web, other, 0), Ok(()));
         assert_eq!(pass(1, PROTOCOL_UDP, web, (OTHER, 4001), 0), Err(PolicyDenial::Sender));
         assert_eq!(
-            pass(ANSWER_US, PROTOCOL_UDP, web, other, 0),
+            pass(REPLY_TIMEOUT_US, PROTOCOL_UDP, web, other, 0),
             Err(PolicyDenial::Sender),
             "too late"
         );
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_awaited_are_bounded() {
+    fn tracked_flows_are_bounded() {
         let mut policy = Policy::default();
         policy.set(rules());
         for port in 0..u16::MAX {
@@ -350,6 +353,6 @@ mod tests {
             let inner = Inner::parse(&bytes).unwrap();
             assert_eq!(policy.pass(0, &inner, &bytes, party), Ok(()));
         }
-        assert_eq!(policy.answers.len(), ANSWERS_MAX);
+        assert_eq!(policy.answers.len(), TRACKED_FLOWS_MAX);
     }
 }

@@ -1,24 +1,27 @@
-//! Services: one address for all replicas of an app, balanced at the client's own node.
+//! Services: one address for all replicas of an app, load-balanced on the client's node.
 //!
 //! ```text
 //!   client ──to 10.191.0.7:80──▶ its node: this table ──to 10.128.3.2:80──▶ a replica
 //!          ◀─from 10.191.0.7:80─              ▲       ◀─from 10.128.3.2:80─
-//!                                             └── who is ready, from the directory
+//!                                             └── ready replicas, from the directory
 //! ```
 //!
-//! A connection keeps its replica until it ends, however the replicas change; new ones go to those that are ready, in turn, and where none is, to
-//! those that are told to stop and still accept, or else those that run. One whose replica
-//! has not answered yet gets another at the client's next try, on another node if there is one: a machine that has just lost its power costs
-//! one second (a SYN is sent again after that, RFC 6298) and no failed request. A node that leaves first tries unanswered is passed over from then
-//! on, long before it is declared dead. When it is, its established connections are reset.
+//! A connection keeps its replica until it ends. New ones go round-robin to ready replicas, else to
+//! terminating ones that still accept, else to running ones. If a replica has not answered, the
+//! client's retransmission goes to another one, on another node if possible. A machine that has
+//! just lost power thus costs one second (the SYN retransmission timeout, RFC 6298) and no failed
+//! request. A node that leaves SYNs unanswered is skipped long before it is declared dead. Once it
+//! is, its established connections are reset.
 //!
-//! A client outside of the flock comes in by a published port: then the node that was asked keeps this table, and the replica's node remembers
-//! by which node answers go back ([`Services::from_outside`]), so that the replica sees the client's own address. Of two connections that would look the same
-//! to a replica, the later one gets another port on its way there (`flows.rs`).
+//! An external client enters through a published port. The entry node then tracks the connection,
+//! and the replica's node remembers where to return replies (`external_request`), so
+//! the replica sees the client's real address. If two connections would look the same to a replica,
+//! the later one gets another source port (`flows.rs`).
 //!
-//! Pure: packets' headers in, addresses out. IPv4, TCP and UDP.
+//! This module does no IO, and handles TCP and UDP over IPv4.
 //!
-//! The table holds [`FLOWS_MAX`] connections. Those that ended are forgotten soon; one that is idle goes only when there is no room else.
+//! The table holds [`FLOWS_MAX`] connections. Closed ones expire soon; idle ones are evicted only
+//! when it is full.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,19 +34,19 @@ use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
 mod flows;
 #[allow(clippy::indexing_slicing)] // Operations of six bytes.
 pub(crate) mod fuzz;
-mod kept;
+mod persist;
 
 use flows::{ENDED, Flow, Flows, Key, Kind};
-pub use kept::{ConnectionEntry, kept};
+pub use persist::{ConnectionEntry, kept};
 
-/// Connections of one node, as client's node and as replica's node together.
+/// The limit on a node's connections, in the client's and the replica's role together.
 pub const FLOWS_MAX: usize = 65_536;
-/// A client's next try is taken for one after this; before, it is the same packet on two ways.
-const AGAIN_US: u64 = 200_000;
-/// A node that has answered nothing for so long is passed over ...
+/// A repeated SYN counts as a retransmission after this time. Earlier, it is a duplicate.
+const RETRANSMIT_US: u64 = 200_000;
+/// A node that has not answered for this long is skipped.
 const SILENT_US: u64 = 300_000;
-/// ... and tried again after this, if gossip has not given it up by then.
-const FORGIVEN_US: u64 = 5_000_000;
+/// A skipped node is tried again after this time, unless gossip has declared it dead.
+const SILENT_RETRY_US: u64 = 5_000_000;
 
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
@@ -57,15 +60,15 @@ const REPLICA: u8 = 2;
 /// An address and a port.
 pub type Place = (Ipv4Addr, u16);
 
-/// Machines that publish a port, by their addresses; none where all do.
+/// The addresses of the machines that publish a port; `None` means all.
 pub type Machines = Option<Arc<BTreeSet<Ipv4Addr>>>;
 
 /// The replicas of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
-    /// All that still run, also those that take nothing new.
+    /// All running replicas, including those that take no new connections.
     pub backends: Vec<Backend>,
-    /// Whatever one client begins goes to the same replica, for as long as that takes anything.
+    /// Session affinity: a client's connections go to the same replica while that one accepts any.
     pub sticky: bool,
 }
 
@@ -74,15 +77,17 @@ pub struct Backend {
     pub ip: Ipv4Addr,
     /// It is ready and not about to leave.
     pub takes: bool,
-    /// It is told to stop and still accepts: it gets new connections where no other replica takes any.
+    /// It is terminating but still accepts connections. It gets new ones if no replica is ready.
     pub terminating: bool,
-    /// It runs and is not ready: it gets new connections where there is no other. Apps may each be ready only once they have reached the other.
+    /// It is running but not ready. It gets new connections as a last resort, because two apps may
+    /// need each other to become ready.
     pub running: bool,
-    /// Its node did not answer gossip of late.
+    /// Gossip suspects its node.
     pub suspect: bool,
-    /// How far it is, up to [`FAR`]: those that are nearer come first. 0 where that is the same to all.
+    /// Its distance, up to [`FAR`]; nearer replicas are preferred. It is 0 if locality does not
+    /// matter.
     pub distance: u8,
-    /// Its port, if it is another than the one that is asked.
+    /// Its port, if that differs from the requested one.
     pub port: Option<u16>,
 }
 
@@ -90,7 +95,7 @@ pub struct Backend {
 pub const FAR: u8 = 3;
 
 impl Backend {
-    /// A replica like any other.
+    /// A backend with default settings.
     #[must_use]
     pub fn new(ip: Ipv4Addr, takes: bool) -> Self {
         Self {
@@ -105,61 +110,64 @@ impl Backend {
     }
 }
 
-/// All services of the flock, and the ports by which the world reaches them.
+/// All services of the cluster, and their published ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
     /// By the service's address.
     pub services: BTreeMap<Ipv4Addr, Service>,
-    /// Published ports: whether TCP, and the number; each by some machines, and the service behind it.
+    /// Published ports, keyed by whether they are TCP and by number, each with its machines and its
+    /// service.
     pub published: BTreeMap<(bool, u16), Vec<(Machines, Place)>>,
-    /// Whether replicas that are not in it are gone. An agent that has just started has not heard of all.
+    /// Whether a missing replica is really gone. A freshly started agent does not know them all
+    /// yet.
     pub complete: bool,
     /// Replicas may be missing for a moment: the agent has just restarted, or a node is fenced.
     pub recovering: bool,
 }
 
-/// What becomes of a packet to a service's address.
+/// The verdict on a packet to a service address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outward {
-    /// It goes to this replica; from another place if that is the client itself, which would take no packet from its own address, or if another connection
-    /// of the client looks the same there.
+pub(crate) enum Outward {
+    /// Send it to this replica. The source is translated too if the client is the replica itself,
+    /// which would drop packets from its own address, or if another connection would look the same
+    /// there.
     To(Place, Option<Place>),
-    /// Nobody is there to take it: the sender is told at once.
+    /// There is no backend; reject it at once.
     Refused,
     /// No replica is known yet: dropped, so that the client retransmits.
     Early,
-    /// It belongs to no connection that is known here: reset, so that the client begins anew.
+    /// It belongs to no known connection; reset it so that the client reconnects.
     Unknown,
     /// The table is full of connections in use.
     Full,
 }
 
-/// A client that is to be told that its connection is over.
+/// A reset to send to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reset {
-    pub client: End,
-    /// The address and port that it speaks with.
-    pub from: Place,
-    pub to: Place,
-    /// The number that it expects next.
-    pub sequence: u32,
+pub(crate) struct Reset {
+    pub(crate) client: End,
+    /// The address and port that the client connected to.
+    pub(crate) from: Place,
+    pub(crate) to: Place,
+    /// The sequence number that it expects next.
+    pub(crate) sequence: u32,
 }
 
-/// An answer to a client, as the client knows it.
+/// A reply with the addresses that the client knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Inward {
-    pub from: Place,
-    pub to: Place,
-    pub end: End,
-    /// The connection's place in the table, until something else is asked of it.
-    pub flow: u32,
+pub(crate) struct Inward {
+    pub(crate) from: Place,
+    pub(crate) to: Place,
+    pub(crate) end: End,
+    /// The connection's index in the table, valid until the next call.
+    pub(crate) flow: u32,
 }
 
-/// What a TCP header says that matters here.
+/// The relevant fields of a TCP header.
 #[derive(Debug, Clone, Copy)]
 struct Segment {
     flags: u8,
-    /// The number behind its last byte.
+    /// The sequence number after its last byte.
     end: u32,
 }
 
@@ -174,7 +182,7 @@ impl Segment {
         Some(Self { flags, end })
     }
 
-    /// Which sides of a connection it ends, sent by this one.
+    /// The sides of the connection that this segment closes, if `side` sent it.
     fn ends(&self, side: u8) -> u8 {
         match self.flags {
             flags if flags & RST != 0 => ENDED,
@@ -184,45 +192,45 @@ impl Segment {
     }
 }
 
-/// Services, and the connections that this node keeps for them.
+/// The services and this node's connection table.
 #[derive(Debug, Default)]
-pub struct Services {
+pub(crate) struct Services {
     table: Table,
     flows: Flows,
-    /// Whose turn it is.
+    /// The round-robin counter.
     turn: usize,
-    /// Peers that were asked and have answered nothing since.
+    /// Peers that have not replied since a SYN was sent to them.
     silent: BTreeMap<PeerId, u64>,
 }
 
 impl Services {
-    /// Whether anything passes through here: else no packet is looked up.
-    pub fn in_use(&self) -> bool {
+    /// Whether there is any service state. Otherwise packets skip the lookup.
+    pub(crate) fn in_use(&self) -> bool {
         !self.is_empty()
     }
 
-    /// Connections that are kept.
-    pub fn len(&self) -> usize {
+    /// The number of tracked connections.
+    pub(crate) fn len(&self) -> usize {
         self.flows.len()
     }
 
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.flows.len() == 0
     }
 
-    /// Takes over what an earlier agent has left, and tells from now on what changes. `true` if that was of another build: it is written anew.
+    /// Restores the connections of an earlier agent and starts tracking changes. Returns `true` if
+    /// the file has another format and must be rewritten.
     pub(crate) fn restore(&mut self, now_us: u64, file: &[u8]) -> bool {
         self.flows.restore(now_us, file)
     }
 
-    /// Writes what has changed: an entry's place in the file, and its bytes.
+    /// Calls `write` with the file offset and bytes of each changed entry.
     pub(crate) fn changes(&mut self, write: impl FnMut(u64, &[u8])) {
         self.flows.changes(write);
     }
 
-    /// Replaces the services. Returns the clients whose replicas are gone: each is to be told.
-    pub fn set(&mut self, table: Table) -> Vec<Reset> {
+    /// Replaces the services, and returns the resets for clients of removed replicas.
+    pub(crate) fn set(&mut self, table: Table) -> Vec<Reset> {
         self.table = table;
         let there: HashSet<Ipv4Addr> =
             self.table.services.values().flat_map(|s| s.backends.iter().map(|b| b.ip)).collect();
@@ -231,7 +239,7 @@ impl Services {
         for at in 0..self.flows.places() as u32 {
             let Some(flow) = self.flows.get(at).copied() else { continue };
             let Kind::Client { end, front } = flow.kind else { continue };
-            // One that was never answered finds another replica by itself.
+            // An unanswered connection moves to another replica at its next retransmission.
             if self.table.complete && !there.contains(&flow.backend.0) && flow.answered {
                 if flow.protocol == PROTOCOL_TCP && flow.ended == 0 {
                     let (to, sequence) = (flow.client, flow.sequence);
@@ -244,12 +252,12 @@ impl Services {
     }
 
     /// Whether there is a service with this address.
-    pub fn has(&self, ip: Ipv4Addr) -> bool {
+    pub(crate) fn has(&self, ip: Ipv4Addr) -> bool {
         self.table.services.contains_key(&ip)
     }
 
-    /// The service that a packet to this place is for: by its own address, or by a published port of a machine.
-    pub fn asked(&self, protocol: u8, to: Place, to_machine: bool) -> Option<Place> {
+    /// The service for this destination, which is a service address or a machine's published port.
+    pub(crate) fn lookup(&self, protocol: u8, to: Place, to_machine: bool) -> Option<Place> {
         if to_machine {
             let published = self.table.published.get(&(protocol == PROTOCOL_TCP, to.1))?;
             let here =
@@ -259,8 +267,9 @@ impl Services {
         self.table.services.contains_key(&to.0).then_some(to)
     }
 
-    /// A packet of a client here to `front`, which leads to `service`. `end_of` says where an address is; none if nowhere.
-    pub fn outward(
+    /// Handles a local client's packet to `front`, which leads to `service`. `end_of` locates an
+    /// address.
+    pub(crate) fn outward(
         &mut self,
         now_us: u64,
         from: End,
@@ -282,7 +291,7 @@ impl Services {
         if let Some(at) = known
             && let Some(flow) = self.flows.get_mut(at)
         {
-            let waits = !flow.answered && now_us >= flow.tried_us + AGAIN_US;
+            let waits = !flow.answered && now_us >= flow.tried_us + RETRANSMIT_US;
             let anew = segment.is_some() && flow.ended != 0;
             if !(opens && (waits || anew)) {
                 flow.last_us = now_us;
@@ -343,8 +352,9 @@ impl Services {
         flow.way()
     }
 
-    /// The next replica in turn, the best there are: not the one that has failed nor one of its node, none of a node that is silent or suspected; of
-    /// those the nearest. Terminating ones come later: the end of a replica may be heard before its successor is ready. Last come those that are not.
+    /// Picks the next of the best replicas. It avoids the failed one and its node, and silent or
+    /// suspected nodes, and prefers the nearest. Terminating replicas are the first fallback,
+    /// because a replica may end before its successor is ready. Unready ones come last.
     fn choose(
         &mut self,
         now_us: u64,
@@ -352,7 +362,7 @@ impl Services {
         failed: Option<Ipv4Addr>,
         end_of: impl Fn(Ipv4Addr) -> Option<End>,
     ) -> Option<(Backend, End)> {
-        self.silent.retain(|_, since_us| now_us < *since_us + FORGIVEN_US);
+        self.silent.retain(|_, since_us| now_us < *since_us + SILENT_RETRY_US);
         let failed_end = failed.and_then(&end_of).filter(|end| matches!(end, End::Peer(_)));
         let silent = |end: End| {
             let End::Peer(peer) = end else { return false };
@@ -378,15 +388,16 @@ impl Services {
             }
         }
         if service.sticky {
-            // The same on each node that the client may come in by; who leaves takes nobody else's clients along (rendezvous hashing).
+            // Rendezvous hashing gives the same result on every entry node, and a removed replica
+            // affects only its own clients.
             return best.into_iter().max_by_key(|(backend, _)| weight(client, backend.ip));
         }
         self.turn = self.turn.wrapping_add(1);
         best.get(self.turn.checked_rem(best.len())?).copied()
     }
 
-    /// A packet of whatever source that may be an answer to a client here.
-    pub fn inward(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> Option<Inward> {
+    /// Handles a packet, from any source, that may be a reply to a local client.
+    pub(crate) fn inward(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> Option<Inward> {
         let (from, to) = places(inner)?;
         let at = self.flows.of_replica(Key::new(inner.protocol, from, to))?;
         let flow = self.flows.get_mut(at)?;
@@ -397,7 +408,7 @@ impl Services {
         if inner.protocol == PROTOCOL_TCP
             && let Some(segment) = Segment::of(inner, packet)
         {
-            // Sent again it may end before what came last.
+            // A retransmission may end before the latest segment.
             if flow.sequence == 0 || segment.end.wrapping_sub(flow.sequence) < 1 << 31 {
                 flow.sequence = segment.end;
             }
@@ -409,9 +420,9 @@ impl Services {
         Some(answer)
     }
 
-    /// A packet to a pod's own address. A SYN from the port of a closed service connection to that pod
-    /// drops the old flow, which would claim the replies.
-    pub fn direct(&mut self, inner: &Inner, packet: &[u8]) {
+    /// Handles a packet to a pod's own address. A SYN from the port of a closed service connection
+    /// to that pod drops the old flow, which would otherwise capture the replies.
+    pub(crate) fn direct(&mut self, inner: &Inner, packet: &[u8]) {
         if inner.protocol == PROTOCOL_TCP
             && Segment::of(inner, packet).is_some_and(|segment| segment.flags & (SYN | ACK) == SYN)
             && let Some((client, pod)) = places(inner)
@@ -422,8 +433,9 @@ impl Services {
         }
     }
 
-    /// More of an answer has come at once, up to this sequence number; nothing else was asked in between.
-    pub fn grown(&mut self, flow: u32, sequence: u32) {
+    /// Advances a flow's sequence number for coalesced segments. No other call may come between
+    /// this and [`Services::inward`].
+    pub(crate) fn advance(&mut self, flow: u32, sequence: u32) {
         let Some(flow) = self.flows.get_mut(flow) else { return };
         // As above.
         if sequence.wrapping_sub(flow.sequence) < 1 << 31 {
@@ -431,16 +443,17 @@ impl Services {
         }
     }
 
-    /// A peer has sent something: it is not silent.
-    pub fn heard(&mut self, peer: PeerId) {
+    /// Records that a peer has sent something, so it is not silent.
+    pub(crate) fn on_peer_packet(&mut self, peer: PeerId) {
         if !self.silent.is_empty() {
             self.silent.remove(&peer);
         }
     }
 
-    /// A packet of a client outside of the flock has come to a pod here, by the peer with this gateway: answers go back there. Returns the client as its
-    /// replica is to see it; `None` if there is no room.
-    pub fn from_outside(
+    /// Handles an external client's packet that reached a local pod through the peer with this
+    /// gateway, where replies must return. Returns the source that the replica sees, or `None` if
+    /// the table is full.
+    pub(crate) fn external_request(
         &mut self,
         now_us: u64,
         gateway: Ipv4Addr,
@@ -476,8 +489,9 @@ impl Services {
         self.flows.insert(now_us, flow).map(|flow| flow.seen)
     }
 
-    /// By which peer a packet of a pod here goes back to a client outside of the flock, and that client: an address of that peer.
-    pub fn to_outside(
+    /// For a local pod's reply to an external client: an address of the peer to return it through,
+    /// and the client's real address.
+    pub(crate) fn external_reply(
         &mut self,
         now_us: u64,
         inner: &Inner,
@@ -498,7 +512,7 @@ impl Services {
     }
 }
 
-/// How much a client is drawn to a replica: any two bits of the addresses change half of it (splitmix64).
+/// The rendezvous weight of a client and a replica (splitmix64).
 fn weight(client: Ipv4Addr, replica: Ipv4Addr) -> u64 {
     let mut x = u64::from(client.to_bits()) << 32 | u64::from(replica.to_bits());
     x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -506,7 +520,7 @@ fn weight(client: Ipv4Addr, replica: Ipv4Addr) -> u64 {
     x ^ x >> 31
 }
 
-/// Source and destination; none for fragments, IPv6 and what has no ports.
+/// The source and destination; `None` for fragments, IPv6 and protocols without ports.
 pub(crate) fn places(inner: &Inner) -> Option<(Place, Place)> {
     match (inner.source, inner.destination, inner.ports?) {
         (IpAddr::V4(from), IpAddr::V4(to), (source, port)) => Some(((from, source), (to, port))),

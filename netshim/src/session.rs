@@ -8,9 +8,10 @@
 //!   current --180 s--> gone
 //! ```
 //!
-//! Invariants: nothing is sent to, and no state is made for, someone who does not know the flock's key; a session is made only with a key of the
-//! peer list; a responder sends on a new session only after the initiator proved that it has it; the replay window moves only for
-//! authentic packets; every table is bounded by the number of peers.
+//! Invariants: a sender without the cluster key gets no reply and causes no state. Sessions are
+//! made only with keys from the peer list. A responder sends on a new session only after the
+//! initiator has proved that it has it. Only authenticated packets move the replay window. Every
+//! table is bounded by the number of peers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -29,53 +30,52 @@ mod replay;
 mod tables;
 mod transport;
 
-use handshake::{CookieJar, CookieValue, Initiated, Mac, MacKeys, Stamp};
-pub use replay::{ReplayWindow, WINDOW_PACKETS};
+use handshake::{CookieJar, CookieValue, Mac, MacKeys, PendingHandshake, Stamp};
 pub(crate) use tables::Bucket;
 use tables::Indexes;
-pub use transport::Cipher;
 use transport::Session;
 
 /// Peers of one node; more are left out.
-pub const PEERS_MAX: usize = 4_096;
+pub(crate) const PEERS_MAX: usize = 4_096;
 /// A session is renewed by its initiator after this time of use.
-pub const REKEY_AFTER_US: u64 = 120_000_000;
+pub(crate) const REKEY_AFTER_US: u64 = 120_000_000;
 /// The responder renews later, so that usually one end does.
 const REKEY_AFTER_RESPONDER_US: u64 = 140_000_000;
 /// A session is not used beyond this age.
-pub const REJECT_AFTER_US: u64 = 180_000_000;
-/// A session is renewed after this many packets: far below what AES-GCM bears with one key.
-pub const REKEY_AFTER_PACKETS: u64 = 1 << 30;
+pub(crate) const REJECT_AFTER_US: u64 = 180_000_000;
+/// A session is rekeyed after this many packets, far below AES-GCM's limit for one key.
+pub(crate) const REKEY_AFTER_PACKETS: u64 = 1 << 30;
 const REJECT_AFTER_PACKETS: u64 = 1 << 32;
 /// The first wait for a response; doubled up to [`RETRY_MAX_US`].
-pub const RETRY_FIRST_US: u64 = 250_000;
+pub(crate) const RETRY_FIRST_US: u64 = 250_000;
 /// The longest wait for a response.
-pub const RETRY_MAX_US: u64 = 4_000_000;
+pub(crate) const RETRY_MAX_US: u64 = 4_000_000;
 /// A handshake that nobody answers is given up after this time; the next packet begins another.
-pub const GIVE_UP_US: u64 = 30_000_000;
-/// Data was received and nothing sent: an empty packet says that we live.
-pub const KEEPALIVE_US: u64 = 300_000;
-/// Data was sent and nothing received: the peer may have lost the session.
-pub const UNANSWERED_US: u64 = 1_000_000;
+pub(crate) const GIVE_UP_US: u64 = 30_000_000;
+/// After receiving data and sending nothing for this long, a keepalive is sent.
+pub(crate) const KEEPALIVE_US: u64 = 300_000;
+/// After sending data and receiving nothing for this long, the peer may have lost the session.
+pub(crate) const UNANSWERED_US: u64 = 1_000_000;
 /// Packets held for one peer while its session comes up; the oldest is dropped for a new one.
-pub const PENDING_MAX: usize = 64;
-/// Handshakes worked on a second, over all senders; others are dropped, or asked for a cookie first. One costs about 0.2 ms.
-pub const HANDSHAKES_PER_S_MAX: u32 = 400;
+pub(crate) const PENDING_MAX: usize = 64;
+/// The handshake rate limit over all senders. Further ones are dropped or must present a cookie.
+/// Each costs about 0.2 ms.
+pub(crate) const HANDSHAKES_PER_S_MAX: u32 = 400;
 const HANDSHAKE_BURST: u32 = 256;
-/// Below this many left, a sender must prove its address.
+/// With fewer tokens left, a sender must prove its address.
 const COOKIE_BELOW: u32 = HANDSHAKE_BURST / 2;
-/// Two initiations of one peer closer than this are one too many.
+/// The minimum interval between initiations from one peer.
 const PEER_INITIATION_US: u64 = 20_000;
-/// Unknown sessions of a peer's address make us begin a handshake this often at most.
+/// The minimum interval between handshakes triggered by packets for unknown sessions.
 const NUDGE_US: u64 = 500_000;
 const COOKIE_VALID_US: u64 = 100_000_000;
 
 /// A peer's number, stable while the peer is listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PeerId(pub u16);
+pub(crate) struct PeerId(pub(crate) u16);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
+pub(crate) enum Output {
     Send {
         to: SocketAddr,
         bytes: Vec<u8>,
@@ -86,26 +86,25 @@ pub enum Output {
     Dropped(DropReason, u64),
 }
 
-/// What was in a datagram.
+/// The content of a received datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DatagramContent {
+pub(crate) enum DatagramContent {
     /// An inner packet, in place.
     Packet {
-        /// Who sent it, authenticated.
+        /// The authenticated sender.
         peer: PeerId,
-        /// What it is a part of.
         meta: Meta,
-        /// Where in the datagram it lies.
+        /// Its position in the datagram.
         inner: Range<usize>,
     },
     Empty,
-    /// A handshake message, worked on.
+    /// A handshake message, which has been handled.
     Handshake,
 }
 
-/// A datagram could not be sealed now.
+/// Why a datagram could not be sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotSealed {
+pub(crate) enum SealError {
     /// A session is being made: [`Sessions::hold`] the packet.
     NoSession,
     /// There is no such peer, or the buffer is too short.
@@ -127,15 +126,15 @@ struct Peer {
     last_nudge_us: Option<u64>,
     /// A handshake is due although there is nothing to send.
     nudged: bool,
-    /// Since when sent data waits for any answer.
+    /// The time of the oldest sent data that has had no reply.
     unanswered_since_us: Option<u64>,
-    /// Since when received data waits for anything to be sent.
+    /// The time of the oldest received data that has not been replied to.
     owed_since_us: Option<u64>,
     armed_us: Option<u64>,
 }
 
 struct Attempt {
-    initiated: Initiated,
+    initiated: PendingHandshake,
     index: u32,
     mac1: Mac,
     began_us: u64,
@@ -143,17 +142,17 @@ struct Attempt {
     wait_us: u64,
 }
 
-pub struct Identity {
-    pub key: SecretKey,
-    pub psk: Psk,
+pub(crate) struct Identity {
+    pub(crate) key: SecretKey,
+    pub(crate) psk: Psk,
     /// Grows with every start of the node.
-    pub boot: u64,
+    pub(crate) boot: u64,
     /// Whether this machine has AES instructions.
-    pub aes: bool,
+    pub(crate) aes: bool,
 }
 
 /// All sessions of a node.
-pub struct Sessions {
+pub(crate) struct Sessions {
     me: Identity,
     my_macs: MacKeys,
     peers: Vec<Option<Peer>>,
@@ -167,7 +166,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    pub fn new<R: Rng + ?Sized>(me: Identity, now_us: u64, rng: &mut R) -> Self {
+    pub(crate) fn new<R: Rng + ?Sized>(me: Identity, now_us: u64, rng: &mut R) -> Self {
         let my_macs = MacKeys::new(&me.psk, &me.key.public_key());
         Self {
             me,
@@ -183,9 +182,9 @@ impl Sessions {
         }
     }
 
-    /// Replaces the list of peers; sessions of keys that stay go on. Returns the number of each in the order given, `None` for our own key, a
-    /// key listed twice, and beyond [`PEERS_MAX`].
-    pub fn set_peers(&mut self, list: &[(PublicKey, SocketAddr)]) -> Vec<Option<PeerId>> {
+    /// Replaces the list of peers, keeping the sessions of unchanged keys. Returns each peer's id
+    /// in the given order; `None` for our own key, a duplicate key, and peers beyond [`PEERS_MAX`].
+    pub(crate) fn set_peers(&mut self, list: &[(PublicKey, SocketAddr)]) -> Vec<Option<PeerId>> {
         let wanted: BTreeSet<PublicKey> = list.iter().map(|(key, _)| *key).collect();
         let gone: Vec<PeerId> =
             self.by_key.iter().filter(|(k, _)| !wanted.contains(k)).map(|(_, id)| *id).collect();
@@ -212,34 +211,39 @@ impl Sessions {
     }
 
     /// Where a peer listens.
-    pub fn endpoint(&self, id: PeerId) -> Option<SocketAddr> {
+    pub(crate) fn endpoint(&self, id: PeerId) -> Option<SocketAddr> {
         Some(self.peer(id)?.endpoint)
     }
 
-    /// Where the peers are that have a session that data can be sent on.
-    pub fn up(&self) -> Vec<SocketAddr> {
+    /// The endpoints of peers with a usable session.
+    pub(crate) fn up(&self) -> Vec<SocketAddr> {
         let peers = self.peers.iter().flatten();
         peers.filter(|peer| peer.current.is_some()).map(|peer| peer.endpoint).collect()
     }
 
     /// When [`Sessions::timer`] is due.
-    pub fn next_deadline(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Seals `[header space | meta | inner | tag space]` in place for a peer. Without a session a handshake becomes due at once (by
-    /// [`Sessions::next_deadline`]).
+    /// Seals `[header space | meta | inner | tag space]` in place for a peer. Without a session a
+    /// handshake becomes due at once (by [`Sessions::next_deadline`]).
     ///
     /// # Errors
-    /// See [`NotSealed`].
-    pub fn seal(&mut self, now_us: u64, id: PeerId, datagram: &mut [u8]) -> Result<(), NotSealed> {
+    /// See [`SealError`].
+    pub(crate) fn seal(
+        &mut self,
+        now_us: u64,
+        id: PeerId,
+        datagram: &mut [u8],
+    ) -> Result<(), SealError> {
         let peer = self.peers.get_mut(usize::from(id.0)).and_then(Option::as_mut);
-        let peer = peer.ok_or(NotSealed::Impossible)?;
+        let peer = peer.ok_or(SealError::Impossible)?;
         let Some(session) = peer.current.as_mut().filter(|s| usable(s, now_us)) else {
             self.arm(id, now_us);
-            return Err(NotSealed::NoSession);
+            return Err(SealError::NoSession);
         };
-        session.seal(datagram).map_err(|_| NotSealed::Impossible)?;
+        session.seal(datagram).map_err(|_| SealError::Impossible)?;
         let stale = peer.attempt.is_none() && wants_rekey(session, now_us);
         peer.owed_since_us = None;
         let keepalive = datagram.len() == DATA_OVERHEAD;
@@ -255,8 +259,9 @@ impl Sessions {
         Ok(())
     }
 
-    /// Holds `meta ‖ inner` until the peer's session is up. Returns how many older packets were dropped for it.
-    pub fn hold(&mut self, id: PeerId, plaintext: &[u8]) -> u64 {
+    /// Holds `meta ‖ inner` until the peer's session is up. Returns how many older packets were
+    /// dropped for it.
+    pub(crate) fn hold(&mut self, id: PeerId, plaintext: &[u8]) -> u64 {
         let Some(peer) = self.peer_mut(id) else { return 1 };
         let mut dropped = 0;
         while peer.pending.len() >= PENDING_MAX {
@@ -267,11 +272,11 @@ impl Sessions {
         dropped
     }
 
-    /// Takes one datagram. A packet's bytes are opened in place.
+    /// Handles one datagram, decrypting a data packet in place.
     ///
     /// # Errors
-    /// Why it was dropped. Nothing was changed by what is not authentic.
-    pub fn handle<R: Rng + ?Sized>(
+    /// The reason for dropping it. An unauthenticated datagram changes nothing.
+    pub(crate) fn handle<R: Rng + ?Sized>(
         &mut self,
         now_us: u64,
         from: SocketAddr,
@@ -287,8 +292,13 @@ impl Sessions {
         }
     }
 
-    /// Does what is due.
-    pub fn timer<R: Rng + ?Sized>(&mut self, now_us: u64, rng: &mut R, out: &mut Vec<Output>) {
+    /// Handles expired deadlines.
+    pub(crate) fn timer<R: Rng + ?Sized>(
+        &mut self,
+        now_us: u64,
+        rng: &mut R,
+        out: &mut Vec<Output>,
+    ) {
         while let Some((at, id)) = self.timers.first().copied()
             && at <= now_us
         {
@@ -347,12 +357,12 @@ impl Sessions {
         let waits = [
             peer.attempt.as_ref().map(|a| a.retry_at_us.min(a.began_us + GIVE_UP_US)),
             peer.owed_since_us.map(|s| s + KEEPALIVE_US),
-            // While a handshake runs its retries are what is waited for.
+            // During a handshake, its retries set the deadline instead.
             peer.unanswered_since_us.filter(|_| peer.attempt.is_none()).map(|s| s + UNANSWERED_US),
             expiry,
         ];
         if let Some(at) = waits.into_iter().flatten().min() {
-            // Never now: a wait that could not be served must not spin.
+            // The deadline is always in the future, so that the timer cannot spin.
             self.arm(id, at.max(now_us + 1_000));
         }
     }

@@ -29,7 +29,8 @@ pub(crate) fn netns_of(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// A netlink socket of the calling thread's network namespace, for `NETLINK_ROUTE` or another family. Replies wait at most two seconds.
+/// A netlink socket of the calling thread's network namespace, for `NETLINK_ROUTE` or another
+/// family. Replies wait at most two seconds.
 pub(crate) fn netlink_socket(family: libc::c_int) -> io::Result<OwnedFd> {
     // SAFETY: no pointers.
     let fd = check(unsafe {
@@ -42,11 +43,12 @@ pub(crate) fn netlink_socket(family: libc::c_int) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// A netlink socket that gets the notices of some multicast groups, and waits for none.
+/// A non-blocking netlink socket that is subscribed to these multicast groups.
 pub(crate) fn netlink_notices(family: libc::c_int, groups: &[libc::c_int]) -> io::Result<OwnedFd> {
     let socket = netlink_socket(family)?;
     set_nonblocking(socket.as_fd())?;
-    // SAFETY: sockaddr_nl is plain C data; all zeroes is a valid value, by which the kernel chooses a port.
+    // SAFETY: sockaddr_nl is plain C data; all zeroes is a valid value, by which the kernel chooses
+    // a port.
     let mut address: libc::sockaddr_nl = unsafe { mem::zeroed() };
     address.nl_family = libc::AF_NETLINK as libc::sa_family_t;
     let len = mem::size_of_val(&address) as libc::socklen_t;
@@ -68,7 +70,7 @@ pub(crate) fn interface_index(name: &str) -> io::Result<u32> {
     }
 }
 
-/// What a TUN fd is.
+/// The properties of a TUN descriptor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TunInfo {
     pub(crate) name: String,
@@ -105,7 +107,7 @@ pub(crate) fn tun_info(fd: BorrowedFd<'_>) -> io::Result<TunInfo> {
     })
 }
 
-/// Tells the kernel which unfinished packets we take: `TUN_F_*` bits.
+/// Enables the offloads in `bits` (`TUN_F_*`).
 pub(crate) fn tun_set_offload(fd: BorrowedFd<'_>, bits: libc::c_uint) -> io::Result<()> {
     // SAFETY: the argument is an integer, passed by value as the request wants it.
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(bits)) })
@@ -178,7 +180,8 @@ fn setsockopt<T>(
 #[repr(C, align(8))]
 struct Control([u8; 64]);
 
-/// Sends `bytes` to `to` as datagrams of `segment` bytes each (the last may be shorter), or as one if `segment` is `None`.
+/// Sends `bytes` to `to` as datagrams of `segment` bytes each (the last may be shorter), or as one
+/// if `segment` is `None`.
 pub(crate) fn send_to(
     fd: &impl AsRawFd,
     bytes: &[u8],
@@ -197,8 +200,8 @@ pub(crate) fn send_to(
         message.msg_control = control.0.as_mut_ptr().cast();
         // SAFETY: CMSG_SPACE only computes.
         message.msg_controllen = unsafe { libc::CMSG_SPACE(2) } as _;
-        // SAFETY: `control` is aligned, zeroed and larger than CMSG_SPACE(2), so that the first header and its two bytes of
-        // data lie inside of it.
+        // SAFETY: `control` is aligned, zeroed and larger than CMSG_SPACE(2), so that the first
+        // header and its two bytes of data lie inside of it.
         unsafe {
             let header = libc::CMSG_FIRSTHDR(&message);
             (*header).cmsg_level = libc::SOL_UDP;
@@ -207,27 +210,28 @@ pub(crate) fn send_to(
             libc::CMSG_DATA(header).cast::<u16>().write_unaligned(size);
         }
     }
-    // SAFETY: every pointer in `message` is to a local or an argument that outlives the call; the kernel only reads through them.
+    // SAFETY: every pointer in `message` is to a local or an argument that outlives the call; the
+    // kernel only reads through them.
     let sent =
         unsafe { libc::sendmsg(fd.as_raw_fd(), &message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) };
     usize::try_from(sent).map_err(|_| Error::last_os_error())
 }
 
-/// What [`receive`] got.
+/// The result of [`receive`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Received {
+pub(crate) struct Datagrams {
     /// Bytes in the buffer.
     pub(crate) len: usize,
     /// Size of each datagram in it (the last may be shorter); equals `len` for a single one.
     pub(crate) segment: usize,
-    /// Who sent them all.
+    /// The sender of all of them.
     pub(crate) from: SocketAddr,
-    /// Whether bytes were lost for want of room.
+    /// Whether the buffer was too small.
     pub(crate) truncated: bool,
 }
 
 /// Receives one datagram, or several of one sender that the kernel joined (UDP_GRO).
-pub(crate) fn receive(fd: &impl AsRawFd, buf: &mut [u8]) -> io::Result<Received> {
+pub(crate) fn receive(fd: &impl AsRawFd, buf: &mut [u8]) -> io::Result<Datagrams> {
     let mut iov = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
     let mut control = Control([0; 64]);
     // SAFETY: plain C data; all zeroes is a valid value.
@@ -240,11 +244,13 @@ pub(crate) fn receive(fd: &impl AsRawFd, buf: &mut [u8]) -> io::Result<Received>
     message.msg_iovlen = 1;
     message.msg_control = control.0.as_mut_ptr().cast();
     message.msg_controllen = control.0.len() as _;
-    // SAFETY: every pointer in `message` is to a local or an argument that outlives the call, with its true size.
+    // SAFETY: every pointer in `message` is to a local or an argument that outlives the call, with
+    // its true size.
     let got = unsafe { libc::recvmsg(fd.as_raw_fd(), &mut message, libc::MSG_DONTWAIT) };
     let len = usize::try_from(got).map_err(|_| Error::last_os_error())?;
     let mut segment = len;
-    // SAFETY: the kernel has set msg_controllen to what it wrote into `control`; the macros stay inside of that. UDP_GRO carries an int.
+    // SAFETY: the kernel has set msg_controllen to what it wrote into `control`; the macros stay
+    // inside of that. UDP_GRO carries an int.
     unsafe {
         let mut header = libc::CMSG_FIRSTHDR(&message);
         while !header.is_null() {
@@ -261,10 +267,10 @@ pub(crate) fn receive(fd: &impl AsRawFd, buf: &mut [u8]) -> io::Result<Received>
     let from = RawAddr { storage: name, len: message.msg_namelen }
         .parse()
         .ok_or_else(|| Error::from_raw_os_error(libc::EAFNOSUPPORT))?;
-    Ok(Received { len, segment, from, truncated: message.msg_flags & libc::MSG_TRUNC != 0 })
+    Ok(Datagrams { len, segment, from, truncated: message.msg_flags & libc::MSG_TRUNC != 0 })
 }
 
-/// A socket address as the kernel takes it, converted once a peer.
+/// A socket address in the kernel's format, converted once per peer.
 #[derive(Clone, Copy)]
 pub(crate) struct RawAddr {
     storage: libc::sockaddr_storage,
@@ -307,7 +313,8 @@ impl RawAddr {
         let len = usize::try_from(self.len).ok()?;
         match libc::c_int::from(self.storage.ss_family) {
             libc::AF_INET if len >= mem::size_of::<libc::sockaddr_in>() => {
-                // SAFETY: the family says what it is, and the storage is large enough and aligned for it.
+                // SAFETY: the family says what it is, and the storage is large enough and aligned
+                // for it.
                 let raw =
                     unsafe { &*std::ptr::from_ref(&self.storage).cast::<libc::sockaddr_in>() };
                 let ip = Ipv4Addr::from_bits(u32::from_be(raw.sin_addr.s_addr));

@@ -1,33 +1,36 @@
-//! Packet formats: the overlay's own datagrams, the TUN's vnet_hdr, and what is needed of the inner IP headers. Views check lengths once;
-//! everything after that is total.
+//! Packet formats: the overlay's own datagrams, the TUN's vnet_hdr, and what is needed of the inner
+//! IP headers. Views check lengths once; everything after that is total.
 //!
 //! ```text
-//! data       type=4 ver 0 0 | receiver u32 | counter u64 | AEAD{ kind u8 | frame u8 | index u16 | inner packet } | tag 16
-//! initiation type=1 ver 0 0 | sender u32 | Noise e, es, s, ss, psk ‖ payload | mac1 16 | mac2 16
-//! response   type=2 ver 0 0 | sender u32 | receiver u32 | Noise e, ee, se, psk ‖ payload | mac1 16 | mac2 16
+//! data       type=4 ver 0 0 | receiver u32 | counter u64
+//!            | AEAD{ kind u8 | frame u8 | index u16 | inner packet } | tag 16
+//! initiation type=1 ver 0 0 | sender u32
+//!            | Noise e, es, s, ss, psk ‖ payload | mac1 16 | mac2 16
+//! response   type=2 ver 0 0 | sender u32 | receiver u32
+//!            | Noise e, ee, se, psk ‖ payload | mac1 16 | mac2 16
 //! cookie     type=3 ver 0 0 | receiver u32 | nonce 12 | AEAD{ cookie 16 } | tag 16
 //! ```
-//! Integers of ours are little-endian.
+//! Integers in the overlay's own formats are little-endian.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use smoltcp::wire::{IpProtocol, Ipv4Packet, Ipv6Packet};
+use smoltcp::wire::{Ipv4Packet, Ipv6Packet};
 
 /// The protocol version in every datagram.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// `struct virtio_net_hdr` before each packet of a TUN.
-pub const VNET_HDR_LEN: usize = 10;
+pub(crate) const VNET_HDR_LEN: usize = 10;
 /// Header of a data datagram.
-pub const DATA_HEADER_LEN: usize = 16;
-/// What stands before the inner packet inside of the encryption.
-pub const META_LEN: usize = 4;
-pub const TAG_LEN: usize = 16;
+pub(crate) const DATA_HEADER_LEN: usize = 16;
+/// The metadata that precedes the inner packet, inside the encryption.
+pub(crate) const META_LEN: usize = 4;
+pub(crate) const TAG_LEN: usize = 16;
 /// All that a data datagram adds to the inner packet.
-pub const DATA_OVERHEAD: usize = DATA_HEADER_LEN + META_LEN + TAG_LEN;
+pub(crate) const DATA_OVERHEAD: usize = DATA_HEADER_LEN + META_LEN + TAG_LEN;
 
 /// Type of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Initiation,
     /// Second handshake message.
     Response,
@@ -39,7 +42,7 @@ pub enum Kind {
 
 impl Kind {
     /// The first byte.
-    pub fn code(self) -> u8 {
+    pub(crate) fn code(self) -> u8 {
         match self {
             Kind::Initiation => 1,
             Kind::Response => 2,
@@ -48,8 +51,9 @@ impl Kind {
         }
     }
 
-    /// The type of a datagram; `None` for unknown types and versions, and for what is shorter than any datagram.
-    pub fn of(datagram: &[u8]) -> Option<Kind> {
+    /// The type of a datagram; `None` for unknown types and versions, and for what is shorter than
+    /// any datagram.
+    pub(crate) fn of(datagram: &[u8]) -> Option<Kind> {
         match datagram.first_chunk::<DATA_HEADER_LEN>()? {
             [1, VERSION, 0, 0, ..] => Some(Kind::Initiation),
             [2, VERSION, 0, 0, ..] => Some(Kind::Response),
@@ -62,15 +66,15 @@ impl Kind {
 
 /// Header of a data datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DataHeader {
+pub(crate) struct DataHeader {
     /// The receiver's index of the session.
-    pub receiver: u32,
+    pub(crate) receiver: u32,
     /// Packet number, the nonce.
-    pub counter: u64,
+    pub(crate) counter: u64,
 }
 
 impl DataHeader {
-    pub fn emit(self) -> [u8; DATA_HEADER_LEN] {
+    pub(crate) fn emit(self) -> [u8; DATA_HEADER_LEN] {
         let r = self.receiver.to_le_bytes();
         let c = self.counter.to_le_bytes();
         [
@@ -93,8 +97,9 @@ impl DataHeader {
         ]
     }
 
-    /// Reads it from a datagram of [`Kind::Data`]; `None` if that is too short to hold the meta bytes and the tag.
-    pub fn parse(datagram: &[u8]) -> Option<Self> {
+    /// Reads it from a datagram of [`Kind::Data`]; `None` if that is too short to hold the meta
+    /// bytes and the tag.
+    pub(crate) fn parse(datagram: &[u8]) -> Option<Self> {
         if datagram.len() < DATA_OVERHEAD {
             return None;
         }
@@ -107,41 +112,44 @@ impl DataHeader {
     }
 }
 
-/// What an inner packet is a part of.
+/// The kind of payload in a data datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    /// Nothing: a packet as the pod sent it.
+pub(crate) enum Part {
+    /// A packet as the pod sent it.
     Whole,
     /// A segment of a large TCP packet.
     Tcp,
     /// A datagram of a large UDP packet.
     Udp,
-    /// Nothing: padding that asks whether a datagram of this length arrives. Earlier builds drop this kind and the next two.
+    /// Padding that tests whether a datagram of this length arrives. Earlier builds drop this kind
+    /// and the next two.
     Probe,
-    /// Nothing: a probe of `index` bytes has arrived.
+    /// The acknowledgement of a probe of `index` bytes.
     Answer,
     /// The `index`-th of `frame` pieces of a packet that is too large for the path.
     Piece,
 }
 
-/// The bytes before the inner packet. Hints for the receiver, which checks whatever it builds from them against the inner headers.
+/// The metadata before the inner packet. It is only a hint: the receiver validates it against the
+/// inner headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Meta {
-    /// What the packet is a part of.
-    pub part: Part,
-    /// Whether the transport checksum is left to be filled in by the receiving kernel (the AEAD guards the bytes on the way).
-    pub partial_checksum: bool,
+pub(crate) struct Meta {
+    pub(crate) part: Part,
+    /// Whether the transport checksum is left to be filled in by the receiving kernel (the AEAD
+    /// guards the bytes on the way).
+    pub(crate) partial_checksum: bool,
     /// Which large packet, modulo 256.
-    pub frame: u8,
+    pub(crate) frame: u8,
     /// Which part of it, from 0.
-    pub index: u16,
+    pub(crate) index: u16,
 }
 
 impl Meta {
     /// A packet by itself.
-    pub const WHOLE: Meta = Meta { part: Part::Whole, partial_checksum: false, frame: 0, index: 0 };
+    pub(crate) const WHOLE: Meta =
+        Meta { part: Part::Whole, partial_checksum: false, frame: 0, index: 0 };
 
-    pub fn emit(self) -> [u8; META_LEN] {
+    pub(crate) fn emit(self) -> [u8; META_LEN] {
         let part = match self.part {
             Part::Whole => 0,
             Part::Tcp => 1,
@@ -155,7 +163,7 @@ impl Meta {
     }
 
     /// Reads it; `None` for unknown kinds and bits.
-    pub fn parse(bytes: [u8; META_LEN]) -> Option<Self> {
+    pub(crate) fn parse(bytes: [u8; META_LEN]) -> Option<Self> {
         let [kind, frame, i0, i1] = bytes;
         let part = match kind & 0x7f {
             0 => Part::Whole,
@@ -177,36 +185,37 @@ impl Meta {
 
 /// `struct virtio_net_hdr` as the TUN has it: host byte order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct VnetHdr {
-    /// Whether the checksum at `checksum_start + checksum_offset` is unfinished: it holds the pseudo-header's sum.
-    pub needs_checksum: bool,
+pub(crate) struct VnetHdr {
+    /// Whether the checksum at `checksum_start + checksum_offset` is unfinished: it holds the
+    /// pseudo-header's sum.
+    pub(crate) needs_checksum: bool,
     /// Segmentation type, `GSO_*`.
-    pub gso_type: u8,
+    pub(crate) gso_type: u8,
     /// Length of all headers, a hint.
-    pub header_len: u16,
+    pub(crate) header_len: u16,
     /// Payload bytes a segment.
-    pub gso_size: u16,
+    pub(crate) gso_size: u16,
     /// Where the summed range begins.
-    pub checksum_start: u16,
+    pub(crate) checksum_start: u16,
     /// Where in it the checksum lies.
-    pub checksum_offset: u16,
+    pub(crate) checksum_offset: u16,
 }
 
-pub const GSO_NONE: u8 = 0;
+pub(crate) const GSO_NONE: u8 = 0;
 /// TCP over IPv4.
-pub const GSO_TCPV4: u8 = 1;
+pub(crate) const GSO_TCPV4: u8 = 1;
 /// TCP over IPv6.
-pub const GSO_TCPV6: u8 = 4;
+pub(crate) const GSO_TCPV6: u8 = 4;
 /// UDP datagrams of either family (not the long gone UFO, 3).
-pub const GSO_UDP_L4: u8 = 5;
+pub(crate) const GSO_UDP_L4: u8 = 5;
 /// Or'ed to TCP types: the first segment carries CWR.
-pub const GSO_ECN: u8 = 0x80;
+pub(crate) const GSO_ECN: u8 = 0x80;
 
 const NEEDS_CSUM: u8 = 1;
 
 impl VnetHdr {
     /// The bytes to write before a packet.
-    pub fn emit(self) -> [u8; VNET_HDR_LEN] {
+    pub(crate) fn emit(self) -> [u8; VNET_HDR_LEN] {
         let [h0, h1] = self.header_len.to_ne_bytes();
         let [g0, g1] = self.gso_size.to_ne_bytes();
         let [s0, s1] = self.checksum_start.to_ne_bytes();
@@ -216,7 +225,7 @@ impl VnetHdr {
     }
 
     /// Splits it off a packet read from a TUN.
-    pub fn split(bytes: &mut [u8]) -> Option<(Self, &mut [u8])> {
+    pub(crate) fn split(bytes: &mut [u8]) -> Option<(Self, &mut [u8])> {
         let (header, packet) = bytes.split_first_chunk_mut::<VNET_HDR_LEN>()?;
         let [flags, gso_type, h0, h1, g0, g1, s0, s1, o0, o1] = *header;
         let header = Self {
@@ -231,23 +240,24 @@ impl VnetHdr {
     }
 }
 
-/// What the overlay needs to know of an inner packet. Made only from a packet whose IP header agrees with its length.
+/// The fields of an inner packet that the overlay needs. It exists only for a packet whose IP
+/// header matches its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Inner {
-    pub source: IpAddr,
-    pub destination: IpAddr,
+pub(crate) struct Inner {
+    pub(crate) source: IpAddr,
+    pub(crate) destination: IpAddr,
     /// Bytes of the IP header, extension headers not included.
-    pub header_len: usize,
+    pub(crate) header_len: usize,
     /// IPv4 protocol or IPv6 next header of the first header.
-    pub protocol: u8,
+    pub(crate) protocol: u8,
     /// TTL or hop limit.
-    pub ttl: u8,
+    pub(crate) ttl: u8,
     /// Whether it is a fragment other than the first, of IPv4: it has no transport header.
-    pub later_fragment: bool,
+    pub(crate) later_fragment: bool,
     /// Whether it is a fragment at all, of IPv4.
-    pub fragment: bool,
+    pub(crate) fragment: bool,
     /// Source and destination port of TCP or UDP directly behind the IP header; none in fragments.
-    pub ports: Option<(u16, u16)>,
+    pub(crate) ports: Option<(u16, u16)>,
 }
 
 /// The ports of a packet that is no fragment.
@@ -260,8 +270,9 @@ fn ports(protocol: u8, packet: &[u8], header_len: usize) -> Option<(u16, u16)> {
 }
 
 impl Inner {
-    /// Parses a packet. `None` unless version, header length and total length are right: the packet must be exactly as long as its header says.
-    pub fn parse(packet: &[u8]) -> Option<Self> {
+    /// Parses a packet. `None` unless version, header length and total length are right: the packet
+    /// must be exactly as long as its header says.
+    pub(crate) fn parse(packet: &[u8]) -> Option<Self> {
         match packet.first()? >> 4 {
             4 => {
                 let ip = Ipv4Packet::new_checked(packet).ok()?;
@@ -304,13 +315,13 @@ impl Inner {
     }
 
     /// Whether it is IPv4.
-    pub fn is_ipv4(&self) -> bool {
+    pub(crate) fn is_ipv4(&self) -> bool {
         self.source.is_ipv4()
     }
 
-    /// Where the checksum of a TCP or UDP header directly behind the IP header lies, from the transport header on. `None` for other protocols,
-    /// fragments and extension headers.
-    pub fn checksum_offset(&self) -> Option<usize> {
+    /// Where the checksum of a TCP or UDP header directly behind the IP header lies, from the
+    /// transport header on. `None` for other protocols, fragments and extension headers.
+    pub(crate) fn checksum_offset(&self) -> Option<usize> {
         match self.protocol {
             _ if self.fragment => None,
             PROTOCOL_TCP => Some(16),
@@ -320,21 +331,23 @@ impl Inner {
     }
 }
 
-pub const PROTOCOL_TCP: u8 = 6;
-pub const PROTOCOL_UDP: u8 = 17;
+pub(crate) const PROTOCOL_TCP: u8 = 6;
+pub(crate) const PROTOCOL_UDP: u8 = 17;
 /// ICMP for IPv4.
-pub const PROTOCOL_ICMP: u8 = 1;
+pub(crate) const PROTOCOL_ICMP: u8 = 1;
 /// ICMP for IPv6.
-pub const PROTOCOL_ICMPV6: u8 = 58;
+pub(crate) const PROTOCOL_ICMPV6: u8 = 58;
 
-/// Takes one off the TTL or hop limit, with the IPv4 header checksum (RFC 1624). The packet must have been parsed by [`Inner::parse`].
-pub fn decrement_ttl(packet: &mut [u8]) {
+/// Decrements the TTL or hop limit and updates the IPv4 header checksum (RFC 1624). The packet must
+/// have been parsed by [`Inner::parse`].
+pub(crate) fn decrement_ttl(packet: &mut [u8]) {
     match packet {
         [first, ..] if *first >> 4 == 4 => {
             if let Some(header) = packet.first_chunk_mut::<20>() {
                 header[8] = header[8].saturating_sub(1);
                 let old = u16::from_be_bytes([header[10], header[11]]);
-                // The TTL is the high byte of its word: the sum falls by 0x100, so its complement grows by that.
+                // The TTL is the high byte of its word: the sum falls by 0x100, so its complement
+                // grows by that.
                 let (sum, carry) = old.overflowing_add(0x100);
                 let sum = sum + u16::from(carry);
                 [header[10], header[11]] = sum.to_be_bytes();
@@ -349,7 +362,7 @@ pub fn decrement_ttl(packet: &mut [u8]) {
 }
 
 /// The unfolded one's complement sum of big-endian words, continuing `sum`.
-pub fn sum_words(sum: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn sum_words(sum: u64, bytes: &[u8]) -> u64 {
     let mut sum = u128::from(sum);
     let (words, rest) = bytes.as_chunks::<8>();
     let mut wide = 0u64;
@@ -378,7 +391,7 @@ fn fold_to_32(mut sum: u128) -> u64 {
 }
 
 /// Folds a sum to the 16 bits that go into a header before the complement.
-pub fn fold(mut sum: u64) -> u16 {
+pub(crate) fn fold(mut sum: u64) -> u16 {
     while sum >> 16 != 0 {
         sum = (sum & 0xffff) + (sum >> 16);
     }
@@ -386,7 +399,7 @@ pub fn fold(mut sum: u64) -> u16 {
 }
 
 /// The sum of the pseudo-header (RFC 793, RFC 8200) for a transport segment of `len` bytes.
-pub fn pseudo_sum(inner: &Inner, len: usize) -> u64 {
+pub(crate) fn pseudo_sum(inner: &Inner, len: usize) -> u64 {
     let sum = match (inner.source, inner.destination) {
         (IpAddr::V4(s), IpAddr::V4(d)) => sum_words(sum_words(0, &s.octets()), &d.octets()),
         (IpAddr::V6(s), IpAddr::V6(d)) => sum_words(sum_words(0, &s.octets()), &d.octets()),
@@ -395,9 +408,9 @@ pub fn pseudo_sum(inner: &Inner, len: usize) -> u64 {
     sum + len as u64 + u64::from(inner.protocol)
 }
 
-/// Finishes the checksum of a packet whose field holds the pseudo-header's sum: `start` and `offset` as in [`VnetHdr`]. `false`, and nothing
-/// changed, if they lie outside of the packet.
-pub fn finish_checksum(packet: &mut [u8], start: usize, offset: usize) -> bool {
+/// Finishes the checksum of a packet whose field holds the pseudo-header's sum: `start` and
+/// `offset` as in [`VnetHdr`]. `false`, and nothing changed, if they lie outside of the packet.
+pub(crate) fn finish_checksum(packet: &mut [u8], start: usize, offset: usize) -> bool {
     let Some(range) = packet.get_mut(start..) else { return false };
     let sum = !fold(sum_words(0, range));
     let Some(field) = range.get_mut(offset..).and_then(|f| f.first_chunk_mut::<2>()) else {
@@ -409,7 +422,7 @@ pub fn finish_checksum(packet: &mut [u8], start: usize, offset: usize) -> bool {
 }
 
 /// Sets the IPv4 header checksum.
-pub fn fill_ipv4_checksum(packet: &mut [u8], header_len: usize) {
+pub(crate) fn fill_ipv4_checksum(packet: &mut [u8], header_len: usize) {
     if let Some(header) = packet.get_mut(..header_len) {
         let mut ip = Ipv4Packet::new_unchecked(header);
         ip.fill_checksum();
@@ -418,15 +431,15 @@ pub fn fill_ipv4_checksum(packet: &mut [u8], header_len: usize) {
 
 /// Which end of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
-    /// Where it comes from.
+pub(crate) enum Side {
     Source,
     Destination,
 }
 
-/// Gives an IPv4 packet with ports another address and port, and its checksums what follows from that (RFC 1624). `open`: the transport checksum is
-/// still the pseudo-header's sum. `false`, and nothing changed, for other packets.
-pub fn readdress(
+/// Rewrites one address and port of an IPv4 packet and updates its checksums (RFC 1624). `open`
+/// means that the transport checksum is still partial. Returns `false` and changes nothing for
+/// packets without ports.
+pub(crate) fn readdress(
     packet: &mut [u8],
     inner: &mut Inner,
     side: Side,
@@ -478,7 +491,8 @@ pub fn readdress(
     true
 }
 
-/// Replaces words of what a checksum is made of. `open`: the field holds the sum itself, not its complement.
+/// Updates a checksum for replaced words. `open` means that the field holds the sum itself, not its
+/// complement.
 pub(crate) fn adjust(bytes: &mut [u8], at: usize, words: &[(u16, u16)], open: bool) {
     let Some(field) = bytes.get_mut(at..).and_then(|f| f.first_chunk_mut::<2>()) else { return };
     let held = u16::from_be_bytes(*field);
@@ -491,7 +505,7 @@ pub(crate) fn adjust(bytes: &mut [u8], at: usize, words: &[(u16, u16)], open: bo
 }
 
 /// Whether an address must not appear in a packet on the overlay.
-pub fn is_martian(addr: IpAddr) -> bool {
+pub(crate) fn is_martian(addr: IpAddr) -> bool {
     match addr {
         IpAddr::V4(a) => martian4(a),
         IpAddr::V6(a) => martian6(a),
@@ -513,11 +527,6 @@ fn martian6(a: Ipv6Addr) -> bool {
         || a.is_multicast()
         || a.is_unicast_link_local()
         || a.to_ipv4_mapped().is_some()
-}
-
-/// The IPv4 protocol or IPv6 next header number as smoltcp names it.
-pub fn protocol(number: u8) -> IpProtocol {
-    IpProtocol::from(number)
 }
 
 #[cfg(test)]

@@ -1,30 +1,30 @@
-//! What the fuzzer has found worth keeping, run again: each file of `fuzz/corpus/TARGET` through the target's function.
+//! Replays each file of `fuzz/corpus/TARGET` through that target's function.
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 const MUTANTS: u32 = 8;
 
 #[test]
-fn datagrams_of_strangers() {
+fn datagram_corpus() {
     corpus::replay(HERE, "datagram", MUTANTS, netshim::fuzz::datagram);
 }
 
 #[test]
-fn packets_of_pods_and_peers() {
+fn packet_corpus() {
     corpus::replay(HERE, "packet", MUTANTS, netshim::fuzz::packet);
 }
 
 #[test]
-fn questions_and_what_resolvers_say() {
+fn dns_corpus() {
     corpus::replay(HERE, "names", MUTANTS, netshim::fuzz::names);
 }
 
 #[test]
-fn connections_of_another_agent_and_packets() {
+fn service_corpus() {
     corpus::replay(HERE, "service", MUTANTS, netshim::fuzz::service);
 }
 
 #[test]
-fn claims_to_prefixes() {
+fn ipam_corpus() {
     corpus::replay(HERE, "ipam", MUTANTS, netshim::fuzz::ipam);
 }
 

@@ -1,4 +1,5 @@
-//! The host's side of the pods' network beside other programs that change firewalls, links and sysctls, in network namespaces of its own.
+//! Tests the host's side of the pod network against other programs that change firewalls, links and
+//! sysctls. Each test has its own network namespaces.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,7 +22,8 @@ use netshim::podnet::{self, HostConfig, HostNetwork, Look, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
 use support::{MTU, Net, Node, inside, skip};
 
-/// A message of a transaction of nf_tables: type, address family, and the table's and chain's names if it is about these alone.
+/// A message of a transaction of nf_tables: type, address family, and the table's and chain's names
+/// if it is about these alone.
 fn message(kind: u16, family: u8, names: &[&str]) -> Vec<u8> {
     let mut body = vec![family, 0, 0, 0];
     for (at, name) in (1..).zip(names) {
@@ -67,17 +69,17 @@ fn delete_rules() {
     commit(&[message(DELETE_RULE, INET, &["quelea", "input"])]);
 }
 
-/// A node whose side of the pods' network is watched, and what that tells.
-struct Watched {
+/// A node whose host network is being watched, and the reports from that.
+struct WatchedNode {
     net: Net,
     host: Arc<HostNetwork>,
     overlay: Arc<Overlay>,
-    told: Receiver<Look>,
+    reports: Receiver<Look>,
     pod: OwnedFd,
     pod_ip: Ipv4Addr,
 }
 
-impl Watched {
+impl WatchedNode {
     fn new() -> Self {
         let mut net = Net::new(&[support::Options::default()]);
         let node = &mut net.nodes[0];
@@ -100,7 +102,7 @@ impl Watched {
         let made =
             HostConfig { range4: OVERLAY4, prefix4, prefix6, overlay6, mtu: MTU, offload: true };
         let addr = node.addresses.allocate(0).unwrap();
-        let (tell, told) = channel();
+        let (tell, reports) = channel();
         let (host, overlay, pod) = node.space.run(move || {
             let (host, overlay) =
                 (Arc::new(HostNetwork::default()), Arc::new(Overlay::spawn(config).unwrap()));
@@ -120,24 +122,25 @@ impl Watched {
             overlay.add_pod(addr.ip4, addr.ip6, pod.tun).unwrap();
             (host, overlay, pod.netns)
         });
-        Self { net, host, overlay, told, pod, pod_ip: addr.ip4 }
+        Self { net, host, overlay, reports, pod, pod_ip: addr.ip4 }
     }
 
     fn node(&self) -> &Node {
         &self.net.nodes[0]
     }
 
-    /// Something happens to the machine; within 5 s it is put right and told.
-    fn mends(&self, told: &str, change: impl FnOnce() + Send + 'static) {
+    /// Applies a change, which must be repaired and reported within 5 s.
+    fn assert_repaired(&self, reports: &str, change: impl FnOnce() + Send + 'static) {
         let began = Instant::now();
         self.node().space.run(change);
         let mut looks = Vec::new();
-        while !looks.iter().any(|look: &Look| look.mended.iter().any(|what| what.contains(told))) {
+        while !looks.iter().any(|look: &Look| look.mended.iter().any(|what| what.contains(reports)))
+        {
             let left = Duration::from_secs(5).saturating_sub(began.elapsed());
-            let look = self.told.recv_timeout(left);
-            looks.push(look.unwrap_or_else(|_| panic!("{told}: {looks:?}")));
+            let look = self.reports.recv_timeout(left);
+            looks.push(look.unwrap_or_else(|_| panic!("{reports}: {looks:?}")));
         }
-        println!("{told}: {:?}, {looks:?}", began.elapsed());
+        println!("{reports}: {:?}, {looks:?}", began.elapsed());
         self.works();
     }
 
@@ -157,24 +160,25 @@ impl Watched {
 }
 
 #[test]
-fn what_others_take_from_the_pods_network_is_put_back_and_told() {
-    if skip("what_others_take_from_the_pods_network_is_put_back_and_told") {
+fn changes_by_other_programs_are_repaired_and_reported() {
+    if skip("changes_by_other_programs_are_repaired_and_reported") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     watched.works();
     let table = "the firewall's table `inet quelea` was changed";
-    watched.mends(table, flush_ruleset);
-    watched.mends(table, delete_rules);
-    watched.mends("ip_forward", || fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap());
-    watched.mends("mesh0 was down", || support::ip("link set mesh0 down"));
-    watched.mends("lacked its address", || support::ip("addr flush dev mesh0"));
-    watched.mends("the route to", || support::ip("route flush dev mesh0"));
-    watched.mends("mesh0 was deleted", || support::ip("link del mesh0"));
-    // Rules of others are no matter.
+    watched.assert_repaired(table, flush_ruleset);
+    watched.assert_repaired(table, delete_rules);
+    watched
+        .assert_repaired("ip_forward", || fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap());
+    watched.assert_repaired("mesh0 was down", || support::ip("link set mesh0 down"));
+    watched.assert_repaired("lacked its address", || support::ip("addr flush dev mesh0"));
+    watched.assert_repaired("the route to", || support::ip("route flush dev mesh0"));
+    watched.assert_repaired("mesh0 was deleted", || support::ip("link del mesh0"));
+    // Other programs' tables cause no report.
     watched.node().space.run(|| commit(&[message(NEW_TABLE, INET, &["theirs"])]));
-    assert!(watched.told.recv_timeout(Duration::from_secs(3)).is_err());
+    assert!(watched.reports.recv_timeout(Duration::from_secs(3)).is_err());
     drop(watched.overlay);
 }
 
@@ -184,7 +188,7 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
     if skip("a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     let owner = watched.node().space.run(|| {
         const OWNED: u32 = 2;
@@ -193,7 +197,7 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
         let new = framed(10 << 8 | NEW_TABLE, &table);
         commit(&[message(DELETE_TABLE, INET, &["quelea"]), new])
     });
-    let look = watched.told.recv_timeout(Duration::from_secs(5)).unwrap();
+    let look = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
     let why = look.closed.unwrap();
     assert!(why.contains("cannot write the firewall's table"), "{why}");
     let gateway = watched.node().prefix4.gateway();
@@ -203,12 +207,12 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
     };
     inside(&watched.pod, connect).unwrap_err();
     drop((service, owner));
-    let look = watched.told.recv_timeout(Duration::from_secs(5)).unwrap();
+    let look = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
     assert_eq!(look.closed, None);
     watched.works();
 }
 
-/// A pod that connects while the table is missing keeps nothing of it.
+/// A connection that a pod opens while the table is missing is cut when it is restored.
 #[test]
 fn connections_begun_without_a_firewall_end_with_it() {
     if skip("connections_begun_without_a_firewall_end_with_it") {
@@ -216,13 +220,13 @@ fn connections_begun_without_a_firewall_end_with_it() {
     }
     let mut net = Net::new(&[support::Options::default()]);
     let pod = net.nodes[0].pod();
-    // As a bridge of other containers has one.
+    // An address like that of another container runtime's bridge.
     let other = SocketAddr::from(([172, 17, 0, 1], 2222));
     let space = &net.nodes[0].space;
     space.ip("addr add 172.17.0.1/32 dev lo");
     let service = space.run(|| {
         nft::apply(&[]).unwrap();
-        // Somebody else's firewall still follows connections.
+        // Another firewall keeps conntrack active meanwhile.
         delete_rules();
         TcpListener::bind("0.0.0.0:2222").unwrap()
     });
@@ -240,7 +244,7 @@ fn pods_reach_no_service_at_their_gateway_between_a_flush_and_its_repair() {
     if skip("pods_reach_no_service_at_their_gateway_between_a_flush_and_its_repair") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     let gateway = watched.node().prefix4.gateway();
     let service = watched.node().space.run(|| TcpListener::bind("0.0.0.0:2222").unwrap());
     let tries = support::spawn_inside(&watched.pod, move || {
@@ -265,7 +269,7 @@ fn thousands_of_published_ports_are_one_transaction() {
     if skip("thousands_of_published_ports_are_one_transaction") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     let (underlay, pod) = (watched.node().underlay, watched.pod_ip);
     let port = |port: u16, address| PortMapping {
@@ -287,7 +291,7 @@ fn thousands_of_published_ports_are_one_transaction() {
     let kept = watched.node().space.run(|| nft::published().unwrap());
     assert_eq!(kept.len(), 1_000 + 10_000 - 1);
 
-    // Asked from outside, and by the machine itself.
+    // Connections come from outside and from the host itself.
     let listener = inside(&watched.pod, || TcpListener::bind("0.0.0.0:8080").unwrap());
     let ask = move |port: u16| {
         let to = SocketAddr::from((underlay, port));
@@ -306,7 +310,7 @@ fn thousands_of_published_ports_are_one_transaction() {
     watched.net.switch.run(move || ask(11_000)).unwrap_err();
     drop(taken);
     // After a flush they are there again.
-    watched.mends("the firewall's table", flush_ruleset);
+    watched.assert_repaired("the firewall's table", flush_ruleset);
     assert_eq!(watched.node().space.run(|| nft::published().unwrap()), kept);
 }
 
@@ -316,7 +320,7 @@ fn a_port_at_127_0_0_1_leads_there_from_this_machine_alone() {
     if skip("a_port_at_127_0_0_1_leads_there_from_this_machine_alone") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     let (switch, node) = (&watched.net.switch, watched.node());
     switch.ip("addr add 10.99.0.200/24 dev br0");
     let (underlay, pod, host) = (node.underlay, watched.pod_ip, watched.host.clone());
@@ -355,7 +359,7 @@ fn a_port_at_127_0_0_1_leads_there_from_this_machine_alone() {
     switch.ip("route del local 127.0.0.1 dev lo table local");
     switch.ip(&format!("route add 127.0.0.1 via {underlay} dev br0 table local src 10.99.0.200"));
     assert_eq!(ask(switch, Ipv4Addr::LOCALHOST, 8_000), (false, false));
-    // What a program of this machine has there stays its own, also where it came later.
+    // A host program keeps its loopback port, even if it started later.
     let own = node.space.run(|| TcpListener::bind("127.0.0.1:8002").unwrap());
     own.set_nonblocking(true).unwrap();
     support::eventually("the program is asked itself", || {
@@ -364,13 +368,13 @@ fn a_port_at_127_0_0_1_leads_there_from_this_machine_alone() {
     assert_eq!(ask(switch, underlay, 8_002), (true, true));
 }
 
-/// The client never pauses, so that the kernel would never forget where its port led before.
+/// The client never pauses, so its conntrack entry would never expire.
 #[test]
 fn a_client_that_goes_on_sending_reaches_a_port_as_it_is_published_now() {
     if skip("a_client_that_goes_on_sending_reaches_a_port_as_it_is_published_now") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     let (underlay, pod) = (watched.node().underlay, watched.pod_ip);
     let servers = [8_001, 8_002].map(|port| {
@@ -410,7 +414,7 @@ fn a_node_that_leaves_takes_its_rules_along() {
     if skip("a_node_that_leaves_takes_its_rules_along") {
         return;
     }
-    let watched = Watched::new();
+    let watched = WatchedNode::new();
     let to = (watched.pod_ip, 8080);
     let port = PortMapping { tcp: true, port: 80, end_port: 80, address: None, to };
     let (left, left_again) = watched.net.switch.run(move || {

@@ -1,4 +1,4 @@
-//! Pods' packets over underlays that take less than Ethernet, where no ICMP says so. Needs root and `ip`.
+//! Pod traffic over underlays with a small MTU and no ICMP. Needs root and `ip`.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{Read, Write};
@@ -14,13 +14,14 @@ mod support;
 
 use support::*;
 
-/// What crosses between two pods over a path of this MTU; the datagrams' bytes for each of the pods'.
+/// Transfers data between two pods over a path of this MTU, and returns the underlay bytes per
+/// payload byte.
 fn cost(mtu: u16, ipv6: bool) -> f64 {
     const BYTES: usize = 10_000_000;
     let mut net = RoutedNetwork::new(&[Options::default(); 2], mtu, ipv6);
     let (a, b) = (net.0.nodes[0].pod(), net.0.nodes[1].pod());
     let to = both(b.addr);
-    // What pods' packets need of an underlay.
+    // The underlay MTU that full-size pod packets need.
     let needs = MTU + if ipv6 { 84 } else { 64 };
     let narrow = if mtu < needs { vec![Some(mtu)] } else { vec![] };
     let known = |net: &RoutedNetwork, n: usize| {
@@ -72,8 +73,8 @@ fn an_ipv6_underlay_of_the_least_mtu_is_filled() {
 }
 
 #[test]
-fn a_path_below_the_least_mtu_of_ipv6_is_told() {
-    if skip("a_path_below_the_least_mtu_of_ipv6_is_told") {
+fn a_path_below_the_minimum_ipv6_mtu_is_reported() {
+    if skip("a_path_below_the_minimum_ipv6_mtu_is_reported") {
         return;
     }
     let mut net = RoutedNetwork::new(&[Options::default(); 2], 1_200, false);
@@ -88,7 +89,7 @@ fn a_path_below_the_least_mtu_of_ipv6_is_told() {
     thread.join().unwrap();
     let known = || net.0.nodes[0].overlay().narrow_paths();
     eventually("it is known", || known() == [("n1".into(), None)]);
-    // The link is mended.
+    // The link's MTU is raised again.
     net.set_mtu(1_280);
     eventually("so is that", || {
         transfer(&a.netns, &b.netns, b.addr.ip4.into(), 1_000_000);
@@ -160,10 +161,10 @@ fn download(
     got.inspect(|got| assert_eq!(*got, BYTES))
 }
 
-/// A machine whose way out takes 1,280 bytes, as its own link says; the world's links take 1,500 and hear of nothing.
+/// The node's egress link has an MTU of 1,280. All other links have 1,500, and no ICMP arrives.
 #[test]
-fn the_world_and_pods_keep_to_the_way_out_of_their_node() {
-    if skip("the_world_and_pods_keep_to_the_way_out_of_their_node") {
+fn external_connections_respect_the_nodes_egress_mtu() {
+    if skip("external_connections_respect_the_nodes_egress_mtu") {
         return;
     }
     let mut net = RoutedNetwork::new(&[Options::default(); 1], 1_280, false);

@@ -31,7 +31,8 @@ fn ping(from: &OwnedFd, to: IpAddr) -> bool {
         socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
         socket.connect((to, 0)).unwrap();
         let mut buf = [0; 100];
-        // A peer that has not heard of the other yet answers its second handshake, 5 s after the first.
+        // A peer that does not know the other yet answers only its second handshake, 5 s after the
+        // first.
         (0..3).any(|_| {
             socket.send(&[request, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3]).unwrap();
             matches!(socket.recv(&mut buf), Ok(len) if len == 11 && buf[0] == reply && buf[8..11] == [1, 2, 3])
@@ -148,7 +149,7 @@ fn hosts_reach_pods_here_and_there() {
             let to = both(pod.addr)[n];
             echo(&host, source, &pod.netns, to);
             transfer(&host, &pod.netns, to, 5_000_000);
-            // The other way round nothing begins, whatever the host's firewall says.
+            // Pods cannot connect to the host, regardless of the host's firewall.
             let service = inside(&host, move || TcpListener::bind((source, 0)).unwrap());
             let asked = service.local_addr().unwrap();
             let connect = move || TcpStream::connect_timeout(&asked, Duration::from_secs(3));
@@ -247,8 +248,8 @@ fn nothing_readable_is_on_the_wire() {
 }
 
 #[test]
-fn senders_are_told_what_is_not_there() {
-    if skip("senders_are_told_what_is_not_there") {
+fn unreachable_destinations_fail_fast() {
+    if skip("unreachable_destinations_fail_fast") {
         return;
     }
     let mut net = Net::new(&[Options::default(); 2]);
@@ -262,7 +263,8 @@ fn senders_are_told_what_is_not_there() {
                 TcpStream::connect_timeout(&SocketAddr::new(to, 80), Duration::from_secs(5))
                     .unwrap_err()
             });
-            // ECONNREFUSED, EHOSTUNREACH, ENETUNREACH or EACCES; what matters is that it is not a timeout.
+            // ECONNREFUSED, EHOSTUNREACH, ENETUNREACH or EACCES; what matters is that it is not a
+            // timeout.
             assert!(start.elapsed() < Duration::from_secs(4), "{to}: {error}");
         }
     }
@@ -480,7 +482,7 @@ fn the_host_interface_follows_the_prefix_and_goes_on_request() {
         mtu: MTU,
         offload: true,
     };
-    // A second holder is told so: the first still has it.
+    // A second attach fails while the first holds the interface.
     let busy = config(1);
     let error = node.space.run(move || podnet::host(&busy).unwrap_err());
     assert!(error.to_string().contains("mesh0"), "{error}");
@@ -600,9 +602,9 @@ fn pods_go_out_through_their_host_and_reach_nothing_of_any_host() {
 }
 
 #[test]
-fn pods_ask_for_names_at_their_gateway() {
+fn pods_resolve_names_at_their_gateway() {
     use netshim::names::{Directory, Server, Shelf, directory};
-    if skip("pods_ask_for_names_at_their_gateway") {
+    if skip("pods_resolve_names_at_their_gateway") {
         return;
     }
     let mut net = Net::new(&[Options::default()]);
@@ -627,7 +629,7 @@ fn pods_ask_for_names_at_their_gateway() {
     let gateway = node.prefix4.gateway();
     let (ip6, given) = (node.prefix6.gateway(), shelf.clone());
     let server = node.space.run(move || {
-        // The host's own name server is in nobody's way.
+        // A DNS server on the host does not conflict.
         let taken = UdpSocket::bind("0.0.0.0:53").unwrap();
         let (server, tun) = Server::start(gateway, ip6, MTU, given).unwrap();
         (server, tun, taken)
@@ -645,9 +647,9 @@ fn pods_ask_for_names_at_their_gateway() {
     };
     let (web, none, outside) = (ask("0.web"), ask("nobody"), ask("www.example.org"));
     let all = ask("web");
-    // Images made for Docker ask at its address: the answer has to come from there.
+    // Images made for Docker query this address, so the reply must come from it.
     let resolver = Ipv4Addr::new(127, 0, 0, 11);
-    // A pod of an earlier build has no way there until an agent takes it over.
+    // A pod started by an earlier build lacks the route until an agent adopts it.
     inside(&pod.netns, || {
         support::ip("route del 127.0.0.11 dev eth0 table local");
         std::fs::write("/proc/sys/net/ipv4/conf/eth0/route_localnet", "0").unwrap();
@@ -666,7 +668,7 @@ fn pods_ask_for_names_at_their_gateway() {
             };
             assert!(answer(&web).ends_with(&[0, 4, 10, 0, 0, 0]));
             assert_eq!(answer(&none)[3] & 15, 3, "NXDOMAIN");
-            // Here no resolver can be reached: that is said at once.
+            // No upstream is reachable here, which fails at once.
             let start = Instant::now();
             assert_eq!(answer(&outside)[3] & 15, 2, "SERVFAIL");
             assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
@@ -697,7 +699,7 @@ fn pods_ask_for_names_at_their_gateway() {
     }
 }
 
-/// The database's node alone has rules: the sender's ignores them, as a stolen one would.
+/// Only the database's node has rules. The sender's node ignores them, as a compromised one would.
 #[test]
 fn the_receivers_node_keeps_its_rules_whatever_the_senders_does() {
     if support::skip("the_receivers_node_keeps_its_rules_whatever_the_senders_does") {

@@ -1,8 +1,9 @@
-//! What pods wrote that are gone: their logs outlive them, so that who asks why one fell finds it.
+//! Keeps the logs of terminated pods, so that an operator can find out why one crashed.
 //!
-//! They stay where they were written ([`crate::logs`]). Of pods that an older agent started they are moved to `<run>/ended/<claim>/`, which
-//! holds `kept.json` and `logs/` as well. The last pods of each slot are kept, and of all together so many bytes: the newest first, and of the
-//! older ones what still fits, so that a short one may outlast a long one.
+//! Logs stay where they were written ([`crate::logs`]). For pods that an older agent started, they
+//! are moved to `<run>/ended/<claim>/`, which holds `kept.json` and `logs/`. Retention is limited
+//! per slot and in total bytes. Newer logs take precedence and older ones stay if they still fit,
+//! so a short log may outlast a long one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,14 +12,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::plan::PodCheckpoint;
 use crate::worker::CHECKPOINT_NAME;
 
-/// Pods of one slot whose logs are kept.
+/// The number of terminated pods whose logs are kept per slot.
 const SLOT_MAX: usize = 3;
-/// Pods of a node whose logs are kept.
+/// The same limit per node.
 const PODS_MAX: usize = 1_000;
-/// Bytes of all that is kept.
+/// The total size of the kept logs.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// A pod that has ended and whose logs are here.
+/// A terminated pod whose logs are still here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TerminatedPod {
     pub claim: String,
@@ -31,15 +32,15 @@ pub struct TerminatedPod {
     pub logs: PathBuf,
 }
 
-/// Where an older agent keeps them.
+/// The location that older agents use.
 fn in_run(run: &Path) -> PathBuf {
     run.join("ended")
 }
 
-/// Keeps the logs of a pod that is being torn down beyond its directory, and lets go what is too much by now.
+/// Preserves the logs of a pod that is being torn down, and prunes those beyond the limits.
 ///
 /// # Errors
-/// Something could not be moved or removed.
+/// If something cannot be moved or removed.
 pub fn keep(pod_dir: &Path) -> std::io::Result<()> {
     let (logs, kept) = (pod_dir.join("logs"), pod_dir.join(CHECKPOINT_NAME));
     let run = pod_dir.parent().and_then(Path::parent);
@@ -49,7 +50,8 @@ pub fn keep(pod_dir: &Path) -> std::io::Result<()> {
         let Some((own, all)) = place.parent().and_then(|own| Some((own, own.parent()?))) else {
             return Ok(());
         };
-        // Its end is now, whenever it wrote last. A state that cannot be written keeps no pod from going.
+        // The modification time records when the pod ended. A read-only state directory must not
+        // block the teardown.
         let _ = std::fs::File::open(own).and_then(|own| own.set_modified(SystemTime::now()));
         tidy(run, all);
     } else if bytes_of(&logs) > 0 && kept.exists() {
@@ -62,7 +64,8 @@ pub fn keep(pod_dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Removes what is beyond the bounds, and what says nothing. `logs` is the directory of all logs.
+/// Removes logs that are beyond the limits or hold nothing useful. `logs` is the directory of all
+/// logs.
 pub fn tidy(run: &Path, logs: &Path) {
     let all = list(run, logs);
     let surplus = surplus(&all).into_iter().filter_map(|gone| gone.logs.parent());
@@ -75,7 +78,7 @@ pub fn tidy(run: &Path, logs: &Path) {
     }
 }
 
-/// All that are kept, the last to end first.
+/// All terminated pods with logs, the most recent first.
 #[must_use]
 pub fn list(run: &Path, logs: &Path) -> Vec<TerminatedPod> {
     let own = directories(logs).filter(|own| !is_live(run, own));
@@ -90,7 +93,8 @@ fn directories(of: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())).map(|entry| entry.path())
 }
 
-/// Whether the pod of this directory below that of all logs is still there: its own directory leads here.
+/// Whether the pod that owns this log directory still exists, which is the case if its own
+/// directory links here.
 pub(crate) fn is_live(run: &Path, own: &Path) -> bool {
     let claim = own.file_name().unwrap_or_default();
     std::fs::symlink_metadata(run.join("pods").join(claim).join("logs")).is_ok()
@@ -102,7 +106,7 @@ fn read(own: &Path) -> Option<TerminatedPod> {
         serde_json::from_slice(&std::fs::read(&kept).ok()?).ok()?;
     let logs = own.join("logs");
     let bytes = bytes_of(&logs);
-    // One that lost its power has no end but its last line.
+    // After a power cut, the last write is the only known end time.
     let files = std::fs::read_dir(&logs).into_iter().flatten().flatten();
     let times = files.map(|file| file.metadata()).chain([std::fs::metadata(own)]);
     let last = times.filter_map(|seen| seen.ok()?.modified().ok()).max().unwrap_or(UNIX_EPOCH);
@@ -122,7 +126,7 @@ fn bytes_of(dir: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|m| m.len()).sum()
 }
 
-/// What goes: all that is beyond the bounds, the newest being looked at first.
+/// The pods whose logs exceed the limits, with newer ones taking precedence.
 fn surplus(all: &[TerminatedPod]) -> Vec<&TerminatedPod> {
     let mut slots: BTreeMap<&str, usize> = BTreeMap::new();
     let (mut bytes, mut pods) = (0_u64, 0);
@@ -151,7 +155,7 @@ pub(crate) mod tests {
         TerminatedPod { claim, name: name.into(), containers, ended_ms, bytes, logs }
     }
 
-    /// What is kept of a pod of the namespace `shop`.
+    /// The checkpoint of a pod in the namespace `shop`.
     pub(crate) fn checkpoint(app: &str, slot: u32) -> Vec<u8> {
         let record = sched::ClaimRecord {
             namespace: "shop".into(),
@@ -175,12 +179,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_last_of_each_slot_stay_and_small_old_ones_beside_large_new_ones() {
+    fn retention_keeps_the_newest_per_slot_and_older_logs_that_fit() {
         let large = BYTES_MAX / 2 + 1;
         let all = [
             ended("a.0", 9, 10),
             ended("b.0", 8, large),
-            // No room beside the last, which is newer.
+            // It does not fit beside the newer one.
             ended("c.0", 7, large),
             ended("a.0", 6, 10),
             ended("a.0", 5, 10),
@@ -195,7 +199,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn logs_beside_the_socket_are_moved_with_what_names_them() {
+    fn logs_of_an_older_agent_are_moved_with_their_checkpoint() {
         let run = scratch::temp_dir("ended");
         let pod = run.join("pods/c1");
         std::fs::create_dir_all(pod.join("logs")).unwrap();

@@ -1,10 +1,13 @@
-//! `[grants]` of node.toml: what a node's owner lets pods have besides what is theirs, and what the node tells of itself.
+//! `[grants]` in node.toml: the host resources that a node's owner offers to pods, and the features
+//! that the node advertises.
 //!
 //! ```toml
 //! [grants]
 //! devices = { kvm = ["/dev/kvm"], gpu0 = ["/dev/nvidia0", "/dev/nvidiactl"] }
-//! host_tools = ["/usr/sbin/smartd", "/usr/lib/", "/lib64/"]     # what `exec` may run, and what that needs; read-only
-//! seccomp = { db = "/etc/quelea/seccomp/db" }                   # filters, see `containers::seccomp::own`
+//! # Programs that `exec` may run, and their libraries; read-only.
+//! host_tools = ["/usr/sbin/smartd", "/usr/lib/", "/lib64/"]
+//! # Custom filters; see `containers::seccomp::own`.
+//! seccomp = { db = "/etc/quelea/seccomp/db" }
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,9 +21,9 @@ use serde::{Deserialize, Serialize};
 
 /// The name under which all of `host_tools` is granted.
 pub const HOST_TOOLS: &str = "host_tools";
-/// Entries of each kind.
+/// The limit on entries of each kind.
 pub const GRANTS_MAX: usize = 64;
-/// Sizes of huge pages that specs may ask for, and where the kernel counts them.
+/// The huge page sizes that specs may request, with the kernel's directory for each.
 const HUGE_PAGES: [(&str, u64, &str); 2] = [
     ("2Mi", 2 << 20, "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages"),
     ("1Gi", 1 << 30, "/sys/kernel/mm/hugepages/hugepages-1048576kB/nr_hugepages"),
@@ -29,9 +32,11 @@ const HUGE_PAGES: [(&str, u64, &str); 2] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct GrantsFile {
-    /// Programs of the host and what they need, absolute; a directory stands for all below it.
+    /// Absolute paths of host programs and their libraries. A directory includes everything below
+    /// it.
     pub host_tools: Vec<PathBuf>,
-    /// Directories of the host that pods may mount, and to which copies of volumes may go, absolute; each stands for all below it.
+    /// Absolute host directories that pods may mount and that may hold volume copies. Each includes
+    /// everything below it.
     pub host_paths: Vec<PathBuf>,
     /// Name → device nodes.
     pub devices: BTreeMap<String, Vec<PathBuf>>,
@@ -39,22 +44,22 @@ pub struct GrantsFile {
     pub seccomp: BTreeMap<String, PathBuf>,
 }
 
-/// What is granted, what the node tells of it, and what of it is not there.
+/// The grants after checking them against the machine.
 #[derive(Debug, Default)]
 pub struct HostGrants {
     /// For the pods' plans.
     pub grants: Grants,
     /// For the node's record.
     pub features: Features,
-    /// One line for each thing that cannot be granted; pods that need it go elsewhere.
+    /// One line for each grant that is unavailable. Pods that need it are placed elsewhere.
     pub conditions: Vec<String>,
 }
 
 impl GrantsFile {
-    /// Everything that is wrong with it before looking at the machine.
+    /// Validates the table without looking at the machine.
     ///
     /// # Errors
-    /// The first mistake, for people.
+    /// A message for the first error.
     pub fn check(&self) -> Result<(), String> {
         let lists = [self.devices.len(), self.host_tools.len(), self.host_paths.len()];
         if lists.into_iter().chain([self.seccomp.len()]).any(|len| len > GRANTS_MAX) {
@@ -63,19 +68,19 @@ impl GrantsFile {
         for (name, paths) in &self.devices {
             if let Some(path) = paths.iter().find(|p| !p.starts_with("/dev") || !plain(p)) {
                 let path = path.display();
-                return Err(format!("[grants] devices.{name}: {path} is no path below /dev"));
+                return Err(format!("[grants] devices.{name}: {path} is not a path below /dev"));
             }
         }
         if let Some(path) = self.host_tools.iter().find(|p| !p.is_absolute() || !plain(p)) {
-            return Err(format!("[grants] host_tools: {} is no absolute path", path.display()));
+            return Err(format!("[grants] host_tools: {} is not an absolute path", path.display()));
         }
         if let Some(path) = self.host_paths.iter().find(|p| !p.is_absolute() || !plain(p)) {
-            return Err(format!("[grants] host_paths: {} is no absolute path", path.display()));
+            return Err(format!("[grants] host_paths: {} is not an absolute path", path.display()));
         }
         Ok(())
     }
 
-    /// Looks at the machine and compiles the filters.
+    /// Checks the grants against the machine and compiles the filters.
     #[must_use]
     pub fn open(&self, cgroups: Option<&Cgroups>) -> HostGrants {
         let mut opened = HostGrants::default();
@@ -127,7 +132,7 @@ impl GrantsFile {
             if let Some(other) = paths.iter().find(|p| !is_device(p)) {
                 let other = other.display();
                 opened.conditions.push(format!(
-                    "the granted device {name}: {other} is no device; name the devices in a directory one by one"
+                    "the granted device {name}: {other} is not a device; name the devices in a directory one by one"
                 ));
                 continue;
             }
@@ -190,12 +195,13 @@ fn is_device(path: &Path) -> bool {
     kind.is_ok_and(|kind| kind.is_char_device() || kind.is_block_device())
 }
 
-/// No `..` in it.
+/// Whether the path is free of `..`.
 fn plain(path: &Path) -> bool {
     path.components().all(|c| c != std::path::Component::ParentDir)
 }
 
-/// Whether this process, and so the shims of pods, may raise limits of processes (CAP_SYS_RESOURCE).
+/// Whether this process, and so the shims of pods, may raise limits of processes
+/// (CAP_SYS_RESOURCE).
 pub fn may_raise_limits() -> bool {
     const CAP_SYS_RESOURCE: u64 = 1 << 24;
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -213,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_is_granted_and_the_rest_is_told() {
+    fn available_grants_apply_and_missing_ones_become_conditions() {
         let dir = scratch::temp_dir("grants");
         std::fs::write(dir.join("good"), "base default\ndeny ptrace\n").unwrap();
         std::fs::write(dir.join("bad"), "base default\nallow ptraze\n").unwrap();
@@ -237,7 +243,7 @@ mod tests {
         let told = opened.conditions.join("\n");
         for part in [
             "gone is missing",
-            "/dev/pts is no device",
+            "/dev/pts is not a device",
             "/bin/nothing-here is missing",
             "filter bad",
             "line 2",

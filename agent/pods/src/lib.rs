@@ -1,17 +1,19 @@
-//! Pods on a machine: which claims should run here, against what is there ([`Pods`], pure: inputs in, actions out), what they are made
-//! from ([`plan`], [`values`], [`grants`], [`cdi`], [`peers`]), and the thread that makes and removes them ([`worker`]).
+//! The pods on one machine. [`Pods`] is the reconciler, a state machine without IO. [`plan`],
+//! [`values`], [`grants`], [`cdi`] and [`peers`] describe a pod's contents, and the [`worker`]
+//! thread creates and removes pods.
 //!
 //! ```text
 //!  Start ─▶ Fetching ─▶ Preparing ─▶ Up ──(shim gone, containers done)──┐
 //!              │            │         │ Stop                            │
 //!              │            │         ▼                                 ▼
-//!              │            │      Leaving: until the flock has heard it and its connections have ended
+//!              │            │      Draining: until all nodes know and its connections have ended
 //!              │            │         ▼                                 ▼
-//!              └─(failed)───┴──▶  Stopping ──(stopped, or late)──▶  Tearing ─▶ gone
+//!              └─(failed)───┴──▶  Stopping ──(stopped, or late)──▶  TearingDown ─▶ gone
 //! ```
 //!
-//! Invariants: at most one action is under way for a claim; every claim that is started ends in exactly one
-//! `Observed::Failed` or `Observed::Gone` after its teardown; a stop is never lost, whatever is under way.
+//! Invariants: a claim has at most one action in progress. Every started claim ends in exactly one
+//! `PodObservation::Failed` or `PodObservation::Gone`, after its teardown. A stop request is never
+//! lost.
 
 pub mod cdi;
 pub mod ended;
@@ -26,38 +28,40 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sched::PodObservation;
 
-/// A shim that has not stopped its pod this long after its grace is torn down by force, in microseconds.
+/// A pod that has not stopped this long after its grace period is torn down by force.
 pub const STOP_LATE_US: u64 = 5_000_000;
-/// How long it takes until every node has heard that a pod takes nothing new, in microseconds: measured 0.45 s in a flock of 1,000.
+/// How long it takes until every node knows that a pod accepts no new connections. Measured: 0.45 s
+/// with 1,000 nodes.
 pub const HEARD_US: u64 = 700_000;
-/// From one look at a leaving pod's connections to the next, in microseconds.
+/// The interval for checking a draining pod's connections.
 pub const LOOK_EVERY_US: u64 = 100_000;
-/// From a teardown that found no room to the next try, in microseconds.
+/// The retry delay for a teardown that did not fit the worker's queue.
 pub const TEAR_AGAIN_US: u64 = 250_000;
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// This claim should run. A claim that is known already stays as it is.
+    /// This claim should run. A known claim is left as it is.
     Start {
         claim: String,
-        /// Its address, chosen already.
+        /// The pod's address, already allocated.
         ip: String,
         /// Manifest digests of the images it needs.
         images: Vec<String>,
     },
-    /// This claim should be gone. Repeats are harmless.
+    /// This claim should stop. Repeating this is harmless.
     Stop {
         claim: String,
-        /// Until its processes are killed.
+        /// The time until its processes are killed.
         grace_ms: u64,
-        /// How long it may go on with its connections before it is told; 0 where nobody would take over.
+        /// How long it may serve its open connections before it is signalled; 0 if no replica would
+        /// take over.
         drain_ms: u64,
     },
-    /// Nobody has a connection with a pod that is about to leave.
+    /// A draining pod has no connections left.
     Idle {
         claim: String,
     },
-    /// A pod of an earlier agent whose shim lives.
+    /// A pod of an earlier agent whose shim is still running.
     Adopted {
         claim: String,
         ip: String,
@@ -65,23 +69,23 @@ pub enum Input {
         ready: bool,
         restarts: u32,
     },
-    /// What remains of a pod whose shim is gone.
+    /// The leftovers of a pod whose shim is gone.
     Remains {
         claim: String,
-        /// What to say of it once it is torn down.
+        /// The failure to report after the teardown.
         failure: Option<Failure>,
     },
-    /// An image is here, or cannot be had.
+    /// The result of fetching an image.
     Fetched {
         digest: String,
         result: Result<(), String>,
     },
-    /// Root file systems, network and shim are made, or not.
+    /// The result of creating the root file systems, the network and the shim.
     Prepared {
         claim: String,
         result: Result<(), Failure>,
     },
-    /// All containers run for the first time, or again.
+    /// All containers are running, for the first time or again.
     Running {
         claim: String,
         /// Whether all probes pass.
@@ -97,15 +101,15 @@ pub enum Input {
         oom: bool,
         reason: String,
     },
-    /// A container could not be started, and trying again may help or not.
+    /// A container could not be started.
     Broken {
         claim: String,
         failure: Failure,
     },
-    /// All containers have ended by themselves, and their spec wants no other start.
+    /// All containers have exited and their restart policy does not restart them.
     Over {
         claim: String,
-        /// They did what they were for.
+        /// Whether they succeeded.
         ok: bool,
     },
     /// The shim has stopped everything, or has vanished.
@@ -116,14 +120,14 @@ pub enum Input {
     Torn {
         claim: String,
     },
-    /// There was no room for its teardown among what is to be done.
+    /// The teardown did not fit the worker's queue.
     NoRoom {
         claim: String,
     },
     Timer,
 }
 
-/// Why something cannot run here.
+/// Why a pod cannot run here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// What was attempted, on what, why it failed.
@@ -132,7 +136,7 @@ pub struct Failure {
     pub retryable: bool,
 }
 
-/// What the shell has to do.
+/// An action for the agent to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Get an image; answer with [`Input::Fetched`].
@@ -143,17 +147,18 @@ pub enum Action {
     Prepare {
         claim: String,
     },
-    /// Look whether anybody has a connection with a pod; [`Input::Idle`] if not.
+    /// Check whether the pod has open connections; answer with [`Input::Idle`] if it has none.
     Look {
         claim: String,
     },
     /// Tell the shim to stop; [`Input::ShimGone`] follows.
     StopShim {
         claim: String,
-        /// Until its processes are killed.
+        /// The time until its processes are killed.
         grace_ms: u64,
     },
-    /// Remove everything of the pod, by force where needed; answer with [`Input::Torn`], or with [`Input::NoRoom`].
+    /// Remove everything of the pod, by force where needed; answer with [`Input::Torn`], or with
+    /// [`Input::NoRoom`].
     Teardown {
         claim: String,
     },
@@ -168,13 +173,13 @@ enum Phase {
     Fetching,
     Preparing,
     Up,
-    Leaving { look_us: u64, until_us: u64 },
+    Draining { look_us: u64, until_us: u64 },
     Stopping { late_us: u64 },
-    Tearing { again_us: Option<u64> },
+    TearingDown { again_us: Option<u64> },
 }
 
 /// Its teardown is under way.
-const TEARING: Phase = Phase::Tearing { again_us: None };
+const TEARING_DOWN: Phase = Phase::TearingDown { again_us: None };
 
 #[derive(Debug)]
 struct Pod {
@@ -182,15 +187,15 @@ struct Pod {
     ip: String,
     images: Vec<String>,
     restarts: u32,
-    /// Its containers ran: what comes after its end is another pod.
+    /// Its containers have run, so a replacement needs a new claim.
     ran: bool,
-    /// How a container ended last.
+    /// A description of the last container exit.
     last_end: String,
-    /// It has ended for good, well or not.
+    /// Set once the pod has completed, to whether it succeeded.
     over: Option<bool>,
-    /// A stop that came while something else was under way.
+    /// A stop request that arrived during another action.
     stop: Option<u64>,
-    /// What to say once it is torn down; `Gone` where there is none.
+    /// The failure to report after the teardown; without one, `Gone` is reported.
     failure: Option<Failure>,
 }
 
@@ -200,7 +205,7 @@ pub struct Pods {
     pods: BTreeMap<String, Pod>,
     /// Images that are being fetched.
     fetching: BTreeSet<String>,
-    /// Images that are here.
+    /// Images that are present locally.
     here: BTreeSet<String>,
 }
 
@@ -210,17 +215,17 @@ impl Pods {
         Self::default()
     }
 
-    /// Claims that are known, in whatever phase.
+    /// All known claims, in any phase.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         self.pods.keys().map(String::as_str)
     }
 
-    /// An image is held from before.
+    /// Records that an image is present locally.
     pub fn image_is_here(&mut self, digest: &str) {
         self.here.insert(digest.to_owned());
     }
 
-    /// An image is no longer held: who needs it fetches it.
+    /// Records that an image was removed, so that the next pod fetches it again.
     pub fn image_is_gone(&mut self, digest: &str) {
         self.here.remove(digest);
     }
@@ -230,15 +235,15 @@ impl Pods {
         self.pods
             .values()
             .filter_map(|pod| match pod.phase {
-                Phase::Leaving { look_us, until_us } => Some(look_us.min(until_us)),
+                Phase::Draining { look_us, until_us } => Some(look_us.min(until_us)),
                 Phase::Stopping { late_us } => Some(late_us),
-                Phase::Tearing { again_us } => again_us,
+                Phase::TearingDown { again_us } => again_us,
                 _ => None,
             })
             .min()
     }
 
-    /// Takes one input and appends what has to be done.
+    /// Handles one input and appends the resulting actions.
     pub fn step(&mut self, now_us: u64, input: Input, out: &mut Vec<Action>) {
         match input {
             Input::Start { claim, ip, images } => self.start(claim, ip, images, out),
@@ -247,7 +252,7 @@ impl Pods {
             }
             Input::Idle { claim } => {
                 if let Some(pod) = self.pods.get_mut(&claim)
-                    && let Phase::Leaving { .. } = pod.phase
+                    && let Phase::Draining { .. } = pod.phase
                 {
                     let grace_ms = pod.stop.unwrap_or(0);
                     pod.halt(now_us, claim, grace_ms, out);
@@ -258,7 +263,7 @@ impl Pods {
             }
             Input::Remains { claim, failure } => {
                 if !self.pods.contains_key(&claim) {
-                    let pod = Pod { failure, ..Pod::new(TEARING, String::new()) };
+                    let pod = Pod { failure, ..Pod::new(TEARING_DOWN, String::new()) };
                     self.pods.insert(claim.clone(), pod);
                     out.push(Action::Teardown { claim });
                 }
@@ -295,7 +300,7 @@ impl Pods {
             Input::ShimGone { claim } => self.shim_gone(&claim, out),
             Input::Torn { claim } => self.torn(claim, out),
             Input::NoRoom { claim } => {
-                if let Some(Pod { phase: Phase::Tearing { again_us }, .. }) =
+                if let Some(Pod { phase: Phase::TearingDown { again_us }, .. }) =
                     self.pods.get_mut(&claim)
                 {
                     *again_us = Some(now_us.saturating_add(TEAR_AGAIN_US));
@@ -365,9 +370,9 @@ impl Pods {
             let Some(pod) = self.pods.get_mut(&claim) else { continue };
             match &result {
                 Err(reason) => {
-                    // Nothing was made yet, so nothing has to be torn down but the directory.
+                    // Nothing was created yet, so only the directory needs removing.
                     pod.failure = Some(Failure { reason: reason.clone(), retryable: true });
-                    pod.phase = TEARING;
+                    pod.phase = TEARING_DOWN;
                     out.push(Action::Teardown { claim });
                 }
                 Ok(()) if pod.images.iter().all(|image| self.here.contains(image)) => {
@@ -401,7 +406,7 @@ impl Pods {
             }
             Err(failure) => {
                 pod.failure = Some(failure);
-                pod.phase = TEARING;
+                pod.phase = TEARING_DOWN;
                 out.push(Action::Teardown { claim });
             }
         }
@@ -421,7 +426,7 @@ impl Pods {
         match pod.phase {
             Phase::Fetching => {
                 pod.stop = Some(grace_ms);
-                pod.phase = TEARING;
+                pod.phase = TEARING_DOWN;
                 out.push(Action::Teardown { claim });
             }
             Phase::Preparing => pod.stop = Some(grace_ms),
@@ -429,37 +434,38 @@ impl Pods {
                 pod.stop = Some(grace_ms);
                 let look_us = now_us.saturating_add(HEARD_US);
                 let until_us = look_us.saturating_add(drain_ms.saturating_mul(1000));
-                pod.phase = Phase::Leaving { look_us, until_us };
+                pod.phase = Phase::Draining { look_us, until_us };
             }
-            // Told once more it goes on with what it does, unless nobody would take over any more.
-            Phase::Leaving { .. } if drain_ms > 0 => {}
-            Phase::Up | Phase::Leaving { .. } => {
+            // A repeated stop does not interrupt the drain, unless no replica would take over any
+            // more.
+            Phase::Draining { .. } if drain_ms > 0 => {}
+            Phase::Up | Phase::Draining { .. } => {
                 pod.stop = Some(grace_ms);
                 pod.halt(now_us, claim, grace_ms, out);
             }
-            Phase::Stopping { .. } | Phase::Tearing { .. } => pod.stop = Some(grace_ms),
+            Phase::Stopping { .. } | Phase::TearingDown { .. } => pod.stop = Some(grace_ms),
         }
     }
 
     fn shim_gone(&mut self, claim: &str, out: &mut Vec<Action>) {
         let Some(pod) = self.pods.get_mut(claim) else { return };
-        if matches!(pod.phase, Phase::Up | Phase::Leaving { .. } | Phase::Stopping { .. }) {
+        if matches!(pod.phase, Phase::Up | Phase::Draining { .. } | Phase::Stopping { .. }) {
             if pod.stop.is_none() && pod.failure.is_none() && pod.over.is_none() {
                 let reason = match pod.last_end.as_str() {
-                    "" => "the pod ended, and its shim did not say why".to_owned(),
+                    "" => "the pod ended without a reason from its shim".to_owned(),
                     end => format!("the pod ended: {end}"),
                 };
-                // No second life under one identity: who wants another gets a new claim.
+                // A pod that has run is never recreated under the same claim.
                 pod.failure = Some(Failure { reason, retryable: !pod.ran });
             }
-            pod.phase = TEARING;
+            pod.phase = TEARING_DOWN;
             out.push(Action::Teardown { claim: claim.to_owned() });
         }
     }
 
     fn torn(&mut self, claim: String, out: &mut Vec<Action>) {
         let Some(pod) = self.pods.get(&claim) else { return };
-        if !matches!(pod.phase, Phase::Tearing { .. }) {
+        if !matches!(pod.phase, Phase::TearingDown { .. }) {
             return;
         }
         let observed = match &pod.failure {
@@ -480,7 +486,7 @@ impl Pods {
 
     fn timer(&mut self, now_us: u64, out: &mut Vec<Action>) {
         for (claim, pod) in &mut self.pods {
-            if let Phase::Leaving { look_us, until_us } = &mut pod.phase {
+            if let Phase::Draining { look_us, until_us } = &mut pod.phase {
                 if *until_us <= now_us {
                     let grace_ms = pod.stop.unwrap_or(0);
                     pod.halt(now_us, claim.clone(), grace_ms, out);
@@ -492,11 +498,11 @@ impl Pods {
             }
             let due_us = match pod.phase {
                 Phase::Stopping { late_us } => Some(late_us),
-                Phase::Tearing { again_us } => again_us,
+                Phase::TearingDown { again_us } => again_us,
                 _ => None,
             };
             if due_us.is_some_and(|at| at <= now_us) {
-                pod.phase = TEARING;
+                pod.phase = TEARING_DOWN;
                 out.push(Action::Teardown { claim: claim.clone() });
             }
         }

@@ -1,4 +1,5 @@
-//! Where the output of containers lies: with the node's state, so that it outlives a power cut where that is a disk.
+//! Container logs live in the node's state directory, so that they survive a power cut if that is
+//! on a disk.
 //!
 //! ```text
 //! <state>/logs/<claim>/kept.json   whose it is
@@ -6,10 +7,11 @@
 //! <run>/pods/<claim>/logs          a link to that, by which shims and readers go
 //! ```
 //!
-//! A pod whose directory in `run` is gone has ended ([`crate::ended`]): torn down, or lost with the power. Pods that an agent before this
-//! one started have a directory in the link's place, and keep it.
+//! A pod whose directory in `run` is gone has ended ([`crate::ended`]), by teardown or by a power
+//! cut. Pods started by an older agent have a directory instead of the link, and keep it.
 //!
-//! Nobody waits for the disk. A thread has it write what is new, and bounds what all logs hold together.
+//! Writers never wait for the disk. A background thread starts writeback and enforces the limit on
+//! all logs together.
 
 use std::io::{ErrorKind, Result};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -23,23 +25,23 @@ use storage::disk;
 use crate::ended;
 use crate::worker::CHECKPOINT_NAME;
 
-/// All logs together get one part in so many of their file system.
+/// All logs together may use this fraction (1/n) of their file system.
 const SHARE: u64 = 10;
-/// From one look to the next: what a power cut takes is a little more.
-const EVERY: Duration = Duration::from_secs(5);
-/// A look is followed by so many times its own length of rest.
-const REST: u32 = 20;
+/// The scan interval. A power cut loses slightly more than this.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// After a scan the thread pauses this many times its duration.
+const PAUSE_FACTOR: u32 = 20;
 
-/// Where all logs are.
+/// The directory of all logs.
 #[must_use]
 pub fn dir(state: &Path) -> PathBuf {
     state.join("logs")
 }
 
-/// Makes the place for the logs of a pod whose directory is there.
+/// Creates the log directory for a pod whose own directory exists.
 ///
 /// # Errors
-/// The state cannot be written. Then its shim makes a directory beside its socket.
+/// If the state directory is not writable. The shim then creates a directory beside its socket.
 pub fn place(state: &Path, pod_dir: &Path) -> Result<()> {
     let Some(claim) = pod_dir.file_name() else { return Ok(()) };
     let own = std::path::absolute(dir(state))?.join(claim);
@@ -47,7 +49,7 @@ pub fn place(state: &Path, pod_dir: &Path) -> Result<()> {
     if link.exists() {
         return Ok(());
     }
-    // First of all: without it this would look like a pod that has ended.
+    // The link comes first, because a log directory without one counts as a terminated pod's.
     match std::os::unix::fs::symlink(&logs, &link) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         _ => {}
@@ -62,44 +64,44 @@ pub fn place(state: &Path, pod_dir: &Path) -> Result<()> {
     made
 }
 
-/// Starts the thread that looks after the logs of a node.
+/// Starts the thread that maintains a node's logs.
 ///
 /// # Errors
-/// There is no thread to be had.
+/// If the thread cannot be started.
 pub fn start(state: &Path, run: &Path) -> Result<()> {
-    let keeper = Keeper { logs: dir(state), run: run.to_owned() };
+    let keeper = Janitor { logs: dir(state), run: run.to_owned() };
     let look = move || {
         ended::tidy(&keeper.run, &keeper.logs);
         let mut since = UNIX_EPOCH;
         loop {
             let (begun, now) = (Instant::now(), SystemTime::now());
-            if let Err(error) = keeper.look(since) {
-                tracing::warn!(%error, "cannot look after the logs of containers");
+            if let Err(error) = keeper.scan(since) {
+                tracing::warn!(%error, "cannot maintain the container logs");
             }
-            // Times of files are coarser than the clock.
+            // File timestamps are coarser than the clock.
             since = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
-            std::thread::sleep(EVERY.max(begun.elapsed() * REST));
+            std::thread::sleep(SCAN_INTERVAL.max(begun.elapsed() * PAUSE_FACTOR));
         }
     };
     std::thread::Builder::new().name("logs".into()).stack_size(256 << 10).spawn(look).map(drop)
 }
 
-struct Keeper {
+struct Janitor {
     logs: PathBuf,
     run: PathBuf,
 }
 
-/// A file that a log can do without.
-struct Spare {
-    /// Those of pods that run go last.
+/// A log file that may be deleted to free space.
+struct DeletableFile {
+    /// Files of running pods are deleted last.
     live: bool,
     modified: SystemTime,
     path: PathBuf,
     bytes: u64,
 }
 
-impl Keeper {
-    fn look(&self, since: SystemTime) -> Result<()> {
+impl Janitor {
+    fn scan(&self, since: SystemTime) -> Result<()> {
         if !self.logs.exists() {
             // No pod has run here yet.
             return Ok(());
@@ -109,8 +111,9 @@ impl Keeper {
         self.bound(total, spare, room.bytes / SHARE)
     }
 
-    /// Bytes of all logs, and what could go. Has the disk begin to write what has changed since then; it drops the pages from memory, too.
-    fn survey(&self, since: SystemTime, flush: bool) -> Result<(u64, Vec<Spare>)> {
+    /// Returns the size of all logs and the deletable files. With `flush`, starts writeback of
+    /// files changed after `since`, which also drops their pages from memory.
+    fn survey(&self, since: SystemTime, flush: bool) -> Result<(u64, Vec<DeletableFile>)> {
         let (mut total, mut spare) = (0, Vec::new());
         for entry in std::fs::read_dir(&self.logs)?.flatten() {
             let own = entry.path();
@@ -128,18 +131,19 @@ impl Keeper {
                 }
                 total += seen.len();
                 if path.extension().is_some_and(|last| last != "log" && last != "json") || !live {
-                    spare.push(Spare { live, modified, path, bytes: seen.len() });
+                    spare.push(DeletableFile { live, modified, path, bytes: seen.len() });
                 }
             }
         }
         Ok((total, spare))
     }
 
-    /// Removes what is too much, down to three quarters, and says to the shims whether that was enough.
-    fn bound(&self, mut total: u64, mut spare: Vec<Spare>, allowed: u64) -> Result<()> {
+    /// Deletes files until the total is down to three quarters of the limit, and signals to the
+    /// shims whether that succeeded.
+    fn bound(&self, mut total: u64, mut spare: Vec<DeletableFile>, allowed: u64) -> Result<()> {
         let enough = allowed - allowed / 4;
         if total > allowed {
-            // Of one moment, the higher number is the older one.
+            // With equal times, the file with the higher number is older.
             spare.sort_by(|a, b| (a.live, a.modified, &b.path).cmp(&(b.live, b.modified, &a.path)));
             for file in spare {
                 if total <= enough {
@@ -177,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_outlive_the_power_of_their_node() {
+    fn logs_survive_a_power_cut() {
         let (top, state, pod) = pod("power");
         let run = top.join("run");
         place(&state, &pod).unwrap();
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_cannot_be_written_leaves_the_place_to_the_shim() {
+    fn an_unwritable_state_directory_leaves_the_logs_to_the_shim() {
         let (top, state, pod) = pod("unwritable");
         std::fs::write(&state, "a file").unwrap();
         assert!(place(&state, &pod).is_err());
@@ -214,7 +218,7 @@ mod tests {
         for name in ["main.log.2", "main.log.1", "main.log"] {
             write(pod.join("logs").join(name), 30_000);
         }
-        let keeper = Keeper { logs: dir(&state), run };
+        let keeper = Janitor { logs: dir(&state), run };
         let bound = |allowed| {
             let (total, spare) = keeper.survey(UNIX_EPOCH, true).unwrap();
             keeper.bound(total, spare, allowed).unwrap();

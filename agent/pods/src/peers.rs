@@ -1,55 +1,57 @@
-//! What each pod here is told of the replicas of its app: one text an app, shared by its pods, written where it has changed.
+//! Decides when to rewrite each pod's `peers.json`. All pods of an app share one text, which is
+//! written only if it has changed.
 //!
-//! Changes are gathered: at most one batch of files is with the worker, and the next is made [`WRITE_EVERY_US`] later at the
-//! soonest, from what is so by then. What waits is therefore one batch, however many changes there were.
+//! Changes are batched. The worker has at most one batch, and the next is built from the then
+//! current state, no sooner than [`WRITE_EVERY_US`] later. So the backlog is one batch, however
+//! many changes there were.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// From one batch to the next, in microseconds; a change after a quiet time is written at once.
+/// The minimum interval between batches. A change after a quiet period is written at once.
 pub const WRITE_EVERY_US: u64 = 150_000;
 
 /// Namespace and name of an app.
 pub type App = (String, String);
 
-/// A file's whole text, shared by all that are given it.
+/// A file's content, shared by all pods that get it.
 pub type Text = Arc<[u8]>;
 
-/// Which pod was given what. Decides; writes nothing.
+/// Tracks which text each pod has. It does no IO.
 #[derive(Debug, Default)]
 pub struct PeerFiles {
     /// The newest text of each app that has a pod here.
     texts: BTreeMap<App, Text>,
-    /// What each pod here was given last, by its claim.
+    /// The text last written for each local pod, by claim.
     given: BTreeMap<String, Text>,
     /// Something may be different since the last batch.
     stale: bool,
-    /// Before then no batch is made.
+    /// The earliest time for the next batch.
     free_us: u64,
     /// A batch is with the worker.
     under_way: bool,
 }
 
 impl PeerFiles {
-    /// Something that the texts are made from may have changed.
+    /// Marks the texts as possibly outdated.
     pub fn changed(&mut self) {
         self.stale = true;
     }
 
-    /// When the next batch is due, in microseconds. While one is under way its end comes first.
+    /// When the next batch is due; `None` while one is being written.
     pub fn next_deadline(&self) -> Option<u64> {
         (self.stale && !self.under_way).then_some(self.free_us)
     }
 
-    /// The text that a pod starts with: who makes the pod writes it.
+    /// Registers a new pod's initial text, which the caller writes.
     pub fn first(&mut self, claim: &str, app: &App, text: Vec<u8>) -> Text {
         let text = self.share(app, text);
         self.given.insert(claim.to_owned(), text.clone());
         text
     }
 
-    /// The files to write now, by claim: those of `pods`, a claim and its app each, whose text is another than before. Apps
-    /// without a text are forgotten.
+    /// The files to write now, by claim: those of `pods` (claim and app) whose text has changed.
+    /// Apps without a text are forgotten.
     pub fn batch<'a>(
         &mut self,
         now_us: u64,
@@ -78,7 +80,7 @@ impl PeerFiles {
         files
     }
 
-    /// The batch is done but for these claims: they are written again when something changes next.
+    /// Completes the batch. The `failed` claims are rewritten at the next change.
     pub fn written(&mut self, failed: &[String]) {
         self.under_way = false;
         for claim in failed {
@@ -86,18 +88,18 @@ impl PeerFiles {
         }
     }
 
-    /// There was no room for the batch: it is made again, from what is so by then.
+    /// The batch did not fit the worker's queue, so it is rebuilt later.
     pub fn refused(&mut self, claims: &[String]) {
         self.written(claims);
         self.stale = true;
     }
 
-    /// A pod is no more.
+    /// Forgets a removed pod.
     pub fn forget(&mut self, claim: &str) {
         self.given.remove(claim);
     }
 
-    /// The one copy of an app's text.
+    /// Interns an app's text.
     fn share(&mut self, app: &App, text: Vec<u8>) -> Text {
         match self.texts.get(app) {
             Some(old) if **old == *text => old.clone(),
@@ -118,7 +120,7 @@ mod tests {
         ("default".into(), name.into())
     }
 
-    /// What a node does: `changed`, and a batch when it is due.
+    /// Drives [`PeerFiles`] as a node does.
     struct Bench {
         files: PeerFiles,
         pods: Vec<(String, App)>,
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_written_with_the_next_change_and_what_is_gone_is_forgotten() {
+    fn a_failed_write_is_retried_and_removed_pods_are_forgotten() {
         let mut bench = Bench::new(2);
         bench.files.changed();
         assert_eq!(bench.turn(0, "0").len(), 2);

@@ -1,4 +1,5 @@
-//! From a claim and its images to what a shim is told: names, environment, limits, mounts. Pure.
+//! Builds a shim's pod spec from a claim and its images: names, environment, limits and mounts. No
+//! IO.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,12 +20,12 @@ use crate::cdi::Inventory;
 use crate::grants::HOST_TOOLS;
 use crate::values::{self, Environment, Value};
 
-/// Where a pod sees what the node tells it (`peers.json`).
+/// The directory in a pod where the node publishes `peers.json`.
 pub const INFO_TARGET: &str = "/run/quelea";
-/// The search path where an image names none, as Docker has it.
+/// Docker's default `PATH`, for images that set none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What is kept with a pod for the agent that finds it after a restart: `kept.json` in its directory.
+/// The record by which a restarted agent recognises a pod: `kept.json` in the pod's directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PodCheckpoint {
     /// The claim's record when it was started.
@@ -34,38 +35,39 @@ pub struct PodCheckpoint {
     pub slot: u32,
     /// Names of its containers.
     pub containers: Vec<String>,
-    /// Those of them that the pod is for; none where an older agent wrote this: then it is for all.
+    /// The main containers. It is empty if an older agent wrote this, and then all are main.
     #[serde(default)]
     pub mains: Vec<String>,
-    /// Its pod may end for good: none of those is started again whatever became of it.
+    /// The pod can complete, because none of its main containers is always restarted.
     #[serde(default)]
     pub ends: bool,
-    /// How long its stop takes when each container has its own grace, milliseconds; 0 where an older agent wrote this.
+    /// The time that a stop takes with each container's own grace period; 0 if an older agent wrote
+    /// this.
     #[serde(default)]
     pub grace_ms: u64,
     /// Manifest digests of its images; none where an older agent wrote this.
     #[serde(default)]
     pub images: Vec<String>,
-    /// Bytes that containers may write, where the spec says so.
+    /// The disk limit of each container that has one.
     #[serde(default)]
     pub disk: BTreeMap<String, u64>,
 }
 
 impl PodCheckpoint {
-    /// Whether the pod is for this container.
+    /// Whether this is a main container.
     pub fn is_main(&self, container: &str) -> bool {
         self.mains.is_empty() || self.mains.iter().any(|name| name == container)
     }
 }
 
-/// What this node is, as far as a pod is told.
+/// The node's name and labels, as pods see them.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub node: String,
     pub labels: BTreeMap<String, String>,
 }
 
-/// A pod that is to be made.
+/// Everything needed to create a pod.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub claim: sched::Claim,
@@ -76,18 +78,18 @@ pub struct Plan {
     pub place: Place,
     /// Its cgroup and its shim's, where the machine has cgroups.
     pub cgroups: Option<(PathBuf, PathBuf)>,
-    /// What this node's owner lets pods have.
+    /// The host resources that the pod may use.
     pub grants: Arc<Grants>,
     /// A directory on the disk whose bandwidth is limited.
     pub disk: PathBuf,
     /// Secrets and configs, still sealed.
     pub values: Vec<Value>,
-    /// Under which its files are the slot's own; see [`sched::record::Files`].
+    /// The epoch of the slot's volume files; see [`sched::record::Files`].
     pub epoch: u64,
 }
 
 impl Plan {
-    /// The name of the image's manifest digest in a container's `image`: `REFERENCE@DIGEST`.
+    /// The digest part of a container's `image`, `REFERENCE@DIGEST`.
     pub fn digest_of(image: &str) -> &str {
         image.rsplit_once('@').map_or(image, |(_, digest)| digest)
     }
@@ -117,13 +119,15 @@ impl Plan {
         Ok(())
     }
 
-    /// Whether ports below 1024 are open to the pod: its network namespace belongs to the node, so no capability of a user
-    /// namespace counts there; the kernel asks the namespace's own bound, which all containers of the pod share.
+    /// Whether the pod may bind ports below 1024. Its network namespace belongs to the host's user
+    /// namespace, where the pod's capabilities have no effect, so a sysctl grants this for all its
+    /// containers.
     pub fn low_ports(&self) -> bool {
         self.any_has("NET_BIND_SERVICE")
     }
 
-    /// Whether the pod's network has to belong to its user namespace: only there capabilities for networks count.
+    /// Whether the pod's user namespace must own its network namespace, which network capabilities
+    /// need to take effect.
     pub fn owns_network(&self) -> bool {
         self.any_has("NET_ADMIN") || self.any_has("NET_RAW")
     }
@@ -142,7 +146,7 @@ impl Plan {
         containers.map(|c| Self::digest_of(&c.image).to_owned()).collect()
     }
 
-    /// What to keep for a later agent.
+    /// The checkpoint for a later agent.
     pub fn checkpoint(&self) -> PodCheckpoint {
         PodCheckpoint {
             record: self.claim.record.clone(),
@@ -170,7 +174,7 @@ impl Plan {
         }
     }
 
-    /// Where the files are that outlive the pod.
+    /// The directory of the slot's persistent volumes.
     pub fn data_dir(&self) -> PathBuf {
         let record = &self.claim.record;
         volumes::slot_dir(&self.disk, &record.namespace, &record.app, record.slot)
@@ -199,7 +203,8 @@ impl Plan {
         text
     }
 
-    /// `/etc/resolv.conf`: the node's name server, at the gateway's address. Short names need no search list there.
+    /// `/etc/resolv.conf`: the node's name server, at the gateway's address. Short names need no
+    /// search list there.
     pub fn resolv_conf(&self) -> String {
         let [a, b, c, _] = self.addr.ip4.octets();
         format!("nameserver {a}.{b}.{c}.1\n")
@@ -210,10 +215,11 @@ impl Plan {
         host_name(&self.claim.pod_name())
     }
 
-    /// What the shim is told, given each container's image and mounted root, in the spec's order.
+    /// Builds the shim's spec from each container's image and mounted root, given in the spec's
+    /// order.
     ///
     /// # Errors
-    /// A line for people that names the container and what cannot be run.
+    /// A message that names the container and the problem.
     pub fn pod_spec(
         &self,
         roots: &[Option<(Image, PathBuf)>],
@@ -225,14 +231,14 @@ impl Plan {
             pod.cgroup = Some(cgroup.clone());
             pod.shim_cgroup = Some(shim_cgroup.clone());
         }
-        // Among pods the pod's own weight counts, among its containers theirs.
+        // The pod's weight applies among pods, and the containers' weights within it.
         pod.resources.cpu_weight = Some(container::cpu_weight(self.claim.spec.cpu_milli()));
         pod.share_pid = self.claim.spec.share_pid;
         pod.sysctls = self.claim.spec.sysctls.clone().into_iter().collect();
         pod.addresses = vec![self.addr.ip4.into(), self.addr.ip6.into()];
         let volume = |v: &spec::Volume| Volume {
             name: v.name.clone(),
-            // What has no size, and the owners, depend on the machine: see `volumes::complete`.
+            // Default sizes and the owners depend on the machine: see `volumes::complete`.
             size_bytes: v.size_bytes,
             // As /tmp: containers may run as different users.
             mode: 0o1777,
@@ -241,16 +247,17 @@ impl Plan {
         let fresh = |v: &&spec::Volume| !volumes::is_kept(&self.claim.spec, &v.name);
         pod.volumes = self.claim.spec.volumes.iter().filter(fresh).map(volume).collect();
         for (container, root) in self.claim.spec.containers.iter().zip(roots) {
-            let built = self.container(container, root.as_ref());
-            let mut built = built.map_err(|e| format!("container {}: {e}", container.name))?;
+            let spec_of_container = self.container(container, root.as_ref());
+            let mut spec_of_container =
+                spec_of_container.map_err(|e| format!("container {}: {e}", container.name))?;
             for (name, value) in given.of(&container.name) {
-                built.env.retain(|(other, _)| other != name);
-                built.env.push((name.to_owned(), value.to_owned()));
+                spec_of_container.env.retain(|(other, _)| other != name);
+                spec_of_container.env.push((name.to_owned(), value.to_owned()));
             }
             for edits in self.grants.assigned.get(&container.name).into_iter().flatten() {
-                edits.apply(&mut built);
+                edits.apply(&mut spec_of_container);
             }
-            pod.containers.push(built);
+            pod.containers.push(spec_of_container);
         }
         Ok(pod)
     }
@@ -285,7 +292,7 @@ impl Plan {
         container.binds.extend(volumes::binds(&self.data_dir(), &self.claim.spec, from));
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.binds());
-        // Its own copy: programs that add to it may do so.
+        // Each container gets its own copy, which programs may append to.
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
         container.binds.extend(values::binds(&self.dir, &from.name, &self.values));
         Ok(container)
@@ -342,7 +349,8 @@ impl Plan {
     }
 
     fn binds(&self) -> Vec<Bind> {
-        // Installers and VPN clients write into those in /etc. They are the pod's own.
+        // The files in /etc are writable, because installers and VPN clients edit them. They are
+        // private to the pod.
         let file = |name: &str, target: &str| Bind {
             source: self.dir.join(name),
             target: target.to_owned(),
@@ -357,7 +365,8 @@ impl Plan {
     }
 }
 
-/// Replicas differ by what is behind the dot: of a long name the app's part is cut, of a daemon's on a node with a long name the beginning of that.
+/// Replicas differ in the part after the dot, so a long name loses the end of the app's name first.
+/// For a daemon on a node with a long name, the start of the node's name is cut too.
 fn host_name(pod: &str) -> String {
     const BYTES_MAX: usize = 63;
     let (app, of) = pod.split_once('.').unwrap_or((pod, ""));
@@ -387,9 +396,9 @@ mod tests {
         assert_eq!(Plan::digest_of("a"), "a");
     }
 
-    /// An upgraded agent that could not read it would take the pod for one that has ended.
+    /// An upgraded agent that could not read the checkpoint would treat the pod as terminated.
     #[test]
-    fn what_an_older_build_kept_of_a_pod_is_read() {
+    fn an_older_builds_checkpoint_is_readable() {
         let ip6 = std::net::Ipv6Addr::LOCALHOST;
         let kept = PodCheckpoint {
             record: sched::ClaimRecord { app: "web".into(), ..Default::default() },

@@ -1,4 +1,4 @@
-//! The reconciler step by step, and under any script.
+//! Tests of the reconciler, step by step and with arbitrary input sequences.
 
 use proptest::prelude::*;
 
@@ -47,7 +47,7 @@ fn an_image_that_is_missing_is_fetched_once_for_two_pods() {
 }
 
 #[test]
-fn a_stop_while_preparing_is_kept_until_the_shim_can_hear_it() {
+fn a_stop_during_preparation_is_deferred() {
     let mut pods = Pods::new();
     step(&mut pods, start(&[]));
     assert_eq!(step(&mut pods, stop()), []);
@@ -75,7 +75,7 @@ fn a_container_that_cannot_run_is_torn_down_and_reported() {
 }
 
 #[test]
-fn a_pod_that_ended_for_good_says_so_unless_it_was_told_to() {
+fn a_completed_pod_is_reported_unless_it_was_stopped() {
     for (told, expected) in [
         (false, PodObservation::Over { ok: false, reason: "exited with code 3".into() }),
         (true, PodObservation::Gone),
@@ -117,7 +117,7 @@ fn a_shim_that_does_not_stop_is_torn_down_late() {
 }
 
 #[test]
-fn a_pod_that_served_is_told_to_stop_once_its_connections_are_over_or_its_time_is() {
+fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
     let leaving = || {
         let mut pods = Pods::new();
         step(&mut pods, start(&[]));
@@ -145,7 +145,7 @@ fn a_pod_that_served_is_told_to_stop_once_its_connections_are_over_or_its_time_i
 }
 
 #[test]
-fn a_pod_that_ran_and_ended_is_not_born_again() {
+fn a_pod_that_ran_is_not_recreated() {
     let ended = |ran: bool| {
         let mut pods = Pods::new();
         step(&mut pods, start(&[]));
@@ -167,7 +167,7 @@ fn a_pod_that_ran_and_ended_is_not_born_again() {
 }
 
 #[test]
-fn remains_are_torn_down_once_and_say_why() {
+fn leftovers_are_torn_down_once_and_reported() {
     let mut pods = Pods::new();
     let failure = Failure { reason: "cut off".into(), retryable: true };
     let input = Input::Remains { claim: CLAIM.into(), failure: Some(failure) };
@@ -179,7 +179,7 @@ fn remains_are_torn_down_once_and_say_why() {
 }
 
 #[test]
-fn a_teardown_that_finds_no_room_is_tried_until_it_does() {
+fn a_teardown_is_retried_while_the_queue_is_full() {
     let mut pods = Pods::new();
     step(&mut pods, start(&[]));
     step(&mut pods, prepared());
@@ -199,7 +199,7 @@ fn a_teardown_that_finds_no_room_is_tried_until_it_does() {
 }
 
 #[test]
-fn a_stop_of_what_is_not_there_is_answered() {
+fn stopping_an_unknown_claim_is_acknowledged() {
     let actions = step(&mut Pods::new(), stop());
     assert_eq!(observed(&actions), [&PodObservation::Gone]);
 }
@@ -226,14 +226,14 @@ fn inputs() -> impl Strategy<Value = Input> {
 }
 
 proptest! {
-    /// Whatever comes in whatever order: no second preparation and no second teardown without the end of the
-    /// first, and after a stop the claim ends in one `Gone` once the shell has done what it was told.
+    /// For any input sequence, a preparation or teardown never overlaps another, and a stopped
+    /// claim ends in exactly one `Gone` once all actions are executed.
     #[test]
     fn every_claim_ends_once(script in prop::collection::vec(inputs(), 0..40)) {
         let mut pods = Pods::new();
         let (mut preparing, mut tearing, mut now_us) = (false, false, 1);
         for input in script {
-            // The shell answers only what it was asked.
+            // The agent answers only actions that were requested.
             match &input {
                 Input::Prepared { .. } if !preparing => continue,
                 Input::Torn { .. } | Input::NoRoom { .. } if !tearing => continue,
@@ -260,7 +260,7 @@ proptest! {
         }
         let mut ended = Vec::new();
         let mut todo = vec![stop()];
-        // What the shell still owes from the script; answers that nobody waits for change nothing.
+        // Complete the outstanding actions; unexpected answers change nothing.
         let gone = Input::ShimGone { claim: CLAIM.into() };
         let mut owed = vec![gone, Input::Torn { claim: CLAIM.into() }];
         if preparing {

@@ -1,13 +1,16 @@
-//! Secrets and configs of pods: opened on the worker thread, written to a memory file system of the pod, never to a disk.
+//! Delivers secrets and configs to pods. They are decrypted on the worker thread and written to the
+//! pod's tmpfs, never to a disk.
 //!
 //! ```text
-//!   x/<ns>/<name> ── opened with this node's key ─┐
-//!   c/<ns>/<name> ────────────────────────────────┴▶ <pod>/values/<container>/{secrets,configs}/<name>  at /run/secrets, /run/configs
-//!                                                                             /files/<hash of a path>   at that path
+//! x/<ns>/<name> (decrypted with this node's key) and c/<ns>/<name> are written to
+//!
+//! <pod>/values/<container>/secrets/<name>           mounted at /run/secrets
+//!                         /configs/<name>           mounted at /run/configs
+//!                         /files/<hash of a path>   mounted at that path
 //! ```
 //!
-//! A new version replaces the file by rename: a reader has the old one or the new one, never a part. Opened values are wiped when
-//! dropped, and no type here prints them.
+//! A new version replaces the file atomically. Decrypted values are wiped when dropped, and no type
+//! here prints them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,22 +28,23 @@ use records::Key;
 use sched::spec;
 use zeroize::Zeroizing;
 
-/// Bytes that the values of one pod may take: as many as its spec can name as a rule, and never half of a small machine.
+/// The size of a pod's tmpfs: enough for what a spec normally names, and less than half of a small
+/// machine's memory.
 const POD_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes of a variable with its name: `MAX_ARG_STRLEN` of execve(2), less `=` and the end.
+/// The limit on a variable's name and value: `MAX_ARG_STRLEN` of execve(2), less `=` and the NUL.
 const VARIABLE_BYTES_MAX: usize = (128 << 10) - 2;
 
-/// A secret or a config object for one container, as the map has it.
+/// A secret or config for one container, as stored in the replicated map.
 #[derive(Clone, Debug)]
 pub struct Value {
     pub container: String,
     pub given: spec::ValueMount,
     /// `x/` or `c/`.
     pub record: Record,
-    /// Wrapped keys beyond the record's room.
+    /// Wrapped keys that did not fit into the record.
     pub pages: Vec<Record>,
-    /// Who can hand on the key if it was sealed before this node had one.
+    /// The nodes that can provide the key, if the value was sealed before this node had one.
     pub holders: Vec<(String, SocketAddr)>,
 }
 
@@ -53,7 +57,8 @@ impl Value {
         if self.is_secret() { "secrets" } else { "configs" }
     }
 
-    /// Its file below the pod's directory. One with a path of its own is a file of its own, since it has its own owner and mode.
+    /// Its file below the pod's directory. A value with its own mount path gets a separate file, as
+    /// it has its own owner and mode.
     fn file(&self, pod: &Path) -> PathBuf {
         let dir = root(pod).join(&self.container);
         match &self.given.path {
@@ -65,12 +70,12 @@ impl Value {
     }
 }
 
-/// Where the values of a pod are, below its directory.
+/// The directory of a pod's values.
 fn root(pod: &Path) -> PathBuf {
     pod.join("values")
 }
 
-/// What a container sees of them.
+/// The bind mounts that give a container its values.
 #[must_use]
 pub fn binds(pod: &Path, container: &str, values: &[Value]) -> Vec<Bind> {
     let dir = root(pod).join(container);
@@ -103,11 +108,11 @@ impl Environment {
     }
 }
 
-/// Writes all values of a pod; its environment. `owner` is whom its root is on this machine, where the pod sees files as they are there,
-/// and 0 where it sees them through its map.
+/// Writes all values of a pod and returns its environment variables. `owner` is the host id of the
+/// pod's root if the files are not idmapped, else 0.
 ///
 /// # Errors
-/// Which one cannot be given, why, and what to do.
+/// A message that names the value, the cause and the remedy.
 pub fn write(
     opener: &Opener,
     pod: &Path,
@@ -127,7 +132,7 @@ pub fn write(
         let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
         let text = text.ok_or_else(|| {
             format!(
-                "{} is no text, so it cannot be the variable {name}: give it as a file",
+                "{} is not text, so it cannot be the variable {name}: give it as a file",
                 value.record.key
             )
         })?;
@@ -144,12 +149,13 @@ pub fn write(
     Ok(environment)
 }
 
-/// Writes new versions for a pod that runs. One that has been torn down meanwhile is left alone: nothing would remove them again.
+/// Writes new versions for a running pod. A pod that has been torn down is skipped, because nothing
+/// would remove the files again.
 ///
 /// # Errors
 /// As [`write()`].
 pub fn replace(opener: &Opener, pod: &Path, values: &[Value]) -> Result<(), String> {
-    // The pod goes on seeing them as it began.
+    // The owner is read from the existing directory, so it stays as it was at the start.
     let Ok(there) = fs::metadata(root(pod)) else { return Ok(()) };
     write(opener, pod, values, there.uid()).map(drop)
 }
@@ -165,7 +171,7 @@ fn mount_memory(root: &Path, owner: u32) -> Result<(), String> {
         return Ok(());
     }
     fs::create_dir_all(root).map_err(|e| error(&e))?;
-    // A script may be a config, and run: its mode says so.
+    // There is no `noexec`, because a config may be an executable script.
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let made = |options: String| {
         mount(Some("quelea-values"), root, Some("tmpfs"), flags, Some(options.as_str()))
@@ -182,7 +188,7 @@ fn mount_memory(root: &Path, owner: u32) -> Result<(), String> {
 /// Removes the values of a pod. One that has none is fine.
 ///
 /// # Errors
-/// They are in use.
+/// If they are still in use.
 pub fn remove(pod: &Path) -> std::io::Result<()> {
     match umount2(&root(pod), MntFlags::MNT_DETACH) {
         // Not there, or not mounted.
@@ -191,7 +197,7 @@ pub fn remove(pod: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Writes a file beside its target and renames it over.
+/// Replaces a value's file atomically, with its final owner and mode.
 fn put(path: &Path, given: &spec::ValueMount, owner: u32, bytes: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;
@@ -248,7 +254,7 @@ mod tests {
         assert_eq!(fs::read(dir.join("nginx")).unwrap(), b"new\n");
         assert_eq!(old.metadata().unwrap().len(), 18, "who reads the old one has all of it");
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing beside it");
-        // Of a pod that sees files as they are on the machine.
+        // For a pod whose files are not idmapped.
         let given = spec::ValueMount { owner: (70, 80), ..given };
         put(&dir.join("nginx"), &given, 1 << 16, b"new\n").unwrap();
         let there = fs::metadata(dir.join("nginx")).unwrap();

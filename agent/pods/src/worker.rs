@@ -1,6 +1,7 @@
-//! The worker thread: what takes milliseconds and would hold up gossip: mounts, namespaces, shims, small files.
+//! The worker thread. It runs the jobs that take milliseconds and would delay gossip: mounts,
+//! namespaces, shims and small files.
 //!
-//! Jobs run one after the other in the order given; each answers with a [`JobResult`].
+//! Jobs run one at a time, in order, and answer with a [`JobResult`].
 
 use std::fs;
 use std::os::fd::AsFd as _;
@@ -31,63 +32,61 @@ use crate::values::{self, Value};
 
 /// MTU of pods: the underlay's 1,500 less the overlay's headers, rounded down.
 pub const POD_MTU: u16 = 1400;
-/// The file that tells a later agent whose pod a directory is.
+/// The checkpoint file, by which a later agent identifies a pod's directory.
 pub const CHECKPOINT_NAME: &str = "kept.json";
 
 /// The file in a pod's info directory that names the replicas of its app.
 pub const PEERS_NAME: &str = "peers.json";
-/// Jobs that may wait: those of twice all the addresses there are (a pod has one under way, and its predecessor's images are to be
-/// noted as used), of as many remains of an earlier agent, and the node's own three.
+/// The queue's size. It covers two jobs per pod address (one for the pod and one to mark its
+/// predecessor's images as used), as many for an earlier agent's leftovers, and three for the node.
 pub const JOBS_MAX: usize = 1024;
 
 pub enum Job {
     /// Make a pod and start its shim.
     Prepare {
-        /// What it is to be.
         plan: Box<Plan>,
-        /// Where its packets go.
         overlay: Arc<Overlay>,
-        /// Who its peers are as it starts.
+        /// The initial content of `peers.json`.
         peers: Text,
     },
     /// Remove everything of a pod.
     Teardown {
         claim: String,
         dir: PathBuf,
-        /// Where its packets went, and its address there.
+        /// The overlay and the pod's address in it.
         network: Option<(Arc<Overlay>, std::net::Ipv4Addr)>,
     },
     /// Write new versions of a pod's secrets and configs; answer with [`JobResult::Given`].
     Give { claim: String, dir: PathBuf, values: Vec<Value> },
-    /// Look through the images; answer with [`JobResult::Surveyed`].
+    /// List the images; answer with [`JobResult::Surveyed`].
     Survey,
     /// Remove images; answer with [`JobResult::Collected`].
     Collect {
-        /// Manifest digests of what goes.
+        /// The manifest digests of the images to remove.
         digests: Vec<String>,
-        /// What stays, also without a name in the store.
+        /// Images to keep even if the store has no reference to them.
         keep: Vec<ImageRecord>,
     },
-    /// Note that images are used until now.
+    /// Update the last-used time of images.
     Used { digests: Vec<String> },
-    /// Replace what pods are told of their peers; answer with [`JobResult::Told`].
+    /// Rewrite pods' `peers.json`; answer with [`JobResult::Told`].
     Tell {
         /// Claims, the files and their new texts.
         files: Vec<(String, PathBuf, Text)>,
     },
-    /// Have the host's firewall lead these ports to apps, and no others, but for those that programs of the machine have; answer with
-    /// [`JobResult::Published`].
+    /// Publish exactly these ports in the host's firewall, except those that host programs use;
+    /// answer with [`JobResult::Published`].
     Publish(Vec<nft::PortMapping>),
 }
 
-/// What became of a job.
+/// The result of a job.
 pub enum JobResult {
     /// [`Job::Prepare`].
     Prepared {
         claim: String,
         /// The shim of the started pod.
         result: Result<Shim, Failure>,
-        /// What the machine could not give, one line each.
+        /// One line for each feature that the machine lacks.
         conditions: Vec<String>,
     },
     /// [`Job::Teardown`].
@@ -99,28 +98,29 @@ pub enum JobResult {
     /// [`Job::Give`].
     Given {
         claim: String,
-        /// Containers that are to be told, and by which signal; or why it could not be written.
+        /// The containers to notify and their reload signals, or the write error.
         signals: Result<Vec<(String, i32)>, String>,
     },
     /// [`Job::Survey`].
     Surveyed(Result<Survey, String>),
-    /// [`Job::Collect`]: bytes given back.
+    /// [`Job::Collect`]: the bytes freed.
     Collected(Result<u64, String>),
-    /// What the containers' layers hold; the answer to no job, as it comes from a thread of its own.
+    /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
     /// [`Job::Tell`].
     Told {
         /// Claims whose files could not be written.
         failed: Vec<String>,
     },
-    /// [`Job::Publish`]: the ports that programs of the machine have.
+    /// [`Job::Publish`]: the ports that host programs use.
     Published(Result<Vec<InUse>, String>),
 }
 
-/// What a survey found.
+/// The result of [`Job::Survey`].
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// Images with a name in this node's store, and when each was used last, in milliseconds since 1970.
+    /// Images with a name in this node's store, and when each was used last, in milliseconds since
+    /// 1970.
     pub images: Vec<(ImageRecord, u64)>,
     /// Bytes of the file system that they are on.
     pub disk_bytes: u64,
@@ -142,7 +142,8 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// A worker that writes containers' changes below `upper` and spawns shims from the binary `quelead`.
+    /// A worker that writes containers' changes below `upper` and spawns shims from the binary
+    /// `quelead`.
     pub fn new(
         store: Arc<Store>,
         mounts: Mounts,
@@ -156,12 +157,12 @@ impl Worker {
         Self { store, mounts, cgroup, upper, bounding, zygote: Zygote::new(quelead), opener, host }
     }
 
-    /// How containers' layers are bounded here.
+    /// How the size of writable layers is limited on this node.
     pub fn bounding(&self) -> &QuotaMode {
         &self.bounding
     }
 
-    /// Does one job; `None` where nobody waits for the answer.
+    /// Runs one job. Returns `None` for jobs without a result.
     pub fn run(&mut self, job: Job) -> Option<JobResult> {
         match job {
             Job::Prepare { plan, overlay, peers } => {
@@ -175,7 +176,7 @@ impl Worker {
                 Some(JobResult::Torn { claim, left })
             }
             Job::Give { claim, dir, values } => {
-                let signals = self.give(&dir, &values);
+                let signals = self.update_values(&dir, &values);
                 Some(JobResult::Given { claim, signals })
             }
             Job::Survey => Some(JobResult::Surveyed(self.survey().map_err(|e| e.to_string()))),
@@ -186,12 +187,12 @@ impl Worker {
             Job::Used { digests } => {
                 for digest in digests.iter().filter_map(|d| Digest::from_str(d).ok()) {
                     if let Err(error) = self.store.mark_used(&digest) {
-                        tracing::warn!(%error, "cannot note when an image was used");
+                        tracing::warn!(%error, "cannot record when an image was used");
                     }
                 }
                 None
             }
-            Job::Tell { files } => Some(JobResult::Told { failed: tell(&files) }),
+            Job::Tell { files } => Some(JobResult::Told { failed: write_peer_files(&files) }),
             Job::Publish(ports) => Some(JobResult::Published(
                 self.host.publish(&ports).map_err(|error| error.to_string()),
             )),
@@ -204,18 +205,19 @@ impl Worker {
         overlay: &Overlay,
         conditions: &mut Vec<String>,
     ) -> Result<Shim, Failure> {
-        let again = |reason: String| Failure { reason, retryable: true };
-        self.write_files(plan, peers).map_err(again)?;
+        let retryable = |reason: String| Failure { reason, retryable: true };
+        self.write_files(plan, peers).map_err(retryable)?;
         failpoint::hit("files");
         let map = IdMap::slot(plan.slot)
-            .ok_or_else(|| again(format!("no user namespace has the slot {}", plan.slot)))?;
-        let userns = userns::create(map).map_err(|e| again(format!("user namespace: {e}")))?;
-        // Where the pod cannot see its own files through its map, they belong to it on the machine.
+            .ok_or_else(|| retryable(format!("no user namespace has the slot {}", plan.slot)))?;
+        let userns = userns::create(map).map_err(|e| retryable(format!("user namespace: {e}")))?;
+        // If the pod's directory cannot be idmapped, its files belong to the pod's host ids
+        // instead.
         let mapped = userns::maps(&plan.dir, userns.as_fd());
         let owner = if mapped { 0 } else { map.outside };
         for name in OWN_FILES {
             std::os::unix::fs::chown(plan.dir.join(name), Some(owner), Some(owner))
-                .map_err(|e| again(format!("cannot give {name} to the pod: {e}")))?;
+                .map_err(|e| retryable(format!("cannot give {name} to the pod: {e}")))?;
         }
         failpoint::hit("userns");
         let mut roots: Vec<Option<(Image, PathBuf)>> = Vec::new();
@@ -224,13 +226,13 @@ impl Worker {
                 roots.push(None);
                 continue;
             }
-            let image = self.image(Plan::digest_of(&container.image)).map_err(again)?;
+            let image = self.image(Plan::digest_of(&container.image)).map_err(retryable)?;
             let dir = plan.container_dir(&container.name);
-            let upper = self.upper(plan, at, container).map_err(again)?;
+            let upper = self.upper(plan, at, container).map_err(retryable)?;
             let root = self
                 .mounts
                 .assemble(&self.store, &image, &dir, upper, Some(userns.as_fd()))
-                .map_err(|e| again(format!("container {}: {e}", container.name)))?;
+                .map_err(|e| retryable(format!("container {}: {e}", container.name)))?;
             roots.push(Some((image, root.path)));
             failpoint::hit("root");
         }
@@ -239,11 +241,12 @@ impl Worker {
         if plan.claim.spec.has_data() {
             let owner = Owner::of(&plan.claim.record);
             volumes::begin(&owner.places(&plan.disk), plan.epoch, &plan.claim.spec)
-                .map_err(again)?;
+                .map_err(retryable)?;
         }
         let made = volumes::make(&plan.data_dir(), &plan.claim.spec, &paths, map, &self.bounding);
-        conditions.extend(made.map_err(again)?);
-        let given = values::write(&self.opener, &plan.dir, &plan.values, owner).map_err(again)?;
+        conditions.extend(made.map_err(retryable)?);
+        let given =
+            values::write(&self.opener, &plan.dir, &plan.values, owner).map_err(retryable)?;
         failpoint::hit("values");
         let mut spec =
             plan.pod_spec(&roots, &given).map_err(|reason| Failure { reason, retryable: false })?;
@@ -252,7 +255,7 @@ impl Worker {
             bind.idmap &= mapped || !bind.source.starts_with(&plan.dir);
         }
         let netns = plan.owns_network().then(|| userns::network(userns.as_fd())).transpose();
-        let netns = netns.map_err(|e| again(format!("pod network: {e}")))?;
+        let netns = netns.map_err(|e| retryable(format!("pod network: {e}")))?;
         let net = podnet::create(&PodConfig {
             netns: netns.map(Arc::new),
             ip4: plan.addr.ip4,
@@ -262,13 +265,13 @@ impl Worker {
             low_ports: plan.low_ports(),
             resolver: true,
         })
-        .map_err(|e| again(format!("pod network: {e}")))?;
+        .map_err(|e| retryable(format!("pod network: {e}")))?;
         failpoint::hit("network");
         conditions.extend(net.missing);
-        let tun = net.tun.try_clone().map_err(|e| again(format!("pod network: {e}")))?;
+        let tun = net.tun.try_clone().map_err(|e| retryable(format!("pod network: {e}")))?;
         overlay
             .add_pod(plan.addr.ip4, plan.addr.ip6, tun)
-            .map_err(|e| again(format!("overlay: {e}")))?;
+            .map_err(|e| retryable(format!("overlay: {e}")))?;
         failpoint::hit("overlay");
         let fds = PodFds {
             netns: Some(net.netns.as_fd()),
@@ -277,14 +280,15 @@ impl Worker {
         };
         let shim = self.zygote.spawn(&spec, fds);
         failpoint::hit("shim");
-        shim.map_err(|e| again(format!("shim: {e}")))
+        shim.map_err(|e| retryable(format!("shim: {e}")))
     }
 
-    fn give(&self, dir: &Path, values: &[Value]) -> Result<Vec<(String, i32)>, String> {
+    fn update_values(&self, dir: &Path, values: &[Value]) -> Result<Vec<(String, i32)>, String> {
         values::replace(&self.opener, dir, values)?;
-        let told = values.iter().filter_map(|value| Some((value, value.given.reload.as_ref()?)));
+        let with_signal =
+            values.iter().filter_map(|value| Some((value, value.given.reload.as_ref()?)));
         let mut signals = Vec::new();
-        for (value, signal) in told {
+        for (value, signal) in with_signal {
             let signal = (value.container.clone(), signal_number(signal)?);
             if !signals.contains(&signal) {
                 signals.push(signal);
@@ -293,7 +297,8 @@ impl Worker {
         Ok(signals)
     }
 
-    /// Where a container's changes go. What is measured on a disk has its size in memory.
+    /// The writable layer of a container: a tmpfs if the state is in memory, else a directory, with
+    /// a quota where the disk supports that.
     fn upper(
         &self,
         plan: &Plan,
@@ -319,12 +324,13 @@ impl Worker {
         let ms = |at| u64::try_from(since(at).as_millis()).unwrap_or(u64::MAX);
         let images = self.store.list_used()?.into_iter().map(|(r, at)| (r, ms(at))).collect();
         let disk = nix::sys::statvfs::statvfs(self.store.root());
-        // A file system that does not tell its size bounds nothing.
+        // An unknown file system size imposes no limit.
         let disk_bytes = disk.map_or(u64::MAX, |d| d.blocks().saturating_mul(d.fragment_size()));
         Ok(Survey { images, disk_bytes })
     }
 
-    /// References first: after a power cut the bytes have no name, and the next collection takes them.
+    /// References are removed first, so that after a power cut the next collection removes the
+    /// orphaned data.
     fn collect(&self, digests: &[String], keep: &[ImageRecord]) -> imagefs::Result<u64> {
         let goes = |r: &&ImageRecord| digests.contains(&r.manifest_digest.to_string());
         for record in self.store.list()?.iter().filter(goes) {
@@ -349,15 +355,15 @@ impl Worker {
         make(&plan.dir)?;
         failpoint::hit("directory");
         make(&plan.info_dir())?;
-        // First of all: from here on a later agent knows whose remains these are.
-        let kept = serde_json::to_vec(&plan.checkpoint())
+        // The checkpoint comes first, so that a later agent can identify any leftovers.
+        let checkpoint = serde_json::to_vec(&plan.checkpoint())
             .map_err(|e| format!("{CHECKPOINT_NAME}: {e}"))?;
         let write = |name: &str, bytes: &[u8]| {
             let path = plan.dir.join(name);
             abi::file::replace(&path, bytes)
                 .map_err(|e| format!("cannot write {}: {e}", path.display()))
         };
-        write(CHECKPOINT_NAME, &kept)?;
+        write(CHECKPOINT_NAME, &checkpoint)?;
         if let Err(error) = logs::place(&plan.disk, &plan.dir) {
             tracing::warn!(%error, "logs of this pod end with the node's power: its state cannot be written");
         }
@@ -374,7 +380,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Removes whatever is there, in the order that needs no retry; a missing part is no error.
+    /// Removes whatever exists of a pod, in an order that needs no retries. Missing parts are not
+    /// errors.
     fn teardown(
         &mut self,
         claim: &str,
@@ -422,8 +429,8 @@ impl Worker {
     }
 }
 
-/// Replaces these files; the claims of those that could not be.
-fn tell(files: &[(String, PathBuf, Text)]) -> Vec<String> {
+/// Replaces these files, and returns the claims for which that failed.
+fn write_peer_files(files: &[(String, PathBuf, Text)]) -> Vec<String> {
     let mut failed = Vec::new();
     for (claim, path, text) in files {
         if let Err(error) = abi::file::replace(path, text) {
@@ -442,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_replaced_and_those_that_cannot_be_are_named() {
+    fn peer_files_are_replaced_and_failures_are_returned() {
         let dir = scratch::temp_dir("tell");
         let path = dir.join(PEERS_NAME);
         let text = |text: &str| Text::from(text.as_bytes());
@@ -450,8 +457,8 @@ mod tests {
         let files = |t: &str| {
             vec![("c1".into(), gone.clone(), text(t)), ("c2".into(), path.clone(), text(t))]
         };
-        assert_eq!(tell(&files("a longer one")), ["c1"]);
-        assert_eq!(tell(&files("new")), ["c1"]);
+        assert_eq!(write_peer_files(&files("a longer one")), ["c1"]);
+        assert_eq!(write_peer_files(&files("new")), ["c1"]);
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing beside it");
         fs::remove_dir_all(&dir).unwrap();

@@ -1,10 +1,10 @@
-//! How long a container takes, ours and the peers', in turn: a JSON line `{"metric","who","value","unit"}` for each median, and
-//! for each ratio of ours to a peer's (`"who":"quelea/crun"`). `container ROUNDS`, as root, beside the built `floor` and
-//! `initd-probe`.
+//! Benchmarks container start times against other runtimes. It prints a JSON line
+//! `{"metric","who","value","unit"}` for each median and for each ratio (`"who":"quelea/crun"`).
+//! Run `container ROUNDS` as root, beside the built `floor` and `initd-probe`.
 //!
-//! Made for a machine that does other work: everybody takes a turn in each round, in another order each time, at the
-//! highest ordinary priority; a ratio is the median of the rounds' own ratios, whose two halves had the same neighbours;
-//! and the CPU time is measured beside the clock.
+//! It is designed for a busy machine: each round runs every runtime once, in a different order and
+//! at the highest ordinary priority. A ratio is the median of the per-round ratios, and CPU time is
+//! measured as well as wall time.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -18,10 +18,10 @@ use containers::shim::{Event, ExecSpec, PodFds, Shim, Zygote};
 use containers::userns::{self, IdMap};
 
 const LONG: Duration = Duration::from_secs(60);
-/// Not counted: the first ones fill caches.
+/// These rounds fill caches and are not counted.
 const WARM_UP: usize = 3;
 const PODS: usize = 100;
-/// Whose ratios are told: ours, then theirs.
+/// The ratios to report, with ours first.
 const RATIOS: [(&str, &str, &str); 13] = [
     ("run_true", "quelea", "floor"),
     ("run_true", "quelea", "crun"),
@@ -55,7 +55,7 @@ fn main() {
     let rounds: usize = rounds.parse().expect("rounds");
     let examples = std::env::current_exe().expect("own path");
     let examples = examples.parent().expect("a directory");
-    // Where the limits allow it; for everybody alike.
+    // This applies to all runtimes alike, if the limits allow it.
     let _ = rustix::process::setpriority_process(None, -20);
     let mut bench = Bench::new(&examples.join("../initd-probe"), &examples.join("floor"));
     bench.starts(rounds);
@@ -122,7 +122,7 @@ impl Bench {
         self.zygote.spawn(spec, PodFds { userns, ..PodFds::default() }).expect("spawn")
     }
 
-    /// CPU time of everything that was started here and has ended, and of the process that shims are copies of.
+    /// The CPU time of all reaped children and of the zygote.
     fn cpu(&self) -> Duration {
         children_cpu() + self.zygote.pid().map_or(Duration::ZERO, running_for)
     }
@@ -141,7 +141,7 @@ impl Bench {
         c
     }
 
-    /// From nothing to reaped; with the CPU time, which others' load changes less.
+    /// Measures from start to reap, and the CPU time, which other load affects less.
     fn starts(&mut self, rounds: usize) {
         let mut all = vec!["bare", "floor", "quelea"];
         all.extend(&self.peers);
@@ -163,7 +163,8 @@ impl Bench {
         }
     }
 
-    /// One container from its start to its end. When that was told, if that is not when everything was cleared away.
+    /// Runs one container to its end. Returns the time at which the exit was reported, if that
+    /// precedes the cleanup.
     fn start(&mut self, who: &str, round: usize, since: Instant) -> Option<f64> {
         match who {
             "bare" => ok(Command::new(self.dir.join("rootfs/bin/true")).arg("true")),
@@ -187,7 +188,7 @@ impl Bench {
         None
     }
 
-    /// A program that joins a container that stays.
+    /// Measures exec into a running container.
     fn execs(&mut self, rounds: usize) {
         let spec = self.pod("stays", &["/bin/probe", "sleep", "600000"]);
         let mut shim = self.spawn(&spec);
@@ -240,7 +241,7 @@ impl Bench {
                 }
             }
         }
-        // The clock of a family has ticks of 10 ms: one mean for all rounds.
+        // This clock has 10 ms ticks, so all rounds share one mean.
         let ours = family_cpu(shim_pid).saturating_sub(ours.unwrap_or_default());
         let mean = ours.as_secs_f64() * 1000.0 / rounds as f64;
         (0..rounds).for_each(|_| self.note("exec_true_cpu", "quelea", mean));
@@ -278,7 +279,7 @@ impl Bench {
             let cpu = self.cpu().saturating_sub(cpu);
             self.note("hundred_pods_cpu", "quelea", cpu.as_secs_f64() * 1000.0);
             for who in self.peers.clone() {
-                // runc needs seconds for this; once says enough.
+                // runc needs seconds for this, so one round is enough.
                 if who == "runc" && round > 0 {
                     continue;
                 }
@@ -363,8 +364,8 @@ fn end(mut shim: Shim) {
     }
 }
 
-/// crun refuses a machine whose version 2 tree has controllers beside one of version 1. There this process (and its
-/// children) see the second only at a place of our own.
+/// crun refuses to run on a hybrid cgroup layout with controllers in both versions. In that case
+/// this process and its children see cgroup v2 only at a private path.
 fn one_cgroup_tree(dir: &Path) {
     if !Path::new("/sys/fs/cgroup/unified/cgroup.procs").exists() {
         return;
@@ -394,7 +395,7 @@ fn children_cpu() -> Duration {
     of(usage.ru_utime) + of(usage.ru_stime)
 }
 
-/// How long a process that lives has run on a CPU.
+/// The CPU time of a running process.
 fn running_for(pid: u32) -> Duration {
     let text = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).unwrap_or_default();
     let ns = text.split_ascii_whitespace().next().and_then(|n| n.parse().ok());
@@ -410,7 +411,8 @@ fn family_cpu(pid: u32) -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// The same isolation for the peers, but without the user namespace, which costs them nothing.
+/// The OCI bundle for the other runtimes: the same isolation, except for the user namespace, which
+/// they do not pay for.
 fn bundle(argv: &[&str]) -> String {
     let allowed: Vec<String> = containers::seccomp::names::all()
         .filter(|(_, nr)| {

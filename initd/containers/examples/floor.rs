@@ -1,5 +1,6 @@
-//! The least that a container can cost: one process that makes the same isolation as a launch of ours by the plainest code
-//! that does it, runs a program in it, waits and takes it down. `floor ROOT USERNS CGROUP`, as root.
+//! The lower bound for a container's cost: one process sets up the same isolation as a launch with
+//! the simplest possible code, runs a program, waits and cleans up. Run `floor ROOT USERNS CGROUP`
+//! as root.
 #![allow(unsafe_code)]
 
 use std::ffi::CStr;
@@ -31,7 +32,7 @@ fn main() {
     let tree = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let root_tree = open_tree(CWD, root.as_str(), tree).expect("open_tree");
     set(root_tree.as_fd(), libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID, Some(userns.as_fd()));
-    // In the cgroup nobody may make nodes.
+    // The nodes are created first, because the cgroup forbids mknod.
     let dev = mounted(c"tmpfs", &[("mode", "755"), ("size", "64k")], Attr::MOUNT_ATTR_NOSUID);
     for (name, minor) in [("null", 3), ("zero", 5), ("full", 7), ("random", 8), ("urandom", 9)] {
         let number = rustix::fs::makedev(1, minor);
@@ -50,7 +51,8 @@ fn main() {
         flags |= libc::CLONE_NEWCGROUP;
     }
     let mut pidfd = -1;
-    // SAFETY: all zeroes is valid; both live as long as the call, and the child has a copy of everything.
+    // SAFETY: all zeroes is valid; both live as long as the call, and the child has a copy of
+    // everything.
     let pid = unsafe {
         let mut a: libc::clone_args = std::mem::zeroed();
         a.flags = flags as u64;

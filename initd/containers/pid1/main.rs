@@ -1,14 +1,17 @@
-//! PID 1 of a container whose program does not want to be one: passes signals on, reaps, ends with the program.
+//! The built-in init, which is PID 1 of a container. It forwards signals, reaps orphans and exits
+//! with the program.
 //!
-//! A program that ends because its container is stopped may have been a shell without `exec`: the server that it started hears the same
-//! signal then and has the rest of the grace, which the shim measures.
+//! A program that exits on the stop signal may have been a shell without `exec`. The server that it
+//! started then gets the same signal and the rest of the grace period, which the shim measures.
 //!
-//! A program of its own without any library, a few hundred bytes of code, so that containers may look at it as they may at any
-//! other init: `/proc/1/fd/1` is the container's output (cron jobs write there), and `/proc/1/exe` holds nothing but this.
-//! `build.rs` builds it, the shim executes it from a sealed file (`launch::small_init`).
+//! It is a separate program of a few hundred bytes without any library, so containers may inspect
+//! it like any other init: `/proc/1/fd/1` is the container's output (cron jobs write there), and
+//! `/proc/1/exe` holds only this code. `build.rs` builds it, and the shim executes it from a sealed
+//! memfd (`launch::small_init`).
 //!
-//! Arguments: its name, and the program's PID. All signals are blocked already: what came before is pending. Descriptor 4: where
-//! the program's raw wait status goes, and one byte more where it leaves processes behind.
+//! Its arguments are its name and the program's PID. All signals are already blocked, so earlier
+//! ones are pending. It writes the program's raw wait status to descriptor 4, and one more byte if
+//! the program left processes behind.
 #![no_std]
 #![no_main]
 
@@ -59,7 +62,7 @@ const SI_QUEUE: i32 = -1;
 const REPORT: usize = 4;
 static ALL_SIGNALS: u64 = u64::MAX;
 
-/// What the kernel tells of a signal (asm-generic/siginfo.h).
+/// `siginfo_t` (asm-generic/siginfo.h).
 #[repr(C, align(8))]
 struct Info {
     signal: i32,
@@ -93,7 +96,7 @@ fn exit(code: i32) -> ! {
     }
 }
 
-/// One child that has ended: its PID. 0: none has. Less: there are no children.
+/// Reaps one child and returns its PID; 0 if none has exited, negative if there are no children.
 fn reap(status: &mut i32) -> isize {
     call(nr::WAIT4, usize::MAX, status as *mut i32 as usize, WNOHANG, 0)
 }
@@ -113,7 +116,7 @@ extern "C" fn main(stack: *const usize) -> ! {
         }
     }
     call(nr::PRCTL, PR_SET_NAME, c"init".as_ptr() as usize, 0, 0);
-    // Where the containers of a pod share a PID namespace, the others are not to hear what this one's processes do.
+    // In a shared PID namespace, other containers must not receive this container's signals.
     let group = if call(nr::GETPID, 0, 0, 0, 0) == 1 { -1 } else { -program };
     if group != -1 {
         call(nr::PRCTL, PR_SET_CHILD_SUBREAPER, 1, 0, 0);
@@ -140,7 +143,8 @@ extern "C" fn main(stack: *const usize) -> ! {
     }
 }
 
-/// The next signal. One that stops the container is kept in `stop`: the shim queues it (`sys::pidfd_stop`), and has no PID in here.
+/// Waits for the next signal. A stop signal is saved in `stop`; it is recognised as queued
+/// (`sys::pidfd_stop`) by a sender outside this PID namespace.
 fn next_signal(stop: &mut isize) -> isize {
     let mut info = MaybeUninit::<Info>::uninit();
     let all = &raw const ALL_SIGNALS as usize;
@@ -155,12 +159,13 @@ fn next_signal(stop: &mut isize) -> isize {
     signal
 }
 
-/// Whether somebody got it. Below zero: a process group, or (-1) all processes but this one.
+/// Returns whether any process got the signal. A negative target is a process group, and -1 is all
+/// other processes.
 fn send(to: isize, signal: isize) -> bool {
     call(nr::KILL, to as usize, signal as usize, 0, 0) == 0
 }
 
-/// Reaps what has ended of what the program left; whether there is more.
+/// Reaps the program's exited descendants, and returns whether any remain.
 fn others_left() -> bool {
     let mut status = 0;
     loop {
@@ -172,9 +177,10 @@ fn others_left() -> bool {
     }
 }
 
-/// The program has ended. The kernel kills and reaps what is left in the PID namespace, at once unless the container is being stopped.
+/// Exits after the program. The kernel then kills the rest of the PID namespace; this happens at
+/// once unless the container is being stopped.
 fn end(status: i32, mut stop: isize, group: isize) -> ! {
-    // What the program has left was given to this process before its end was told.
+    // The program's children were reparented to this process before its exit was reported.
     let left = others_left();
     let waits = left && stop != 0 && send(group, stop);
     let report: u64 = status as u32 as u64 | 1 << 32;
@@ -186,7 +192,7 @@ fn end(status: i32, mut stop: isize, group: isize) -> ! {
             send(group, signal);
         }
     }
-    // As a shell says it.
+    // The exit code follows the shell's convention.
     let signal = status & 0x7f;
     exit(if signal == 0 { status >> 8 & 0xff } else { 128 + signal })
 }

@@ -1,8 +1,9 @@
-//! Host paths through directories that containers write in.
+//! Opens host paths safely when they pass through directories that containers can write to.
 //!
-//! A container leaves any link that it likes in a directory that its node grants. So a path is walked here, name by name and by
-//! descriptor: links before the first granted directory are the owner's and are followed, none behind it leads out. Callers use the
-//! descriptor that they get, and nothing that changes afterwards matters.
+//! A container can leave any symbolic link in a granted directory. So paths are resolved here one
+//! component at a time, by descriptor. Links before the first granted directory are the node
+//! owner's and are followed; no link after it may lead out. Callers use the returned descriptor, so
+//! later changes do not matter.
 
 use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -14,13 +15,14 @@ use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 
-/// Links followed in one path, as the kernel has it (path_resolution(7)).
+/// The kernel's limit on links per path (path_resolution(7)).
 const LINKS_MAX: usize = 40;
 
-/// Opens a host path (`O_PATH`). One that passes a directory of `granted` ends in the first that it passes.
+/// Opens a host path (`O_PATH`). A path that enters a directory of `granted` must end inside the
+/// first such directory.
 ///
 /// # Errors
-/// [`Error::LeadsOut`] names the link that leads out of it; [`Error::Sys`] says what cannot be opened.
+/// [`Error::LeadsOut`] names the escaping link; [`Error::Sys`] names what cannot be opened.
 pub fn open(path: &Path, granted: &[PathBuf]) -> Result<OwnedFd> {
     walk(path, granted, false)
 }
@@ -28,7 +30,7 @@ pub fn open(path: &Path, granted: &[PathBuf]) -> Result<OwnedFd> {
 /// As [`open`], and makes directories that are missing in the granted one (mode 0755).
 ///
 /// # Errors
-/// As there.
+/// As for [`open`].
 pub fn make(path: &Path, granted: &[PathBuf]) -> Result<OwnedFd> {
     walk(path, granted, true)
 }
@@ -37,8 +39,8 @@ fn walk(path: &Path, granted: &[PathBuf], make: bool) -> Result<OwnedFd> {
     let border = |dir: &'_ PathBuf| Some((Identity::of_path(dir)?, dir.clone()));
     let mut walk = Walk {
         path,
-        // Where a container has replaced a granted directory inside another by a link, its target is one border too many. The outer
-        // directory still comes first.
+        // If a container has replaced a nested granted directory with a link, the link's target
+        // becomes a spurious border. That is harmless, as the outer directory is entered first.
         borders: granted.iter().filter_map(border).collect(),
         way: Vec::new(),
         inside: None,
@@ -86,10 +88,10 @@ pub fn make_below(dir: &OwnedFd, path: &Path) -> Result<OwnedFd> {
     Ok(inner)
 }
 
-/// A path of an open directory that leads there wherever it is moved, for as long as it is open.
+/// A path to an open directory that stays valid if the directory is moved.
 #[must_use]
 pub fn path_of(dir: &OwnedFd) -> PathBuf {
-    // With the dot it can also be opened by those who follow no links.
+    // The trailing dot lets it be opened with `O_NOFOLLOW`.
     PathBuf::from(format!("/proc/self/fd/{}/.", dir.as_raw_fd()))
 }
 
@@ -107,9 +109,9 @@ struct Walk<'a> {
     path: &'a Path,
     /// The granted directories.
     borders: Vec<(Identity, PathBuf)>,
-    /// The directories from `/` on, and how they are called.
+    /// The open directories from `/` on, with their paths.
     way: Vec<(OwnedFd, PathBuf)>,
-    /// Where on the way the granted directory is.
+    /// The position of the granted directory in that list.
     inside: Option<usize>,
     /// The first granted directory that was passed: an index of `borders`.
     first: Option<usize>,
@@ -125,7 +127,8 @@ impl Walk<'_> {
         let mut links = 0;
         while let Some(name) = self.ahead.pop() {
             if name == ".." {
-                // Back by the descriptors, not by the kernel's `..`: a container can move a directory meanwhile.
+                // `..` is resolved through the saved descriptors, because a container can move a
+                // directory meanwhile.
                 match self.inside {
                     Some(border) if self.way.len() <= border + 1 => return Err(self.leads_out()),
                     _ if self.way.len() > 1 => drop(self.way.pop()),
@@ -161,7 +164,7 @@ impl Walk<'_> {
         self.ahead.extend(names);
     }
 
-    /// Goes on by one name; whether it was a link.
+    /// Resolves one component, and returns whether it was a link.
     fn step(&mut self, name: &OsStr) -> Result<bool> {
         let Some((dir, at)) = self.way.last() else { return Err(self.error(Errno::NOENT)) };
         let at = at.join(name);
@@ -169,7 +172,7 @@ impl Walk<'_> {
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | more;
             rustix::fs::openat(dir, name, flags, Mode::empty())
         };
-        // As a directory first: that makes the kernel mount what is mounted on demand.
+        // Opening it as a directory first triggers automounts.
         let opened = match open(OFlags::DIRECTORY) {
             Err(Errno::NOTDIR | Errno::LOOP) => open(OFlags::empty()),
             Err(Errno::NOENT) if self.make && self.inside.is_some() => {
@@ -211,7 +214,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Outside again, no error says what is there.
+    /// Once a path has left the granted directory, errors must not reveal what exists there.
     fn error(&self, e: Errno) -> Error {
         if self.first.is_some() && self.inside.is_none() {
             return self.leads_out();
@@ -249,10 +252,10 @@ mod tests {
         std::fs::write(dir.join("beside/file"), "").expect("file");
         let link = |to: &Path, at: &str| symlink(to, dir.join(at)).expect(at);
         let grants = ["grant", "second", "grant/nested", "called"];
-        // The owner's own.
+        // A link of the node's owner.
         link(Path::new("grant"), "called");
         link(&dir.join("grant/in"), "short");
-        // What a container may have left.
+        // Links that a container may have left.
         link(Path::new("../other"), "grant/in/sister");
         link(&dir.join("grant/other"), "grant/absolute");
         link(&dir.join("beside"), "grant/door");

@@ -5,8 +5,8 @@
 //!         │      shims/<pod>                          the shim, outside its pod's limits
 //! ```
 //!
-//! A container's processes are in its own directory, which is the root of its cgroup namespace, so that a runtime
-//! which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit.
+//! A container's processes are in its own directory, which is the root of its cgroup namespace, so
+//! that a runtime which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit.
 
 pub mod devices;
 mod limits;
@@ -30,17 +30,18 @@ use crate::pod::is_name;
 
 /// The controllers that limits of a pod need.
 pub const WANTED: [&str; 4] = ["cpu", "io", "memory", "pids"];
-/// Those that only some pods ask for.
-const SOMETIMES: [&str; 2] = ["cpuset", "hugetlb"];
+/// Controllers that only some pods need.
+const OPTIONAL: [&str; 2] = ["cpuset", "hugetlb"];
 
 /// How long [`NodeCgroup::remove_pod`] waits for killed processes to be gone.
 const KILL_WAIT: Duration = Duration::from_secs(2);
-/// Where processes of a delegated cgroup are: one whose children have controllers may have none itself (cgroups(7)).
+/// The child cgroup for a delegated cgroup's own processes, because a cgroup that enables
+/// controllers for its children may not have any (cgroups(7)).
 const HOLDER: &str = "holder";
 /// Deepest directory below a pod: pod, container, exec.
 const DEPTH_MAX: usize = 8;
 
-/// Where cgroup v2 is on this machine, and what it can do.
+/// The machine's cgroup v2 mount and its controllers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cgroups {
     pub root: PathBuf,
@@ -68,7 +69,8 @@ impl Cgroups {
         WANTED.into_iter().filter(|w| !self.controllers.iter().any(|c| c == w)).collect()
     }
 
-    /// The same below `group`, a path from the root: a cgroup that a service manager has delegated, which holds no pods but ours.
+    /// The subtree at `group`, a path from the root that a service manager has delegated to this
+    /// agent alone.
     ///
     /// # Errors
     /// [`Error::Sys`]: it is not there, or not delegated.
@@ -76,7 +78,7 @@ impl Cgroups {
         let mut root = self.root.clone();
         for part in Path::new(group).components() {
             if let std::path::Component::Normal(name) = part {
-                // systemd hands down what it knows, and leaves this one as it is.
+                // systemd enables the controllers that it knows, which exclude this one.
                 let _ = write(&root.join("cgroup.subtree_control"), "+hugetlb");
                 root.push(name);
             }
@@ -98,11 +100,11 @@ impl Cgroups {
         Ok(Self { root, controllers })
     }
 
-    /// Makes `<root>/<name>` with `pods` and `shims` below it, hands the controllers down to the children of `pods`, and lets
-    /// those use only the devices of [`devices::ALWAYS`].
+    /// Makes `<root>/<name>` with `pods` and `shims` below it, hands the controllers down to the
+    /// children of `pods`, and lets those use only the devices of [`devices::ALWAYS`].
     ///
     /// # Errors
-    /// [`Error::Spec`] for a name that is none, [`Error::Sys`] with the path.
+    /// [`Error::Spec`] for an invalid name, [`Error::Sys`] with the path.
     pub fn node(&self, name: &str) -> Result<NodeCgroup> {
         if !is_name(name) {
             return Err(Error::Spec { field: "cgroup".into(), why: "not a name" });
@@ -112,14 +114,15 @@ impl Cgroups {
             make(dir)?;
         }
         for dir in [&self.root, &path, &path.join("pods")] {
-            hand_down(dir);
+            enable_controllers(dir);
         }
-        // Where the kernel takes none, each shim finds out for itself and says so.
+        // If the kernel rejects the filter, each shim reports that itself.
         let _ = devices::restrict(&path.join("pods"), &devices::ALWAYS);
         Ok(NodeCgroup { path, former: None })
     }
 
-    /// The same where an agent before this one had the node's pods at `former`: they stay there until they end.
+    /// Like [`node`](Self::node), for a node whose earlier agent kept its pods in `former`. They
+    /// stay there until they end.
     ///
     /// # Errors
     /// As [`node`](Self::node).
@@ -149,18 +152,20 @@ fn make(dir: &Path) -> Result<()> {
     }
 }
 
-/// Lets children of `dir` have every wanted controller that it has; what fails is noticed when a limit is set.
-fn hand_down(dir: &Path) {
+/// Enables the available controllers for the children of `dir`. Failures show up when a limit is
+/// set.
+fn enable_controllers(dir: &Path) {
     let Ok(there) = std::fs::read_to_string(dir.join("cgroup.controllers")) else { return };
     let has = |w: &&&str| there.split_whitespace().any(|c| c == **w);
     let mut wanted: Vec<String> = WANTED.iter().filter(has).map(|w| format!("+{w}")).collect();
     if !wanted.is_empty() {
-        // Where version 1 has the rest of them, taking these away from it helps nobody and disturbs who runs there.
-        wanted.extend(SOMETIMES.iter().filter(has).map(|w| format!("+{w}")));
+        // On a hybrid machine, taking these controllers from cgroup v1 would only disturb its
+        // users.
+        wanted.extend(OPTIONAL.iter().filter(has).map(|w| format!("+{w}")));
     }
     let file = dir.join("cgroup.subtree_control");
     if !wanted.is_empty() && write(&file, &wanted.join(" ")).is_err() {
-        // All or nothing: one that cannot be given must not keep the others back.
+        // One write is all or nothing, so controllers are enabled one by one.
         for controller in wanted {
             let _ = write(&file, &controller);
         }
@@ -172,11 +177,11 @@ fn write(file: &Path, text: &str) -> rustix::io::Result<()> {
     rustix::io::write(&fd, text.as_bytes()).map(drop)
 }
 
-/// A pod's or a container's directory, made by its shim. `deeper`: its children have limits too.
+/// Creates a pod's or a container's cgroup. `deeper` enables controllers for its children too.
 pub(crate) fn create(dir: &Path, deeper: bool) -> Result<()> {
     make(dir)?;
     if deeper {
-        hand_down(dir);
+        enable_controllers(dir);
     }
     Ok(())
 }
@@ -189,24 +194,24 @@ pub fn kill(dir: &Path) -> Result<()> {
     write(&dir.join("cgroup.kill"), "1").map_err(|e| Error::sys("kill cgroup", dir.display(), e))
 }
 
-/// Has everything in and below a cgroup stand still, or go on. The kernel needs a moment until all of it does: see [`is_frozen`].
+/// Freezes or thaws a cgroup and its descendants. Freezing takes a moment: see [`is_frozen`].
 ///
 /// # Errors
 /// [`Error::Sys`]: `ENOENT` when it is not there.
-pub fn freeze(dir: &Path, still: bool) -> Result<()> {
-    let text = if still { "1" } else { "0" };
+pub fn freeze(dir: &Path, frozen: bool) -> Result<()> {
+    let text = if frozen { "1" } else { "0" };
     write(&dir.join("cgroup.freeze"), text)
         .map_err(|e| Error::sys("freeze cgroup", dir.display(), e))
 }
 
-/// Whether all of a cgroup stands still.
+/// Whether a cgroup is completely frozen.
 #[must_use]
 pub fn is_frozen(dir: &Path) -> bool {
     let events = std::fs::read_to_string(dir.join("cgroup.events")).unwrap_or_default();
     events.lines().any(|line| line == "frozen 1")
 }
 
-/// Removes a cgroup and what is below it; nothing may live in there any more (EBUSY).
+/// Removes a cgroup and its descendants, which must have no processes (EBUSY).
 pub(crate) fn remove_tree(dir: &Path) -> rustix::io::Result<()> {
     remove_below(dir, 0)
 }
@@ -252,18 +257,18 @@ pub(crate) fn clear(dir: &Path) -> Result<()> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeCgroup {
     path: PathBuf,
-    /// Where pods of an earlier build are.
+    /// The location of pods that an earlier build started.
     former: Option<PathBuf>,
 }
 
 impl NodeCgroup {
-    /// Of a pod: for [`PodSpec::cgroup`](crate::pod::PodSpec).
+    /// A pod's cgroup, for [`PodSpec::cgroup`](crate::pod::PodSpec).
     #[must_use]
     pub fn pod(&self, id: &str) -> PathBuf {
         self.place("pods", id)
     }
 
-    /// Of its shim: for [`PodSpec::shim_cgroup`](crate::pod::PodSpec).
+    /// Its shim's cgroup, for [`PodSpec::shim_cgroup`](crate::pod::PodSpec).
     #[must_use]
     pub fn shim(&self, id: &str) -> PathBuf {
         self.place("shims", id)
@@ -281,7 +286,8 @@ impl NodeCgroup {
         }
     }
 
-    /// Ids of the pods that have a cgroup, or whose shim has: what a new agent reconciles its pod directories against.
+    /// The ids of all pods that have a pod or shim cgroup. A new agent reconciles its pod
+    /// directories against them.
     ///
     /// # Errors
     /// [`Error::Sys`].
@@ -298,10 +304,11 @@ impl NodeCgroup {
         Ok(ids)
     }
 
-    /// Kills everything in a pod whose shim is gone (the shim too, should it live) and removes both cgroups.
+    /// Kills everything in a pod whose shim is gone (the shim too, should it live) and removes both
+    /// cgroups.
     ///
     /// # Errors
-    /// [`Error::Spec`] for an id that is none, [`Error::Sys`] when something is still there after two seconds.
+    /// [`Error::Spec`] for an invalid id, [`Error::Sys`] if processes remain after two seconds.
     pub fn remove_pod(&self, id: &str) -> Result<()> {
         if !is_name(id) {
             return Err(Error::Spec { field: "id".into(), why: "not a name" });

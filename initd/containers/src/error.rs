@@ -7,8 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// A system call failed. Nothing that the operation's documentation promises has been done;
-    /// what was half made has been taken back.
+    /// A system call failed. The operation had no effect; partial work has been undone.
     Sys {
         /// What was attempted, as a verb: `mkdir`, `clone3`, `bind`.
         op: &'static str,
@@ -20,19 +19,17 @@ pub enum Error {
     Spec {
         /// The field, as a path: `containers[web].argv`.
         field: String,
-        /// What is wrong with it.
         why: &'static str,
     },
-    /// Bytes that should be ours are not: a cut message, a foreign peer, a later version.
+    /// Malformed data: a truncated message, a foreign peer or a newer version.
     Format {
         /// What was being read.
         what: &'static str,
-        /// What is wrong with it.
         why: &'static str,
     },
     /// A name that should be in the container's own `/etc/passwd` or `/etc/group` is not there.
     NoSuchUser {
-        /// As the spec says it.
+        /// The name as the spec gives it.
         user: String,
         /// The file that was looked into, below the root file system.
         file: PathBuf,
@@ -44,11 +41,12 @@ pub enum Error {
         /// Its name; empty where there is only one.
         name: String,
     },
-    /// The kernel's limit of namespaces of a kind is reached (`user.max_*_namespaces`). Nothing was made.
+    /// The kernel's limit of namespaces of a kind is reached (`user.max_*_namespaces`). Nothing was
+    /// made.
     Namespaces {
         /// As in the names of the limits: `user`, `net`.
         kind: &'static str,
-        /// What the limit is.
+        /// The limit's current value.
         limit: String,
     },
     /// A link in a directory that containers may write in leads out of it. Nothing was opened.
@@ -61,7 +59,7 @@ pub enum Error {
     /// A bounded table is full; the request was refused and nothing was changed.
     Full {
         what: &'static str,
-        /// How much it holds.
+        /// Its capacity.
         max: usize,
     },
     /// The shim is not there (any more).
@@ -124,7 +122,7 @@ impl fmt::Display for Error {
             }
             Self::Namespaces { kind, limit } => write!(
                 f,
-                "the kernel makes no more {kind} namespaces: user.max_{kind}_namespaces is {limit}; raise it by `sysctl -w \
+                "the kernel refuses further {kind} namespaces: user.max_{kind}_namespaces is {limit}; raise it by `sysctl -w \
                  user.max_{kind}_namespaces=NUMBER`, and in /etc/sysctl.d for the next boot"
             ),
             Self::LeadsOut { link, to, granted } => write!(

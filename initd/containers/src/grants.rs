@@ -1,5 +1,6 @@
-//! What a node lets its pods have besides what is theirs: devices, programs of its own, its network, filters. By name, so
-//! that a spec says `gpu` and each node's owner says what that is there.
+//! The host resources that a node offers to pods: devices, programs, its network and seccomp
+//! filters. They are granted by name, so a spec asks for `gpu` and each node's owner defines what
+//! that means there.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,9 +13,10 @@ use crate::seccomp::Insn;
 /// A node's grants. An empty one grants nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Grants {
-    /// Device nodes behind a name: `gpu` may be `/dev/nvidia0` and `/dev/nvidiactl`.
+    /// The device nodes for each name: `gpu` may be `/dev/nvidia0` and `/dev/nvidiactl`.
     pub devices: BTreeMap<String, Vec<DeviceGrant>>,
-    /// Files and directories behind a name, read-only and where they are: what a host program and its libraries need.
+    /// The files and directories for each name, such as a host program and its libraries. They are
+    /// mounted read-only at their host paths.
     pub host_paths: BTreeMap<String, Vec<PathBuf>>,
     /// Directories that pods may mount, and write in.
     pub directories: Vec<PathBuf>,
@@ -35,7 +37,7 @@ pub struct DeviceGrant {
 }
 
 impl Grants {
-    /// The devices of this name, under their host's names inside.
+    /// The devices of this name, at the same paths as on the host.
     ///
     /// # Errors
     /// [`Error::NotGranted`]; [`Error::Spec`] for a grant that is not below `/dev`.
@@ -61,7 +63,8 @@ impl Grants {
     /// A container that runs a program of the host from the paths of these names.
     ///
     /// # Errors
-    /// [`Error::NotGranted`] with the first name that is not; [`Error::Spec`] when the program lies in none of the paths.
+    /// [`Error::NotGranted`] for the first unknown name; [`Error::Spec`] if the program is in none
+    /// of the paths.
     pub fn host_workload<'n>(
         &self,
         container: &str,
@@ -93,7 +96,8 @@ impl Grants {
         if self.host_network { Ok(()) } else { Err(refused("host network", "")) }
     }
 
-    /// A filter: `default`, `compat`, or one of the node's. `unconfined` is none of them.
+    /// A filter by name: `default`, `compat`, `i386` or one of the node's. There is no
+    /// `unconfined`.
     ///
     /// # Errors
     /// [`Error::NotGranted`].
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_granted_is_refused_by_name() {
+    fn missing_grants_are_refused_by_name() {
         let none = Grants::default();
         let words = ["/bin/x".to_owned()];
         for (error, want) in [
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_granted_is_what_the_node_says() {
+    fn grants_resolve_to_the_nodes_definitions() {
         let g = grants();
         let gpu = g.devices("gpu").expect("granted");
         assert_eq!(gpu[0].name, "dri/card0");

@@ -9,20 +9,20 @@
 //!                                          └─▶ Stopping ─▶ Done
 //! ```
 //!
-//! - [`pod`]: what a pod is, as the shim is told it.
+//! - [`pod`]: the spec that a shim receives.
 //! - [`shim`]: the shim role, its client, and the pure state machine that supervises a pod.
-//! - [`launch`]: how one container comes to be.
+//! - [`launch`]: the start of one container, with its OCI hooks.
 //! - [`seccomp`], [`userns`], [`cgroup`]: the parts of its isolation.
-//! - [`grants`]: what a node lets pods have besides; [`beneath`]: host paths through directories that it grants.
+//! - [`grants`]: host resources for pods; [`beneath`]: safe paths through granted directories.
 //! - [`log`], [`probe`]: its output and its health.
 //!
-//! Invariants: a pod outlives the agent that started it; the shim holds no thread and no queue without a
-//! bound; between `clone3` and `execve` nothing allocates; every path inside a root file system is resolved
-//! by `openat2(RESOLVE_IN_ROOT)`; a container that cannot have the isolation that its spec names either is
-//! not started or says so by a [`Condition`](shim::Condition).
+//! Invariants: a pod outlives the agent that started it. The shim has one thread and no unbounded
+//! queue. Nothing allocates between `clone3` and `execve`. Every path inside a root file system is
+//! resolved by `openat2(RESOLVE_IN_ROOT)`. A container that cannot get the isolation in its spec
+//! either does not start or reports a [`Condition`](shim::Condition).
 //!
-//! Not here: images and overlay mounts, addresses and packets, placement. The caller brings a mounted root,
-//! a network namespace and a complete spec.
+//! Not here: images and overlay mounts, addresses and packets, placement. The caller brings a
+//! mounted root, a network namespace and a complete spec.
 
 pub mod beneath;
 pub mod cgroup;

@@ -1,11 +1,12 @@
 //! Container output: pipes into rotated files.
 //!
-//! One line of a file is `2026-11-20T16:41:46.123456789Z stdout F text`; `P` instead of `F` marks a line that goes on
-//! in the next one of the same stream (longer than [`LINE_BYTES_MAX`], or cut by the end of the program).
-//! `<name>.log` is written, `<name>.log.1` is the one before it. Each begins with a line `#N`: the bytes of all files before it, by
-//! which a reader that was too slow knows how much it has missed.
+//! A line in a file is `2026-11-20T16:41:46.123456789Z stdout F text`. `P` instead of `F` marks a
+//! partial line, which was longer than [`LINE_BYTES_MAX`] or cut off by the program's exit.
+//! `<name>.log` is the current file and `<name>.log.1` the previous one. Each starts with a line
+//! `#N`, the total size of all earlier files, from which a slow reader knows how much it has
+//! missed.
 
-mod room;
+mod space;
 mod tail;
 
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -13,15 +14,15 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-pub use room::{CROWDED_NAME, left_free};
+pub use space::{CROWDED_NAME, left_free};
 pub use tail::Tail;
 
 use crate::pod::{LogPolicy, Overflow};
-use room::Room;
+use space::SpaceCheck;
 
 /// Longest text of one line in a file; longer lines are cut into parts.
 pub const LINE_BYTES_MAX: usize = 16 << 10;
-/// Longest part of its last line that a failed container is shown with.
+/// The length of the last line that is shown for a failed container.
 pub const LAST_LINE_BYTES_MAX: usize = 160;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,13 +47,13 @@ pub struct Line<'a> {
     pub time: &'a str,
     /// Where it came from.
     pub stream: Stream,
-    /// It goes on in the next line of this stream.
+    /// The line continues in the next one of the same stream.
     pub partial: bool,
     /// Without the line feed.
     pub text: &'a [u8],
 }
 
-/// Takes a line of a log file apart; `None` when it is none of ours (a torn write).
+/// Parses a line of a log file. Returns `None` for a malformed one, such as a torn write.
 #[must_use]
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
@@ -76,7 +77,8 @@ fn timestamp(wall_ns: u64, out: &mut Vec<u8>) {
 
     let (s, ns) = (wall_ns / 1_000_000_000, wall_ns % 1_000_000_000);
     let (days, s) = (s / 86_400, s % 86_400);
-    // Days to a date by eras of 400 years that start in March (Howard Hinnant, "chrono-compatible date algorithms").
+    // Days to a date by eras of 400 years that start in March (Howard Hinnant, "chrono-compatible
+    // date algorithms").
     let z = days + 719_468;
     let (era, doe) = (z / 146_097, z % 146_097);
     let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
@@ -89,7 +91,7 @@ fn timestamp(wall_ns: u64, out: &mut Vec<u8>) {
     let _ = write!(out, "{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{ns:09}Z");
 }
 
-/// The lines of one container: what arrives in pieces leaves in whole lines. Pure.
+/// Splits a container's output into log lines. No IO.
 #[derive(Debug, Default)]
 struct Lines {
     open: [Vec<u8>; 2],
@@ -121,7 +123,7 @@ impl Lines {
         }
     }
 
-    /// What is left when the program has ended.
+    /// Flushes the unfinished lines when the program has exited.
     fn end(&mut self, wall_ns: u64, out: &mut Vec<u8>) {
         for (stream, open) in [Stream::Stdout, Stream::Stderr].into_iter().zip(&mut self.open) {
             if !open.is_empty() {
@@ -149,15 +151,15 @@ pub(crate) struct Writer {
     dir: OwnedFd,
     name: String,
     policy: LogPolicy,
-    room: Room,
+    space: SpaceCheck,
     file: Option<OwnedFd>,
     size: u64,
     /// Bytes of all files before this one.
     before: u64,
     lines: Lines,
-    /// The beginning of the last line that says something, since the program's start.
+    /// The start of the last non-blank line since the program started.
     last: Vec<u8>,
-    /// Bytes that the policy lets through now, and when that was.
+    /// The token bucket's balance, and when it was updated.
     budget: u64,
     budget_at_ns: u64,
     dropped_unsaid: u64,
@@ -173,7 +175,7 @@ impl Writer {
             dir,
             name,
             policy,
-            room: Room::default(),
+            space: SpaceCheck::default(),
             file: None,
             size: 0,
             before: 0,
@@ -198,7 +200,7 @@ impl Writer {
                 write_all(fd.as_fd(), head.as_bytes())?;
                 self.size = head.len() as u64;
             } else if let Some(head) = Head::read(&fd) {
-                // One that a shim before this one wrote.
+                // An earlier shim wrote this file.
                 self.before = head.before;
             }
             self.file = Some(fd);
@@ -206,10 +208,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes what a pipe gave.
+    /// Appends bytes read from a pipe.
     pub(crate) fn feed(&mut self, stream: Stream, bytes: &[u8], wall_ns: u64) {
         let mut bytes = bytes;
-        // What was dropped before, not what is dropped now.
+        // Only earlier drops are reported here, not those of this call.
         let unsaid = self.dropped_unsaid;
         if let Overflow::Drop { bytes_per_s } = self.policy.overflow {
             bytes = self.allowed(bytes, bytes_per_s, wall_ns);
@@ -225,13 +227,13 @@ impl Writer {
         self.write(&out);
     }
 
-    /// A program is about to write; what one before it left open is ended.
+    /// Starts a new run, finishing any lines that the previous one left open.
     pub(crate) fn begin(&mut self, wall_ns: u64) {
         self.end(wall_ns);
         self.last.clear();
     }
 
-    /// What was said last, for people: one line without control characters.
+    /// The last line for messages, without control characters.
     pub(crate) fn last_line(&self) -> String {
         let text = String::from_utf8_lossy(&self.last);
         let plain = |c: char| if c.is_control() { ' ' } else { c };
@@ -271,7 +273,7 @@ impl Writer {
             self.last.clear();
             self.last.extend(text.iter().take(LAST_LINE_BYTES_MAX));
         }
-        let mut policy = self.room.policy(&self.dir, self.policy, out.len() as u64);
+        let mut policy = self.space.policy(&self.dir, self.policy, out.len() as u64);
         while !out.is_empty() {
             if self.open().is_err() {
                 self.dropped += out.len() as u64;
@@ -286,7 +288,7 @@ impl Writer {
                 take = match head.iter().rposition(|b| *b == b'\n') {
                     Some(end) => end + 1,
                     None if self.size > HEAD_BYTES_MAX as u64 => {
-                        policy = self.room.policy(&self.dir, self.policy, 0);
+                        policy = self.space.policy(&self.dir, self.policy, 0);
                         self.rotate(policy.files);
                         continue;
                     }
@@ -317,7 +319,7 @@ impl Writer {
         for n in (1..keep).rev() {
             let _ = rustix::fs::renameat(&self.dir, numbered(n - 1), &self.dir, numbered(n));
         }
-        // Those of a time with more room.
+        // Remove further files that remain from a time with more space.
         let gone = |n: &u32| {
             rustix::fs::unlinkat(&self.dir, numbered(*n), rustix::fs::AtFlags::empty()).is_err()
         };

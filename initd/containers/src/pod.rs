@@ -1,7 +1,8 @@
-//! What a pod is, as the shim is told it: complete, with every name already decided by the caller.
+//! The spec of a pod as the shim receives it: complete, with every name resolved by the caller.
 //!
-//! Encoded as one version byte followed by postcard. The spec travels only from a spawner to the shim it
-//! spawns, which are the same binary, so an unknown version is refused instead of being guessed at.
+//! Encoded as one version byte followed by postcard. The spec travels only from a spawner to the
+//! shim it spawns, which are the same binary, so an unknown version is refused instead of being
+//! guessed at.
 
 mod caps;
 mod check;
@@ -50,23 +51,25 @@ pub const NAME_BYTES_MAX: usize = 128;
 pub struct PodSpec {
     /// Unique on the node, `[A-Za-z0-9._-]{1,128}`: the claim's id. Names cgroups and log lines.
     pub id: String,
-    /// The pod's directory on the host. It exists; the shim puts `shim.sock`, `status` and `logs/` there.
+    /// The pod's directory on the host. It exists; the shim puts `shim.sock`, `status` and `logs/`
+    /// there.
     pub dir: PathBuf,
     /// Host name inside the pod, at most 64 bytes.
     pub hostname: String,
-    /// The pod's cgroup directory, absolute; the shim creates it and `<container>/{main,exec-N}` below it.
-    /// `None` where the machine has no cgroup v2.
+    /// The pod's cgroup directory, absolute; the shim creates it and `<container>/{main,exec-N}`
+    /// below it. `None` where the machine has no cgroup v2.
     pub cgroup: Option<PathBuf>,
     /// The shim's own cgroup, outside the pod's; created when missing. The shim is cloned into it.
     pub shim_cgroup: Option<PathBuf>,
     /// Limits on the pod as a whole.
     pub resources: Resources,
-    /// Run in the node's own network. Refused beside a network namespace, and so is a pod with neither.
+    /// Run in the host's network. Exactly one of this and a network namespace is required.
     pub host_network: bool,
-    /// Where its ports are asked, by probes and for connections, in this order; 127.0.0.1 where there are none. The pod's own,
-    /// so that what is found there is what others find.
+    /// The addresses that probes and port forwarding try, in order; 127.0.0.1 if there are none.
+    /// They are the pod's own, so a probe sees what clients see.
     pub addresses: Vec<IpAddr>,
-    /// All containers in one PID namespace, where they see and may signal each other. Its PID 1 is the shim's and reaps.
+    /// All containers in one PID namespace, where they see and may signal each other. Its PID 1 is
+    /// the shim's and reaps.
     pub share_pid: bool,
     /// Names and values. The caller vouches that they belong to the network or IPC namespace.
     pub sysctls: Vec<(String, String)>,
@@ -76,14 +79,14 @@ pub struct PodSpec {
     pub containers: Vec<ContainerSpec>,
 }
 
-/// What a container is to its pod.
+/// A container's role in its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// Runs to completion before the next container starts. A failure follows the restart policy.
     Init,
     /// Starts before the main containers, stops after them, does not keep the pod alive.
     Sidecar,
-    /// What the pod is for. When all of them are done, the pod is done.
+    /// The pod's workload. The pod is done when all main containers are.
     Main,
 }
 
@@ -91,21 +94,21 @@ pub enum Kind {
 pub struct ContainerSpec {
     /// Unique in the pod, `[A-Za-z0-9._-]{1,128}`.
     pub name: String,
-    /// Its part in the pod.
     pub kind: Kind,
-    /// Its root file system.
     pub root: Root,
     /// Mount the root read-only.
     pub read_only: bool,
-    /// Directories of a read-only root that can be written all the same: the image's own volumes.
+    /// Directories that stay writable in a read-only root: the image's volumes.
     pub writable: Vec<String>,
     /// Program and arguments; a program without `/` is looked up in `PATH` of `env`.
     pub argv: Vec<String>,
-    /// Complete environment. Only `HOME` is added, from the user's passwd entry, when it is missing.
+    /// Complete environment. Only `HOME` is added, from the user's passwd entry, when it is
+    /// missing.
     pub env: Vec<(String, String)>,
     /// Absolute path inside the container; created when missing. Empty means `/`.
     pub workdir: String,
-    /// `name`, `uid`, `name:group`, `uid:gid`; empty means `0:0`. Names come from the root file system.
+    /// `name`, `uid`, `name:group`, `uid:gid`; empty means `0:0`. Names come from the root file
+    /// system.
     pub user: String,
     /// Further supplementary groups, by name or number.
     pub groups: Vec<String>,
@@ -113,12 +116,14 @@ pub struct ContainerSpec {
     pub init: bool,
     /// The built-in init makes way for a program that ends because it has to be PID 1 itself.
     pub init_yields: bool,
-    /// Capabilities, by bit number: the whole bounding, permitted and effective set of a root program.
+    /// Capabilities, by bit number: the whole bounding, permitted and effective set of a root
+    /// program.
     pub caps: Caps,
     pub seccomp: Seccomp,
     /// Bind mounts from the host.
     pub binds: Vec<Bind>,
-    /// Directories of the host that containers may write in: no link in them leads a bind out of them.
+    /// Host directories that containers can write to. A bind source cannot leave them through a
+    /// link.
     pub granted: Vec<PathBuf>,
     pub tmpfs: Vec<Tmpfs>,
     /// Volumes of the pod.
@@ -140,54 +145,52 @@ pub struct ContainerSpec {
     pub retries: Option<u32>,
     /// Exit codes after which it is not started again at all.
     pub no_retry: Vec<u8>,
-    /// How long it may take from its first start, restarts included; then it is stopped and has failed for good.
+    /// How long it may take from its first start, restarts included; then it is stopped and has
+    /// failed for good.
     pub deadline_ms: Option<u64>,
-    /// How long to wait before that.
+    /// The delay before a restart.
     pub backoff: Backoff,
-    /// May traffic go there? Without a probe a container is ready that has run for `ready_after_ms`.
+    /// The readiness probe. Without one, a container is ready after `ready_after_ms`.
     pub ready: Option<Probe>,
     /// How long a container without `ready` and `start` must run before it counts as ready.
     pub ready_after_ms: u32,
-    /// Is it alive? A container that is not is killed and treated like one that failed.
+    /// The liveness probe. A container that fails it is killed and counts as failed.
     pub live: Option<Probe>,
-    /// Has it come up? Until it has, `ready` and `live` are not asked. It has `every_ms` times `failures` for it; then it is
-    /// killed and treated like one that failed.
+    /// The startup probe, which holds back `ready` and `live` until it passes. After `every_ms`
+    /// times `failures` the container is killed and counts as failed.
     pub start: Option<Probe>,
-    /// Is it the one that writes? The pod goes on whatever the answer is.
+    /// A probe for whether this replica is the primary. Its result does not affect the pod.
     pub primary: Option<Probe>,
-    /// How to stop it.
     pub stop: Stop,
-    /// What its standard input is.
     pub stdin: Stdin,
-    /// Where its output goes.
     pub log: LogPolicy,
 }
 
-/// What a container's root file system is.
+/// The source of a container's root file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Root {
-    /// A mount (or a plain directory) that is there.
+    /// An existing mount or directory.
     Mounted {
         path: PathBuf,
         /// Whether the files there already carry the user namespace's ids.
         idmap: RootIdmap,
     },
-    /// An empty tmpfs that belongs to the pod's root: for programs that come from the host by read-only binds, and for
-    /// images without layers.
+    /// An empty tmpfs that belongs to the pod's root: for programs that come from the host by
+    /// read-only binds, and for images without layers.
     Fresh {
         /// Most bytes it may hold.
         size_bytes: u64,
     },
 }
 
-/// What a container's standard input is.
+/// The source of a container's standard input.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stdin {
     /// `/dev/null`.
     #[default]
     Null,
-    /// A pipe that clients write to by [`Shim::attach_to`](crate::shim::Shim::attach_to). It ends by
-    /// [`Shim::close_stdin`](crate::shim::Shim::close_stdin), not with a client.
+    /// A pipe that clients write to by [`Shim::attach_to`](crate::shim::Shim::attach_to). It ends
+    /// by [`Shim::close_stdin`](crate::shim::Shim::close_stdin), not with a client.
     Pipe,
     /// A terminal, which is its output and error, too: logged as output.
     Terminal,
@@ -198,12 +201,12 @@ pub enum Stdin {
 pub enum RootIdmap {
     /// The caller mapped them (or there is no user namespace).
     Done,
-    /// Map the mount here. Where the kernel refuses, the container runs without a user namespace and says so
-    /// by [`Condition::NoIdmap`](crate::shim::Condition).
+    /// Map the mount here. Where the kernel refuses, the container runs without a user namespace
+    /// and says so by [`Condition::NoIdmap`](crate::shim::Condition).
     Here,
 }
 
-/// Which system call filter.
+/// The choice of seccomp filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
     /// The built-in allow list.
@@ -212,9 +215,10 @@ pub enum Seccomp {
     Compat,
     /// None. For trusted workloads only; the container says so in its conditions.
     Unconfined,
-    /// One of the node's owner, compiled by [`seccomp::own::compile`](crate::seccomp::own::compile).
+    /// A custom filter of the node's owner, compiled by
+    /// [`seccomp::own::compile`](crate::seccomp::own::compile).
     Own {
-        /// Its name, for people.
+        /// Its name, for messages.
         name: String,
         program: Vec<Insn>,
     },
@@ -248,8 +252,8 @@ pub enum Restart {
     Never,
 }
 
-/// Waiting time before a restart: doubles from `first_ms` to `max_ms`, back to `first_ms` after a run of
-/// `reset_ms`.
+/// Waiting time before a restart: doubles from `first_ms` to `max_ms`, back to `first_ms` after a
+/// run of `reset_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
     pub first_ms: u32,
@@ -279,7 +283,7 @@ impl Default for Stop {
     }
 }
 
-/// What is done with output that cannot be written as fast as it comes.
+/// How to handle output that arrives faster than it may be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
     Wait,
@@ -297,7 +301,6 @@ pub struct LogPolicy {
     pub file_bytes: u64,
     /// Files kept, the current one included; at least 1.
     pub files: u32,
-    /// Too much, too fast.
     pub overflow: Overflow,
 }
 
@@ -308,7 +311,8 @@ impl Default for LogPolicy {
 }
 
 impl ContainerSpec {
-    /// A main container with the strict defaults: eight capabilities, the default filter, restarted always.
+    /// A main container with the strict defaults: eight capabilities, the default filter, restarted
+    /// always.
     #[must_use]
     pub fn new(
         name: impl Into<String>,
@@ -361,8 +365,9 @@ impl ContainerSpec {
 const HOST_ROOT_BYTES: u64 = 16 << 20;
 
 impl ContainerSpec {
-    /// A program of the host itself, in a root that holds nothing but these paths, read-only and where they are on the
-    /// host. Limits, namespaces, capabilities and filter are those of every container.
+    /// A program of the host itself, in a root that holds nothing but these paths, read-only and
+    /// where they are on the host. Limits, namespaces, capabilities and filter are those of every
+    /// container.
     #[must_use]
     pub fn host(
         name: impl Into<String>,
@@ -419,7 +424,8 @@ impl PodSpec {
     /// The reverse of [`encode`](Self::encode), followed by [`check`](Self::check).
     ///
     /// # Errors
-    /// [`Error::Format`] for bytes that are no spec of this version, [`Error::Spec`] for one that cannot run.
+    /// [`Error::Format`] for bytes that are no spec of this version, [`Error::Spec`] for one that
+    /// cannot run.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let bad = |why| Error::Format { what: "pod spec", why };
         if bytes.len() > SPEC_BYTES_MAX {

@@ -1,8 +1,8 @@
 //! Health checks over TCP, without blocking.
 //!
-//! The shim is in the pod's network namespace and asks the pod's own addresses, as others do: a server that listens on 127.0.0.1
-//! alone is not found. What comes back is read up to
-//! [`ANSWER_BYTES_MAX`]; of HTTP only the final status line is looked at, of gRPC only the first message.
+//! The shim is in the pod's network namespace and connects to the pod's own addresses, as clients
+//! do, so a server that listens only on 127.0.0.1 fails. At most [`ANSWER_BYTES_MAX`] of the
+//! response are read. Only the final HTTP status line or the first gRPC message is examined.
 
 mod grpc;
 
@@ -13,25 +13,25 @@ use rustix::event::PollFlags;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SendFlags, SocketFlags, SocketType};
 
-/// Most bytes of an answer that are read: more than any status line and the hints before it, and than what a gRPC server says of its
-/// health.
+/// Enough for any status line with interim responses before it, and for a gRPC health response.
 pub const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// Longest part of a status line that is shown.
 const PHRASE_BYTES_MAX: usize = 60;
 const CHUNK_BYTES: usize = 512;
 
-/// A check under way. Whoever holds it waits for [`events`](Self::events) and calls [`advance`](Self::advance).
+/// A check in progress. Its owner polls for [`events`](Self::events) and calls
+/// [`advance`](Self::advance).
 #[derive(Debug)]
 pub struct TcpCheck {
     socket: OwnedFd,
     phase: Phase,
     answer: Vec<u8>,
-    /// Where to ask when nobody listens there, the last one first.
+    /// The addresses to try if the connection is refused, in reverse order.
     others: Vec<SocketAddr>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum Ask<'a> {
+pub enum CheckRequest<'a> {
     /// That a connection is accepted.
     Connection,
     /// `GET path`: a status of 200..=399.
@@ -68,9 +68,9 @@ pub enum Progress {
 /// Why a check has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// Nobody listens there.
+    /// The connection was refused.
     Refused,
-    /// What came instead, in words.
+    /// A description of the unexpected response.
     Answer(String),
 }
 
@@ -84,26 +84,26 @@ impl Fault {
 }
 
 impl TcpCheck {
-    /// Begins to connect to the port on the first of these addresses where somebody listens (127.0.0.1 where none is given); then
-    /// asks.
+    /// Starts connecting to the port on each of these addresses in turn (127.0.0.1 if there are
+    /// none), and then sends the request.
     ///
     /// # Errors
-    /// What `socket` or `connect` said: the check has failed.
-    pub fn start(addresses: &[IpAddr], port: u16, ask: Ask<'_>) -> Result<Self, Fault> {
+    /// The error of `socket` or `connect`, which fails the check.
+    pub fn start(addresses: &[IpAddr], port: u16, ask: CheckRequest<'_>) -> Result<Self, Fault> {
         let local = [IpAddr::V4(Ipv4Addr::LOCALHOST)];
         let addresses = if addresses.is_empty() { &local } else { addresses };
         let mut others: Vec<SocketAddr> =
             addresses.iter().rev().map(|address| SocketAddr::new(*address, port)).collect();
         let socket = connect(&mut others).map_err(|e| Fault::new("connect", e))?;
         let phase = Phase::Connecting(match ask {
-            Ask::Connection => None,
-            Ask::Http { path } => {
+            CheckRequest::Connection => None,
+            CheckRequest::Http { path } => {
                 let ask = format!(
                     "GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: quelea-probe\r\nConnection: close\r\n\r\n"
                 );
                 Some((ask.into_bytes(), Kind::Http))
             }
-            Ask::Grpc { service } => Some((grpc::request(service), Kind::Grpc)),
+            CheckRequest::Grpc { service } => Some((grpc::request(service), Kind::Grpc)),
         });
         Ok(Self { socket, phase, answer: Vec::new(), others })
     }
@@ -174,7 +174,7 @@ impl TcpCheck {
     }
 }
 
-/// Begins to connect to the last of these that does not fail at once, and takes it and those after it out.
+/// Pops addresses until a connection attempt does not fail at once.
 pub(crate) fn connect(to: &mut Vec<SocketAddr>) -> rustix::io::Result<OwnedFd> {
     let mut failed = Errno::CONNREFUSED;
     while let Some(address) = to.pop() {
@@ -188,7 +188,7 @@ pub(crate) fn connect(to: &mut Vec<SocketAddr>) -> rustix::io::Result<OwnedFd> {
         });
         match begun {
             Ok(socket) => return Ok(socket),
-            // A pod without IPv6 says more by what its other address says.
+            // For a pod without IPv6, the other address gives the more useful error.
             Err(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT | Errno::NETUNREACH) => {}
             Err(e) => failed = e,
         }
@@ -206,7 +206,7 @@ impl AsFd for TcpCheck {
 fn http(mut answer: &[u8]) -> Option<Result<(), String>> {
     loop {
         return Some(match status(answer)? {
-            // Interim: the answer follows (RFC 9110, 15.2). After a change of protocol none does.
+            // An interim response precedes the final one (RFC 9110, 15.2), except for 101.
             Some(100 | 102..=199) => {
                 let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
                 answer = answer.get(end + 4..)?;
@@ -219,7 +219,7 @@ fn http(mut answer: &[u8]) -> Option<Result<(), String>> {
     }
 }
 
-/// What a status line says after its code, as far as it is there.
+/// The reason phrase of a status line, as far as it has arrived.
 fn phrase(answer: &[u8]) -> String {
     let line = answer.split(|b| matches!(b, b'\r' | b'\n')).next().unwrap_or_default();
     let rest = line.get(12..).unwrap_or_default();
@@ -299,13 +299,15 @@ mod tests {
                 s.write_all(answer.as_bytes()).expect("write");
             }
         });
-        let ask = || finish(TcpCheck::start(&[], port, Ask::Http { path: "/h" }).expect("start"));
+        let ask = || {
+            finish(TcpCheck::start(&[], port, CheckRequest::Http { path: "/h" }).expect("start"))
+        };
         assert_eq!(ask(), Progress::Good);
         assert_eq!(ask(), Progress::Bad(Fault::Answer("HTTP status 500 No".into())));
         assert_eq!(ask(), Progress::Bad(Fault::Answer("the answer is not HTTP".into())));
         t.join().expect("server");
         // The port is closed now.
-        let refused = TcpCheck::start(&[], port, Ask::Connection).map(finish);
+        let refused = TcpCheck::start(&[], port, CheckRequest::Connection).map(finish);
         assert!(
             matches!(refused, Err(Fault::Refused) | Ok(Progress::Bad(Fault::Refused))),
             "{refused:?}"
@@ -313,12 +315,13 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_tried_in_their_order_until_somebody_listens() {
+    fn addresses_are_tried_in_order_until_one_accepts() {
         let server = std::net::TcpListener::bind("127.0.0.3:0").expect("bind");
         let port = server.local_addr().expect("address").port();
         let ip = |last| IpAddr::from([127, 0, 0, last]);
-        let ask =
-            |addresses: &[IpAddr]| TcpCheck::start(addresses, port, Ask::Connection).map(finish);
+        let ask = |addresses: &[IpAddr]| {
+            TcpCheck::start(addresses, port, CheckRequest::Connection).map(finish)
+        };
         assert_eq!(ask(&[ip(2), ip(3)]), Ok(Progress::Good));
         assert!(
             matches!(ask(&[ip(2)]), Err(_) | Ok(Progress::Bad(_))),

@@ -7,7 +7,7 @@ use crate::seccomp::{self, names};
 use crate::sys;
 use crate::userns::IdMap;
 
-/// Each has a user of its own, behind the last range of a pod.
+/// Each helper has its own user id, above the pods' id ranges.
 #[derive(Clone, Copy)]
 pub enum Helper {
     Ingress,

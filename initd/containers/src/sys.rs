@@ -1,4 +1,5 @@
-//! System calls that rustix lacks or wraps in ways that do not fit a cloned child. The crate's only unsafe code.
+//! System calls that rustix lacks or wraps in ways that do not fit a cloned child. The crate's only
+//! unsafe code.
 //!
 //! Functions marked *child* are for a process between `clone3` and `execve`: they do not allocate.
 #![allow(unsafe_code)]
@@ -25,7 +26,7 @@ pub use priority::{hard_limit, reset_priority};
 pub use process::{
     Sleeper, Strings, become_init, beside, clone, execve, exit, spawn, wait_for_hangup,
 };
-pub use program::let_program_go;
+pub use program::release_program_pages;
 pub use rights::{
     drop_bounding, mount_namespace, permitted_caps, seccomp, set_caps, set_fs_ids, set_gid,
     set_groups, set_rlimit, set_uid, set_undumpable, setns, unshare,

@@ -21,8 +21,8 @@ pub struct IdMap {
 impl IdMap {
     /// Ids of one range: 65,536, so that every id an image knows is mapped.
     pub const RANGE: u32 = 1 << 16;
-    /// Ranges on a node: 0 is the host's own. Ids stay below 2^31, as the kernel's devpts reads its `gid=` as a signed number
-    /// (seen on 6.12: EINVAL above).
+    /// Ranges on a node: 0 is the host's own. Ids stay below 2^31, as the kernel's devpts reads its
+    /// `gid=` as a signed number (seen on 6.12: EINVAL above).
     pub const SLOTS_MAX: u32 = (i32::MAX as u32 >> 16) - 1;
 
     /// The range of a slot, `1..=SLOTS_MAX`; pods on a node with different slots share no id.
@@ -32,21 +32,23 @@ impl IdMap {
             .then_some(Self { outside: slot << 16, len: Self::RANGE })
     }
 
-    /// What an id of the host is inside, if it is mapped.
+    /// Maps a host id to the id inside, if it is mapped.
     #[must_use]
     pub fn inside(self, outside: u32) -> Option<u32> {
         outside.checked_sub(self.outside).filter(|id| *id < self.len)
     }
 }
 
-/// A new user namespace with this map, which belongs to the user that is root inside: one pod uses up its own share of what the kernel
-/// counts by user, and nobody else's. It lives as long as the descriptor or anything in it.
+/// Creates a user namespace with this map. It belongs to the pod's root user, so a pod uses up only
+/// its own share of the kernel's per-user limits. It lives as long as the descriptor or any process
+/// in it.
 ///
-/// Does not copy the caller's memory and does not disturb its threads; the caller must not reap children it does not
-/// know (`waitpid(-1)`) in another thread meanwhile.
+/// Does not copy the caller's memory and does not disturb its threads; the caller must not reap
+/// children it does not know (`waitpid(-1)`) in another thread meanwhile.
 ///
 /// # Errors
-/// [`Error::Namespaces`] when the kernel's limit is reached; [`Error::Sys`]: `EPERM` without CAP_SETUID and CAP_SETGID.
+/// [`Error::Namespaces`] when the kernel's limit is reached; [`Error::Sys`]: `EPERM` without
+/// CAP_SETUID and CAP_SETGID.
 pub fn create(map: IdMap) -> Result<OwnedFd> {
     let (read, write) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
         .map_err(|e| Error::sys("pipe", "user namespace", e))?;
@@ -58,7 +60,7 @@ pub fn create(map: IdMap) -> Result<OwnedFd> {
     made
 }
 
-/// Whether this directory's file system can show its owners through a user namespace's map. One in memory can since Linux 6.3.
+/// Whether this directory's file system supports idmapped mounts; tmpfs does since Linux 6.3.
 #[must_use]
 pub fn maps(directory: &Path, userns: BorrowedFd<'_>) -> bool {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
@@ -66,10 +68,10 @@ pub fn maps(directory: &Path, userns: BorrowedFd<'_>) -> bool {
     tree.is_ok_and(|tree| sys::mount_setattr(tree.as_fd(), false, 0, Some(userns)).is_ok())
 }
 
-/// A new network namespace that belongs to this user namespace: capabilities in it count there, as CAP_NET_ADMIN of a container. It
-/// lives as long as the descriptor or anything in it.
+/// Creates a network namespace owned by this user namespace, so that a container's CAP_NET_ADMIN
+/// applies to it. It lives as long as the descriptor or any process in it.
 ///
-/// Copies the caller's process for a moment, which takes the longer the more memory that has.
+/// This briefly forks the caller, which takes longer the more memory it has.
 ///
 /// # Errors
 /// [`Error::Namespaces`] when the kernel's limit is reached.

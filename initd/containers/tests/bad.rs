@@ -35,7 +35,7 @@ fn an_environment_over_the_limit_and_a_missing_loader_say_so() {
 }
 
 #[test]
-fn who_is_deaf_to_sigterm_is_killed_with_what_it_left() {
+fn a_program_that_ignores_sigterm_is_killed_with_its_children() {
     if !root_or_skip("deaf") {
         return;
     }
@@ -103,8 +103,8 @@ fn a_flood_of_output_is_dropped_or_waits_and_is_bounded() {
     }
 }
 
-/// An agent is killed some time after it began to spawn a pod. The next one finds a shim that works, or nothing but what it
-/// can clear away.
+/// An agent is killed at some point while spawning a pod. The next agent finds either a working
+/// shim or only leftovers that it can remove.
 #[test]
 fn an_agent_killed_at_any_step_of_a_launch_leaves_what_the_next_can_use_or_clear() {
     if !root_or_skip("killed_agent") {
@@ -117,7 +117,7 @@ fn an_agent_killed_at_any_step_of_a_launch_leaves_what_the_next_can_use_or_clear
     let file = bed.dir.join("spec");
     std::fs::write(&file, spec.encode().expect("small")).expect("spec");
     let (mut found, mut nothing) = (0, 0);
-    // Fifty at least; on a slow machine until both have been seen.
+    // At least fifty rounds, and on a slow machine until both outcomes have occurred.
     for step in 0..400u64 {
         if step >= 50 && found > 0 && nothing > 0 {
             break;
@@ -168,7 +168,8 @@ fn an_agent_killed_at_any_step_of_a_launch_leaves_what_the_next_can_use_or_clear
     );
 }
 
-/// A user namespace is made by a process that has a copy of every descriptor, listening sockets too.
+/// The process that creates a user namespace has a copy of every descriptor, including listening
+/// sockets.
 #[test]
 fn an_agent_killed_while_it_makes_a_user_namespace_leaves_no_process() {
     if !root_or_skip("killed_userns") {

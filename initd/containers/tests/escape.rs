@@ -1,4 +1,4 @@
-//! The ways out of a container, each refused with the errno that says where.
+//! Escape attempts from a container. Each must fail with the errno of the layer that blocks it.
 
 mod common;
 
@@ -29,7 +29,7 @@ fn escape(bed: &Bed, c: ContainerSpec) -> (Exit, BTreeMap<String, String>) {
     (exit, lines.map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
 }
 
-/// Name, and the answers that are right.
+/// Each attempt's name and its acceptable results.
 const REFUSED: &[(&str, &[&str])] = &[
     ("mount", &[EPERM]),
     ("fsopen", &[EPERM]),
@@ -245,7 +245,8 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("Seccomp", &["2"]),
 ];
 
-/// What the host has and a container is not to see: a socket by an abstract name, a System V segment, a process.
+/// Host objects that a container must not see: an abstract socket, a System V segment and a
+/// process.
 struct Host {
     name: String,
     shm_key: i32,
@@ -324,8 +325,8 @@ fn nothing_gets_out_of_a_user_namespace() {
         let c = ContainerSpec { init, env: env.clone(), ..bed.container(&[]) };
         let (exit, found) = escape(&bed, c);
         assert_eq!(exit.code, Some(0), "{found:?}");
-        // The small init is a program that holds nothing of the node, in memory that nobody can write to. Without it PID 1 is the
-        // program itself.
+        // The small init is a program that holds nothing of the node, in memory that nobody can
+        // write to. Without it PID 1 is the program itself.
         let own: &[(&str, &[&str])] = if init {
             &[("init_exe", &["/memfd:init (deleted)"]), ("visible_pids", &["2"])]
         } else {
@@ -375,7 +376,7 @@ fn capabilities_are_those_of_the_spec() {
         let (_, found) = escape(&bed, ContainerSpec { caps, ..bed.container(&[]) });
         strict(&found, caps);
     }
-    // Who is not root has none, but the bounding set is the same.
+    // A non-root user has no capabilities, but the same bounding set.
     let (_, found) = escape(&bed, ContainerSpec { user: "web".into(), ..bed.container(&[]) });
     assert_eq!(found["CapEff"], "0000000000000000");
     assert_eq!(found["CapPrm"], "0000000000000000");
@@ -471,15 +472,16 @@ fn an_exec_helper_is_never_open_to_the_container() {
     }
 }
 
-/// Firecracker's rule: each rule of a filter is executed, by the real kernel, allowed and denied.
+/// As in Firecracker, every filter rule is exercised on the real kernel, both allowed and denied.
 #[test]
 fn each_rule_of_the_filter_is_what_the_kernel_does() {
     if !root_or_skip("rules") {
         return;
     }
-    // `vfork` would return twice on one stack; `sync` waits for the disks of the whole machine; `seccomp` with zeroes is strict
-    // mode, which a filter rules out; 335 and 336, `uretprobe` and
-    // `uprobe`, answer by themselves before a filter is asked, with a signal or an errno unless a probe's code calls.
+    // `vfork` would return twice on one stack; `sync` waits for the disks of the whole machine;
+    // `seccomp` with zeroes is strict mode, which a filter rules out; 335 and 336, `uretprobe` and
+    // `uprobe`, answer by themselves before a filter is asked, with a signal or an errno unless a
+    // probe's code calls.
     let left_out = [libc::SYS_sync, libc::SYS_vfork, libc::SYS_seccomp, 335, 336];
     let table = containers::seccomp::table::profile(false);
     let above = [table.len(), 500, 1000, 65_535];
@@ -513,7 +515,7 @@ fn each_rule_of_the_filter_is_what_the_kernel_does() {
 }
 
 #[test]
-fn who_may_chroot_does_not_leave_the_containers_root() {
+fn chroot_does_not_escape_the_containers_root() {
     if !root_or_skip("chroot") {
         return;
     }

@@ -1,4 +1,4 @@
-//! Images, volumes and specs that try to make the launch itself do the work for them.
+//! Images, volumes and specs that try to abuse the launch itself.
 
 mod common;
 
@@ -99,7 +99,7 @@ fn mounts_of_the_spec() {
     assert_eq!(std::fs::metadata(bed.root().join("etc/hosts")).expect("mount point").len(), 0);
 }
 
-/// Whoever may write in a directory that the node grants puts a link there, and another app asks for the link.
+/// A container leaves a link in a granted directory, and another app mounts that link.
 #[test]
 fn a_link_that_a_container_left_opens_nothing_beside_the_granted_directory() {
     if !root_or_skip("granted") {
@@ -171,7 +171,8 @@ fn a_mount_point_that_changes_under_the_launch_stays_inside() {
     assert_eq!(std::fs::read_dir(&outside).expect("list").count(), 0, "a launch reached the host");
 }
 
-/// CVE-2019-5736: an image that makes the runtime's helper execute itself, to be written to through `/proc`.
+/// CVE-2019-5736: an image that makes the runtime's helper execute itself, to be written to through
+/// `/proc`.
 #[test]
 fn the_runtimes_own_binary_stays_as_it_is() {
     if !root_or_skip("own_binary") {
@@ -221,7 +222,7 @@ fn the_runtimes_own_binary_stays_as_it_is() {
 
 /// CVE-2025-52881: an image that leads what the runtime writes to `/proc` somewhere else.
 #[test]
-fn what_the_launch_writes_goes_nowhere_else() {
+fn the_launchs_writes_to_proc_cannot_be_redirected() {
     if !root_or_skip("redirected") {
         return;
     }
@@ -250,8 +251,9 @@ fn what_the_launch_writes_goes_nowhere_else() {
     assert!(bed.pod(vec![c]).check().is_err());
 }
 
-/// CVE-2025-31133 and CVE-2025-52565: an image that brings its own `/dev/null`, `/dev/console` and `/dev/pts`, so that what hides
-/// `/proc` is bound from them. And CVE-2026-47766: one whose `/dev` itself leads elsewhere, by an absolute path.
+/// CVE-2025-31133 and CVE-2025-52565: an image that brings its own `/dev/null`, `/dev/console` and
+/// `/dev/pts`, so that what hides `/proc` is bound from them. And CVE-2026-47766: one whose `/dev`
+/// itself leads elsewhere, by an absolute path.
 #[test]
 fn an_image_that_brings_devices_changes_no_mask() {
     if !root_or_skip("devices_of_the_image") {
@@ -293,8 +295,8 @@ fn an_image_that_brings_devices_changes_no_mask() {
     }
 }
 
-/// CVE-2024-21626: a working directory that is a descriptor of the launch, in any spelling, by the spec, a link of the image, or
-/// `exec` into a running container.
+/// CVE-2024-21626: a working directory that is a descriptor of the launch, in any spelling, by the
+/// spec, a link of the image, or `exec` into a running container.
 #[test]
 fn a_working_directory_by_descriptor_is_refused() {
     if !root_or_skip("workdir_by_descriptor") {

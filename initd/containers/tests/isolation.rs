@@ -1,4 +1,5 @@
-//! The same tries to get out, in a container of ours, of crun and of runc: what a peer refuses, ours refuses.
+//! Runs the same escape attempts here and under crun and runc. Whatever they block must be blocked
+//! here too.
 
 mod common;
 
@@ -9,13 +10,13 @@ use common::{Bed, root_or_skip};
 use containers::pod::{Caps, ContainerSpec};
 use containers::seccomp::{names, table};
 
-type Found = BTreeMap<String, String>;
+type Results = BTreeMap<String, String>;
 
-fn lines(text: &str) -> Found {
+fn lines(text: &str) -> Results {
     text.lines().filter_map(|l| l.split_once(' ')).map(|(k, v)| (k.into(), v.into())).collect()
 }
 
-/// Refused: an errno. Everything else is what was got.
+/// An errno means that the attempt was blocked.
 fn refused(value: &str) -> bool {
     value.parse::<u32>().is_ok_and(|errno| errno > 0) || value == "0 bytes" || value == "0 entries"
 }
@@ -49,8 +50,9 @@ fn config(env: &[(String, String)]) -> String {
     )
 }
 
-/// In a mount namespace without the second cgroup tree of a hybrid machine, on which crun refuses to run.
-fn peer(bed: &Bed, who: &str) -> Option<Found> {
+/// In a mount namespace without the second cgroup tree of a hybrid machine, on which crun refuses
+/// to run.
+fn peer(bed: &Bed, who: &str) -> Option<Results> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
     if !dirs.any(|dir| dir.join(who).exists()) {
@@ -73,7 +75,7 @@ fn peer(bed: &Bed, who: &str) -> Option<Found> {
 }
 
 #[test]
-fn what_crun_and_runc_refuse_is_refused_here() {
+fn everything_that_crun_and_runc_block_is_blocked_here() {
     if !root_or_skip("isolation") {
         return;
     }
@@ -89,7 +91,7 @@ fn what_crun_and_runc_refuse_is_refused_here() {
         ("HOST_PID".to_owned(), std::process::id().to_string()),
     ];
     std::fs::write(bed.dir.join("config.json"), config(&env)).expect("config");
-    let peers: Vec<(&str, Found)> =
+    let peers: Vec<(&str, Results)> =
         ["crun", "runc"].into_iter().filter_map(|who| Some((who, peer(&bed, who)?))).collect();
     let c = ContainerSpec { env, argv: vec!["/bin/escape".into()], ..bed.container(&[]) };
     let (_, log) = bed.run(c);
@@ -110,7 +112,8 @@ fn what_crun_and_runc_refuse_is_refused_here() {
     assert!(weaker.is_empty(), "a peer refuses what we do not:\n{}", weaker.join("\n"));
 }
 
-/// The kernel counts what a user namespace takes for the namespace's owner as well (`kernel/ucount.c`).
+/// The kernel counts what a user namespace takes for the namespace's owner as well
+/// (`kernel/ucount.c`).
 #[test]
 fn a_pod_that_takes_all_inotify_instances_takes_its_own() {
     use std::os::fd::{AsFd as _, AsRawFd as _};

@@ -1,4 +1,5 @@
-//! The list of ways out in `docs/escapes.md`: every item has tries whose answers are asserted as it says, or tests of its own.
+//! Checks that every item in `docs/escapes.md` has attempts with the documented results, or tests
+//! of its own.
 
 const LIST: &str = include_str!("../../../docs/escapes.md");
 const TABLE: &str = include_str!("escape.rs");
@@ -13,7 +14,8 @@ const TESTS: [&str; 7] = [
 ];
 const ITEMS: usize = 31;
 
-/// The answers that `escape.rs` takes for a try, as the document writes them; blanks and line ends do not count.
+/// The answers that `escape.rs` takes for a try, as the document writes them; blanks and line ends
+/// do not count.
 fn asserted(name: &str) -> Option<String> {
     let packed: String = TABLE.split_whitespace().collect();
     let entry = format!("(\"{name}\",&[");

@@ -10,9 +10,9 @@ use containers::pod::{Backoff, ContainerSpec, Kind, Restart, Volume, VolumeMount
 use containers::shim::{Event, ExecSpec};
 use containers::userns;
 
-/// What can leak, as seen from this process.
+/// The resources that can leak, as seen from this process.
 #[derive(Debug, PartialEq, Eq)]
-struct Held {
+struct ResourceCounts {
     fds: usize,
     namespaces: usize,
     mounts: usize,
@@ -32,7 +32,7 @@ fn directories(path: &Path) -> usize {
         .sum()
 }
 
-fn held(bed: &Bed) -> Held {
+fn held(bed: &Bed) -> ResourceCounts {
     let children = format!("/proc/self/task/{}/children", std::process::id());
     let root = bed
         .node
@@ -41,7 +41,7 @@ fn held(bed: &Bed) -> Held {
         .and_then(|p| Some(p.parent()?.parent()?.to_path_buf()));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let ours = bed.dir.to_string_lossy().into_owned();
-    Held {
+    ResourceCounts {
         fds: count("/proc/self/fd"),
         namespaces: namespaces(),
         mounts: mounts.lines().filter(|l| l.contains(&ours)).count(),
@@ -61,8 +61,8 @@ const KINDS: [(&str, i32); 7] = [
     ("uts", libc::CLONE_NEWUTS),
 ];
 
-/// On a machine that runs nothing else (`QUELEA_ALONE`): how many namespaces of each kind root has made that are still there,
-/// whoever holds them. The kernel tells by what it refuses: one more than a limit of that many.
+/// On a dedicated machine (`QUELEA_ALONE`), counts root's namespaces of each kind, whoever holds
+/// them. It finds the count by lowering the kernel's limit until a new one is refused.
 fn counted_by_the_kernel() -> Option<Vec<(&'static str, usize)>> {
     std::env::var_os("QUELEA_ALONE")?;
     let count = |(kind, flag): (&'static str, i32)| {
@@ -107,7 +107,8 @@ fn rss_kb() -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap_or(0)
 }
 
-/// Namespaces that this process holds open. (One that a shim or a container has left behind shows as their cgroup.)
+/// Namespaces that this process holds open. (One that a shim or a container has left behind shows
+/// as their cgroup.)
 fn namespaces() -> usize {
     let fds = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let kinds = ["mnt:", "pid:", "ipc:", "uts:", "cgroup:", "user:", "net:"];
@@ -256,7 +257,8 @@ fn a_shim_that_restarts_and_joins_keeps_its_size() {
         assert!(shim.wait(LONG, end).expect("events").iter().any(end));
     }
     shim.wait(LONG, restarts(part(300) as u32)).expect("events");
-    // Between two starts the container holds nothing: the least of many looks is what the shim itself has.
+    // Between two starts the container holds nothing: the least of many looks is what the shim
+    // itself has.
     let (mut least, mut children_least) = (usize::MAX, usize::MAX);
     for _ in 0..part(200) {
         least = least.min(fds());
@@ -274,8 +276,8 @@ fn a_shim_that_restarts_and_joins_keeps_its_size() {
     finish(shim);
 }
 
-/// Anonymous memory: heap, stack, changed data. Pages of the binary are shared by all shims (and count as dirty while the
-/// binary itself has not reached the disk).
+/// Anonymous memory: heap, stack, changed data. Pages of the binary are shared by all shims (and
+/// count as dirty while the binary itself has not reached the disk).
 fn private_kb(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     let of = |name: &str| {

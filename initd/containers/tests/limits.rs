@@ -1,4 +1,5 @@
-//! Limits that hold: on a kernel with the controllers, which a developer's machine may lack and the machine tests do not.
+//! Limits that hold: on a kernel with the controllers, which a developer's machine may lack and the
+//! machine tests do not.
 //!
 //! `QUELEA_TEST_DISK` names a disk that may be overwritten, for the limits on disks.
 
@@ -51,7 +52,7 @@ fn milliseconds(log: &str) -> u64 {
 }
 
 #[test]
-fn memory_and_pids_are_bounded_and_an_oom_is_told_apart() {
+fn memory_and_pids_are_bounded_and_an_oom_kill_is_recognised() {
     let Some(bed) = bed("oom", &["memory", "pids"]) else { return };
     let memory = Resources {
         memory_max_bytes: Some(32 << 20),
@@ -80,7 +81,7 @@ fn memory_and_pids_are_bounded_and_an_oom_is_told_apart() {
     finish(shim);
 }
 
-/// Of those that the shell or the unit had that started the agent.
+/// They must not depend on the shell or unit that started the agent.
 #[test]
 fn limits_and_priority_are_the_same_whoever_started_the_agent() {
     if !root_or_skip("inherited") {
@@ -147,7 +148,7 @@ fn a_pods_limit_is_one_for_all_its_containers() {
 }
 
 #[test]
-fn above_memory_high_a_container_is_slowed_and_lives_and_its_pressure_is_told() {
+fn above_memory_high_a_container_is_throttled_and_reports_pressure() {
     let Some(bed) = bed("high", &["memory"]) else { return };
     let memory = Resources {
         memory_high_bytes: Some(8 << 20),
@@ -294,7 +295,7 @@ fn a_disk_is_read_and_written_no_faster_than_allowed() {
 }
 
 #[test]
-fn what_a_container_reads_and_writes_is_counted() {
+fn disk_reads_and_writes_are_counted() {
     let Some(bed) = bed("iostat", &["io"]) else { return };
     let Some(disk) = std::env::var_os("QUELEA_TEST_DISK").map(PathBuf::from) else {
         skip::listed("iostat", KnownGap::SpareDisk, "QUELEA_TEST_DISK names none");

@@ -1,4 +1,4 @@
-//! What a pod's spec may ask for beyond the ordinary, and its streams.
+//! Tests of optional pod features and of container streams.
 
 mod common;
 
@@ -81,7 +81,7 @@ fn containers_of_a_pod_share_network_ipc_and_host_name_and_nothing_else() {
 }
 
 #[test]
-fn what_a_container_leaves_in_a_shared_pid_namespace_ends_with_it() {
+fn leftover_processes_in_a_shared_pid_namespace_end_with_their_container() {
     if !root_or_skip("share_pid_leftovers") {
         return;
     }
@@ -316,7 +316,7 @@ fn read_until(fd: &mut File, text: &str) -> String {
 }
 
 #[test]
-fn standard_input_is_written_by_who_attaches() {
+fn an_attached_client_writes_standard_input() {
     if !root_or_skip("attach") {
         return;
     }
@@ -336,7 +336,7 @@ fn standard_input_is_written_by_who_attaches() {
     let (mut input, mut output) = attach(&mut shim);
     input.write_all(b"one\n").expect("write");
     assert_eq!(read_until(&mut output, "\n"), "got one\n");
-    // Who goes away takes nothing with it.
+    // A client that detaches does not close the input.
     drop((input, output));
     let mut second = Shim::attach(&bed.pod_dir()).expect("a second client");
     let (mut input, mut output) = attach(&mut second);
@@ -478,9 +478,9 @@ fn readiness_by_grpc() {
     finish(shim);
 }
 
-/// On most machines everything that is mounted is shared with every namespace made later.
+/// Most machines have shared mount propagation.
 #[test]
-fn what_a_container_mounts_does_not_show_where_mounts_are_shared() {
+fn container_mounts_do_not_propagate_to_the_host() {
     use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 
     if !root_or_skip("shared_mounts") {

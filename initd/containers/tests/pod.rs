@@ -1,4 +1,4 @@
-//! Pods that really run.
+//! Tests with real pods.
 
 mod common;
 
@@ -57,7 +57,7 @@ fn a_program_runs_logs_and_ends() {
     assert_eq!(status.phase, PodPhase::Stopped);
     assert_eq!(status.containers[0].last_exit, Some(exit));
     if let Some(node) = &bed.node {
-        // What its shim was in waits for who started it.
+        // The shim's cgroup stays until the spawner removes it.
         assert!(!node.pod("pod-1").exists());
     }
 }
@@ -108,8 +108,8 @@ fn environment_working_directory_user_and_host_name() {
 }
 
 #[test]
-fn what_cannot_run_says_why() {
-    if !root_or_skip("what_cannot_run_says_why") {
+fn launch_failures_are_explained() {
+    if !root_or_skip("launch_failures_are_explained") {
         return;
     }
     let bed = Bed::new("why");
@@ -191,7 +191,7 @@ fn restarts_with_backoff_and_counts() {
 }
 
 #[test]
-fn stop_is_heard_and_who_does_not_listen_is_killed() {
+fn stop_signals_the_program_and_kills_it_if_ignored() {
     if !root_or_skip("stop") {
         return;
     }
@@ -217,7 +217,7 @@ fn stop_is_heard_and_who_does_not_listen_is_killed() {
     }
 }
 
-/// A start script without `exec`: the shell ends by the signal, and its server has yet to hear it.
+/// A start script without `exec`: the signal ends the shell, and the server must get it too.
 #[test]
 fn a_server_behind_a_shell_hears_the_stop_signal_and_has_its_grace() {
     if !root_or_skip("shell_in_between") {
@@ -266,7 +266,7 @@ fn a_program_that_has_to_be_process_1_is() {
 }
 
 #[test]
-fn a_process_number_in_a_file_names_nobody_after_a_restart() {
+fn a_stale_pid_file_matches_no_process_after_a_restart() {
     if !root_or_skip("process_numbers") {
         return;
     }
@@ -380,7 +380,7 @@ fn exec_runs_inside_with_its_own_stdio_and_code() {
 }
 
 #[test]
-fn what_a_client_started_ends_with_it() {
+fn exec_processes_end_with_their_client() {
     if !root_or_skip("exec_ends") {
         return;
     }
@@ -515,7 +515,7 @@ fn a_container_that_is_not_ready_says_what_its_probe_got() {
             exec(&["/bin/probe", "x"]),
             "exited with code 2: initd-probe: no such command: x",
         ),
-        ("late", exec(&["/bin/probe", "sleep", "9000"]), "it was not done within 0.1 s"),
+        ("late", exec(&["/bin/probe", "sleep", "9000"]), "it did not finish within 0.1 s"),
     ];
     let container = |(name, check, _): &(&str, Check, &str)| ContainerSpec {
         name: (*name).into(),
@@ -534,7 +534,7 @@ fn a_container_that_is_not_ready_says_what_its_probe_got() {
         }
         left.is_empty()
     });
-    // An agent that comes later hears it, too.
+    // An agent that attaches later gets the reason too.
     let mut later = Shim::attach(&bed.pod_dir()).expect("attach");
     until(&mut later, "a reason", |e| matches!(e, Event::NotReady { .. }));
     finish(shim);
@@ -571,9 +571,9 @@ fn liveness_by_exec_and_tcp_starts_a_container_again() {
     }
 }
 
-/// Each life lasts until its own probe gives it up, also where the one before had to be killed with all in its cgroup.
+/// Each run lasts until its own probe fails, even if the previous run's cgroup was killed.
 #[test]
-fn who_was_killed_starts_again_and_lives() {
+fn a_killed_container_restarts_and_keeps_running() {
     if !root_or_skip("killed") {
         return;
     }
@@ -703,7 +703,7 @@ fn a_directory_has_one_shim_and_a_fresh_one_is_found() {
     }
     let bed = Bed::new("one");
     let spec = bed.pod(vec![bed.container(&["sleep", "600000"])]);
-    // The spawner forgets it at once, as if it had fallen.
+    // The spawner drops the connection at once, as if it had crashed.
     drop(bed.spawn(&spec));
     let mut first = Shim::attach(&bed.pod_dir()).expect("attach");
     until(&mut first, "running", |e| match e {
@@ -719,7 +719,7 @@ fn a_directory_has_one_shim_and_a_fresh_one_is_found() {
 }
 
 #[test]
-fn shims_are_copies_of_a_process_that_may_fall() {
+fn shims_are_forked_from_a_zygote_that_may_crash() {
     if !root_or_skip("zygote") {
         return;
     }

@@ -1,5 +1,5 @@
-//! The compiled filters against libseccomp's: the same rules, its own names and its own compiler, run by one interpreter
-//! for every number and the arguments that matter.
+//! The compiled filters against libseccomp's: the same rules, its own names and its own compiler,
+//! run by one interpreter for every number and the arguments that matter.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -73,7 +73,7 @@ fn rules(compat: bool) -> String {
                 }
             }
             Verdict::SafeSocket => {
-                // Families are small numbers; the rest of the low byte's values say no as well as yes.
+                // Family numbers are small, so this range covers both allowed and denied ones.
                 for family in 0..=50 {
                     let verdict = if [38, 40].contains(&family) { "eperm" } else { "allow" };
                     text += &format!("{name} {verdict} 0 eq {family}\n");
@@ -99,7 +99,7 @@ fn rules(compat: bool) -> String {
     text
 }
 
-/// What libseccomp makes of the rules; `None` (and says so) where it cannot be built.
+/// libseccomp's program for the rules. Returns `None` and skips the test if it cannot be built.
 fn oracle(compat: bool) -> Option<Vec<Insn>> {
     let dir = std::env::temp_dir().join(format!("quelea-seccomp-{}-{compat}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("directory");
@@ -131,7 +131,7 @@ fn oracle(compat: bool) -> Option<Vec<Insn>> {
 }
 
 #[test]
-fn libseccomp_says_the_same_of_every_call() {
+fn libseccomp_agrees_on_every_call() {
     for (ours, compat) in [(DEFAULT, false), (COMPAT, true)] {
         let Some(theirs) = oracle(compat) else { return };
         let table = profile(compat);
@@ -181,14 +181,15 @@ fn libseccomp_says_the_same_of_every_call() {
 }
 
 #[test]
-fn what_libseccomp_cannot_say_is_as_the_table_says() {
+fn cases_beyond_libseccomp_follow_the_table() {
     let nr = |name: &str| names::number(name).expect(name) as u32;
     let first = |name: &str, a: u64| run(DEFAULT, ARCH, nr(name), [a, 0, 0, 0, 0, 0]);
     // Families and requests that are in no list.
     assert_eq!(first("socket", 200), ALLOW);
     assert_eq!(run(DEFAULT, ARCH, nr("ioctl"), [0, 0xdead, 0, 0, 0, 0]), ALLOW);
     assert_eq!(first("personality", 0x1234), EPERM);
-    // The kernel takes 32 bits: what is above changes nothing (CVE-2019-10063 was a filter that looked at it).
+    // The kernel takes 32 bits: what is above changes nothing (CVE-2019-10063 was a filter that
+    // looked at it).
     assert_eq!(run(DEFAULT, ARCH, nr("ioctl"), [0, 0x1_0000_5412, 0, 0, 0, 0]), EPERM);
     assert_eq!(first("clone", 0x1_1000_0000), EPERM);
     assert_eq!(first("socket", 0x1_0000_0026), EPERM);

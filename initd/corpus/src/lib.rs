@@ -1,8 +1,8 @@
-//! What fuzzers found worth keeping, run again by plain tests: each file of a target's corpus, and mutants of it.
+//! Replays fuzzing corpora in ordinary tests: each file of a target's corpus, and mutations of it.
 
 use std::path::{Path, PathBuf};
 
-/// Files of all targets, and bytes: a corpus is for every clone.
+/// Limits on the files and bytes of all of a crate's corpora, because every clone contains them.
 const FILES_MAX: usize = 300;
 const BYTES_MAX: usize = 300_000;
 
@@ -15,10 +15,11 @@ fn files(crate_dir: &str, target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     files.into_iter().map(|f| (f.clone(), std::fs::read(f).expect("a file"))).collect()
 }
 
-/// Runs each file of `CRATE_DIR/fuzz/corpus/TARGET`, and this many mutants of it; `FUZZ_MUTANTS` asks for another number.
+/// Runs each file of `CRATE_DIR/fuzz/corpus/TARGET` and `mutants` mutations of it. `FUZZ_MUTANTS`
+/// overrides that number.
 ///
 /// # Panics
-/// When the corpus cannot be read or has fewer than ten files, and when `run` does.
+/// If the corpus is unreadable or has fewer than ten files, or if `run` panics.
 pub fn replay(crate_dir: &str, target: &str, mutants: u32, run: impl Fn(&[u8])) {
     let asked = std::env::var("FUZZ_MUTANTS").ok().and_then(|n| n.parse().ok());
     let mutants = asked.unwrap_or(mutants);
@@ -35,7 +36,7 @@ pub fn replay(crate_dir: &str, target: &str, mutants: u32, run: impl Fn(&[u8])) 
     }
 }
 
-/// Some bytes turned, removed, repeated or made up, as the seed has it (xorshift64).
+/// Flips, removes, repeats or inserts some bytes, as chosen by the seed (xorshift64).
 fn mutated(bytes: &[u8], seed: &mut u64) -> Vec<u8> {
     let mut next = |bound: usize| {
         *seed ^= *seed << 13;
@@ -63,10 +64,10 @@ fn mutated(bytes: &[u8], seed: &mut u64) -> Vec<u8> {
     out
 }
 
-/// Holds the corpora of a crate to what a clone should carry.
+/// Checks that a crate's corpora stay within the size limits.
 ///
 /// # Panics
-/// When they are larger.
+/// If they exceed the limits.
 pub fn stay_small(crate_dir: &str, targets: &[&str]) {
     let all: Vec<_> = targets.iter().flat_map(|target| files(crate_dir, target)).collect();
     let bytes: usize = all.iter().map(|(_, bytes)| bytes.len()).sum();

@@ -1,8 +1,9 @@
-//! Where a test cuts an agent off: an agent of a debug build that comes to the step named in `RUN/fall` is gone there, as by
-//! SIGKILL, once. In other builds nothing of this exists.
+//! Failpoints for crash tests. An agent of a debug build that reaches the step named in `RUN/fall`
+//! kills itself with SIGKILL, once. Other builds contain none of this.
 //!
-//! The steps of a pod's life, in order: `admitted`, `fetching`, `fetched`, `directory`, `files`, `userns`, `root`, `network`,
-//! `overlay`, `shim`, `prepared`, `running`; and of its end: `teardown`, `killed`, `unmounted`.
+//! The steps of a pod's start, in order: `admitted`, `fetching`, `fetched`, `directory`, `files`,
+//! `userns`, `root`, `network`, `overlay`, `shim`, `prepared`, `running`. The steps of its removal:
+//! `teardown`, `killed`, `unmounted`.
 
 #[cfg(debug_assertions)]
 static FILE: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
@@ -10,7 +11,7 @@ static FILE: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new(
 /// The file's name in the node's `run` directory.
 pub const FILE_NAME: &str = "fall";
 
-/// Says where the file is.
+/// Sets the directory that holds the file.
 pub fn watch(run: &std::path::Path) {
     #[cfg(debug_assertions)]
     let _ = FILE.set(run.join(FILE_NAME));
@@ -18,17 +19,17 @@ pub fn watch(run: &std::path::Path) {
     let _ = run;
 }
 
-/// The agent has come to this failpoint.
+/// Crashes the agent if the file names this failpoint.
 #[inline]
 pub fn hit(name: &str) {
     #[cfg(debug_assertions)]
     if let Some(file) = FILE.get()
         && std::fs::read_to_string(file).is_ok_and(|text| text.trim() == name)
-        // Once: the next agent gets past it.
+        // Removing the file lets the next agent get past this point.
         && std::fs::remove_file(file).is_ok()
     {
         let _ = nix::sys::signal::kill(nix::unistd::getpid(), nix::sys::signal::Signal::SIGKILL);
-        // The signal is on its way to every thread; this one goes no further.
+        // The signal is asynchronous; this thread must not continue meanwhile.
         loop {
             std::thread::park();
         }

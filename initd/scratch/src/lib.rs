@@ -1,4 +1,4 @@
-//! Directories and disks of a test's own.
+//! Temporary directories and disks for tests.
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// A new directory of this test's own; the test removes it.
+/// Creates a unique directory, which the test must remove.
 ///
 /// # Panics
-/// It cannot be made.
+/// If it cannot be created.
 #[must_use]
 pub fn temp_dir(name: &str) -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -19,28 +19,28 @@ pub fn temp_dir(name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join(name);
         match std::fs::create_dir(&dir) {
             Ok(()) => return dir,
-            // Left by a test that failed in a process of the same number.
+            // A failed test with the same PID left it behind.
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             Err(error) => panic!("{}: {error}", dir.display()),
         }
     }
 }
 
-/// Waits until something is so, longer than anything takes on a busy machine.
+/// Waits until a condition holds. The timeout is generous enough for a busy machine.
 ///
 /// # Panics
-/// It is not so after 20 s.
-pub fn eventually(what: &str, mut so: impl FnMut() -> bool) {
+/// If the condition does not hold within 20 s.
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !so() {
+    while !condition() {
         assert!(began.elapsed() < Duration::from_secs(20), "{what}: not within 20 s");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// A disk of its own, in a file: an XFS, whose files can share blocks.
+/// A loop-mounted XFS, for tests that need reflinks.
 pub struct Xfs {
-    /// Where it is mounted.
+    /// The mount point.
     pub dir: PathBuf,
     file: PathBuf,
 }
@@ -50,7 +50,7 @@ impl Xfs {
         let at = temp_dir(name);
         let (dir, file) = (at.join("disk"), at.join("image"));
         std::fs::create_dir(&dir).unwrap();
-        // The smallest that mkfs.xfs makes; it takes what is written.
+        // The minimum size for mkfs.xfs. The file is sparse.
         std::fs::File::create(&file).unwrap().set_len(512 << 20).unwrap();
         run("mkfs.xfs", &["-q", file.to_str().unwrap()]);
         run("mount", &["-o", "loop", file.to_str().unwrap(), dir.to_str().unwrap()]);

@@ -1,49 +1,49 @@
-//! Tests that cannot run on this machine: they say so and pass; where `QUELEA_NO_SKIP` is set, as in CI, they fail instead,
-//! unless what the machine lacks is on the list of [`KnownGap`].
+//! Skips tests that cannot run on this machine: they print a notice and pass. With `QUELEA_NO_SKIP`
+//! set, as in CI, they fail instead, unless the missing feature is a [`KnownGap`].
 
 use std::fmt::Display;
 
-/// All that a machine of CI may lack. Each is proven by a scenario of `qemu-tests` instead, on a kernel that has it.
+/// The features that a CI machine may lack. A scenario in `qemu-tests` covers each of them instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KnownGap {
-    /// The controllers of cgroup v2, which a host with cgroup v1 keeps there.
+    /// The cgroup v2 controllers, which are unavailable on a host that binds them to cgroup v1.
     Controllers,
-    /// Free pages of 2 MiB: the kernel argument `hugepages=` of a machine that nobody else uses.
+    /// Free 2 MiB pages, which need the kernel argument `hugepages=` on a dedicated machine.
     HugePages,
     /// A disk that may be overwritten (`QUELEA_TEST_DISK`).
     SpareDisk,
-    /// CAP_SYS_RESOURCE, without which ext4 does not grow; containers seldom have it.
+    /// CAP_SYS_RESOURCE, which resizing ext4 needs and containers seldom have.
     Growing,
 }
 
 impl KnownGap {
     pub const ALL: [Self; 4] = [Self::Controllers, Self::HugePages, Self::SpareDisk, Self::Growing];
 
-    /// The scenario that runs what is skipped.
+    /// The scenario that runs the skipped tests.
     #[must_use]
     pub fn proof(self) -> &'static str {
         match self {
-            // It refuses any skip in the tests that it runs.
+            // This scenario fails if any of its tests is skipped.
             Self::Controllers | Self::HugePages | Self::SpareDisk => "escape_suite_real_cgroups",
             Self::Growing => "state_disk_first_boot_grow_persist",
         }
     }
 }
 
-/// Says that a test, or a part of one, is not run for want of what any machine of CI has.
+/// Skips a test, or part of one, that needs something every CI machine has.
 ///
 /// # Panics
-/// Where `QUELEA_NO_SKIP` is set.
+/// If `QUELEA_NO_SKIP` is set.
 pub fn because(test: &str, why: impl Display) {
-    say(strict(), test, &why, None);
+    report(strict(), test, &why, None);
 }
 
-/// Says that a test, or a part of one, is not run for want of something that is on the list.
+/// Skips a test, or part of one, because of a [`KnownGap`].
 pub fn listed(test: &str, lacks: KnownGap, why: impl Display) {
-    say(strict(), test, &why, Some(lacks));
+    report(strict(), test, &why, Some(lacks));
 }
 
-/// Whether a test that needs root may go on; else it is skipped.
+/// Returns whether this process is root, and skips the test if it is not.
 #[must_use]
 pub fn root(test: &str) -> bool {
     use std::os::unix::fs::MetadataExt as _;
@@ -59,9 +59,9 @@ fn strict() -> bool {
     std::env::var_os("QUELEA_NO_SKIP").is_some_and(|value| !value.is_empty())
 }
 
-fn say(strict: bool, test: &str, why: &dyn Display, lacks: Option<KnownGap>) {
+fn report(strict: bool, test: &str, why: &dyn Display, lacks: Option<KnownGap>) {
     match lacks {
-        // Whoever refuses skips looks for the first word.
+        // Runners that forbid skips search for the first word.
         Some(lacks) => println!("SKIP {test}: {why} (proven by {})", lacks.proof()),
         None => println!("SKIP {test}: {why}"),
     }
@@ -75,21 +75,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_listed_may_be_skipped_anywhere_and_all_else_where_nobody_is_strict() {
+    fn known_gaps_are_always_skipped_and_others_unless_strict() {
         for lacks in KnownGap::ALL {
-            say(true, "a test", &"lacks it", Some(lacks));
-            say(false, "a test", &"lacks it", Some(lacks));
+            report(true, "a test", &"lacks it", Some(lacks));
+            report(false, "a test", &"lacks it", Some(lacks));
         }
-        say(false, "a test", &"no crun", None);
+        report(false, "a test", &"no crun", None);
     }
 
     #[test]
     #[should_panic(expected = "a test must not be skipped (QUELEA_NO_SKIP): no crun")]
-    fn what_is_not_listed_fails_where_skips_are_refused() {
-        say(true, "a test", &"no crun", None);
+    fn other_skips_fail_in_strict_mode() {
+        report(true, "a test", &"no crun", None);
     }
 
-    /// Rust files below a directory that say it by hand.
+    /// Collects the Rust files below a directory that print a skip notice without this crate.
     fn by_hand(dir: &Path, found: &mut Vec<String>) {
         for entry in std::fs::read_dir(dir).expect("a directory") {
             let path = entry.expect("an entry").path();
@@ -103,9 +103,9 @@ mod tests {
         }
     }
 
-    /// Otherwise it would count as passed.
+    /// Such a test would count as passed.
     #[test]
-    fn no_test_says_skip_by_itself() {
+    fn no_test_prints_its_own_skip_notice() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let (mut found, mut dirs) = (Vec::new(), 0);
         let below = |dir: &Path| -> Vec<std::path::PathBuf> {
@@ -113,7 +113,7 @@ mod tests {
             let visible = entries.filter(|e| !e.file_name().to_string_lossy().starts_with('.'));
             visible.map(|entry| entry.path()).filter(|path| !path.ends_with("target")).collect()
         };
-        // Crates lie in the folders of the clone, and in folders of those.
+        // Crates are in the first two directory levels.
         let folders = below(&root);
         let inner: Vec<_> = folders.iter().flat_map(|folder| below(folder)).collect();
         for member in folders.into_iter().chain(inner) {
@@ -123,7 +123,7 @@ mod tests {
                 dirs += 1;
             }
         }
-        // `qemu-tests` counts its own, and refuses them itself.
+        // `qemu-tests` counts and forbids its own skips.
         found.retain(|path| {
             !path.ends_with("/qemu-tests/src/main.rs") && !path.ends_with("/skip/src/lib.rs")
         });

@@ -1,7 +1,7 @@
-//! What PID 1 does when. No clock, no process.
+//! The state machine of PID 1, without clock or processes.
 //!
 //! ```text
-//!  up:    keeper (the agent's life) + machine::phase (where the machine is)
+//!  up:    supervisor (the agent's life) + machine::phase (where the machine is)
 //!  down:  Draining   drain ─▶ drained or late ─▶ SIGTERM to the agent ─▶ gone, or SIGKILL
 //!         Killing    SIGTERM to all ─▶ nobody left, or late ─▶ SIGKILL to all
 //!         Unmounting ─▶ Ended
@@ -9,110 +9,113 @@
 
 use std::path::PathBuf;
 
-use super::keeper::{Form, Keeper, Order, SupervisorConfig};
 use super::link::{ToAgent, ToInit};
+use super::supervisor::{AgentAction, AgentMode, Supervisor, SupervisorConfig};
 use crate::machine::Power;
 use crate::machine::phase::{Action, Event, Machine, Phase};
 
-/// How long processes have between SIGTERM and SIGKILL: shims end their pods in it.
+/// The time between SIGTERM and SIGKILL, in which shims stop their pods.
 const TERM_MS: u64 = 5_000;
-/// The machine's own limit on Draining is later than ours by this: ours asks, then kills.
+/// The machine's own drain timeout is this much later than ours, which signals first and then
+/// kills.
 const DRAIN_MARGIN_MS: u64 = 2_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input {
-    /// A deadline has passed; also the beginning.
+pub(crate) enum Input {
+    /// A deadline has passed. This is also the first input.
     Timer,
-    /// The configuration asks for this.
-    Looked(SupervisorConfig),
+    /// The result of reading the configuration.
+    ConfigRead(SupervisorConfig),
     /// The agent runs with this PID.
     Spawned(u32),
-    /// It could not be started, and why.
+    /// The agent could not be started, with the reason.
     SpawnFailed(String),
-    /// It was reaped, and how it ended.
+    /// The agent was reaped, with a description of its exit.
     AgentEnded(String),
-    Said(ToInit),
-    /// The node is to end; who says so.
+    Received(ToInit),
+    /// A shutdown request and its source.
     Stop(Power, &'static str),
-    /// The kernel that was to be loaded is, or why it is not.
+    /// The result of loading a kernel.
     Loaded(Result<(), String>),
-    /// What failed in this phase has come right since.
-    Mended(Phase),
-    /// Nobody is left but PID 1.
-    NobodyLeft,
-    /// File systems are let go.
+    /// The fault of this phase has cleared.
+    Recovered(Phase),
+    /// No process but PID 1 is left.
+    AllExited,
+    /// The file systems are unmounted.
     Unmounted,
 }
 
-/// What is to be done.
+/// An action for the shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
-    /// See what the configuration asks for; then [`Input::Looked`].
-    Look,
-    /// Start the agent in this form, with the reason of Maintenance.
-    Spawn(Form, String),
+pub(crate) enum Output {
+    /// Read the configuration, and answer with [`Input::ConfigRead`].
+    ReadConfig,
+    /// Start the agent in this mode, with the reason for maintenance.
+    Spawn(AgentMode, String),
     Signal(u32, i32),
-    /// Say it to the agent.
-    Tell(ToAgent),
+    /// Send a message to the agent.
+    Send(ToAgent),
     /// A line for the console.
-    Say(String),
-    /// The phase has changed: the console and the agent want to know.
+    Log(String),
+    /// Report a phase change to the console and the agent.
     Report(Phase, String),
-    /// Load the kernel in this directory; then [`Input::Loaded`].
+    /// Load the kernel in this directory, and answer with [`Input::Loaded`].
     LoadKernel(PathBuf),
-    /// SIGTERM, or SIGKILL, to everything but PID 1; then [`Input::NobodyLeft`] when it is so.
-    EndAll {
+    /// Send SIGTERM or SIGKILL to all other processes, and answer with [`Input::AllExited`] once
+    /// they are gone.
+    SignalAll {
         force: bool,
     },
-    /// Sync and unmount; then [`Input::Unmounted`].
+    /// Sync and unmount, and answer with [`Input::Unmounted`].
     Unmount,
     End(Power),
 }
 
-/// What differs between machines and namespaces.
+/// The settings that differ between a machine and a PID namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
-    /// How long the agent may take to end all pods.
-    pub drain_ms: u64,
-    /// How long it may take to end after SIGTERM.
-    pub grace_ms: u64,
-    /// How long a new agent may take to say its first word; `None`: for ever.
-    pub first_word_ms: Option<u64>,
-    /// A kernel can be started from here.
-    pub kexec: bool,
-    /// This kernel is on trial: at this time the machine reboots unless the agent says [`ToInit::Kept`].
-    pub trial_until_ms: Option<u64>,
+pub(crate) struct Settings {
+    /// How long the agent may take to stop all pods.
+    pub(crate) drain_ms: u64,
+    /// How long the agent may take to exit after SIGTERM.
+    pub(crate) grace_ms: u64,
+    /// The timeout for a new agent's first message; `None` disables it.
+    pub(crate) first_word_ms: Option<u64>,
+    /// Whether kexec is available.
+    pub(crate) kexec: bool,
+    /// For a kernel on trial: the machine reboots at this time unless the agent sends
+    /// [`ToInit::Kept`].
+    pub(crate) trial_until_ms: Option<u64>,
 }
 
 /// PID 1's state. Time is monotonic milliseconds.
 #[derive(Debug, Clone)]
-pub struct Core {
+pub(crate) struct Core {
     settings: Settings,
     machine: Machine,
-    keeper: Keeper,
+    supervisor: Supervisor,
     trial_until_ms: Option<u64>,
     /// A kernel is being loaded.
     loading: bool,
-    /// Why the machine goes down.
+    /// The source of the shutdown request.
     why: &'static str,
-    /// What failed on the way up: `PHASE: WHY` each.
+    /// Boot faults, each as `PHASE: WHY`.
     faults: Vec<String>,
-    /// When the agent has had its time to drain.
+    /// The drain deadline.
     drain_until_ms: Option<u64>,
-    /// When SIGTERM to all has had its time.
+    /// The time at which SIGKILL follows SIGTERM.
     force_at_ms: Option<u64>,
 }
 
 impl Core {
-    /// A machine that has come up (`faults` as `PHASE: WHY`), or a namespace; the agent is due at once.
+    /// The state after boot, with `faults` as `PHASE: WHY`. The agent is due to start at once.
     #[must_use]
-    pub fn new(settings: Settings, mut machine: Machine, faults: Vec<String>) -> Self {
+    pub(crate) fn new(settings: Settings, mut machine: Machine, faults: Vec<String>) -> Self {
         let limit_ms = settings.drain_ms + settings.grace_ms + DRAIN_MARGIN_MS;
         machine.set_drain(limit_ms.saturating_mul(1000));
         Self {
             settings,
             machine,
-            keeper: Keeper::new(settings.first_word_ms),
+            supervisor: Supervisor::new(settings.first_word_ms),
             trial_until_ms: settings.trial_until_ms,
             loading: false,
             why: "",
@@ -122,64 +125,63 @@ impl Core {
         }
     }
 
-    /// Where the machine is.
     #[must_use]
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.machine.phase()
     }
 
     /// The agent's PID while it runs.
     #[must_use]
-    pub fn agent(&self) -> Option<u32> {
-        self.keeper.pid()
+    pub(crate) fn agent(&self) -> Option<u32> {
+        self.supervisor.pid()
     }
 
-    /// Why the machine is where it is; empty when all is well.
+    /// The reason for the current phase; empty if the machine is healthy.
     #[must_use]
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         match self.phase() {
             Phase::Running => String::new(),
-            Phase::Degraded if self.keeper.reason().is_empty() => self.faults.join("; "),
-            Phase::Degraded | Phase::Maintenance => self.keeper.reason().to_owned(),
+            Phase::Degraded if self.supervisor.reason().is_empty() => self.faults.join("; "),
+            Phase::Degraded | Phase::Maintenance => self.supervisor.reason().to_owned(),
             _ => self.why.to_owned(),
         }
     }
 
-    /// Whether whoever watches over this machine is told that all is well.
+    /// Whether the hardware watchdog should be fed.
     #[must_use]
-    pub fn is_fresh(&self, now_ms: u64) -> bool {
-        self.machine.phase().is_way_down() || self.keeper.is_fresh(now_ms)
+    pub(crate) fn is_healthy(&self, now_ms: u64) -> bool {
+        self.machine.phase().is_way_down() || self.supervisor.is_healthy(now_ms)
     }
 
     /// When [`Input::Timer`] is due.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         let machine_ms = self.machine.next_deadline().map(|us| us.div_ceil(1000));
-        let ours = [self.keeper.deadline(), machine_ms, self.trial_until_ms];
+        let ours = [self.supervisor.deadline(), machine_ms, self.trial_until_ms];
         ours.into_iter().chain([self.drain_until_ms, self.force_at_ms]).flatten().min()
     }
 
-    /// Takes an input in.
-    pub fn step(&mut self, now_ms: u64, input: Input, out: &mut Vec<Output>) {
+    /// Handles one input and appends the resulting actions.
+    pub(crate) fn step(&mut self, now_ms: u64, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Timer => self.timer(now_ms, out),
-            Input::Looked(wanted) => {
-                let order = self.keeper.looked(now_ms, wanted);
+            Input::ConfigRead(wanted) => {
+                let order = self.supervisor.config_read(now_ms, wanted);
                 self.obey(order, out);
-                self.form_is_known(now_ms, out);
+                self.on_mode_known(now_ms, out);
             }
             Input::Spawned(pid) => self.spawned(now_ms, pid, out),
             Input::SpawnFailed(why) => self.agent_gone(now_ms, &why, out),
             Input::AgentEnded(how) => self.agent_gone(now_ms, &how, out),
-            Input::Said(message) => self.said(now_ms, message, out),
+            Input::Received(message) => self.on_message(now_ms, message, out),
             Input::Stop(power, why) => self.shutdown(now_ms, power, why, out),
             Input::Loaded(result) => self.loaded(now_ms, result, out),
-            Input::Mended(phase) => {
+            Input::Recovered(phase) => {
                 let prefix = format!("{}: ", phase.name());
                 self.faults.retain(|fault| !fault.starts_with(&prefix));
-                self.feed(now_ms, Event::Mended(phase), out);
+                self.feed(now_ms, Event::Recovered(phase), out);
             }
-            Input::NobodyLeft => {
+            Input::AllExited => {
                 if self.phase() == Phase::Killing {
                     self.feed(now_ms, Event::Done { ok: true }, out);
                 }
@@ -195,20 +197,20 @@ impl Core {
     fn timer(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         let due = |at: &mut Option<u64>| at.take_if(|at| *at <= now_ms).is_some();
         if due(&mut self.trial_until_ms) && !self.phase().is_way_down() {
-            out.push(Output::Say("trial: this kernel was not kept in time".into()));
+            out.push(Output::Log("trial: this kernel was not kept in time".into()));
             self.shutdown(now_ms, Power::Reboot, "the kernel on trial was not kept", out);
         }
         if due(&mut self.drain_until_ms) {
-            out.push(Output::Say("drain: the agent was too slow".into()));
+            out.push(Output::Log("drain: the agent was too slow".into()));
             self.end_agent(now_ms, out);
         }
         if due(&mut self.force_at_ms) {
-            out.push(Output::EndAll { force: true });
+            out.push(Output::SignalAll { force: true });
         }
-        let knew = self.keeper.is_hung();
-        let order = self.keeper.timer(now_ms);
-        if self.keeper.is_hung() && !knew {
-            out.push(Output::Say("the agent is silent: killed".into()));
+        let knew = self.supervisor.is_hung();
+        let order = self.supervisor.timer(now_ms);
+        if self.supervisor.is_hung() && !knew {
+            out.push(Output::Log("the agent is silent: killed".into()));
             self.feed(now_ms, Event::AgentDown, out);
         }
         self.obey(order, out);
@@ -218,31 +220,31 @@ impl Core {
     }
 
     fn spawned(&mut self, now_ms: u64, pid: u32, out: &mut Vec<Output>) {
-        self.keeper.spawned(now_ms, pid);
+        self.supervisor.spawned(now_ms, pid);
         if self.phase() == Phase::Draining {
-            // A stop that came in between.
+            // A shutdown began while the agent was starting.
             self.end_agent(now_ms, out);
             return;
         }
         let (phase, reason) = (self.phase(), self.reason());
-        out.push(Output::Tell(ToAgent::Phase { phase, reason }));
+        out.push(Output::Send(ToAgent::Phase { phase, reason }));
     }
 
     fn agent_gone(&mut self, now_ms: u64, how: &str, out: &mut Vec<Output>) {
-        self.keeper.ended(now_ms, how);
-        out.push(Output::Say(format!("the agent {how}")));
+        self.supervisor.ended(now_ms, how);
+        out.push(Output::Log(format!("the agent {how}")));
         match self.phase() {
             Phase::Draining => self.feed(now_ms, Event::Done { ok: true }, out),
             phase if phase.is_way_down() => {}
             _ => {
-                self.form_is_known(now_ms, out);
+                self.on_mode_known(now_ms, out);
                 self.feed(now_ms, Event::AgentDown, out);
             }
         }
     }
 
-    fn said(&mut self, now_ms: u64, message: ToInit, out: &mut Vec<Output>) {
-        self.keeper.heard(now_ms);
+    fn on_message(&mut self, now_ms: u64, message: ToInit, out: &mut Vec<Output>) {
+        self.supervisor.on_message(now_ms);
         match message {
             ToInit::Alive => {}
             ToInit::Ready => self.feed(now_ms, Event::AgentUp, out),
@@ -254,7 +256,7 @@ impl Core {
             ToInit::Power(power) => self.shutdown(now_ms, power, "the agent asks for it", out),
             ToInit::Kexec(dir) => {
                 let refused = if !self.settings.kexec {
-                    "this is no machine of its own"
+                    "kexec is not available here"
                 } else if self.loading {
                     "a kernel is being loaded"
                 } else if self.phase().is_way_down() {
@@ -264,15 +266,15 @@ impl Core {
                     out.push(Output::LoadKernel(dir));
                     return;
                 };
-                out.push(Output::Tell(ToAgent::Refused { reason: refused.into() }));
+                out.push(Output::Send(ToAgent::Refused { reason: refused.into() }));
             }
             ToInit::Kept => {
                 if self.trial_until_ms.take().is_some() {
-                    out.push(Output::Say("trial: this kernel is kept".into()));
+                    out.push(Output::Log("trial: this kernel is kept".into()));
                 }
             }
             ToInit::Retry => {
-                let order = self.keeper.retry(now_ms);
+                let order = self.supervisor.retry(now_ms);
                 self.obey(order, out);
             }
         }
@@ -286,8 +288,8 @@ impl Core {
             }
             Ok(()) => {}
             Err(reason) => {
-                out.push(Output::Say(format!("kexec: refused: {reason}")));
-                out.push(Output::Tell(ToAgent::Refused { reason }));
+                out.push(Output::Log(format!("kexec: refused: {reason}")));
+                out.push(Output::Send(ToAgent::Refused { reason }));
             }
         }
     }
@@ -296,13 +298,13 @@ impl Core {
         if !self.phase().is_way_down() {
             self.why = why;
         }
-        self.keeper.close();
+        self.supervisor.close();
         self.feed(now_ms, Event::Shutdown(power), out);
     }
 
-    /// Full or Maintenance, as the machine's phase shows it.
-    fn form_is_known(&mut self, now_ms: u64, out: &mut Vec<Output>) {
-        let full = self.keeper.form() == Form::Full;
+    /// Updates the machine's phase once the agent's mode is known.
+    fn on_mode_known(&mut self, now_ms: u64, out: &mut Vec<Output>) {
+        let full = self.supervisor.mode() == AgentMode::Full;
         self.feed(now_ms, Event::Configured(full), out);
     }
 
@@ -324,7 +326,7 @@ impl Core {
             Phase::Killing => {
                 self.drain_until_ms = None;
                 self.force_at_ms = Some(now_ms + TERM_MS);
-                out.push(Output::EndAll { force: false });
+                out.push(Output::SignalAll { force: false });
             }
             Phase::Unmounting => {
                 self.force_at_ms = None;
@@ -335,12 +337,12 @@ impl Core {
         }
     }
 
-    /// One that has never spoken cannot be asked.
+    /// An agent that has never sent a message cannot be asked to drain.
     fn drain(&mut self, now_ms: u64, out: &mut Vec<Output>) {
-        if self.keeper.speaks() && self.keeper.form() == Form::Full {
+        if self.supervisor.has_sent() && self.supervisor.mode() == AgentMode::Full {
             let within_ms = u32::try_from(self.settings.drain_ms).unwrap_or(u32::MAX);
             let power = self.machine.power();
-            out.push(Output::Tell(ToAgent::Drain { within_ms, power }));
+            out.push(Output::Send(ToAgent::Drain { within_ms, power }));
             self.drain_until_ms = Some(now_ms + self.settings.drain_ms);
         } else {
             self.end_agent(now_ms, out);
@@ -349,21 +351,21 @@ impl Core {
 
     fn end_agent(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         self.drain_until_ms = None;
-        let order = self.keeper.end(now_ms, self.settings.grace_ms);
+        let order = self.supervisor.end(now_ms, self.settings.grace_ms);
         self.obey(order, out);
-        if self.keeper.is_down() {
+        if self.supervisor.is_down() {
             self.feed(now_ms, Event::Done { ok: true }, out);
         }
     }
 
-    fn obey(&self, order: Option<Order>, out: &mut Vec<Output>) {
+    fn obey(&self, order: Option<AgentAction>, out: &mut Vec<Output>) {
         out.extend(order.map(|order| match order {
-            Order::Look => Output::Look,
-            Order::Spawn(form) => {
-                let why = if form == Form::Full { "" } else { self.keeper.reason() };
-                Output::Spawn(form, why.to_owned())
+            AgentAction::ReadConfig => Output::ReadConfig,
+            AgentAction::Spawn(mode) => {
+                let why = if mode == AgentMode::Full { "" } else { self.supervisor.reason() };
+                Output::Spawn(mode, why.to_owned())
             }
-            Order::Signal(pid, signal) => Output::Signal(pid, signal),
+            AgentAction::Signal(pid, signal) => Output::Signal(pid, signal),
         }));
     }
 }

@@ -1,13 +1,14 @@
-//! What PID 1 and the agent say to each other: one short text a packet, over a socketpair.
+//! The protocol between PID 1 and the agent: one short text message per packet, over a socket pair.
 //!
 //! ```text
 //! agent ─▶ PID 1   alive · ready · drained · power off|reboot|halt · kexec DIR · kept · retry
 //! PID 1 ─▶ agent   phase NAME [REASON] · drain MS off|reboot|halt|kexec · refused REASON
 //! ```
 //!
-//! `SOCK_SEQPACKET`: packets stay whole and in order, and the end of either side is seen by the other. The agent finds
-//! its end's number in [`ENV`]; without it no PID 1 of ours is there, and the agent goes on without. Neither side ever
-//! waits for the other: what does not fit into the queue is dropped and said to be.
+//! The socket is `SOCK_SEQPACKET`, so packets stay whole and ordered, and each side sees the other
+//! close. The agent finds its descriptor in [`ENV`]; without that variable it runs without our
+//! PID 1. Neither side ever blocks: a message that does not fit into the queue is dropped, and the
+//! sender is told.
 
 use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd as _, OwnedFd, RawFd};
@@ -21,52 +22,50 @@ use crate::machine::Power;
 use crate::machine::phase::Phase;
 use crate::{Error, Result, sys};
 
-/// The environment variable that holds the number of the agent's end.
+/// The environment variable with the agent's descriptor number.
 pub const ENV: &str = "QUELEA_INIT";
-/// How often the agent says `alive`.
+/// The agent's heartbeat interval.
 pub const ALIVE_EVERY_MS: u64 = 1_000;
-/// An agent that has been silent for longer is hung; PID 1 ends it and starts another.
+/// PID 1 kills and restarts an agent that is silent for longer.
 pub const ALIVE_MS_MAX: u64 = 10_000;
-/// Longest packet. Longer ones are refused; a longer reason is cut.
+/// Longer packets are rejected.
 pub const PACKET_BYTES_MAX: usize = 1024;
-/// Longest reason in one packet.
+/// A longer reason is truncated.
 const REASON_BYTES_MAX: usize = 900;
 
-/// What the agent says.
+/// A message from the agent to PID 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ToInit {
-    /// The core thread's loop turns. Every [`ALIVE_EVERY_MS`].
+    /// The core thread's heartbeat, sent every [`ALIVE_EVERY_MS`].
     Alive,
     /// The node is up: gossip runs, the API listens.
     Ready,
     /// No pod runs any more.
     Drained,
-    /// End the machine so. Not [`Power::Kexec`], which needs a directory.
+    /// Shut the machine down in this way. [`Power::Kexec`] is not allowed, as it needs a directory.
     Power(Power),
-    /// Start the kernel in this directory (`kernel`, `initrd`, `cmdline`): absolute, UTF-8, no control characters.
+    /// Boot the kernel in this directory (`kernel`, `initrd`, `cmdline`). The path is absolute
+    /// UTF-8 without control characters.
     Kexec(PathBuf),
-    /// The kernel that runs on trial is healthy: stay.
+    /// The kernel on trial is healthy; cancel the rollback.
     Kept,
-    /// An operator has put right what made the agent fall: leave Maintenance now.
+    /// An operator has fixed the cause of the crashes; leave maintenance mode now.
     Retry,
 }
 
-/// What PID 1 says.
+/// A message from PID 1 to the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ToAgent {
-    /// The machine is in this phase. Said on every change and to every new agent.
+    /// The machine's phase, sent on every change and to every new agent.
     Phase {
         phase: Phase,
-        /// Why, one line; empty when all is well.
+        /// One line; empty if the machine is healthy.
         reason: String,
     },
-    /// End all pods within this time, then say [`ToInit::Drained`]. Said once a life.
-    Drain {
-        /// Milliseconds.
-        within_ms: u32,
-        power: Power,
-    },
-    /// The last [`ToInit::Power`] or [`ToInit::Kexec`] is not done, and nothing has changed.
+    /// Stop all pods within this time, then send [`ToInit::Drained`]. Sent at most once to each
+    /// agent.
+    Drain { within_ms: u32, power: Power },
+    /// The last [`ToInit::Power`] or [`ToInit::Kexec`] was rejected, and nothing has changed.
     Refused { reason: String },
 }
 
@@ -76,7 +75,7 @@ fn bad(why: &'static str) -> Error {
     Error::Format { what: FOREIGN, why }
 }
 
-/// One line that fits: control characters become spaces, what is too long is cut, ends are trimmed.
+/// Makes a reason fit one line: replaces control characters with spaces, truncates and trims.
 fn reason_line(text: &str) -> String {
     let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let cut = (0..=REASON_BYTES_MAX.min(line.len())).rev().find(|at| line.is_char_boundary(*at));
@@ -84,7 +83,7 @@ fn reason_line(text: &str) -> String {
     line.trim().to_owned()
 }
 
-/// First word and the rest of a whole packet.
+/// Splits a packet into its first word and the rest.
 fn words(packet: &[u8]) -> Result<(&str, &str)> {
     if packet.len() > PACKET_BYTES_MAX {
         return Err(bad("longer than PACKET_BYTES_MAX"));
@@ -97,7 +96,7 @@ fn words(packet: &[u8]) -> Result<(&str, &str)> {
 }
 
 fn alone<T>(rest: &str, message: T) -> Result<T> {
-    if rest.is_empty() { Ok(message) } else { Err(bad("words after a message that has none")) }
+    if rest.is_empty() { Ok(message) } else { Err(bad("unexpected text after the message")) }
 }
 
 impl ToInit {
@@ -176,7 +175,7 @@ impl fmt::Display for ToAgent {
     }
 }
 
-/// Whether a packet got into the queue; a full one is no error, and the packet is gone.
+/// Returns whether the packet was queued. A full queue drops it, which is not an error.
 fn put(fd: &OwnedFd, message: &dyn fmt::Display) -> Result<bool> {
     let text = message.to_string();
     if text.len() > PACKET_BYTES_MAX {
@@ -192,24 +191,24 @@ fn put(fd: &OwnedFd, message: &dyn fmt::Display) -> Result<bool> {
     }
 }
 
-/// What came from the queue.
+/// The outcome of one read.
 #[derive(Debug)]
-enum Got<T> {
+enum ReadResult<T> {
     Message(T),
     Nothing,
-    TheEnd,
+    Closed,
 }
 
-fn get<T>(fd: &OwnedFd, parse: fn(&[u8]) -> Result<T>) -> Result<Got<T>> {
+fn get<T>(fd: &OwnedFd, parse: fn(&[u8]) -> Result<T>) -> Result<ReadResult<T>> {
     let mut packet = [0; PACKET_BYTES_MAX];
     loop {
         return match recv(fd, &mut packet[..], RecvFlags::DONTWAIT | RecvFlags::TRUNC) {
-            // No message is empty, so a length of zero is the end.
-            Ok((_, 0)) | Err(Errno::CONNRESET) => Ok(Got::TheEnd),
+            // No message is empty, so a length of zero means that the peer has closed.
+            Ok((_, 0)) | Err(Errno::CONNRESET) => Ok(ReadResult::Closed),
             Ok((_, len)) if len > PACKET_BYTES_MAX => Err(bad("longer than PACKET_BYTES_MAX")),
-            Ok((_, len)) => parse(packet.get(..len).unwrap_or_default()).map(Got::Message),
+            Ok((_, len)) => parse(packet.get(..len).unwrap_or_default()).map(ReadResult::Message),
             Err(Errno::INTR) => continue,
-            Err(Errno::AGAIN) => Ok(Got::Nothing),
+            Err(Errno::AGAIN) => Ok(ReadResult::Nothing),
             Err(e) => Err(Error::sys("recv", "PID 1's link", e)),
         };
     }
@@ -222,10 +221,11 @@ pub struct AgentEnd(OwnedFd);
 static TAKEN: AtomicBool = AtomicBool::new(false);
 
 impl AgentEnd {
-    /// The end that PID 1 has given to this process. `None`: no PID 1 of ours, or it has been taken already.
+    /// Takes the descriptor that PID 1 passed to this process. Returns `None` without our PID 1, or
+    /// if it was already taken.
     ///
     /// # Errors
-    /// [`Error::Format`] when [`ENV`] names no such socket: somebody else has set it.
+    /// [`Error::Format`] if [`ENV`] does not name such a socket.
     pub fn from_env() -> Result<Option<Self>> {
         let Some(value) = std::env::var_os(ENV) else { return Ok(None) };
         let number: RawFd = value
@@ -239,7 +239,7 @@ impl AgentEnd {
         let no = |_| bad("QUELEA_INIT names no packet socket");
         let fd = sys::inherited_fd(number).map_err(no)?;
         if rustix::net::sockopt::socket_type(&fd).map_err(no)? != SocketType::SEQPACKET {
-            // Not ours to close.
+            // The descriptor belongs to other code, so it must stay open.
             let _ = fd.into_raw_fd();
             return Err(no(Errno::NOTSOCK));
         }
@@ -247,23 +247,26 @@ impl AgentEnd {
         Ok(Some(Self(fd)))
     }
 
-    /// Says it. `false`: the queue is full, the message is dropped; say it again later if it matters.
+    /// Returns `false` if the queue was full and the message was dropped; the caller may retry
+    /// later.
     ///
     /// # Errors
-    /// [`Error::Sys`] with `EPIPE` when PID 1 has closed its end; [`Error::Format`] for a path that is too long.
+    /// [`Error::Sys`] with `EPIPE` when PID 1 has closed its end; [`Error::Format`] for a path that
+    /// is too long.
     pub fn send(&self, message: &ToInit) -> Result<bool> {
         put(&self.0, message)
     }
 
-    /// The next message, `None` when none waits.
+    /// The next message, if one is queued.
     ///
     /// # Errors
-    /// [`Error::Format`] for a message of a later version: skip it. [`Error::Sys`] with `EPIPE` at the end of the link.
+    /// [`Error::Format`] for a message of a newer version, which the caller should skip.
+    /// [`Error::Sys`] with `EPIPE` once the link is closed.
     pub fn receive(&self) -> Result<Option<ToAgent>> {
         match get(&self.0, ToAgent::parse)? {
-            Got::Message(message) => Ok(Some(message)),
-            Got::Nothing => Ok(None),
-            Got::TheEnd => Err(Error::sys("recv", "PID 1's link", Errno::PIPE)),
+            ReadResult::Message(message) => Ok(Some(message)),
+            ReadResult::Nothing => Ok(None),
+            ReadResult::Closed => Err(Error::sys("recv", "PID 1's link", Errno::PIPE)),
         }
     }
 }
@@ -280,16 +283,16 @@ impl AsRawFd for AgentEnd {
     }
 }
 
-/// PID 1's end, one for each life of the agent.
+/// PID 1's end. Each run of the agent gets a new one.
 #[derive(Debug)]
 pub struct InitEnd {
     fd: OwnedFd,
-    /// Messages that found the queue full.
+    /// Messages dropped because the queue was full.
     pub dropped: u64,
 }
 
 impl InitEnd {
-    /// Two ends that belong together.
+    /// Creates a connected pair.
     ///
     /// # Errors
     /// [`Error::Sys`]: `EMFILE`, `ENOMEM`.
@@ -301,23 +304,23 @@ impl InitEnd {
         Ok((Self { fd: ours, dropped: 0 }, AgentEnd(theirs)))
     }
 
-    /// Says it, or counts it as dropped: a stuck agent must not stop PID 1.
+    /// Sends a message or counts it as dropped: a stuck agent must not block PID 1.
     pub fn send(&mut self, message: &ToAgent) {
         if !matches!(put(&self.fd, message), Ok(true)) {
             self.dropped = self.dropped.saturating_add(1);
         }
     }
 
-    /// The next message; `None` when none waits.
+    /// The next message, if one is queued.
     ///
     /// # Errors
-    /// [`Error::Format`] for bytes that are no message; the next one may be. [`Error::Sys`] with `EPIPE` at the end of
-    /// the link: it would be readable for ever, so it must be let go.
+    /// [`Error::Format`] for a malformed packet; the next one may be valid. [`Error::Sys`] with
+    /// `EPIPE` once the link is closed: it then stays readable, so the caller must drop it.
     pub fn receive(&self) -> Result<Option<ToInit>> {
         match get(&self.fd, ToInit::parse)? {
-            Got::Message(message) => Ok(Some(message)),
-            Got::Nothing => Ok(None),
-            Got::TheEnd => Err(Error::sys("recv", "the agent's link", Errno::PIPE)),
+            ReadResult::Message(message) => Ok(Some(message)),
+            ReadResult::Nothing => Ok(None),
+            ReadResult::Closed => Err(Error::sys("recv", "the agent's link", Errno::PIPE)),
         }
     }
 }

@@ -1,12 +1,12 @@
-//! PID 1: reaps, keeps the agent running, ends the node in order.
+//! PID 1: reaps orphans, keeps the agent running and shuts the node down cleanly.
 //!
-//! One thread, one place where it waits. The agent is an ordinary child: when it ends it is started again with capped
-//! backoff, and nothing that runs is touched. What `core` says is done here; nothing here can panic.
+//! It has one thread and one poll loop. The agent is an ordinary child, restarted with capped
+//! backoff without disturbing running pods. `core` decides and `shell` executes; neither may panic.
 
-pub mod core;
-pub mod keeper;
+pub(crate) mod core;
 pub mod link;
 mod shell;
+mod supervisor;
 pub mod systemd;
 
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use self::core::Settings;
 use crate::{machine, sys};
 
-/// On what the role runs.
+/// Where PID 1 runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// PID 1 of a development PID namespace: mounts `/proc` only, ends by exiting.
@@ -25,25 +25,26 @@ pub enum Mode {
     Machine,
 }
 
-/// What PID 1 does.
+/// The settings of PID 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     pub mode: Mode,
-    /// The agent: program and arguments. In Maintenance `--maintenance --reason TEXT` follow.
+    /// The agent's program and arguments. Maintenance mode appends `--maintenance --reason TEXT`.
     pub agent: Vec<OsString>,
-    /// The agent's configuration. Without this file it is not started; a line `maintenance = true` before the first
-    /// table starts it in Maintenance. `None`: always started.
+    /// The agent's configuration file, without which it is not started. A line `maintenance = true`
+    /// before the first table selects maintenance mode. With `None` the agent is always started.
     pub node_config: Option<PathBuf>,
-    /// How long the agent has to end after SIGTERM.
+    /// How long the agent may take to exit after SIGTERM.
     pub grace_ms: u32,
-    /// How long it has to end all pods before that.
+    /// How long the agent may take to stop all pods before that.
     pub drain_ms: u32,
-    /// How long a new agent may take to say its first word before it counts as hung; `None`: for ever.
+    /// A new agent that sends no message within this time counts as hung; `None` disables the
+    /// timeout.
     pub first_word_ms: Option<u32>,
 }
 
-/// A nonblocking pipe that gets a byte for each SIGTERM and SIGINT that this process is sent: for a loop that ends in
-/// order. Children do not inherit it. Once per process.
+/// A nonblocking pipe that receives a byte for each SIGTERM and SIGINT, so that a poll loop can
+/// shut down cleanly. Children do not inherit it. Call this once per process.
 ///
 /// # Errors
 /// [`crate::Error::Sys`].
@@ -52,27 +53,27 @@ pub fn end_signals() -> crate::Result<OwnedFd> {
         .map_err(|e| crate::Error::sys("sigaction", "SIGTERM", e))
 }
 
-/// The PID 1 role. Returns the exit code of the namespace: 0 after an orderly stop, 1 when it is not PID 1 or could
-/// not mount `/proc`. A machine never gets there.
+/// Runs as PID 1. Returns the namespace's exit code: 0 after a clean shutdown, 1 if this process is
+/// not PID 1 or cannot mount `/proc`. On a machine it never returns.
 ///
-/// SIGTERM and SIGPWR end the node (a machine powers off), SIGINT too (a machine reboots). A second signal does not
-/// wait for the drain. SIGKILL from the parent namespace is a power cut.
+/// SIGTERM and SIGPWR shut the node down and power a machine off; SIGINT reboots it. A second
+/// signal skips the drain. SIGKILL from the parent namespace acts as a power cut.
 #[must_use]
 pub fn main(config: &Config) -> i32 {
     if std::process::id() != 1 {
-        say(format_args!("this role is for PID 1, and this is {}", std::process::id()));
+        log(format_args!("this role is for PID 1, and this is {}", std::process::id()));
         return 1;
     }
     let booted = match config.mode {
         Mode::Machine => {
             let booted = machine::boot();
-            // What it took is not needed again.
-            sys::let_program_go();
+            // The boot code is not needed again.
+            sys::release_program_pages();
             Some(booted)
         }
         Mode::Namespace => {
             if let Err(e) = mount_proc() {
-                say(format_args!("mount /proc: {}", std::io::Error::from(e)));
+                log(format_args!("mount /proc: {}", std::io::Error::from(e)));
                 return 1;
             }
             None
@@ -88,9 +89,10 @@ pub fn main(config: &Config) -> i32 {
     match shell::Shell::new(config, settings, booted) {
         Ok(mut shell) => shell.run(),
         Err(e) => {
-            say(format_args!("signals: {}", std::io::Error::from(e)));
+            log(format_args!("signals: {}", std::io::Error::from(e)));
             if config.mode == Mode::Machine {
-                // Out of memory or descriptors before anything ran; a PID 1 that ended would be a panic.
+                // Memory or descriptors ran out before anything started. The kernel panics if PID 1
+                // exits.
                 machine::halt(machine::Power::Reboot);
             }
             1
@@ -98,15 +100,15 @@ pub fn main(config: &Config) -> i32 {
     }
 }
 
-/// A line on standard error; nobody there to read it is no reason to fall (eprintln would).
-fn say(line: std::fmt::Arguments<'_>) {
+/// Writes a line to standard error. Unlike `eprintln!` it does not panic if that fails.
+fn log(line: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stderr(), "quelea init: {line}");
 }
 
 fn mount_proc() -> rustix::io::Result<()> {
     use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
-    // The host must not see this mount, whoever made the namespace.
+    // The mount must not propagate to the host, however the namespace was created.
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("proc", "/proc", "proc", flags, None::<&std::ffi::CStr>)

@@ -1,4 +1,4 @@
-//! PID 1's hands: processes, signals, the link, and the one place where it waits.
+//! PID 1's poll loop: processes, signals and the link to the agent.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -12,35 +12,34 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::core::{Core, Input, Output, Settings};
-use super::keeper::{Form, SupervisorConfig};
 use super::link::{self, InitEnd, ToAgent};
-use super::{Config, Mode, say};
+use super::supervisor::{AgentMode, SupervisorConfig};
+use super::{Config, Mode, log};
 use crate::machine::phase::{DRAIN_US, Event, Machine, Phase};
 use crate::machine::{self, BootState, Power};
 use crate::sys;
 
-/// Children reaped before anything else is looked at again.
+/// The most children reaped in one turn of the loop.
 const REAPS_MAX: usize = 256;
-/// Messages taken from the agent before anything else is looked at again.
+/// The most messages read from the agent in one turn of the loop.
 const MESSAGES_MAX: usize = 64;
-/// How often what cannot be waited for is looked at on the way down.
+/// The polling interval during shutdown, for conditions that have no descriptor to wait on.
 const END_POLL_MS: u64 = 10;
-/// After so long without anything to do, PID 1 lets go of the parts of its program that it no longer runs.
+/// After this idle time, PID 1 releases the pages of its executable.
 const QUIET_MS: u64 = 1_000;
-/// Most of a configuration file that is looked at.
+/// Only this much of the configuration file is read.
 const CONFIG_BYTES_MAX: u64 = 64 << 10;
 
-/// Everything PID 1 holds.
 pub(super) struct Shell<'a> {
     config: &'a Config,
     core: Core,
     signals: OwnedFd,
     link: Option<InitEnd>,
-    /// A machine's; `None` in a namespace.
+    /// `None` in a PID namespace.
     booted: Option<BootState>,
-    /// Sync and unmount, while they run.
+    /// The thread that syncs and unmounts.
     unmounting: Option<std::thread::JoinHandle<()>>,
-    /// When the program is let go of, after the last thing that was done.
+    /// When the executable's pages are released, unless something happens first.
     quiet_at_ms: Option<u64>,
 }
 
@@ -50,7 +49,7 @@ impl<'a> Shell<'a> {
         settings: Settings,
         booted: Option<BootState>,
     ) -> rustix::io::Result<Self> {
-        // SIGKILL and SIGSTOP do not reach PID 1 from inside; what has no handler does not either.
+        // PID 1 receives from its own namespace only the signals that it has handlers for.
         let signals =
             sys::signal_pipe(&[libc::SIGTERM, libc::SIGINT, libc::SIGPWR, libc::SIGCHLD])?;
         let (machine, faults) = match &booted {
@@ -61,7 +60,7 @@ impl<'a> Shell<'a> {
         Ok(Self { config, core, signals, link: None, booted, unmounting: None, quiet_at_ms: None })
     }
 
-    /// Until the end of the namespace, which gets this exit code.
+    /// Runs until shutdown and returns the namespace's exit code.
     pub(super) fn run(&mut self) -> i32 {
         let mut inputs = VecDeque::from([Input::Timer]);
         let mut outputs = Vec::new();
@@ -85,21 +84,21 @@ impl<'a> Shell<'a> {
         }
     }
 
-    fn say(&self, line: std::fmt::Arguments<'_>) {
+    fn log(&self, line: std::fmt::Arguments<'_>) {
         match self.config.mode {
             Mode::Machine => machine::console::write_line(line),
-            Mode::Namespace => say(line),
+            Mode::Namespace => log(line),
         }
     }
 
-    /// What has happened, without waiting for more; whether there may be more at once.
+    /// Collects pending events without blocking, and returns whether more may be pending.
     ///
-    /// The signals are read first: a child that ends after they were read wakes us again, one that ends between a last look
-    /// at the children and the reading would not. But what the agent said before a stop counts before it: one that has spoken is
-    /// asked to drain.
+    /// Signals are read before children are reaped, so that a child that exits in between wakes the
+    /// loop again. But the agent's messages are queued before a stop signal, so that an agent that
+    /// has just come up is asked to drain.
     fn gather(&mut self, inputs: &mut VecDeque<Input>) -> bool {
         let stops = self.read_signals();
-        self.listen(inputs);
+        self.read_messages(inputs);
         inputs.extend(stops);
         let more = self.reap(inputs);
         let now_ms = machine::monotonic_ms();
@@ -111,12 +110,13 @@ impl<'a> Shell<'a> {
             inputs.push_back(Input::Unmounted);
         }
         if let Some(booted) = &mut self.booted {
-            booted.tend(self.core.is_fresh(now_ms), inputs);
+            booted.tend(self.core.is_healthy(now_ms), inputs);
         }
         more
     }
 
-    /// The stops among them; SIGCHLD has done its work by waking us. A pipe holds no more than its size.
+    /// Returns the stop signals; SIGCHLD only serves to wake the loop. The pipe's size bounds the
+    /// result.
     fn read_signals(&self) -> Vec<Input> {
         let mut stops = Vec::new();
         let mut byte = [0u8; 1];
@@ -131,24 +131,24 @@ impl<'a> Shell<'a> {
         stops
     }
 
-    /// Whether more may wait: [`REAPS_MAX`] a turn.
+    /// Reaps up to [`REAPS_MAX`] children, and returns whether more may be waiting.
     fn reap(&mut self, inputs: &mut VecDeque<Input>) -> bool {
         for _ in 0..REAPS_MAX {
             let pid = match sys::peek_ended() {
                 Ok(Some(pid)) => pid,
                 Err(Errno::CHILD) if self.core.phase() == Phase::Killing => {
-                    inputs.push_back(Input::NobodyLeft);
+                    inputs.push_back(Input::AllExited);
                     return false;
                 }
                 Ok(None) | Err(_) => return false,
             };
             let status = sys::reap(pid).ok().flatten().unwrap_or(0);
             if self.core.agent() == Some(pid) {
-                // Its last words come first.
-                self.listen(inputs);
+                // Its last messages are handled before its exit.
+                self.read_messages(inputs);
                 self.link = None;
                 inputs.push_back(Input::AgentEnded(describe(status)));
-                // One agent a round: the next may be somebody else's child of the same number.
+                // Stop here: the PID may be reused by the next child that is reaped.
                 return true;
             }
             if let Some(booted) = &mut self.booted {
@@ -159,25 +159,25 @@ impl<'a> Shell<'a> {
         true
     }
 
-    fn listen(&mut self, inputs: &mut VecDeque<Input>) {
+    fn read_messages(&mut self, inputs: &mut VecDeque<Input>) {
         for _ in 0..MESSAGES_MAX {
             let Some(link) = &self.link else { return };
             match link.receive() {
-                Ok(Some(message)) => inputs.push_back(Input::Said(message)),
+                Ok(Some(message)) => inputs.push_back(Input::Received(message)),
                 Ok(None) => return,
                 Err(crate::Error::Sys { .. }) => self.link = None,
-                // A later agent's word; what it knows that we do not is not for us.
+                // An unknown message from a newer agent is ignored.
                 Err(_) => {}
             }
         }
     }
 
-    /// Until something happens or the next deadline.
+    /// Blocks until an event or the next deadline.
     fn sleep(&mut self) {
         let now_ms = machine::monotonic_ms();
         if self.quiet_at_ms.take_if(|at| *at <= now_ms).is_some() {
-            // Most of it is the boot's.
-            sys::let_program_go();
+            // Most of the mapped pages are boot code.
+            sys::release_program_pages();
         }
         let mut until = self.core.next_deadline().into_iter().chain(self.quiet_at_ms).min();
         let mut fds = vec![PollFd::new(&self.signals, PollFlags::IN)];
@@ -196,13 +196,13 @@ impl<'a> Shell<'a> {
             let tv_nsec = (ms % 1000 * 1_000_000) as _;
             Timespec { tv_sec: i64::try_from(ms / 1000).unwrap_or(i64::MAX), tv_nsec }
         });
-        // EINTR: the handler has written by now, and the caller comes again.
+        // After EINTR the handler has written to the pipe, and the caller loops.
         let _ = poll(&mut fds, timeout.as_ref());
     }
 
-    fn spawn(&mut self, form: Form, reason: &str) -> Input {
+    fn spawn(&mut self, mode: AgentMode, reason: &str) -> Input {
         self.link = None;
-        match start(&self.config.agent, form, reason) {
+        match start(&self.config.agent, mode, reason) {
             Ok((pid, link)) => {
                 self.link = Some(link);
                 Input::Spawned(pid)
@@ -211,20 +211,20 @@ impl<'a> Shell<'a> {
         }
     }
 
-    fn look(&self) -> SupervisorConfig {
+    fn read_config(&self) -> SupervisorConfig {
         let Some(path) = &self.config.node_config else { return SupervisorConfig::Full };
-        match wanted(path) {
+        match configured_mode(path) {
             Ok(wanted) => wanted,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                self.say(format_args!("no {}: waiting for an operator", path.display()));
-                // A namespace's owner is the one who would bring it.
+                self.log(format_args!("no {}: waiting for an operator", path.display()));
+                // In a namespace the owner supplies the configuration, so there is no adoption.
                 if self.booted.is_some() {
                     SupervisorConfig::Stranger
                 } else {
                     SupervisorConfig::Nothing
                 }
             }
-            // The agent says better what is wrong with it.
+            // The agent gives the better error message.
             Err(_) => SupervisorConfig::Full,
         }
     }
@@ -242,11 +242,12 @@ impl<'a> Shell<'a> {
 
     fn unmount(&mut self) -> Option<Input> {
         if self.booted.is_none() {
-            // The mounts go with the namespace.
+            // The mounts disappear with the namespace.
             return Some(Input::Unmounted);
         }
-        // A thread of its own: a dead disk holds sync(2) and umount(2) for ever, and the core's deadline must not wait.
-        match std::thread::Builder::new().spawn(machine::let_file_systems_go) {
+        // A dead disk blocks sync(2) and umount(2) forever, and the core's deadline must still
+        // fire.
+        match std::thread::Builder::new().spawn(machine::sync_and_unmount) {
             Ok(thread) => self.unmounting = Some(thread),
             Err(_) => return Some(Input::Unmounted),
         }
@@ -261,42 +262,42 @@ impl<'a> Shell<'a> {
     }
 }
 
-/// Does it; what has come of it at once is the next input.
+/// Executes an action. An immediate result is returned as the next input.
 fn perform(shell: &mut Shell<'_>, output: Output) -> Option<Input> {
     match output {
-        Output::Look => return Some(Input::Looked(shell.look())),
-        Output::Spawn(form, reason) => return Some(shell.spawn(form, &reason)),
+        Output::ReadConfig => return Some(Input::ConfigRead(shell.read_config())),
+        Output::Spawn(mode, reason) => return Some(shell.spawn(mode, &reason)),
         Output::Signal(pid, signal) => {
             let _ = sys::kill(i32::try_from(pid).unwrap_or(i32::MAX), signal);
         }
-        Output::Tell(message) => tell(shell, &message),
-        Output::Say(line) => shell.say(format_args!("{line}")),
+        Output::Send(message) => send_to_agent(shell, &message),
+        Output::Log(line) => shell.log(format_args!("{line}")),
         Output::Report(phase, reason) => {
             let colon = if reason.is_empty() { "" } else { ": " };
-            shell.say(format_args!("{}{colon}{reason}", phase.name()));
-            tell(shell, &ToAgent::Phase { phase, reason });
+            shell.log(format_args!("{}{colon}{reason}", phase.name()));
+            send_to_agent(shell, &ToAgent::Phase { phase, reason });
         }
         Output::LoadKernel(dir) => {
             let Some(booted) = &mut shell.booted else {
-                return Some(Input::Loaded(Err("this is no machine".into())));
+                return Some(Input::Loaded(Err("not running on a machine".into())));
             };
             return booted.load_kernel(&dir).err().map(|why| Input::Loaded(Err(why)));
         }
-        Output::EndAll { force } => shell.end_all(force),
+        Output::SignalAll { force } => shell.end_all(force),
         Output::Unmount => return shell.unmount(),
-        // The caller's.
+        // The caller handles this.
         Output::End(_) => {}
     }
     None
 }
 
-fn tell(shell: &mut Shell<'_>, message: &ToAgent) {
+fn send_to_agent(shell: &mut Shell<'_>, message: &ToAgent) {
     if let Some(link) = &mut shell.link {
         link.send(message);
     }
 }
 
-/// A namespace is up from its first moment.
+/// A namespace has no boot phases to go through.
 fn namespace() -> Machine {
     let mut machine = Machine::new(DRAIN_US);
     for event in [Event::Configured(true)].into_iter().chain([Event::Done { ok: true }; 4]) {
@@ -305,28 +306,29 @@ fn namespace() -> Machine {
     machine
 }
 
-fn start(agent: &[OsString], form: Form, reason: &str) -> crate::Result<(u32, InitEnd)> {
+fn start(agent: &[OsString], mode: AgentMode, reason: &str) -> crate::Result<(u32, InitEnd)> {
     let at = |e: &std::io::Error| crate::Error::io("start", "the agent", e);
     let (program, arguments) =
         agent.split_first().ok_or_else(|| at(&std::io::Error::from(Errno::INVAL)))?;
     let (ours, theirs) = InitEnd::pair()?;
-    // The child must have it and nobody else: PID 1 starts one child at a time, and ours of it closes below.
+    // Only this child inherits the descriptor: PID 1 starts one child at a time and closes its copy
+    // below.
     rustix::io::fcntl_setfd(&theirs, rustix::io::FdFlags::empty()).map_err(|e| at(&e.into()))?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     command.env(link::ENV, theirs.as_raw_fd().to_string());
-    match form {
-        Form::Full => {}
-        Form::Maintenance => drop(command.args(["--maintenance", "--reason", reason])),
-        Form::Stranger => drop(command.arg("--stranger")),
+    match mode {
+        AgentMode::Full => {}
+        AgentMode::Maintenance => drop(command.args(["--maintenance", "--reason", reason])),
+        AgentMode::Stranger => drop(command.arg("--stranger")),
     }
     let child = command.spawn().map_err(|e| at(&e))?;
-    // Dropping the handle neither kills nor reaps: that is this module's work.
+    // Dropping the handle neither kills nor reaps the child; the loop does that.
     Ok((child.id(), ours))
 }
 
-/// What the file asks for: the agent's own parser reads it again, all of it.
-fn wanted(path: &Path) -> std::io::Result<SupervisorConfig> {
+/// Reads only the mode from the file. The agent parses all of it.
+fn configured_mode(path: &Path) -> std::io::Result<SupervisorConfig> {
     let mut text = String::new();
     File::open(path)?.take(CONFIG_BYTES_MAX).read_to_string(&mut text)?;
     Ok(if asks_for_maintenance(&text) {
@@ -366,8 +368,8 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_that_is_not_there_is_not_found() {
-        let e = wanted(Path::new("/nonexistent/node.toml")).expect_err("no file");
+    fn a_missing_configuration_is_not_found() {
+        let e = configured_mode(Path::new("/nonexistent/node.toml")).expect_err("no file");
         assert_eq!(e.kind(), std::io::ErrorKind::NotFound);
     }
 }

@@ -1,8 +1,8 @@
-//! What the agent and systemd say to each other where PID 1 is systemd.
+//! The agent as a systemd service: notifications, the watchdog, and why it is being stopped.
 //!
 //! ```text
-//! agent ─▶ systemd   READY=1 · STATUS=… · WATCHDOG=1 · STOPPING=1 · EXTEND_TIMEOUT_USEC=…      sd_notify(3)
-//! systemd ─▶ agent   SIGTERM; whether pods end, too, is seen by the jobs that wait            `systemctl list-jobs`
+//! agent ─▶ systemd   sd_notify(3): READY, STATUS, WATCHDOG, STOPPING, EXTEND_TIMEOUT_USEC
+//! systemd ─▶ agent   SIGTERM; `systemctl list-jobs` shows whether the pods stop too
 //! ```
 
 use std::io::Read as _;
@@ -13,18 +13,18 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The variable by which the agent's unit names the one that pods are in: `quelea-pods.service`.
+/// The variable in the agent's unit that names the pods' unit, `quelea-pods.service`.
 const PODS_UNIT: &str = "QUELEA_PODS_UNIT";
-/// How long systemd has to name its jobs.
+/// The timeout for listing systemd's jobs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tells systemd something; what it does not take is lost.
+/// Sends an sd_notify(3) message; errors are ignored.
 pub fn notify(text: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Some(address) = address(path.as_bytes())
         && let Ok(socket) = UnixDatagram::unbound()
     {
-        // A full queue must not hold up who speaks.
+        // A full queue must not block the caller.
         let _ = socket.set_nonblocking(true);
         let _ = socket.send_to_addr(text.as_bytes(), &address);
     }
@@ -39,39 +39,40 @@ fn address(name: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// The cgroup that systemd has delegated for pods, below the root of cgroups. `None`: the agent's unit names no other one.
+/// The cgroup that systemd has delegated for pods, relative to the cgroup root. `None` if the
+/// agent's unit names no unit for pods.
 #[must_use]
 pub fn pods_cgroup() -> Option<String> {
     let unit = std::env::var(PODS_UNIT).ok()?;
     let show = ["show", "--property=ControlGroup", "--value", "--", &unit];
     let output = Command::new("systemctl").args(show).stdin(Stdio::null()).output().ok()?;
     let group = String::from_utf8(output.stdout).ok()?.trim().to_owned();
-    // The root's would be all of the machine.
+    // The root cgroup would mean the whole machine.
     (group.len() > 1).then_some(group)
 }
 
-/// systemd, where the agent is its service.
+/// The connection to systemd of an agent that runs as its service.
 #[derive(Debug)]
 pub struct Service {
     watchdog_every: Option<Duration>,
     petted: Option<Instant>,
     ready: bool,
     status: String,
-    question: Option<Question>,
+    question: Option<JobQuery>,
 }
 
 #[derive(Debug)]
-struct Question {
+struct JobQuery {
     systemctl: Child,
     asked: Instant,
     jobs: Vec<u8>,
 }
 
 impl Service {
-    /// `None`: this process is no service.
+    /// Returns `None` if this process is not a systemd service.
     #[must_use]
     pub fn from_env() -> Option<Self> {
-        // What a service starts inherits its variables.
+        // A service's children inherit its variables, so the parent is checked too.
         let own = std::os::unix::process::parent_id() == 1;
         (own && std::env::var_os("INVOCATION_ID").is_some()).then(|| Self {
             watchdog_every: watchdog(std::env::var("WATCHDOG_USEC").ok().as_deref()),
@@ -82,7 +83,8 @@ impl Service {
         })
     }
 
-    /// Says how the service is, where that has changed; called every second, since this is the sign of life, too.
+    /// Reports changes of readiness and status. Call it every second, as it also sends the watchdog
+    /// heartbeat.
     pub fn tell(&mut self, ready: bool, status: Option<&str>) {
         let mut text = String::new();
         if ready && !self.ready {
@@ -103,16 +105,17 @@ impl Service {
         }
     }
 
-    /// The agent ends in at most this time.
+    /// Announces that the agent will exit within this time.
     pub fn stopping(&self, within: Duration, status: &str) {
         let us = within.as_micros();
         notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={us}\nSTATUS={status}\n"));
     }
 
-    /// Asks whether pods end with the agent. The answer is there when the descriptor can be read.
+    /// Starts a query whether pods must stop with the agent. The descriptor becomes readable when
+    /// the answer is ready.
     ///
     /// # Errors
-    /// There is no `systemctl`.
+    /// If `systemctl` cannot be run.
     pub fn ask(&mut self) -> std::io::Result<RawFd> {
         let mut command = Command::new("systemctl");
         command.args(["list-jobs", "--no-legend", "--plain"]);
@@ -126,17 +129,17 @@ impl Service {
             let _ = systemctl.kill();
             return Err(error);
         }
-        self.question = Some(Question { systemctl, asked: Instant::now(), jobs: Vec::new() });
+        self.question = Some(JobQuery { systemctl, asked: Instant::now(), jobs: Vec::new() });
         Ok(fd)
     }
 
-    /// Whether a question is open.
+    /// Whether a query is in progress.
     #[must_use]
     pub fn is_asked(&self) -> bool {
         self.question.is_some()
     }
 
-    /// The answer, once. systemd that says nothing in time ends the agent alone.
+    /// Takes the answer. If systemd does not answer in time, only the agent stops.
     pub fn answer(&mut self) -> Option<bool> {
         let question = self.question.as_mut()?;
         let ended = match question.systemctl.stdout.as_mut() {
@@ -162,12 +165,12 @@ fn set_nonblocking(fd: BorrowedFd<'_>) -> std::io::Result<()> {
     Ok(rustix::fs::fcntl_setfl(fd, flags | rustix::fs::OFlags::NONBLOCK)?)
 }
 
-/// A third of what systemd waits for: one that is late does no harm.
+/// A third of systemd's watchdog timeout, so that one late heartbeat does no harm.
 fn watchdog(usec: Option<&str>) -> Option<Duration> {
     usec?.parse().ok().filter(|us| *us > 0).map(|us: u64| Duration::from_micros(us / 3))
 }
 
-/// Whether jobs of systemd (`ID UNIT TYPE STATE`, one a line) end the machine, or the unit in which pods are.
+/// Whether systemd's jobs (`ID UNIT TYPE STATE`, one per line) stop the machine or the pods' unit.
 fn pods_end(jobs: &str, pods_unit: &str) -> bool {
     jobs.lines().any(|line| {
         let mut words = line.split_ascii_whitespace().skip(1);
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watchdog_hears_of_it_in_time() {
+    fn the_heartbeat_interval_is_within_the_watchdog_timeout() {
         assert_eq!(watchdog(Some("30000000")), Some(Duration::from_secs(10)));
         assert_eq!((watchdog(Some("0")), watchdog(Some("x")), watchdog(None)), (None, None, None));
     }

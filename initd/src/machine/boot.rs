@@ -1,7 +1,7 @@
-//! The way up, phase by phase.
+//! The boot sequence, phase by phase.
 
 use super::cmdline::{Cmdline, Ip};
-use super::console::say;
+use super::console::log;
 use super::disk::{self, Outcome, Wish};
 use super::helpers::Helper;
 use super::phase::{self, Action, Event, Machine, Phase};
@@ -19,22 +19,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest report line of a child; the rest is ignored.
+/// A helper's report line is truncated to this length.
 const REPORT_BYTES_MAX: usize = 4096;
-/// How often the watchdog is thought of while a child is waited for.
+/// How often the watchdog is fed while waiting for a helper.
 const PET_SLICE: Duration = Duration::from_secs(1);
 
-/// Brings the machine up. For PID 1 of a real machine, first thing, before any thread and any child.
+/// Boots the machine. PID 1 must call this before it starts any thread or child.
 ///
-/// Takes as long as the network takes, at most `quelea.net.wait`; a machine without network is returned
-/// all the same, with the fault in [`BootState::machine`].
+/// It waits at most `quelea.net.wait` for the network. Without a network it still returns, and
+/// records the fault in [`BootState::machine`].
 #[must_use]
 pub fn boot() -> BootState {
     let mut boot = Boot {
         cmdline: Cmdline::default(),
         netd: Helper::new(netd::NETD),
         plugd: Helper::new(uevent::PLUGD),
-        netd_says: None,
+        netd_stdout: None,
         disk: None,
         hostname: None,
         watchdog: Watchdog::none(),
@@ -53,7 +53,7 @@ pub fn boot() -> BootState {
         for action in actions.drain(..) {
             match action {
                 Action::Enter(next) => phase = Some(next),
-                Action::Report(at) => say!("{} after {} ms", at.name(), uptime_us() / 1000),
+                Action::Report(at) => log!("{} after {} ms", at.name(), uptime_us() / 1000),
             }
         }
     }
@@ -65,15 +65,16 @@ struct Boot {
     cmdline: Cmdline,
     netd: Helper,
     plugd: Helper,
-    /// Where its first line comes.
-    netd_says: Option<ChildStdout>,
-    /// The same of the disk, with how long it may take; or why there is none. Empty: state is to be in memory.
+    /// The pipe for netd's report line.
+    netd_stdout: Option<ChildStdout>,
+    /// The pipe for the disk helper's report line and its timeout, or why it did not start. `None`
+    /// keeps state in memory.
     disk: Option<std::result::Result<(ChildStdout, Duration), String>>,
     hostname: Option<String>,
     watchdog: Watchdog,
     /// Lines of [`BOOT_FILE`].
     facts: String,
-    /// What failed, a sentence each.
+    /// One sentence for each failure.
     faults: Vec<String>,
 }
 
@@ -84,12 +85,13 @@ impl Boot {
             Phase::Coldplug => {
                 let mut coldplug = coldplug::Coldplug::open();
                 let first = coldplug.run_network();
-                // A server, a switch and a disk take their time while we load the rest.
+                // The DHCP server, the switch and the disk need time, so the other modules load
+                // meanwhile.
                 self.begin_network();
                 let report = coldplug.run().and(&first);
                 let coldplug::Report { loaded, failed, took_ms } = report;
-                say!("coldplug: {loaded} modules in {took_ms} ms, {failed} failed");
-                // A disk that comes late needs its driver.
+                log!("coldplug: {loaded} modules in {took_ms} ms, {failed} failed");
+                // A disk that appears late needs its driver too.
                 self.plugd = Helper::plugd();
                 self.begin_disk();
                 self.watchdog = Watchdog::open(self.cmdline.watchdog);
@@ -102,7 +104,7 @@ impl Boot {
             Phase::NetUp => self.network(),
             Phase::State => {
                 let mut faults = state::settle(&self.cmdline, self.hostname.as_deref());
-                faults.extend(self.place_for_state());
+                faults.extend(self.mount_state());
                 let now_s = clock_gettime(ClockId::Realtime).tv_sec;
                 pstore::harvest(Path::new(mounts::STATE_DIR), u64::try_from(now_s).unwrap_or(0));
                 let ok = faults.is_empty();
@@ -120,8 +122,8 @@ impl Boot {
     fn early(&mut self) -> bool {
         let uname = rustix::system::uname();
         let release = uname.release().to_string_lossy().into_owned();
-        // The first line, before anything can fail.
-        say!("{} is PID 1 on Linux {release}", env!("CARGO_PKG_VERSION"));
+        // Printed before anything can fail.
+        log!("{} is PID 1 on Linux {release}", env!("CARGO_PKG_VERSION"));
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let mut ok = true;
         if let Err(e) = mounts::leave_rootfs() {
@@ -136,7 +138,7 @@ impl Boot {
         match mounts::cgroups() {
             Ok(lacking) if lacking.is_empty() => {}
             Ok(lacking) => {
-                say!("early: this kernel has no cgroup controller {}", lacking.join(", "));
+                log!("early: this kernel has no cgroup controller {}", lacking.join(", "));
             }
             Err(e) => {
                 ok = false;
@@ -146,13 +148,13 @@ impl Boot {
         mounts::limits();
         self.cmdline = Cmdline::parse(&read("/proc/cmdline"));
         for warning in &self.cmdline.warnings {
-            say!("cmdline: {warning}");
+            log!("cmdline: {warning}");
         }
         ok
     }
 
     fn begin_network(&mut self) {
-        (self.netd, self.netd_says) = Helper::netd();
+        (self.netd, self.netd_stdout) = Helper::netd();
     }
 
     fn begin_disk(&mut self) {
@@ -166,14 +168,14 @@ impl Boot {
         if let Err(e) = &lo {
             self.fault(Phase::NetUp, e.to_string());
         }
-        let Some(stdout) = self.netd_says.take() else {
+        let Some(stdout) = self.netd_stdout.take() else {
             self.fault(Phase::NetUp, format!("{} could not be started", netd::NETD));
             return false;
         };
         let wait = Duration::from_secs(u64::from(self.cmdline.net_wait_s));
         match read_line(stdout, wait, &mut self.watchdog) {
             Some(line) if line == "off" => {
-                say!("net: off, as told");
+                log!("net: off, as configured");
                 lo.is_ok()
             }
             Some(line) => {
@@ -185,26 +187,26 @@ impl Boot {
                 let (s, mode) = (self.cmdline.net_wait_s, &self.cmdline.ip);
                 let what =
                     if *mode == Ip::Dhcp { "a carrier and a DHCP answer" } else { "a carrier" };
-                say!("net: no address after {s} s; still waiting for {what}, going on without");
+                log!("net: no address after {s} s; still waiting for {what}, going on without");
                 self.faults.push(format!("{}: no address after {s} s", Phase::NetUp.name()));
                 false
             }
         }
     }
 
-    /// Disk or memory at `/var/lib/quelea`. Returns what failed.
-    fn place_for_state(&mut self) -> Vec<String> {
+    /// Mounts the disk or a tmpfs at `/var/lib/quelea`, and returns the failures.
+    fn mount_state(&mut self) -> Vec<String> {
         let outcome = match self.disk.take() {
             None => Outcome::Memory,
             Some(Ok((stdout, limit))) => {
                 let line = read_line(stdout, limit, &mut self.watchdog);
-                disk::arrived(line.as_deref())
+                disk::handle_report(line.as_deref())
             }
             Some(Err(why)) => Outcome::Fault(why),
         };
         let mut faults = Vec::new();
         if let Outcome::Disk(name) = &outcome {
-            say!("state: on {name}");
+            log!("state: on {name}");
             self.facts += "state=disk\n";
             return faults;
         }
@@ -212,16 +214,16 @@ impl Boot {
         if let Outcome::Fault(why) = outcome {
             faults.push(why);
         }
-        say!("state: in memory only: what is kept there ends with this boot");
+        log!("state: in memory only: it is lost at the next boot");
         if let Err(e) = mounts::mount_state_in_memory() {
             faults.push(e.to_string());
         }
         faults
     }
 
-    /// On the console, and kept for whoever asks.
+    /// Prints a fault to the console and records it.
     fn fault(&mut self, phase: Phase, why: String) {
-        say!("{}: {why}", phase.name());
+        log!("{}: {why}", phase.name());
         self.faults.push(format!("{}: {why}", phase.name()));
     }
 
@@ -239,7 +241,7 @@ fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The first line, `None` when it does not come in time or the other side falls. The watchdog is petted meanwhile.
+/// Reads one line while feeding the watchdog. Returns `None` on a timeout or if the helper crashes.
 fn read_line(mut from: ChildStdout, wait: Duration, watchdog: &mut Watchdog) -> Option<String> {
     let start = Instant::now();
     let mut line = Vec::new();

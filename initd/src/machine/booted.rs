@@ -1,9 +1,9 @@
-//! A machine that is up: what PID 1 keeps of it, and looks after while the agent runs.
+//! What PID 1 keeps and monitors after boot, while the agent runs.
 
 use super::button::Button;
 use super::cmdline::{Cmdline, Ip};
 use super::helpers::Helper;
-use super::kexec::{LOAD_MS_MAX, Loading};
+use super::kexec::{LOAD_MS_MAX, Loader};
 use super::phase::{Machine, Phase};
 use super::watchdog::Watchdog;
 use super::{Power, monotonic_ms, netd::NET_FILE, power};
@@ -11,25 +11,24 @@ use crate::init::core::Input;
 use rustix::fd::{AsFd as _, BorrowedFd};
 use std::{collections::VecDeque, path::Path};
 
-/// A machine that is up.
+/// The state of a machine after boot.
 #[derive(Debug)]
 pub struct BootState {
-    /// Where it stands; further events are its owner's to feed.
+    /// The phase state machine. The owner feeds it all further events.
     pub machine: Machine,
-    /// What the command line says.
     pub cmdline: Cmdline,
-    /// What failed on the way up, a sentence each.
+    /// One sentence for each boot failure.
     pub faults: Vec<String>,
     netd: Helper,
     plugd: Helper,
     watchdog: Watchdog,
     button: Option<Button>,
-    loading: Option<Loading>,
-    /// The network came up without an address: when it is looked at again.
+    loading: Option<Loader>,
+    /// If the boot got no address, the time of the next check for one.
     address_at_ms: Option<u64>,
 }
 
-/// How often an address that is late is looked for.
+/// The interval of that check.
 const ADDRESS_EVERY_MS: u64 = 1_000;
 
 impl BootState {
@@ -43,7 +42,7 @@ impl BootState {
         // ENOENT: a machine without ACPI has no such button.
         let button = Button::open().ok();
         if cmdline.trial_s.is_some() {
-            // A kernel on trial that panics must go back to the last good one, whoever staged it.
+            // If a kernel on trial panics, the machine must reboot into the last good one.
             let panic_s = super::read("/proc/sys/kernel/panic");
             if panic_s.trim() == "0" {
                 let _ = std::fs::write("/proc/sys/kernel/panic", "10");
@@ -63,13 +62,14 @@ impl BootState {
         }
     }
 
-    /// To be told of every child that PID 1 reaped and does not know. True when it was ours; it runs again then.
+    /// Call this for every unknown child that PID 1 reaps. Returns whether it was a helper, which
+    /// is then restarted.
     pub fn reaped(&mut self, pid: i32) -> bool {
         let network = self.cmdline.ip != Ip::Off;
         self.netd.reaped(pid, network) || self.plugd.reaped(pid, true)
     }
 
-    /// The same for `init::main`. On the way down nothing is started again.
+    /// The variant for `init::main`. Nothing is restarted during shutdown.
     pub(crate) fn reaped_with(
         &mut self,
         pid: u32,
@@ -84,12 +84,13 @@ impl BootState {
         }
     }
 
-    /// Looks after the watchdog and the button. `fresh`: the agent is well, or PID 1 knows what it waits for.
+    /// Services the watchdog and the power button. `fresh` means that the agent is healthy or that
+    /// PID 1 is within a deadline.
     pub(crate) fn tend(&mut self, fresh: bool, inputs: &mut VecDeque<Input>) {
         self.watchdog.tend(monotonic_ms(), fresh);
         let now_ms = monotonic_ms();
         if let Some(late) = self.loading.take_if(|l| l.until_ms <= now_ms) {
-            // Nobody hears of its end any more.
+            // Its exit is ignored from now on.
             let _ = i32::try_from(late.pid).map(|pid| crate::sys::kill(pid, libc::SIGKILL));
             let why = format!("loading the kernel took longer than {LOAD_MS_MAX} ms");
             inputs.push_back(Input::Loaded(Err(why)));
@@ -98,7 +99,7 @@ impl BootState {
             if Path::new(NET_FILE).exists() {
                 self.address_at_ms = None;
                 forget_faults(Path::new(super::BOOT_FILE), Phase::NetUp);
-                inputs.push_back(Input::Mended(Phase::NetUp));
+                inputs.push_back(Input::Recovered(Phase::NetUp));
             } else {
                 self.address_at_ms = Some(now_ms + ADDRESS_EVERY_MS);
             }
@@ -108,31 +109,32 @@ impl BootState {
         }
     }
 
-    /// What to wake up for.
+    /// The descriptors to poll.
     pub(crate) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.button.iter().map(|button| button.as_fd())
     }
 
-    /// When to wake up at the latest.
+    /// The next deadline.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let load = self.loading.as_ref().map(|l| l.until_ms);
         self.watchdog.next_ms().into_iter().chain(self.address_at_ms).chain(load).min()
     }
 
-    /// Starts to load the kernel in a directory; [`Input::Loaded`] comes when its loader is reaped.
+    /// Starts loading the kernel in a directory. [`Input::Loaded`] follows when the loader is
+    /// reaped.
     pub(crate) fn load_kernel(&mut self, dir: &Path) -> Result<(), String> {
-        self.loading = Some(Loading::start(dir)?);
+        self.loading = Some(Loader::start(dir)?);
         Ok(())
     }
 
-    /// The last thing: nothing runs, nothing is mounted.
+    /// The last step of a shutdown, after everything is stopped and unmounted.
     pub(crate) fn end(&mut self, power: Power) -> ! {
         self.watchdog.disarm();
         power::end(power)
     }
 }
 
-/// Takes what failed in a phase out of [`super::BOOT_FILE`], for it has come right.
+/// Removes the faults of a recovered phase from [`super::BOOT_FILE`].
 fn forget_faults(file: &Path, phase: Phase) {
     let gone = format!("fault={}: ", phase.name());
     let Ok(text) = std::fs::read_to_string(file) else { return };
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_come_right_is_no_fault_any_more() {
+    fn a_recovered_fault_is_removed_from_the_boot_file() {
         let file = std::env::temp_dir().join(format!("quelea-boot-{}", std::process::id()));
         let text = "state=memory\nfault=net-up: no address after 3 s\nfault=state: net-up: no disk\nuuid=x\n";
         std::fs::write(&file, text).expect("write");

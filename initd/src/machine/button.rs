@@ -1,7 +1,9 @@
-//! The power button: the kernel's ACPI events over generic netlink. Needs the module `button`, no daemon.
+//! The power button: the kernel's ACPI events over generic netlink. Needs the module `button`, no
+//! daemon.
 //!
 //! ```text
-//! CTRL_CMD_GETFAMILY acpi_event ─▶ family id, id of acpi_mc_group ─▶ join ─▶ acpi_genl_event {class, bus, type, data}
+//! CTRL_CMD_GETFAMILY acpi_event ─▶ family id, id of acpi_mc_group
+//!                               ─▶ join ─▶ acpi_genl_event {class, bus, type, data}
 //! ```
 //! Layouts: include/uapi/linux/{netlink,genetlink}.h, drivers/acpi/event.c.
 
@@ -14,11 +16,11 @@ use rustix::net::{
 
 use super::sys;
 
-/// Events taken before anything else is looked at again.
+/// The most events read in one call.
 const EVENTS_MAX: usize = 16;
-/// The answer about a family; events are much shorter.
+/// Enough for the family description; events are much shorter.
 const PACKET_BYTES_MAX: usize = 4096;
-/// How long the kernel may take to answer: it answers before send(2) returns.
+/// Packets read in search of the reply. The kernel queues it before send(2) returns.
 const ANSWERS_MAX: usize = 4;
 
 const FAMILY: &[u8] = b"acpi_event\0";
@@ -72,7 +74,7 @@ impl Button {
                 Ok((len, _)) => {
                     pressed |= is_power(packet.get(..len).unwrap_or_default(), self.family);
                 }
-                // Lost events: a press among them is repeated by whoever pressed.
+                // Events were lost. If a press was among them, the user will press again.
                 Err(Errno::NOBUFS | Errno::INTR) => {}
                 Err(_) => break,
             }
@@ -87,7 +89,7 @@ impl AsFd for Button {
     }
 }
 
-/// A request for what the kernel knows of a family.
+/// Builds a request for a generic netlink family's description.
 fn get_family(name: &[u8]) -> Vec<u8> {
     let body = [&[CTRL_CMD_GETFAMILY, 1, 0, 0][..], &attribute(CTRL_ATTR_FAMILY_NAME, name)];
     request(GENL_ID_CTRL, 0, 0, &body.concat())
@@ -120,7 +122,7 @@ fn parse_family(packet: &[u8]) -> Option<(u16, u32)> {
     Some((u16_at(family, 0)?, group))
 }
 
-/// Whether a packet says that the power button was pressed.
+/// Whether a packet reports a press of the power button.
 fn is_power(packet: &[u8], family: u16) -> bool {
     message(packet).is_some_and(|(kind, body)| {
         kind == family
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_is_what_the_kernel_reads() {
+    fn the_family_request_is_well_formed() {
         let request = get_family(FAMILY);
         assert_eq!(request.len(), 36);
         assert_eq!(message(&request).map(|m| m.0), Some(GENL_ID_CTRL));
@@ -210,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_to_their_end(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = parse_family(&bytes);
             let _ = is_power(&bytes, 25);
             let _ = parse_family(&packet(GENL_ID_CTRL, &bytes));

@@ -1,46 +1,48 @@
-//! The kernel command line: the arguments that are ours, and a warning for those that only look like it.
+//! Parses the `quelea.*` arguments of the kernel command line, and warns about invalid ones.
 //!
 //! ```text
-//! quelea.ip=dhcp[,dev=NAME|MAC] | off | ADDRESS/PREFIX[,gw=ADDRESS][,dev=NAME|MAC]     default dhcp
-//! quelea.net.wait=SECONDS      how long boot waits for an address   default 30
-//! quelea.hostname=NAME         before DHCP's and /etc/quelea/hostname
-//! quelea.label=KEY=VALUE       may be repeated; handed on to the agent
-//! quelea.join=IP:PORT[,…]      nodes to meet; may be repeated; before DHCP's (option 225)
-//! quelea.discover=on | auto | off   for the agent: whether to look for nodes on the link
-//! quelea.ntp=IP[:PORT][,…]     time servers; before DHCP's (option 42)
-//! quelea.state=auto | memory | disk | format:WHICH                  default auto; the same words may stand in
-//!                              /etc/quelea/state ([`Wish`](super::disk::Wish))
-//! quelea.state.wait=SECONDS    how long a disk that is expected is waited for    default 15
-//! quelea.watchdog=auto | soft | off                                 default auto: the hardware's, if there is one
-//! quelea.trial=SECONDS         reboot by then unless the agent says that this kernel is to be kept
-//! quelea.adopt=on | off        for the agent: whether a machine without a configuration can be adopted   default on
+//! quelea.ip=dhcp[,dev=NAME|MAC] | off | ADDRESS/PREFIX[,gw=ADDRESS][,dev=NAME|MAC]
+//!                              default dhcp
+//! quelea.net.wait=SECONDS      how long the boot waits for an address; default 30
+//! quelea.hostname=NAME         overrides DHCP and /etc/quelea/hostname
+//! quelea.label=KEY=VALUE       repeatable; passed to the agent
+//! quelea.join=IP:PORT[,…]      seed nodes; repeatable; before those from DHCP (option 225)
+//! quelea.discover=on | auto | off
+//!                              for the agent: whether to discover nodes on the link
+//! quelea.ntp=IP[:PORT][,…]     time servers; before those from DHCP (option 42)
+//! quelea.state=auto | memory | disk | format:WHICH
+//!                              default auto; also read from /etc/quelea/state
+//! quelea.state.wait=SECONDS    how long to wait for a required disk; default 15
+//! quelea.watchdog=auto | soft | off
+//!                              default auto: the hardware watchdog, if there is one
+//! quelea.trial=SECONDS         reboot by then unless the agent confirms this kernel
+//! quelea.adopt=on | off        for the agent: whether it may be adopted; default on
 //! quelea.image=ID              for the agent: the boot image, as an upgrade named it
 //! ```
 //!
-//! Bonds and VLANs are not made here: a machine whose only way out is one of them needs its switch to send untagged
-//! frames on a single port.
+//! Bonds and VLANs are not supported: the switch must send untagged frames on a single port.
 
 use super::disk::Wish;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// Most labels taken from the command line; further ones are refused with a warning.
+/// Further labels are ignored with a warning.
 pub const LABELS_MAX: usize = 32;
-/// Longest wait for an address or a disk; longer ones are refused with a warning.
+/// The longest wait for an address or a disk. A larger value is ignored with a warning.
 pub const WAIT_S_MAX: u32 = 3600;
-/// Shortest and longest trial of a kernel; others are refused with a warning.
+/// The allowed length of a kernel trial. Other values are ignored with a warning.
 pub const TRIAL_S: std::ops::RangeInclusive<u64> = 10..=3600;
 
-/// Most nodes to meet; further ones are refused with a warning.
+/// Further seed nodes are ignored with a warning.
 pub const SEEDS_MAX: usize = 16;
-/// Most time servers; further ones are refused with a warning.
+/// Further time servers are ignored with a warning.
 pub const NTP_MAX: usize = 4;
-/// Where time servers listen (RFC 5905).
+/// RFC 5905.
 const NTP_PORT: u16 = 123;
 
 /// A network device as an operator names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Device {
-    /// As the kernel calls it; may change from boot to boot on a machine with several.
+    /// The kernel's name, which may change between boots on a machine with several devices.
     Name(String),
     Mac([u8; 6]),
 }
@@ -72,39 +74,40 @@ pub enum Ip {
 /// Which watchdog is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WatchdogMode {
-    /// The hardware's, where there is one.
+    /// The hardware watchdog, if there is one.
     Auto,
-    /// The hardware's, or else the kernel's own timer: no help against a kernel that hangs.
+    /// The hardware watchdog, or else the kernel's software timer, which does not help if the
+    /// kernel hangs.
     Soft,
     Off,
 }
 
-/// What the command line says.
+/// The parsed arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cmdline {
     pub ip: Ip,
-    /// The network device to use; every one with a carrier when absent (a given address goes to the first).
+    /// The network device to use. By default all devices with a carrier are used, and a static
+    /// address goes to the first.
     pub device: Option<Device>,
     /// How long boot waits for an address, in seconds.
     pub net_wait_s: u32,
     pub hostname: Option<String>,
-    /// Where state is kept, if this is where it is said.
+    /// Where state is kept, if the command line sets it.
     pub state: Option<Wish>,
-    /// How long a disk is waited for, in seconds, if this is where it is said.
+    /// How long to wait for a disk, if the command line sets it.
     pub state_wait_s: Option<u32>,
-    /// Which watchdog is used.
     pub watchdog: WatchdogMode,
-    /// Uptime in seconds by which this kernel must have been kept.
+    /// The uptime by which the agent must confirm this kernel.
     pub trial_s: Option<u64>,
     /// `key=value` labels in order.
     pub labels: Vec<String>,
-    /// Nodes to meet, in order.
+    /// Seed nodes, in order.
     pub seeds: Vec<SocketAddr>,
-    /// Whether the agent looks for nodes on its link, in its own words.
+    /// The discovery setting, passed to the agent unparsed.
     pub discover: Option<String>,
     /// Time servers, in order.
     pub ntp: Vec<SocketAddr>,
-    /// What was ignored, and why: one sentence each, for the console.
+    /// One sentence for the console about each ignored argument.
     pub warnings: Vec<String>,
 }
 
@@ -129,8 +132,8 @@ impl Default for Cmdline {
 }
 
 impl Cmdline {
-    /// Parses `/proc/cmdline`. Arguments without `quelea.` belong to others; what is wrong in ours is
-    /// ignored with a warning, because a typing error must not keep a rack from booting.
+    /// Parses `/proc/cmdline`. Arguments without `quelea.` are skipped. Invalid ones are ignored
+    /// with a warning, because a typo must not keep a rack from booting.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut line = Self::default();
@@ -219,14 +222,14 @@ pub(super) fn label_is_valid(label: &str) -> bool {
     label.split_once('=').is_some_and(|(key, value)| !key.is_empty() && !value.is_empty())
 }
 
-/// Whether something can listen there.
+/// Whether a node could listen at this address.
 pub(super) fn seed_is_valid(at: &SocketAddr) -> bool {
     let ip = at.ip();
     let broadcast = ip == IpAddr::V4(Ipv4Addr::BROADCAST);
     at.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && !broadcast
 }
 
-/// Adds a list of addresses as a whole or not at all; what is there already is not added again.
+/// Adds all of a list of addresses or none of them, skipping duplicates.
 fn extend(
     list: &mut Vec<SocketAddr>,
     value: &str,
@@ -290,7 +293,7 @@ fn parse_address(text: &str) -> Result<(Ipv4Addr, u8), &'static str> {
     Ok((address, prefix))
 }
 
-/// No device's name holds a colon, so a MAC is never taken for one.
+/// Device names contain no colon, so a MAC address is unambiguous.
 fn parse_device(text: &str) -> Option<Device> {
     if text.contains(':') {
         return parse_mac(text).map(Device::Mac);
@@ -322,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_ours_and_leaves_the_rest() {
+    fn parses_quelea_arguments_and_skips_others() {
         let c = Cmdline::parse(
             "console=ttyS0 ip=any quelea.ip=10.0.0.2/24,gw=10.0.0.1,dev=eth1 quelea.net.wait=5 quelea.hostname=n1 \
              quelea.label=rack=a3\n",
@@ -355,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_to_meet_and_to_ask() {
+    fn parses_seeds_and_time_servers() {
         let c = Cmdline::parse(
             "quelea.join=10.0.0.1:7400,[fd00::1]:7400 quelea.join=10.0.0.1:7400,10.0.0.2:7400 \
              quelea.ntp=10.0.0.9,10.0.0.8:1230,fd00::9 quelea.discover=on",
@@ -368,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_warned_about_and_ignored() {
+    fn invalid_arguments_are_ignored_with_a_warning() {
         for bad in [
             "quelea.colour=red",
             "quelea.ip=",

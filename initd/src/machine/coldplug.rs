@@ -1,7 +1,7 @@
-//! Coldplug: modules for the devices that are there, and for what every node needs.
+//! Coldplug: loads the modules for the devices present at boot, and those that every node needs.
 
 use super::{
-    console::say,
+    console::log,
     missing,
     modules::{Index, Load},
 };
@@ -15,29 +15,30 @@ use std::{
     time::Instant,
 };
 
-/// Rounds of looking for devices. A driver's device may be a bus with more devices: five hubs deep at most.
+/// A new driver may expose a bus with more devices, so the scan is repeated. USB hubs nest at most
+/// five deep.
 const ROUNDS_MAX: usize = 8;
-/// Where devices are that are on no bus.
+/// The locations of devices that are on no bus.
 const ELSEWHERE: [&str; 2] = ["/sys/devices/system/cpu", "/sys/class/dmi/id"];
-/// Most devices looked at in a round; further ones wait for a uevent.
+/// The most devices scanned in one round; further ones wait for a uevent.
 const DEVICES_MAX: usize = 16_384;
 /// `MODULE_INIT_COMPRESSED_FILE` of finit_module(2): the kernel decompresses.
 const COMPRESSED_FILE: i32 = 4;
 
-/// The modules of the running kernel, and which were loaded through here.
+/// The running kernel's module index, and the modules loaded through it.
 #[derive(Debug)]
-pub struct Coldplug {
+pub(crate) struct Coldplug {
     dir: PathBuf,
     index: Index,
     loaded: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
-    pub loaded: usize,
-    /// Hard dependencies or drivers that would not load.
-    pub failed: usize,
-    pub took_ms: u64,
+pub(crate) struct Report {
+    pub(crate) loaded: usize,
+    /// Hard dependencies or drivers that failed to load.
+    pub(crate) failed: usize,
+    pub(crate) took_ms: u64,
 }
 
 impl Report {
@@ -56,9 +57,9 @@ impl Report {
 }
 
 impl Coldplug {
-    /// Reads the index of the running kernel. A kernel without one has no modules: nothing will be loaded.
+    /// Reads the running kernel's module index. Without an index, nothing is loaded.
     #[must_use]
-    pub fn open() -> Self {
+    pub(crate) fn open() -> Self {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         let dir = Path::new("/lib/modules").join(release);
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
@@ -67,10 +68,10 @@ impl Coldplug {
         Self { dir, index, loaded: BTreeSet::new() }
     }
 
-    /// Loads the drivers of network devices, before anything else: an address can be asked for while the rest is loaded.
+    /// Loads network drivers first, so that DHCP can run while the rest is loaded.
     pub(super) fn run_network(&mut self) -> Report {
         if self.index.is_empty() {
-            say!("coldplug: {} has no modules.dep: nothing to load", self.dir.display());
+            log!("coldplug: {} has no modules.dep: nothing to load", self.dir.display());
         }
         let start = Instant::now();
         let mut report = Report::default();
@@ -78,32 +79,32 @@ impl Coldplug {
         report.took(start)
     }
 
-    /// Loads what `/etc/modules-load.d` names, then the drivers of every device until no more devices appear.
-    /// Says which devices will stay without a driver.
-    pub fn run(&mut self) -> Report {
+    /// Loads the modules listed in `/etc/modules-load.d`, then device drivers until no new devices
+    /// appear. Reports devices that have no driver.
+    pub(crate) fn run(&mut self) -> Report {
         let report = self.run_quietly();
-        self.tell_missing(|_| true);
+        self.report_missing(|_| true);
         report
     }
 
-    /// As [`Coldplug::run`], without a word about what is missing.
+    /// Like [`Coldplug::run`], without reporting missing drivers.
     pub(super) fn run_quietly(&mut self) -> Report {
         let start = Instant::now();
         let mut report = Report::default();
-        for name in wanted() {
+        for name in configured_modules() {
             self.load(&name, &mut report);
         }
         self.load_devices(|_| true, &mut report);
         report.took(start)
     }
 
-    /// Loads drivers until no more devices appear, for those that are `meant` by their alias.
-    fn load_devices(&mut self, meant: impl Fn(&str) -> bool, report: &mut Report) {
+    /// Loads drivers for the aliases that `meant` selects, until no new devices appear.
+    fn load_devices(&mut self, selects: impl Fn(&str) -> bool, report: &mut Report) {
         let mut seen = BTreeSet::new();
         for _ in 0..ROUNDS_MAX {
             let before = report.loaded;
             for alias in aliases(Path::new("/sys/bus"), &ELSEWHERE) {
-                if !meant(&alias) || seen.contains(&alias) {
+                if !selects(&alias) || seen.contains(&alias) {
                     continue;
                 }
                 let names: Vec<String> =
@@ -119,8 +120,8 @@ impl Coldplug {
         }
     }
 
-    /// Loads one module, by name or alias, with what it needs: what modprobe(8) does.
-    pub fn modprobe(&mut self, alias: &str) -> Report {
+    /// Loads one module by name or alias, with its dependencies, like modprobe(8).
+    pub(crate) fn modprobe(&mut self, alias: &str) -> Report {
         let mut report = Report::default();
         let names: Vec<String> =
             self.index.matching(alias).into_iter().map(str::to_owned).collect();
@@ -130,20 +131,21 @@ impl Coldplug {
         report
     }
 
-    /// One line for each device that matters, has no driver and no module here, as far as `concerns` it by its alias.
-    pub(super) fn tell_missing(&self, concerns: impl Fn(&str) -> bool) {
+    /// Prints a line for each relevant device without driver or module whose alias `concerns`
+    /// selects.
+    pub(super) fn report_missing(&self, selects: impl Fn(&str) -> bool) {
         let missing: Vec<_> =
-            missing::find(&self.index).into_iter().filter(|one| concerns(&one.alias)).collect();
+            missing::find(&self.index).into_iter().filter(|one| selects(&one.alias)).collect();
         for one in missing.iter().take(missing::LINES_MAX) {
-            say!("coldplug: no driver in this image for {one}");
+            log!("coldplug: no driver in this image for {one}");
         }
         let more = missing.len().saturating_sub(missing::LINES_MAX);
         if more > 0 {
-            say!("coldplug: no driver in this image for {more} more devices");
+            log!("coldplug: no driver in this image for {more} more devices");
         }
     }
 
-    /// Network devices without a driver, for somebody who finds no network.
+    /// Network devices without a driver, to explain a missing network.
     pub(super) fn missing_network(&self) -> Vec<String> {
         let missing = missing::find(&self.index).into_iter();
         missing.filter(|one| one.class == missing::NETWORK).map(|one| one.to_string()).collect()
@@ -153,20 +155,20 @@ impl Coldplug {
         for load in self.index.plan(name, &mut self.loaded) {
             match self.insert(&load) {
                 Ok(()) => report.loaded += 1,
-                // Somebody else was first; or the hardware it is for is not there.
+                // The module is already loaded, or the hardware of a soft dependency is absent.
                 Err(Errno::EXIST) => {}
                 Err(_) if load.soft => {}
                 Err(Errno::NODEV) => {}
                 Err(e) => {
                     report.failed += 1;
-                    say!("coldplug: {}: {e}", load.path);
+                    log!("coldplug: {}: {e}", load.path);
                 }
             }
         }
     }
 
     fn insert(&self, load: &Load) -> Result<(), Errno> {
-        // The kernel would read and decompress the file before it sees that it has it.
+        // The kernel would read and decompress the file before noticing that the module is loaded.
         if Path::new("/sys/module").join(&load.name).exists() {
             return Err(Errno::EXIST);
         }
@@ -178,7 +180,7 @@ impl Coldplug {
 }
 
 /// Names in `/etc/modules-load.d/*.conf`, in file and line order (modules-load.d(5)).
-fn wanted() -> Vec<String> {
+fn configured_modules() -> Vec<String> {
     let mut files: Vec<PathBuf> = std::fs::read_dir("/etc/modules-load.d")
         .map(|entries| entries.filter_map(|e| Some(e.ok()?.path())).collect())
         .unwrap_or_default();
@@ -190,8 +192,9 @@ fn wanted() -> Vec<String> {
         .collect()
 }
 
-/// What the devices of every bus say they are, and those `elsewhere`. The buses name all that modules are for; the tree below
-/// `/sys/devices` has ten times as many directories, and the kernel makes each one when it is looked into.
+/// The modaliases of the devices on all buses, and of those in `elsewhere`. The buses list every
+/// device that can have a module. `/sys/devices` has ten times as many directories, and the kernel
+/// instantiates each one that is visited.
 fn aliases(buses: &Path, elsewhere: &[&str]) -> BTreeSet<String> {
     let entries = |dir: PathBuf| {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

@@ -1,8 +1,8 @@
 //! A DHCPv4 client on one device: smoltcp's state machine over a packet socket.
 //!
-//! The kernel serves the address once it is configured. So that smoltcp does not answer for it (it would refuse
-//! every flow it does not know), it is shown ARP answers and DHCP replies and nothing else, and of those only what
-//! [`gate`] lets through. A refusal (NAK) starts over, after a pause that doubles.
+//! The kernel handles the address once it is configured, and smoltcp must not answer for it: it
+//! would reset every flow that it does not know. So smoltcp sees only ARP replies and those DHCP
+//! replies that [`gate`] passes. A NAK restarts the client after an exponential backoff.
 
 mod gate;
 
@@ -17,35 +17,38 @@ use smoltcp::{
 };
 use std::net::Ipv4Addr;
 
-/// Frames looked at in one poll; the rest waits in the socket, whose buffer drops what does not fit.
+/// The most frames handled in one poll. The rest stay in the socket, which drops them when its
+/// buffer is full.
 const BURST_MAX: usize = 64;
-/// Largest frame received; longer ones are cut and fail their checksum.
+/// Longer frames are truncated and fail their checksum.
 const FRAME_BYTES_MAX: usize = 1514;
-/// Longest host name or label list taken from a server; longer ones are ignored.
+/// A longer host name or label list from a server is ignored.
 const TEXT_BYTES_MAX: usize = 255;
-/// Labels as `key=value,key=value`: from the range RFC 3942 leaves to sites.
+/// Labels as `key=value,key=value`. The code is from the site-specific range (RFC 3942).
 const OPT_LABELS: u8 = 224;
-/// Nodes to meet, `IP:PORT` separated by spaces or commas; from the same range.
+/// Seed nodes as `IP:PORT`, separated by spaces or commas. The code is from the same range.
 const OPT_SEEDS: u8 = 225;
 const OPT_NTP: u8 = 42;
 const OPT_HOSTNAME: u8 = 12;
 const OPT_LEASE: u8 = 51;
-/// Subnet mask, router, DNS, host name, time servers, lease time, labels, nodes.
-const WANTED: &[u8] = &[1, 3, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
-/// Pause after the first refusal; doubled by each further one.
-const REFUSED_US: u64 = 1_000_000;
-/// Longest pause after a refusal.
-const REFUSED_US_MAX: u64 = 64_000_000;
+/// The requested options: subnet mask, router, DNS, host name, time servers, lease time, labels and
+/// seeds.
+const REQUESTED_OPTIONS: &[u8] =
+    &[1, 3, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
+/// The backoff after the first NAK; each further one doubles it.
+const NAK_BACKOFF_US: u64 = 1_000_000;
+/// The longest backoff after a NAK.
+const NAK_BACKOFF_US_MAX: u64 = 64_000_000;
 
-/// Something frames go through.
+/// Sends and receives Ethernet frames.
 pub(super) trait Wire {
-    /// The next frame, `None` when there is none now.
+    /// The next frame, if one is queued.
     fn receive(&mut self) -> Option<Vec<u8>>;
-    /// Sends a frame; a frame that cannot be sent is lost, as on any wire.
+    /// Sends a frame. Errors count as packet loss.
     fn send(&mut self, frame: &[u8]);
 }
 
-/// What a server granted.
+/// A lease and the options that came with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) address: Ipv4Addr,
@@ -60,7 +63,6 @@ pub(super) struct Lease {
     pub(super) seeds: Option<String>,
 }
 
-/// A change of the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     Granted(Lease),
@@ -78,29 +80,30 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// `mac` of the device, `seed` for transaction numbers.
+    /// `seed` randomises transaction ids.
     pub(super) fn new(mac: [u8; 6], seed: u64, now_us: u64) -> Self {
         let mut config = Config::new(EthernetAddress(mac).into());
         config.random_seed = seed;
         let mut gate = Gate::default();
-        let mut nothing = Frames { wire: &mut Nothing, gate: &mut gate, now_us };
+        let mut nothing = Frames { wire: &mut NoWire, gate: &mut gate, now_us };
         let interface = Interface::new(config, &mut nothing, instant(now_us));
         let mut socket = dhcpv4::Socket::new();
         let mut retry = socket.get_retry_config();
-        // Switches drop the first frames while a port learns; ten seconds would be most of a boot.
+        // Switches drop the first frames while a port is learning, and the default ten seconds
+        // would dominate the boot time.
         retry.discover_timeout = Duration::from_secs(2);
         retry.initial_request_timeout = Duration::from_secs(2);
         retry.request_retries = 3;
         socket.set_retry_config(retry);
-        socket.set_parameter_request_list(WANTED);
-        // One buffer per device and process life; smoltcp wants to borrow it for as long as the socket lives.
+        socket.set_parameter_request_list(REQUESTED_OPTIONS);
+        // smoltcp borrows the buffer for the socket's lifetime. One is leaked per device.
         socket.set_receive_packet_buffer(Box::leak(Box::new([0; FRAME_BYTES_MAX])));
         let mut sockets = SocketSet::new(Vec::with_capacity(1));
         let handle = sockets.add(socket);
         Self { interface, sockets, handle, gate, refusals: 0, quiet_until_us: 0 }
     }
 
-    /// Takes what the wire has and sends what is due.
+    /// Handles received frames and sends any that are due.
     pub(super) fn poll(&mut self, now_us: u64, wire: &mut dyn Wire) -> Option<Change> {
         if now_us < self.quiet_until_us {
             return None;
@@ -108,8 +111,8 @@ impl Client {
         let mut frames = Frames { wire, gate: &mut self.gate, now_us };
         self.interface.poll(instant(now_us), &mut frames, &mut self.sockets);
         if self.gate.take_refused() {
-            let pause = REFUSED_US << self.refusals.min(16);
-            self.quiet_until_us = now_us + pause.min(REFUSED_US_MAX);
+            let pause = NAK_BACKOFF_US << self.refusals.min(16);
+            self.quiet_until_us = now_us + pause.min(NAK_BACKOFF_US_MAX);
             self.refusals = self.refusals.saturating_add(1);
         }
         let change = match self.sockets.get_mut::<dhcpv4::Socket<'_>>(self.handle).poll()? {
@@ -160,7 +163,7 @@ impl Client {
         at.into_iter().chain(self.gate.next_deadline()).min()
     }
 
-    /// Sentences for the console about what servers did.
+    /// Takes the console messages about the servers' behaviour.
     pub(super) fn take_notes(&mut self) -> Vec<String> {
         self.gate.take_notes()
     }
@@ -174,7 +177,8 @@ fn find<'a>(packet: &'a DhcpPacket<&'a [u8]>, kind: u8) -> Option<&'a [u8]> {
     packet.options().find(|option| option.kind == kind).map(|option| option.data)
 }
 
-/// Text of a stranger: printable ASCII, bounded, trailing NULs of old servers cut.
+/// Accepts untrusted text only if it is printable ASCII of bounded length. Trailing NULs, which old
+/// servers send, are removed.
 fn printable(bytes: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(bytes).ok()?.trim_end_matches('\0');
     let good = !text.is_empty()
@@ -183,7 +187,7 @@ fn printable(bytes: &[u8]) -> Option<String> {
     good.then(|| text.to_owned())
 }
 
-/// Addresses of machines in a list of a stranger, at most as many as are ever asked.
+/// Parses an untrusted list of host addresses, keeping only as many as are ever used.
 fn addresses(bytes: &[u8]) -> Vec<Ipv4Addr> {
     let read = |b: &[u8]| b.try_into().ok().map(|b: [u8; 4]| Ipv4Addr::from(b));
     bytes
@@ -195,7 +199,7 @@ fn addresses(bytes: &[u8]) -> Vec<Ipv4Addr> {
 }
 
 /// Whether smoltcp may see a frame: ARP answers, and UDP to port 68 in an unfragmented IPv4 packet.
-fn wanted(frame: &[u8]) -> bool {
+fn is_relevant(frame: &[u8]) -> bool {
     const ARP: &[u8] = &[0x08, 0x06];
     const IPV4: &[u8] = &[0x08, 0x00];
     match frame.get(12..14) {
@@ -217,27 +221,27 @@ struct Frames<'w> {
     gate: &'w mut Gate,
     now_us: u64,
 }
-struct Received(Vec<u8>);
-struct Transmit<'a> {
+struct RxFrame(Vec<u8>);
+struct TxFrame<'a> {
     wire: &'a mut dyn Wire,
     gate: &'a mut Gate,
 }
-struct Nothing;
+struct NoWire;
 
-impl Wire for Nothing {
+impl Wire for NoWire {
     fn receive(&mut self) -> Option<Vec<u8>> {
         None
     }
     fn send(&mut self, _: &[u8]) {}
 }
 
-impl phy::RxToken for Received {
+impl phy::RxToken for RxFrame {
     fn consume<R, F: FnOnce(&[u8]) -> R>(self, f: F) -> R {
         f(&self.0)
     }
 }
 
-impl phy::TxToken for Transmit<'_> {
+impl phy::TxToken for TxFrame<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, f: F) -> R {
         let mut frame = vec![0; len];
         let result = f(&mut frame);
@@ -249,11 +253,11 @@ impl phy::TxToken for Transmit<'_> {
 
 impl Device for Frames<'_> {
     type RxToken<'a>
-        = Received
+        = RxFrame
     where
         Self: 'a;
     type TxToken<'a>
-        = Transmit<'a>
+        = TxFrame<'a>
     where
         Self: 'a;
 
@@ -261,22 +265,22 @@ impl Device for Frames<'_> {
         let mut caps = DeviceCapabilities::default();
         caps.medium = Medium::Ethernet;
         caps.max_transmission_unit = FRAME_BYTES_MAX;
-        // A server on the same host leaves checksums to hardware that is not there (packet(7),
-        // TP_STATUS_CSUMNOTREADY): check none, write all.
+        // A server on the same host leaves checksums to offloading that never happens (packet(7),
+        // TP_STATUS_CSUMNOTREADY). So checksums are written but not verified.
         caps.checksum.udp = Checksum::Tx;
         caps.checksum.ipv4 = Checksum::Tx;
         caps
     }
 
-    fn receive(&mut self, _: Instant) -> Option<(Received, Transmit<'_>)> {
+    fn receive(&mut self, _: Instant) -> Option<(RxFrame, TxFrame<'_>)> {
         let Self { wire, gate, now_us } = self;
-        let transmit = |frame, wire, gate| Some((Received(frame), Transmit { wire, gate }));
+        let transmit = |frame, wire, gate| Some((RxFrame(frame), TxFrame { wire, gate }));
         if let Some(offer) = gate.due(*now_us) {
             return transmit(offer, &mut **wire, gate);
         }
         for _ in 0..BURST_MAX {
             let frame = wire.receive()?;
-            if !wanted(&frame) {
+            if !is_relevant(&frame) {
                 continue;
             }
             if let Some(frame) = gate.received(*now_us, frame) {
@@ -286,9 +290,9 @@ impl Device for Frames<'_> {
         None
     }
 
-    fn transmit(&mut self, _: Instant) -> Option<Transmit<'_>> {
-        // The next question waits until the pause after a refusal is over.
-        (!self.gate.is_refused()).then_some(Transmit { wire: self.wire, gate: self.gate })
+    fn transmit(&mut self, _: Instant) -> Option<TxFrame<'_>> {
+        // Nothing is sent during the backoff after a NAK.
+        (!self.gate.is_refused()).then_some(TxFrame { wire: self.wire, gate: self.gate })
     }
 }
 

@@ -1,12 +1,12 @@
-//! The processes that PID 1 keeps beside the agent: started under a name of their own, started again when they fall.
+//! PID 1's helper processes. Each runs under its own name and is restarted after a crash.
 
-use super::{console::say, netd, uevent};
+use super::{console::log, netd, uevent};
 use std::{
     os::unix::process::CommandExt as _,
     process::{ChildStdout, Command, Stdio},
 };
 
-/// Longest pause before a fallen helper is started again.
+/// The longest restart backoff.
 pub(super) const PAUSE_MS_MAX: u64 = 30_000;
 
 #[derive(Debug)]
@@ -21,21 +21,22 @@ impl Helper {
         Self { name, pid: None, falls: 0 }
     }
 
-    /// The network; its first line comes out of the pipe.
+    /// Starts the network helper, and returns the pipe for its report line.
     pub(super) fn netd() -> (Self, Option<ChildStdout>) {
         let mut helper = Self::new(netd::NETD);
         let stdout = helper.spawn(0);
         (helper, stdout)
     }
 
-    /// Drivers for what is plugged in later.
+    /// Starts the hotplug helper.
     pub(super) fn plugd() -> Self {
         let mut helper = Self::new(uevent::PLUGD);
         let _ = helper.spawn(0);
         helper
     }
 
-    /// To be told of every child that ended. True when it was this one; it runs again then if it `is_wanted`.
+    /// Call this for every reaped child. Returns whether it was this helper, which is then
+    /// restarted if `is_wanted`.
     pub(super) fn reaped(&mut self, pid: i32, is_wanted: bool) -> bool {
         if self.pid.is_none_or(|own| u32::try_from(pid) != Ok(own)) {
             return false;
@@ -44,7 +45,7 @@ impl Helper {
         if is_wanted {
             self.falls = self.falls.saturating_add(1);
             let pause_ms = (250u64 << self.falls.min(8)).min(PAUSE_MS_MAX);
-            say!("{} fell, again in {pause_ms} ms", self.name);
+            log!("{} crashed; restarting in {pause_ms} ms", self.name);
             let _ = self.spawn(pause_ms);
         }
         true
@@ -64,7 +65,7 @@ impl Helper {
                 child.stdout.take()
             }
             Err(e) => {
-                say!("start {}: {e}", self.name);
+                log!("start {}: {e}", self.name);
                 None
             }
         }

@@ -1,6 +1,7 @@
-//! Another kernel, loaded beside this one: what was staged is checked and given to `kexec_file_load(2)`.
+//! Checks a staged kernel and loads it with `kexec_file_load(2)`.
 //!
-//! A process of its own does it: the kernel reads and hashes tens of megabytes, and PID 1 must not wait for that.
+//! This runs in a helper process, because the kernel reads and hashes tens of megabytes and PID 1
+//! must not block.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -10,32 +11,31 @@ use std::process::{ChildStdout, Command, Stdio};
 
 use super::{monotonic_ms, sys};
 
-/// The name the loading process goes by.
+/// The helper's process name.
 pub(super) const LOADER: &str = "quelea-kexec";
-/// Longest command line an x86 kernel takes, its end included (`COMMAND_LINE_SIZE`).
+/// The longest command line of an x86 kernel, including its terminator (`COMMAND_LINE_SIZE`).
 const CMDLINE_BYTES_MAX: usize = 2047;
-/// Longest a load may take; the machine goes on with the kernel it has.
+/// After this timeout the machine keeps its current kernel.
 pub(super) const LOAD_MS_MAX: u64 = 120_000;
-/// Longest reason taken from the loader.
+/// The loader's error message is truncated to this length.
 const REASON_BYTES_MAX: u64 = 512;
 
-/// What is to be started.
 #[derive(Debug)]
-struct Staged {
+struct StagedKernel {
     kernel: File,
     initrd: File,
     cmdline: String,
 }
 
-/// A load that is under way.
+/// A running loader process.
 #[derive(Debug)]
-pub(super) struct Loading {
+pub(super) struct Loader {
     pub(super) pid: u32,
     pub(super) until_ms: u64,
-    says: ChildStdout,
+    stdout: ChildStdout,
 }
 
-impl Loading {
+impl Loader {
     pub(super) fn start(dir: &Path) -> Result<Self, String> {
         let mut child = Command::new("/proc/self/exe")
             .arg0(LOADER)
@@ -44,23 +44,23 @@ impl Loading {
             .stdout(Stdio::piped())
             .spawn()
             .map_err(|e| format!("start {LOADER}: {e}"))?;
-        let says = child.stdout.take().ok_or("no pipe")?;
-        Ok(Self { pid: child.id(), until_ms: monotonic_ms() + LOAD_MS_MAX, says })
+        let stdout = child.stdout.take().ok_or("no pipe")?;
+        Ok(Self { pid: child.id(), until_ms: monotonic_ms() + LOAD_MS_MAX, stdout })
     }
 
-    /// What has come of it, once its process has been reaped with this status.
+    /// The result of the load, given the reaped loader's wait status.
     pub(super) fn result(self, status: i32) -> Result<(), String> {
         if status == 0 {
             return Ok(());
         }
         let mut reason = String::new();
-        // The writer is gone, so this ends.
-        let _ = self.says.take(REASON_BYTES_MAX).read_to_string(&mut reason);
-        Err(if reason.is_empty() { format!("{LOADER} fell: {status:#x}") } else { reason })
+        // The writer has exited, so this does not block.
+        let _ = self.stdout.take(REASON_BYTES_MAX).read_to_string(&mut reason);
+        Err(if reason.is_empty() { format!("{LOADER} crashed: {status:#x}") } else { reason })
     }
 }
 
-/// The loader's role: 0 when the kernel is loaded, else 1 and a line that says why not.
+/// The loader's entry point. Returns 0 on success, else prints the reason and returns 1.
 pub(super) fn main(dir: Option<&Path>) -> i32 {
     let loaded = dir.ok_or_else(|| "no directory".to_owned()).and_then(load);
     match loaded {
@@ -85,14 +85,14 @@ fn load(dir: &Path) -> Result<(), String> {
     })
 }
 
-fn check(dir: &Path) -> Result<Staged, String> {
+fn check(dir: &Path) -> Result<StagedKernel, String> {
     let open = |name: &str| -> Result<(File, PathBuf), String> {
         let path = dir.join(name);
-        let say = |e: std::io::Error| format!("open {}: {e}", path.display());
-        let file = File::open(&path).map_err(say)?;
-        let meta = file.metadata().map_err(say)?;
+        let log = |e: std::io::Error| format!("open {}: {e}", path.display());
+        let file = File::open(&path).map_err(log)?;
+        let meta = file.metadata().map_err(log)?;
         if !meta.is_file() || meta.len() == 0 {
-            return Err(format!("{} is empty or no file", path.display()));
+            return Err(format!("{} is empty or not a file", path.display()));
         }
         Ok((file, path))
     };
@@ -111,7 +111,7 @@ fn check(dir: &Path) -> Result<Staged, String> {
     if line.chars().any(char::is_control) {
         return Err(format!("{} has more than one line", path.display()));
     }
-    Ok(Staged { kernel, initrd, cmdline: line.to_owned() })
+    Ok(StagedKernel { kernel, initrd, cmdline: line.to_owned() })
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_staged_is_whole_or_refused() {
+    fn an_incomplete_staged_kernel_is_rejected() {
         let dir = std::env::temp_dir().join(format!("quelea-kexec-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("dir");
         let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("write");
@@ -127,7 +127,7 @@ mod tests {
         assert!(why().contains("/kernel: No such file"), "{}", why());
         put("kernel", "MZ");
         put("initrd", "");
-        assert!(why().ends_with("/initrd is empty or no file"), "{}", why());
+        assert!(why().ends_with("/initrd is empty or not a file"), "{}", why());
         put("initrd", "0707");
         put("cmdline", &"a".repeat(CMDLINE_BYTES_MAX + 1));
         assert!(why().ends_with("longer than 2047 bytes"), "{}", why());

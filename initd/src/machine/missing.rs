@@ -1,31 +1,32 @@
-//! Devices that have no driver and no module in this image: what a rack's owner must be told.
+//! Reports devices that have no driver and no module in this image.
 
 use super::modules::Index;
 use std::{fmt, path::Path};
 
-/// Most devices told of by name; the rest is a number.
+/// Further devices are only counted.
 pub(super) const LINES_MAX: usize = 16;
-/// Most devices looked at on one bus.
+/// The most devices scanned on one bus.
 const DEVICES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Missing {
+pub(super) struct DriverlessDevice {
     pub(super) class: &'static str,
     address: String,
     pub(super) alias: String,
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for DriverlessDevice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {} ({})", self.class, self.address, self.alias)
     }
 }
 
-/// What a network device is called here.
+/// The label for network devices in messages.
 pub(super) const NETWORK: &str = "network device";
 
-/// Devices on the PCI and virtio buses that matter to a node, have no driver, and for which `index` has no module.
-pub(super) fn find(index: &Index) -> Vec<Missing> {
+/// Devices on the PCI and virtio buses that matter to a node, have no driver, and for which `index`
+/// has no module.
+pub(super) fn find(index: &Index) -> Vec<DriverlessDevice> {
     let mut found = Vec::new();
     for bus in ["pci", "virtio"] {
         let dir = Path::new("/sys/bus").join(bus).join("devices");
@@ -40,15 +41,16 @@ pub(super) fn find(index: &Index) -> Vec<Missing> {
                 continue;
             };
             let address = entry.file_name().to_string_lossy().into_owned();
-            found.push(Missing { class, address, alias: alias.to_owned() });
+            found.push(DriverlessDevice { class, address, alias: alias.to_owned() });
         }
     }
     found.sort();
     found
 }
 
-/// What kind of device an alias names; `None` for those that a node does without (bridges, graphics, sound).
-/// PCI: class and subclass after `bc` and `sc` (PCI Code and ID Assignment §1); virtio: the device number.
+/// The kind of device that an alias names; `None` for kinds that a node does not need (bridges,
+/// graphics, sound). For PCI it uses the class and subclass after `bc` and `sc` (PCI Code and ID
+/// Assignment §1), for virtio the device id.
 pub(super) fn class(alias: &str) -> Option<&'static str> {
     if let Some(rest) = alias.strip_prefix("virtio:d") {
         return match u32::from_str_radix(rest.get(..8)?, 16).ok()? {
@@ -94,8 +96,11 @@ mod tests {
 
     #[test]
     fn a_line_names_class_place_and_alias() {
-        let one =
-            Missing { class: NETWORK, address: "0000:00:03.0".into(), alias: "pci:v1".into() };
+        let one = DriverlessDevice {
+            class: NETWORK,
+            address: "0000:00:03.0".into(),
+            alias: "pci:v1".into(),
+        };
         assert_eq!(one.to_string(), "network device at 0000:00:03.0 (pci:v1)");
     }
 }

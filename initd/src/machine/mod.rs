@@ -1,31 +1,32 @@
-//! PID 1's half of a real machine: from the kernel's first call to a node on the network, and off again.
+//! Everything that PID 1 does on a real machine, from boot to power-off.
 //!
 //! ```text
-//! kernel ─▶ init::main ─▶ machine::boot ─▶ [the agent runs, init reaps] ─▶ Booted::end ─▶ off
+//! kernel ─▶ init::main ─▶ machine::boot ─▶ [the agent runs] ─▶ BootState::end ─▶ off
 //!                           │ Early     root, mounts, cgroup v2, limits
-//!                           │ Coldplug  modules by modalias, of network devices first, and modules-load.d; watchdog;
-//!                           │           quelea-netd and quelea-disk begin their work as soon as theirs are there
-//!                           │ NetUp     waits for quelea-netd: carrier, DHCP or a given address
-//!                           └ State     host name, clock floor, entropy, disk or memory for /var/lib/quelea
+//!                           │ Coldplug  modules by modalias (network first) and modules-load.d;
+//!                           │           watchdog; starts quelea-netd and quelea-disk
+//!                           │ NetUp     waits for quelea-netd: carrier, DHCP or static address
+//!                           └ State     host name, clock floor, entropy, /var/lib/quelea
 //! ```
 //!
-//! - [`phase`]: the life of a machine, pure. - [`cmdline`], [`modules`]: what text says, pure.
-//! - [`netd`]: the network and the clock, a process of its own. - [`coldplug`]: drivers.
-//! - [`uevent`]: drivers of what is plugged in later, a process of its own. - [`smbios`]: what the firmware says, pure.
-//! - [`disk`]: what outlives a reboot, a process of its own as well.
-//! - `watchdog`, `button`, `kexec`: what resets, ends and replaces a machine.
+//! - [`phase`]: the machine's state machine. [`cmdline`], `modules`, `smbios`: parsers.
+//! - `netd`: the helper process for the network and the clock.
+//! - `coldplug`: loads drivers at boot. `uevent`: the helper process that loads them later.
+//! - [`disk`]: the helper process for the state disk.
+//! - `watchdog`, `button`, `kexec`: resetting, powering off and replacing the kernel.
 //!
-//! Invariants: nothing here panics or exits on what it finds; a phase that fails is said on the console, remembered
-//! and passed; no byte of the network or of a disk is parsed in PID 1; no disk is written
-//! unless it is labelled as ours, or blank and the boot was told to format it.
+//! Invariants: no input makes this code panic or exit. A failed phase is logged and recorded, and
+//! the boot continues. PID 1 parses no data from a network or a disk. A disk is written only if it
+//! has our label, or if it is blank and the boot arguments ask to format it.
 //!
-//! Refused: configuration of the node. The files in `/etc/quelea` come with the boot and are the agent's to read.
+//! The node's configuration is not handled here. The files in `/etc/quelea` arrive with the boot,
+//! and the agent reads them.
 
 mod boot;
 mod booted;
 mod button;
 pub mod cmdline;
-pub mod coldplug;
+mod coldplug;
 pub(crate) mod console;
 mod dhcp;
 pub mod disk;
@@ -33,18 +34,18 @@ mod helpers;
 mod identity;
 mod kexec;
 mod missing;
-pub mod modules;
+mod modules;
 mod mounts;
-pub mod netd;
+mod netd;
 mod netlink;
 pub mod phase;
 mod power;
 mod pstore;
-pub mod smbios;
+mod smbios;
 mod sntp;
 mod state;
 mod sys;
-pub mod uevent;
+mod uevent;
 mod watchdog;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -54,22 +55,22 @@ pub use boot::boot;
 pub use booted::BootState;
 pub use phase::Power;
 pub use power::halt;
-pub(crate) use power::{kill_cgroups, let_file_systems_go};
+pub(crate) use power::{kill_cgroups, sync_and_unmount};
 
-/// The node's configuration, as the agent names it; its absence means Maintenance.
+/// The node's configuration file. Without it the machine is in maintenance.
 pub const NODE_CONFIG: &str = "/etc/quelea/node.toml";
 /// What the boot found, for the agent: `key=value` lines.
 pub const BOOT_FILE: &str = "/run/quelea/boot";
 
-/// Roles of the node binary by the name it is called under. `None`: none of ours, or `init`.
+/// Runs the role that the binary's name selects. Returns `None` for `init` and for unknown names.
 ///
-/// - `modprobe`: what the kernel calls for a file system or protocol it lacks.
-/// - `poweroff`, `reboot`: tell PID 1.
-/// - [`netd::NETD`], [`uevent::PLUGD`], `quelea-disk`, `quelea-kexec`: started by PID 1.
+/// - `modprobe`: called by the kernel for a missing file system or protocol.
+/// - `poweroff`, `reboot`: signal PID 1.
+/// - `quelea-netd`, `quelea-plugd`, `quelea-disk`, `quelea-kexec`: started by PID 1.
 #[must_use]
 pub fn personality<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> Option<i32> {
     let name = Path::new(args.next()?).file_name()?.to_str()?;
-    let tell =
+    let signal_init =
         |signal| Pid::from_raw(1).map_or(1, |pid| i32::from(kill_process(pid, signal).is_err()));
     match name {
         "modprobe" => {
@@ -77,8 +78,8 @@ pub fn personality<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> Option<i32>
             let report = coldplug::Coldplug::open().modprobe(alias);
             Some(i32::from(report.failed > 0))
         }
-        "poweroff" => Some(tell(Signal::POWER)),
-        "reboot" => Some(tell(Signal::INT)),
+        "poweroff" => Some(signal_init(Signal::POWER)),
+        "reboot" => Some(signal_init(Signal::INT)),
         disk::DISK => Some(disk::main(args)),
         kexec::LOADER => Some(kexec::main(args.next().map(Path::new))),
         netd::NETD | uevent::PLUGD => {
@@ -102,7 +103,7 @@ fn uptime_us() -> u64 {
         + u64::try_from(now.tv_nsec).unwrap_or(0) / 1000
 }
 
-/// Milliseconds of the clock that deadlines are kept on; it stands still while the machine sleeps.
+/// Milliseconds on the clock used for deadlines, which stops while the machine is suspended.
 pub(crate) fn monotonic_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1000

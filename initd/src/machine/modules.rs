@@ -1,18 +1,19 @@
-//! Which module files to load, in which order: the index that depmod(8) writes, and modalias matching. Pure.
+//! Parses the index that depmod(8) writes, matches modaliases, and orders module files for loading.
+//! No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most modules in an index; a line beyond it is ignored. Debian's whole tree has 4,230.
-pub const MODULES_MAX: usize = 8192;
+pub(crate) const MODULES_MAX: usize = 8192;
 /// Most aliases in an index; a line beyond it is ignored. Debian's whole tree has about 35,000.
-pub const ALIASES_MAX: usize = 65_536;
+pub(crate) const ALIASES_MAX: usize = 65_536;
 /// Longest chain of soft dependencies that is followed.
 const SOFT_DEPTH_MAX: usize = 8;
 
 /// `modules.dep`, `modules.alias` and `modules.softdep`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Index {
-    /// Name → its file and the files it needs, first to load last.
+pub(crate) struct Index {
+    /// Each module's file and its dependencies, with the one to load first listed last.
     modules: BTreeMap<String, Files>,
     aliases: Vec<(String, String)>,
     soft: BTreeMap<String, (Vec<String>, Vec<String>)>,
@@ -26,18 +27,18 @@ struct Files {
 
 /// One file to load.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Load {
-    pub name: String,
+pub(crate) struct Load {
+    pub(crate) name: String,
     /// Relative to the module directory.
-    pub path: String,
-    /// A soft dependency: failure is no fault (`crc32c_intel` on a CPU that lacks the instruction).
-    pub soft: bool,
+    pub(crate) path: String,
+    /// A soft dependency may fail to load, like `crc32c_intel` on a CPU without the instruction.
+    pub(crate) soft: bool,
 }
 
 impl Index {
-    /// Reads the three texts. Lines that are not of their form are skipped.
+    /// Parses the three files, skipping malformed lines.
     #[must_use]
-    pub fn parse(dep: &str, alias: &str, softdep: &str) -> Self {
+    pub(crate) fn parse(dep: &str, alias: &str, softdep: &str) -> Self {
         let mut index = Self::default();
         for line in dep.lines().take(MODULES_MAX) {
             let Some((path, needs)) = line.split_once(':') else { continue };
@@ -71,21 +72,15 @@ impl Index {
         index
     }
 
-    /// Number of modules known.
+    /// True for a kernel without modules.
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.modules.len()
-    }
-
-    /// Whether there are none: a kernel without modules.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.modules.is_empty()
     }
 
     /// Modules that serve a device or a service: by their own name or by alias, in index order.
     #[must_use]
-    pub fn matching(&self, alias: &str) -> Vec<&str> {
+    pub(crate) fn matching(&self, alias: &str) -> Vec<&str> {
         let own = self.modules.get_key_value(&canonical(alias)).map(|(name, _)| name.as_str());
         let by_alias = self
             .aliases
@@ -96,9 +91,9 @@ impl Index {
         own.into_iter().chain(by_alias).filter(|name| seen.insert(*name)).collect()
     }
 
-    /// Files to load for `name`, in order, without those in `loaded`; the names are added to it. Empty
-    /// when there is nothing to do or no such module.
-    pub fn plan(&self, name: &str, loaded: &mut BTreeSet<String>) -> Vec<Load> {
+    /// Files to load for `name`, in order, without those in `loaded`; the names are added to it.
+    /// Empty when there is nothing to do or no such module.
+    pub(crate) fn plan(&self, name: &str, loaded: &mut BTreeSet<String>) -> Vec<Load> {
         let mut out = Vec::new();
         self.plan_into(&canonical(name), false, 0, loaded, &mut out);
         out
@@ -141,7 +136,7 @@ impl Index {
 
 /// `-` is `_` in the name of a module.
 #[must_use]
-pub fn canonical(name: &str) -> String {
+pub(crate) fn canonical(name: &str) -> String {
     name.replace('-', "_")
 }
 
@@ -152,7 +147,7 @@ fn module_name(path: &str) -> String {
 
 /// fnmatch(3) as modprobe uses it: `*`, `?`, `[a-z]`. Linear in practice: one backtrack point.
 #[must_use]
-pub fn matches(pattern: &str, text: &str) -> bool {
+pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let (p, t) = (pattern.as_bytes(), text.as_bytes());
     let (mut pi, mut ti) = (0, 0);
     let mut star: Option<(usize, usize)> = None;
@@ -265,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn patterns_match_like_fnmatch() {
         for (pattern, text, want) in [
             ("pci:v00008086d*sv*sd*bc*sc*i*", "pci:v00008086d0000100Esv00sd01bc02sc00i00", true),
             ("pci:v00008086d*", "pci:v00008087d1", false),

@@ -1,6 +1,6 @@
-//! Early: the root, the kernel's file systems, cgroup v2, limits and kernel settings.
+//! The early boot phase: the root, the kernel's file systems, cgroup v2, limits and sysctls.
 
-use super::console::say;
+use super::console::log;
 use crate::{Error, Result, cgroup};
 use rustix::{
     fs::{Mode, OFlags},
@@ -9,7 +9,6 @@ use rustix::{
 };
 use std::{ffi::CStr, path::Path};
 
-/// Where the cgroup v2 tree is mounted.
 pub(super) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 struct Mount {
@@ -17,7 +16,7 @@ struct Mount {
     target: &'static str,
     flags: MountFlags,
     data: Option<&'static CStr>,
-    /// Without it the machine runs on and says nothing: hardware or kernel may not have it.
+    /// A failure is ignored, because the hardware or kernel may lack this file system.
     optional: bool,
 }
 
@@ -45,7 +44,8 @@ const fn with(mount: Mount, data: &'static CStr) -> Mount {
     }
 }
 
-/// In mount order. Sizes are shares of the machine's memory: a full log or image store must not take it all.
+/// In mount order. Sizes are shares of the machine's memory, so that full logs or images cannot
+/// exhaust it.
 const MOUNTS: &[Mount] = &[
     must("proc", "/proc", SAFE),
     must("sysfs", "/sys", SAFE),
@@ -63,32 +63,34 @@ const MOUNTS: &[Mount] = &[
     may("bpf", "/sys/fs/bpf"),
 ];
 
-/// What outlives a reboot lives here; on a machine without a state disk it is memory.
+/// Persistent state. On a machine without a state disk this is a tmpfs.
 pub(super) const STATE_DIR: &str = "/var/lib/quelea";
 
-/// Settings every node needs; a kernel without one is fine.
+/// Settings for every node. Those that the kernel lacks are skipped.
 const SYSCTLS: &[(&str, &str)] = &[
-    // A pod for every process of a big image must not exhaust numbers.
+    // Many pods with many processes must not exhaust the PIDs.
     ("kernel/pid_max", "4194304"),
-    // An oops in a driver leaves a half-dead node: the mesh copes better with a dead one.
+    // An oops in a driver leaves a half-dead node, and the cluster copes better with a dead one.
     ("kernel/panic_on_oops", "1"),
     ("fs/inotify/max_user_instances", "1024"),
     ("fs/protected_hardlinks", "1"),
     ("fs/protected_symlinks", "1"),
-    // Pod traffic passes through the node; its own address still comes from router advertisements.
+    // The node forwards pod traffic, but still gets its own address from router advertisements.
     ("net/ipv6/conf/default/accept_ra", "2"),
     ("net/ipv6/conf/all/accept_ra", "2"),
-    // The API speaks TCP between nodes: a path that drops long packets, and says nothing, costs it seconds and no connection.
+    // Nodes use TCP for the API. With probing, a PMTU black hole costs seconds instead of the
+    // connection.
     ("net/ipv4/tcp_mtu_probing", "1"),
 ];
 
-/// Puts a copy of the root mount over itself. The kernel's first mount has no parent, and `pivot_root(2)` of a
-/// container refuses to leave such a root; a bind mount of it moved over it has one, and costs no memory.
+/// Mounts a copy of the root mount over itself. A container's `pivot_root(2)` fails if the root
+/// mount has no parent, as is the case for the initramfs. The bind mount has a parent and costs no
+/// memory.
 pub(super) fn leave_rootfs() -> Result<()> {
     let at = |op: &'static str, what: &'static str| move |e: Errno| Error::sys(op, what, e);
     // `root` is in every image and empty.
     rustix::fs::mkdir("/root", Mode::from_raw_mode(0o700))
-        .or_else(there_already)
+        .or_else(ignore_exists)
         .map_err(at("mkdir", "/root"))?;
     rustix::mount::mount_bind_recursive("/", "/root").map_err(at("mount --bind", "/root"))?;
     rustix::process::chdir("/root").map_err(at("chdir", "/root"))?;
@@ -97,15 +99,16 @@ pub(super) fn leave_rootfs() -> Result<()> {
     rustix::process::chdir("/").map_err(at("chdir", "/"))
 }
 
-/// Mounts the table. Returns what must be there and is not, a sentence each.
+/// Mounts everything in the table, and returns a sentence for each required mount that failed.
 pub(super) fn mount_all() -> Vec<String> {
     let mut faults = Vec::new();
     for mount in MOUNTS {
-        // Mount points in sysfs are the kernel's to make; where they are missing so is the file system.
+        // Only the kernel can create mount points in sysfs. If one is missing, so is the file
+        // system.
         let _ = std::fs::create_dir_all(mount.target);
         match rustix::mount::mount(mount.kind, mount.target, mount.kind, mount.flags, mount.data) {
             Ok(()) => {}
-            // Already there: a test's init or a debugger's.
+            // A test's or a debugger's init has already mounted it.
             Err(Errno::BUSY) => {}
             Err(_) if mount.optional => {}
             Err(e) => faults.push(format!("mount {} on {}: {e}", mount.kind, mount.target)),
@@ -122,7 +125,7 @@ pub(super) fn mount_all() -> Vec<String> {
     faults
 }
 
-/// Memory for what should outlive a reboot, where there is no disk for it.
+/// Mounts a tmpfs as the state directory, for a machine without a state disk.
 pub(super) fn mount_state_in_memory() -> Result<()> {
     std::fs::create_dir_all(STATE_DIR).map_err(|e| Error::io("mkdir", STATE_DIR, &e))?;
     let flags = MountFlags::NOSUID.union(MountFlags::NODEV);
@@ -130,13 +133,14 @@ pub(super) fn mount_state_in_memory() -> Result<()> {
         .map_err(|e| Error::sys("mount tmpfs", STATE_DIR, e))
 }
 
-/// Puts what is mounted there in the place of state.
+/// Moves the mount at `from` to the state directory.
 pub(super) fn move_to_state(from: &str) -> Result<()> {
     std::fs::create_dir_all(STATE_DIR).map_err(|e| Error::io("mkdir", STATE_DIR, &e))?;
     rustix::mount::mount_move(from, STATE_DIR).map_err(|e| Error::sys("mount --move", from, e))
 }
 
-/// Opens the console where the kernel could not do it (an image without `/dev/console`), after `/dev` is there.
+/// Opens the console if the kernel could not, because the image has no `/dev/console`. `/dev` must
+/// be mounted.
 pub(super) fn open_console() {
     if rustix::io::fcntl_getfd(rustix::stdio::stderr()).is_ok() {
         return;
@@ -152,8 +156,8 @@ pub(super) fn open_console() {
     }
 }
 
-/// Mounts cgroup v2, moves PID 1 into `/init` and hands every controller that pods need down the tree.
-/// Returns those that this kernel lacks.
+/// Mounts cgroup v2, moves PID 1 into `/init` and enables the controllers that pods need. Returns
+/// those that this kernel lacks.
 ///
 /// # Errors
 /// [`Error::Sys`] when there is no cgroup v2 at all.
@@ -171,7 +175,7 @@ pub(super) fn cgroups() -> Result<Vec<&'static str>> {
     std::fs::create_dir_all(&init).map_err(|e| Error::io("mkdir", init.display(), &e))?;
     std::fs::write(&procs, "0").map_err(|e| Error::io("write", procs.display(), &e))?;
     let control = Path::new(CGROUP_ROOT).join("cgroup.subtree_control");
-    // One by one: the kernel takes all of a line or nothing.
+    // Controllers are enabled one by one, because one missing controller fails the whole write.
     let lacking = |name: &&str| std::fs::write(&control, format!("+{name}")).is_err();
     let _ = lacking(&"cpuset");
     Ok(cgroup::WANTED.into_iter().filter(lacking).collect())
@@ -185,16 +189,18 @@ pub(super) fn limits() {
     use rustix::process::{Resource, Rlimit, setrlimit};
     let files = Rlimit { current: Some(1_048_576), maximum: Some(1_048_576) };
     if let Err(e) = setrlimit(Resource::Nofile, files) {
-        say!("setrlimit NOFILE: {e}");
+        log!("setrlimit NOFILE: {e}");
     }
     // Ctrl-Alt-Del becomes a SIGINT to PID 1: an orderly reboot instead of a power cut.
     let _ = rustix::system::reboot(rustix::system::RebootCommand::CadOff);
 }
 
-/// Unmounts everything but the kernel's own, last mounted first; what is busy is detached.
+/// Unmounts everything but the kernel's own file systems, in reverse order. Busy mounts are
+/// detached.
 pub(super) fn unmount_all() {
     let Ok(table) = std::fs::read_to_string("/proc/self/mountinfo") else { return };
-    // Field five is the mount point, with octal escapes; those belong to pods and go with their namespaces.
+    // The fifth field is the mount point. Paths with octal escapes belong to pods and vanish with
+    // their namespaces.
     let points: Vec<&str> = table.lines().filter_map(|line| line.split(' ').nth(4)).collect();
     for point in points.iter().rev() {
         let keep = *point == "/"
@@ -211,6 +217,6 @@ pub(super) fn unmount_all() {
     }
 }
 
-fn there_already(e: Errno) -> Result<(), Errno> {
+fn ignore_exists(e: Errno) -> Result<(), Errno> {
     if e == Errno::EXIST { Ok(()) } else { Err(e) }
 }

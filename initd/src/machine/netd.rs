@@ -1,12 +1,13 @@
-//! The network of a machine, in a process of its own: carriers, DHCP or a given address, IPv6, renewals, the clock.
+//! The network helper process: carrier detection, DHCP or a static address, IPv6, lease renewal and
+//! the clock.
 //!
-//! PID 1 starts it under the name [`NETD`] and reads one line from its stdout: `up …` or `off`. What strangers send is
-//! parsed here and never in PID 1, with no more rights than the work needs; if this process falls, PID 1 starts it
-//! again and pods go on.
+//! PID 1 starts it under the name [`NETD`] and reads one line from its stdout: `up …` or `off`.
+//! Untrusted packets are parsed here with minimal capabilities, never in PID 1. After a crash PID 1
+//! restarts it, and pods keep running.
 //!
-//! Every device is switched on and every one with a carrier asks for a lease. The first that gets one is the primary:
-//! its default route, host name, servers and labels count, and stay until its lease ends; the others have their address
-//! and nothing else.
+//! Every device is brought up, and each one with a carrier requests a lease. The first to get one
+//! is the primary: its default route, host name, servers and labels apply until its lease ends. The
+//! others get only their address.
 
 mod clock;
 mod facts;
@@ -16,7 +17,7 @@ mod nic;
 use super::{
     cmdline::{Cmdline, Ip},
     coldplug::Coldplug,
-    console::say,
+    console::log,
     dhcp::{Change, Client, Lease},
     identity,
     netlink::request,
@@ -25,7 +26,7 @@ use super::{
 use abi::rtnetlink::Rtnetlink;
 use clock::Clock;
 use facts::Facts;
-use links::{Link, Watch};
+use links::{Link, LinkWatcher};
 use nic::Nic;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -38,43 +39,42 @@ use std::{
     path::Path,
 };
 
-pub use clock::CLOCK_FILE;
-pub use links::DEVICES_MAX;
 pub(super) use links::{first_mac, lowest_mac};
 
 /// The name (argv\[0\]) this role runs under.
-pub const NETD: &str = "quelea-netd";
-/// What the network is, for the agent: `key=value` lines, replaced as a whole.
-pub const NET_FILE: &str = "/run/quelea/net";
-/// How often devices and carriers are looked at when the kernel does not tell of changes.
-const LOOK_US: u64 = 100_000;
-/// How often they are looked at all the same while there is no address.
-const LOOK_AGAIN_US: u64 = 5_000_000;
-/// A packet socket stays open for answers this long; with the lease settled it costs a copy of every frame.
+pub(crate) const NETD: &str = "quelea-netd";
+/// The network's state for the agent: `key=value` lines, replaced atomically.
+pub(crate) const NET_FILE: &str = "/run/quelea/net";
+/// The polling interval for devices and carriers if the kernel sends no notifications.
+const SCAN_US: u64 = 100_000;
+/// The polling interval while there is no address, even with notifications.
+const RESCAN_US: u64 = 5_000_000;
+/// How long a packet socket stays open for replies. It is closed afterwards, as it costs a copy of
+/// every frame.
 const LISTEN_US: u64 = 2_000_000;
-/// How long an IPv6 address waits for a DHCP answer before the network counts as up without IPv4.
-const ALONE_US: u64 = 5_000_000;
-/// How long the boot waits for the time, where there is somebody to ask.
-const TIME_US: u64 = 1_500_000;
-/// No device at all after this long is said.
+/// With an IPv6 address, how long to wait for DHCP before the network counts as up without IPv4.
+const IPV6_ONLY_WAIT_US: u64 = 5_000_000;
+/// How long the boot waits for the time, if there is a time server.
+const TIME_WAIT_US: u64 = 1_500_000;
+/// If there is no network device after this time, that is logged.
 const DEVICELESS_US: u64 = 2_000_000;
 
-/// The role. Returns the exit code: 0 when there is nothing to keep watch over. `again`: it fell and this is not the
-/// machine's boot any more.
+/// The helper's entry point. It exits with 0 if there is nothing to maintain. `again` is true for a
+/// restart after a crash.
 #[must_use]
-pub fn main(again: bool) -> i32 {
+pub(crate) fn main(again: bool) -> i32 {
     let line = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
-    let mut keeper = Keeper::new(Cmdline::parse(&line), again);
-    if keeper.cmdline.ip == Ip::Off {
-        keeper.publish();
+    let mut netd = Netd::new(Cmdline::parse(&line), again);
+    if netd.cmdline.ip == Ip::Off {
+        netd.publish();
         report("off");
         return 0;
     }
     if let Err(e) = sys::keep_network_rights() {
-        say!("net: give up rights: {e}");
+        log!("net: cannot drop capabilities: {e}");
     }
     loop {
-        keeper.turn();
+        netd.turn();
     }
 }
 
@@ -82,11 +82,11 @@ fn via(lease: &Lease) -> String {
     if lease.server.is_unspecified() { "static".into() } else { format!("dhcp:{}", lease.server) }
 }
 
-struct Keeper {
+struct Netd {
     cmdline: Cmdline,
     labels: Vec<String>,
-    watch: Watch,
-    look_at_us: u64,
+    watch: LinkWatcher,
+    scan_at_us: u64,
     nics: BTreeMap<u32, Nic>,
     primary: Option<u32>,
     orders: u64,
@@ -96,20 +96,20 @@ struct Keeper {
     clock: Clock,
     started_us: u64,
     up_since_us: Option<u64>,
-    /// PID 1 has its line.
+    /// The report line has been sent to PID 1.
     reported: bool,
     told_no_time: bool,
-    told_no_device: bool,
+    reported_no_device: bool,
 }
 
-impl Keeper {
+impl Netd {
     fn new(cmdline: Cmdline, again: bool) -> Self {
         let now = now_us();
         Self {
             cmdline,
             labels: identity::firmware().labels,
-            watch: Watch::new(),
-            look_at_us: 0,
+            watch: LinkWatcher::new(),
+            scan_at_us: 0,
             nics: BTreeMap::new(),
             primary: None,
             orders: 0,
@@ -121,15 +121,15 @@ impl Keeper {
             up_since_us: None,
             reported: again,
             told_no_time: again,
-            told_no_device: again,
+            reported_no_device: again,
         }
     }
 
-    /// One round: look, ask, answer, tell, sleep.
+    /// One iteration of the main loop.
     fn turn(&mut self) {
         let now = now_us();
-        if self.watch.has_news() || now >= self.look_at_us {
-            self.look(now);
+        if self.watch.has_changed() || now >= self.scan_at_us {
+            self.scan(now);
         }
         let mut changed = false;
         for nic in self.nics.values_mut() {
@@ -156,10 +156,10 @@ impl Keeper {
         self.wait();
     }
 
-    /// Devices, carriers, IPv6 addresses.
-    fn look(&mut self, now: u64) {
-        let again = if self.watch.fd().is_none() { LOOK_US } else { LOOK_AGAIN_US };
-        let links = self.watch.look();
+    /// Scans devices, carriers and IPv6 addresses.
+    fn scan(&mut self, now: u64) {
+        let again = if self.watch.fd().is_none() { SCAN_US } else { RESCAN_US };
+        let links = self.watch.scan();
         let gone: Vec<u32> =
             self.nics.keys().copied().filter(|n| links.iter().all(|l| l.index != *n)).collect();
         for index in &gone {
@@ -177,29 +177,30 @@ impl Keeper {
         let address6 = links::address6(ours);
         if address6 != self.address6 {
             if let Some((address, prefix)) = address6 {
-                say!("net: address6={address}/{prefix} via=ra");
+                log!("net: address6={address}/{prefix} via=ra");
             }
             if self.address6.is_none() {
                 self.address6_since_us = now;
             }
             self.address6 = address6;
         }
-        if links.is_empty() && !self.told_no_device && now >= self.started_us + DEVICELESS_US {
-            self.told_no_device = true;
+        if links.is_empty() && !self.reported_no_device && now >= self.started_us + DEVICELESS_US {
+            self.reported_no_device = true;
             let missing = Coldplug::open().missing_network();
             let seen = if missing.is_empty() {
                 "none on the PCI bus either".into()
             } else {
                 format!("without a driver: {}", missing.join(", "))
             };
-            say!("net: no network device; {seen}");
+            log!("net: no network device; {seen}");
         }
-        // No device yet: one may be on its way up, and one without a driver is worth a word soon.
-        let soon = links.is_empty() && !self.told_no_device;
-        self.look_at_us = match self.primary {
-            None if soon => now + LOOK_US,
+        // Without any device, scan again soon: one may be appearing, and a missing driver should be
+        // reported early.
+        let soon = links.is_empty() && !self.reported_no_device;
+        self.scan_at_us = match self.primary {
+            None if soon => now + SCAN_US,
             None => now + again,
-            Some(_) if again == LOOK_US => now + LOOK_AGAIN_US,
+            Some(_) if again == SCAN_US => now + RESCAN_US,
             Some(_) => u64::MAX,
         };
         self.settle();
@@ -210,21 +211,21 @@ impl Keeper {
             Nic { link, client: None, socket: None, closes_at_us: 0, lease: None, order: 0 };
         match self.cmdline.ip {
             Ip::Off => return,
-            // To the first device with a carrier.
+            // A static address goes to the first device with a carrier.
             Ip::Static { .. } if !self.nics.is_empty() => return,
             Ip::Static { address, prefix, gateway } => {
                 self.orders += 1;
                 nic.grant(given(address, prefix, gateway), self.orders);
             }
             Ip::Dhcp => {
-                say!("net: {} asking for an address", nic.link.name);
+                log!("net: {} asking for an address", nic.link.name);
                 nic.client = Some(Client::new(nic.link.mac, seed(), now));
             }
         }
         self.nics.insert(nic.link.index, nic);
     }
 
-    /// Chooses the primary, and tells the kernel and everybody what follows from it.
+    /// Chooses the primary device, applies its route and resolvers, and publishes the result.
     fn settle(&mut self) {
         let leased = self.nics.iter().filter(|(_, nic)| nic.lease.is_some());
         self.primary = choose(self.primary, leased.map(|(index, nic)| (*index, nic.order)));
@@ -233,7 +234,7 @@ impl Keeper {
             if let Some(gateway) = lease.gateway {
                 let route = |rt: &mut Rtnetlink| rt.default_route_add(nic.link.index, gateway);
                 if let Err(e) = request("default route", &nic.link.name, route) {
-                    say!("net: {e}");
+                    log!("net: {e}");
                 }
             }
             if !lease.dns.is_empty() {
@@ -267,7 +268,8 @@ impl Keeper {
         }
     }
 
-    /// Writes [`NET_FILE`] when it would say something else; without any address there is none, unless that is wanted.
+    /// Writes [`NET_FILE`] if its content has changed. Without an address there is no file, unless
+    /// the network is configured that way.
     fn publish(&mut self) {
         let up = self.primary.is_some() || self.address6.is_some();
         let facts = self.facts();
@@ -283,26 +285,26 @@ impl Keeper {
             replace(Path::new(NET_FILE), &text)
         };
         if let Err(e) = done {
-            say!("net: write {NET_FILE}: {e}");
+            log!("net: write {NET_FILE}: {e}");
         }
         self.published = text;
     }
 
-    /// Tells PID 1 as soon as there is an address, and the time where somebody has it.
+    /// Reports to PID 1 as soon as there is an address and, if there is a time server, the time.
     fn report_once(&mut self, now: u64) {
-        let alone = self.address6.is_some() && now >= self.address6_since_us + ALONE_US;
+        let alone = self.address6.is_some() && now >= self.address6_since_us + IPV6_ONLY_WAIT_US;
         if self.reported || !(self.primary.is_some() || alone) {
             return;
         }
         let up_since_us = *self.up_since_us.get_or_insert(now);
         if !self.clock.has_servers() && !self.told_no_time {
             self.told_no_time = true;
-            say!(
+            log!(
                 "clock: no time server (DHCP option 42, quelea.ntp=): nothing corrects this clock"
             );
         }
         let waits = self.clock.has_servers() && !self.clock.is_synced();
-        if waits && now < up_since_us + TIME_US {
+        if waits && now < up_since_us + TIME_WAIT_US {
             return;
         }
         self.reported = true;
@@ -315,24 +317,23 @@ impl Keeper {
         }));
     }
 
-    /// When something is due even without news.
     fn next_deadline(&mut self, now: u64) -> u64 {
-        let mut until = self.look_at_us;
+        let mut until = self.scan_at_us;
         for nic in self.nics.values_mut() {
             until = until.min(nic.next_deadline(now).unwrap_or(u64::MAX));
         }
         until = until.min(self.clock.next_deadline().unwrap_or(u64::MAX));
         if !self.reported {
             if let Some(up) = self.up_since_us {
-                until = until.min(up + TIME_US);
+                until = until.min(up + TIME_WAIT_US);
             } else if self.address6.is_some() {
-                until = until.min(self.address6_since_us + ALONE_US);
+                until = until.min(self.address6_since_us + IPV6_ONLY_WAIT_US);
             }
         }
         until
     }
 
-    /// Sleeps until something comes or is due.
+    /// Blocks until an event or the next deadline.
     fn wait(&mut self) {
         let now = now_us();
         let left_us = self.next_deadline(now).saturating_sub(now).min(3_600_000_000);
@@ -348,12 +349,12 @@ impl Keeper {
             .collect();
         match poll(&mut fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {}
-            Err(_) => std::thread::sleep(std::time::Duration::from_micros(LOOK_US)),
+            Err(_) => std::thread::sleep(std::time::Duration::from_micros(SCAN_US)),
         }
     }
 }
 
-/// The primary: the one it is as long as it has a lease, else the one that got its lease first.
+/// Keeps the current primary while it has a lease, else picks the device that got its lease first.
 fn choose(now: Option<u32>, leased: impl Iterator<Item = (u32, u64)> + Clone) -> Option<u32> {
     now.filter(|index| leased.clone().any(|(other, _)| other == *index))
         .or_else(|| leased.min_by_key(|(_, order)| *order).map(|(index, _)| index))
@@ -381,7 +382,7 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     abi::file::replace(path, text.as_bytes())
 }
 
-/// One line to PID 1; nobody listens after boot.
+/// Prints the report line for PID 1, which reads it only during boot.
 fn report(line: &str) {
     let mut out = std::io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -389,7 +390,8 @@ fn report(line: &str) {
 
 fn seed() -> u64 {
     let mut bytes = [0; 8];
-    // Not yet initialised early in a boot without an entropy source: better than no answer at all.
+    // Early in a boot without an entropy source the generator is not seeded. Weak bytes are better
+    // than none here.
     let flags = rustix::rand::GetRandomFlags::NONBLOCK | rustix::rand::GetRandomFlags::INSECURE;
     let _ = rustix::rand::getrandom(&mut bytes[..], flags);
     u64::from_ne_bytes(bytes) ^ now_us()

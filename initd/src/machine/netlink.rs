@@ -17,13 +17,14 @@ const CHANGES: u32 = 0x1 | 0x100;
 /// Messages drained in one go; the rest makes the next poll return at once.
 const DRAIN_MAX: usize = 1024;
 
-/// Hears that links or IPv6 addresses have changed. What exactly is looked up in /sys and /proc.
+/// Receives notifications that links or IPv6 addresses have changed. The details are read from /sys
+/// and /proc.
 #[derive(Debug)]
 pub(super) struct Listener(OwnedFd);
 
 impl Listener {
     /// # Errors
-    /// [`Error::Sys`] when the kernel gives no such socket.
+    /// [`Error::Sys`] if the socket cannot be opened.
     pub(super) fn open() -> Result<Self> {
         let fail = |e: Errno| Error::sys("listen", "rtnetlink", e);
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -37,18 +38,18 @@ impl Listener {
         self.0.as_fd()
     }
 
-    /// Forgets what waits. Whether there was anything, or more than the kernel kept.
+    /// Discards queued notifications. Returns whether there were any, or the queue overflowed.
     pub(super) fn drain(&self) -> bool {
-        let mut news = false;
+        let mut changed = false;
         for _ in 0..DRAIN_MAX {
             let mut message = [0; 512];
             match recv(&self.0, &mut message[..], RecvFlags::DONTWAIT) {
-                Ok(_) | Err(Errno::NOBUFS) => news = true,
+                Ok(_) | Err(Errno::NOBUFS) => changed = true,
                 Err(Errno::INTR) => {}
                 Err(_) => break,
             }
         }
-        news
+        changed
     }
 }
 

@@ -2,46 +2,46 @@
 //!
 //! ```text
 //! Early ─▶ Coldplug ─▶ NetUp ─▶ State ─┬▶ Running ⇄ Degraded ─┐
-//!                                      └▶ Maintenance ────────┤ (nothing configured: still on the mesh)
+//!                                      └▶ Maintenance ────────┤ (no configuration, but reachable)
 //!                                                             ▼
 //!             Ended(Off|Reboot|Halt|Kexec) ◀─ Unmounting ◀─ Killing ◀─ Draining
 //! ```
 //!
-//! Invariants: no event leads back from the way down to the way up; every state of the way down has a
-//! deadline, so that a machine told to go off goes off; a phase that fails on the way up is remembered as a
-//! fault and passed, because a node that is reachable can be repaired and one that halts cannot.
+//! Invariants: no event leads from shutdown back to boot. Every shutdown phase has a deadline, so a
+//! shutdown always completes. A boot phase that fails is recorded as a fault and the boot
+//! continues, because a reachable node can be repaired and a halted one cannot.
 
 use std::collections::BTreeSet;
 
-/// How long Draining may take when nobody says otherwise.
+/// The default drain timeout.
 pub const DRAIN_US: u64 = 30_000_000;
-/// How long everything may take to end, SIGTERM and SIGKILL together.
+/// The timeout for terminating all processes, covering both SIGTERM and SIGKILL.
 pub const KILL_US: u64 = 8_000_000;
 /// How long sync and unmount may take before the machine goes off regardless.
 pub const UNMOUNT_US: u64 = 20_000_000;
 
-/// Where a machine is.
+/// The phase of a machine's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
     /// Mounts, cgroups, console, limits.
     Early,
-    /// Modules for the devices that are there.
+    /// Modules for the devices present at boot.
     Coldplug,
     /// Link, carrier, address, host name.
     NetUp,
-    /// Clock, entropy, the place that outlives a reboot.
+    /// Clock, entropy and the state directory.
     State,
     Running,
-    /// The agent is down or something failed on the way up; it goes on.
+    /// The agent is down or a boot phase failed; the machine keeps running.
     Degraded,
-    /// No configuration: an operator must bring one.
+    /// There is no configuration; an operator must supply one.
     Maintenance,
-    /// No new work; pods are asked to end.
+    /// No new pods start, and running ones are stopped.
     Draining,
     Killing,
-    /// File systems are synced and let go.
+    /// File systems are synced and unmounted.
     Unmounting,
-    /// The last thing this kernel does.
+    /// The final action of this kernel.
     Ended(Power),
 }
 
@@ -83,14 +83,14 @@ impl Phase {
         STILL.into_iter().chain(ended).find(|phase| phase.name() == name)
     }
 
-    /// Told to end, or ended.
+    /// Whether a shutdown has begun or finished.
     #[must_use]
     pub fn is_way_down(self) -> bool {
         matches!(self, Self::Draining | Self::Killing | Self::Unmounting | Self::Ended(_))
     }
 }
 
-/// What ends a machine.
+/// The kind of shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Power {
     Off,
@@ -114,7 +114,7 @@ impl Power {
         }
     }
 
-    /// The one of that word.
+    /// The inverse of [`Power::word`].
     #[must_use]
     pub fn by_word(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|power| power.word() == word)
@@ -134,15 +134,15 @@ impl Power {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// The current phase is through; `ok` is false when part of it failed.
+    /// The current phase has finished.
     Done {
-        /// Whether all of it worked.
+        /// False if part of it failed.
         ok: bool,
     },
-    /// There is a node configuration (known when State is through), or there is one now.
+    /// Whether the node has a configuration. Sent after the state phase, and when one arrives.
     Configured(bool),
-    /// What failed in this phase has come right since.
-    Mended(Phase),
+    /// The fault of this phase has cleared.
+    Recovered(Phase),
     AgentUp,
     AgentDown,
     /// An operator, a signal or the power button.
@@ -154,9 +154,9 @@ pub enum Event {
 /// What the shell must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Do the work of this phase, then say [`Event::Done`].
+    /// Run this phase, then send [`Event::Done`].
     Enter(Phase),
-    /// Tell the console and the mesh.
+    /// Report the phase to the console and the cluster.
     Report(Phase),
 }
 
@@ -181,7 +181,7 @@ impl Machine {
             power: Power::Off,
             faults: BTreeSet::new(),
             configured: false,
-            // The agent is given its first chance before anybody calls the machine degraded.
+            // The machine is not degraded before the agent has had a chance to start.
             agent_up: true,
             drain_us,
             deadline_us: None,
@@ -193,18 +193,18 @@ impl Machine {
         self.phase
     }
 
-    /// How long Draining may take from now on.
+    /// Changes the drain timeout.
     pub fn set_drain(&mut self, drain_us: u64) {
         self.drain_us = drain_us;
     }
 
-    /// What ends it, once it is told to.
+    /// The kind of shutdown that was requested.
     #[must_use]
     pub fn power(&self) -> Power {
         self.power
     }
 
-    /// Phases that failed on the way up.
+    /// The boot phases that failed.
     pub fn faults(&self) -> impl Iterator<Item = Phase> {
         self.faults.iter().copied()
     }
@@ -215,7 +215,7 @@ impl Machine {
         self.deadline_us
     }
 
-    /// Takes one event; appends what must be done.
+    /// Handles one event and appends the resulting actions.
     pub fn step(&mut self, now_us: u64, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Done { ok } => self.done(now_us, ok, out),
@@ -223,7 +223,7 @@ impl Machine {
                 self.configured = yes;
                 self.settle(out);
             }
-            Event::Mended(phase) => {
+            Event::Recovered(phase) => {
                 self.faults.remove(&phase);
                 self.settle(out);
             }
@@ -259,7 +259,7 @@ impl Machine {
         }
     }
 
-    /// A first wish drains; a second one, whatever it says, does not wait for the drain.
+    /// The first request drains. A second one, of any kind, skips the drain.
     fn shutdown(&mut self, now_us: u64, power: Power, out: &mut Vec<Action>) {
         match self.phase {
             Phase::Killing | Phase::Unmounting => self.power = power,
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_up_is_one_line_and_a_failed_phase_is_passed() {
+    fn boot_is_linear_and_continues_after_a_failed_phase() {
         assert_eq!(booted(true, true).phase(), Phase::Running);
         assert_eq!(booted(true, false).phase(), Phase::Maintenance);
         let m = booted(false, true);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_down_ends_even_if_nothing_answers() {
+    fn shutdown_completes_even_if_nothing_responds() {
         let mut m = booted(true, true);
         let mut out = Vec::new();
         m.step(10, Event::Shutdown(Power::Reboot), &mut out);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_wish_does_not_wait_and_is_the_one_that_counts() {
+    fn a_second_shutdown_request_skips_the_drain_and_wins() {
         let mut m = booted(true, false);
         run(&mut m, &[Event::Shutdown(Power::Reboot), Event::Shutdown(Power::Off)]);
         assert_eq!(m.phase(), Phase::Killing);

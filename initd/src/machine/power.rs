@@ -1,6 +1,7 @@
-//! The way down: everything is told to end, then killed; file systems are let go; the machine ends.
+//! Shutdown: terminates and kills all processes, unmounts the file systems and powers off or
+//! reboots.
 
-use super::{console::say, mounts, phase::Power};
+use super::{console::log, mounts, phase::Power};
 use rustix::{
     process::{Pid, Signal, WaitOptions, kill_process, waitpid},
     system::{RebootCommand, reboot},
@@ -12,18 +13,19 @@ use std::{
 
 /// How long processes have between SIGTERM and SIGKILL.
 const TERM_MS: u64 = 2_000;
-/// How long killed processes have to be gone; one stuck in the kernel must not keep the machine on.
+/// How long to wait for killed processes. One that is stuck in the kernel must not block the
+/// shutdown.
 const KILL_MS: u64 = 3_000;
-/// Most processes told in one round; the rest is caught by `cgroup.kill`.
+/// The most processes signalled in one round; `cgroup.kill` catches the rest.
 const PROCESSES_MAX: usize = 65_536;
 
-/// Kills, unmounts, ends, in one go. For a PID 1 that is not `init::main`, after pods have been drained.
+/// Performs a whole shutdown, for a PID 1 other than `init::main`. Pods should be drained first.
 pub fn halt(power: Power) -> ! {
-    say!("{}: ending what still runs", power.name());
+    log!("{}: terminating the remaining processes", power.name());
     end_processes();
-    say!("{}: letting file systems go", power.name());
-    // Its own thread of time: sync(2) waits for a dead disk for ever. Memory-only machines have nothing to sync.
-    if let Ok(thread) = std::thread::Builder::new().spawn(let_file_systems_go) {
+    log!("{}: unmounting file systems", power.name());
+    // sync(2) blocks forever on a dead disk, so it runs on a thread with a timeout.
+    if let Ok(thread) = std::thread::Builder::new().spawn(sync_and_unmount) {
         let start = Instant::now();
         while !thread.is_finished() && start.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(5));
@@ -32,37 +34,38 @@ pub fn halt(power: Power) -> ! {
     end(power)
 }
 
-/// Everything is gone and unmounted: ends the machine.
+/// Powers off or reboots. Everything must be stopped and unmounted.
 pub(super) fn end(power: Power) -> ! {
-    say!("{}: now", power.name());
+    log!("{}: now", power.name());
     let ended = reboot(match power {
         Power::Off => RebootCommand::PowerOff,
         Power::Reboot => RebootCommand::Restart,
         Power::Halt => RebootCommand::Halt,
         Power::Kexec => RebootCommand::Kexec,
     });
-    say!("{}: {}", power.name(), ended.err().map_or_else(String::new, |e| e.to_string()));
+    log!("{}: {}", power.name(), ended.err().map_or_else(String::new, |e| e.to_string()));
     if power == Power::Kexec {
-        // Nothing is loaded after all: the firmware still has the last good one.
+        // kexec failed, so reboot through the firmware into the last good kernel.
         let _ = reboot(RebootCommand::Restart);
     }
-    // No firmware support for it. PID 1 never exits: the kernel would panic.
+    // The firmware does not support the action. PID 1 must not exit, or the kernel would panic.
     let _ = reboot(RebootCommand::Halt);
     loop {
         std::thread::sleep(Duration::from_secs(3600));
     }
 }
 
-/// Sync, then everything unmounted or at least read-only.
-pub(crate) fn let_file_systems_go() {
+/// Syncs, then unmounts every file system or at least makes it read-only.
+pub(crate) fn sync_and_unmount() {
     rustix::fs::sync();
     mounts::unmount_all();
 }
 
-/// Kills every cgroup but PID 1's own: what forks faster than signals come is caught as well.
+/// Kills every cgroup but PID 1's own, which also catches processes that fork faster than they are
+/// signalled.
 pub(crate) fn kill_cgroups() {
     for entry in std::fs::read_dir(mounts::CGROUP_ROOT).into_iter().flatten().flatten() {
-        // PID 1 itself is in there.
+        // PID 1 is in `init`.
         if entry.file_name() != "init" {
             let _ = std::fs::write(entry.path().join("cgroup.kill"), "1");
         }
@@ -75,7 +78,7 @@ fn end_processes() {
         kill_cgroups();
         signal_all(Signal::KILL);
         if !gone_within(KILL_MS) {
-            say!("{} processes would not end", processes().len());
+            log!("{} processes could not be killed", processes().len());
         }
     }
 }

@@ -1,37 +1,38 @@
-//! What a kernel left behind when it died: taken out of the firmware's store, kept with the state.
+//! Moves kernel crash records from the firmware's pstore to the state directory.
 //!
-//! The store is small and some firmware dies of a full one, so records go out of it whether there is a disk or not.
+//! The store is small, and some firmware fails when it is full, so records are removed even without
+//! a state disk.
 
-use super::console::say;
+use super::console::log;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-/// Where the kernel shows them (Documentation/admin-guide/pstore-blk.rst).
+/// See Documentation/admin-guide/pstore-blk.rst.
 const STORE: &str = "/sys/fs/pstore";
-/// Most records taken in one boot.
+/// The most records moved in one boot.
 const RECORDS_MAX: usize = 64;
-/// Most of one record.
+/// Longer records are truncated.
 const RECORD_BYTES_MAX: u64 = 256 << 10;
-/// Boots whose records are kept.
+/// Records are kept for this many boots.
 const BOOTS_MAX: usize = 16;
-/// All that is kept.
+/// The total size of the kept records.
 const KEPT_BYTES_MAX: u64 = 8 << 20;
 
-/// Moves what there is to `state/pstore/<now_s>/`, and says so.
+/// Moves all records to `state/pstore/<now_s>/` and logs that.
 pub(super) fn harvest(state: &Path, now_s: u64) {
     let kept = state.join("pstore");
     match take(Path::new(STORE), &kept, now_s) {
         Ok(0) => {}
-        Ok(n) => say!("pstore: {n} records of a kernel that died, in {}/{now_s}", kept.display()),
-        Err(e) => say!("pstore: {e}"),
+        Ok(n) => log!("pstore: {n} records of a kernel crash, in {}/{now_s}", kept.display()),
+        Err(e) => log!("pstore: {e}"),
     }
 }
 
 fn take(store: &Path, kept: &Path, now_s: u64) -> io::Result<usize> {
     let mut names: Vec<PathBuf> = match fs::read_dir(store) {
         Ok(entries) => entries.flatten().map(|e| e.path()).filter(|p| p.is_file()).collect(),
-        // No such file system.
+        // The kernel has no pstore.
         Err(_) => return Ok(0),
     };
     if names.is_empty() {
@@ -48,17 +49,17 @@ fn take(store: &Path, kept: &Path, now_s: u64) -> io::Result<usize> {
         fs::File::open(path)?.take(RECORD_BYTES_MAX).read_to_end(&mut bytes)?;
         let file = fs::File::create(into.join(name))?;
         io::Write::write_all(&mut &file, &bytes)?;
-        // Kept first, then let go.
+        // The copy must be durable before the original is deleted.
         file.sync_all()?;
         fs::remove_file(path)?;
         taken += 1;
     }
-    forget(kept)?;
+    prune(kept)?;
     Ok(taken)
 }
 
-/// Drops the oldest boots until what is kept fits. The last one stays.
-fn forget(kept: &Path) -> io::Result<()> {
+/// Deletes the oldest boots until the rest fits the limits. The newest always stays.
+fn prune(kept: &Path) -> io::Result<()> {
     let mut boots: Vec<(u64, PathBuf, u64)> = fs::read_dir(kept)?
         .flatten()
         .filter_map(|e| Some((e.file_name().to_str()?.parse().ok()?, e.path(), bytes(&e.path()))))
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_kept_then_let_go_and_the_oldest_forgotten() {
+    fn records_are_moved_and_the_oldest_are_pruned() {
         let dir = std::env::temp_dir().join(format!("quelea-pstore-{}", std::process::id()));
         let (store, kept) = (dir.join("store"), dir.join("kept"));
         fs::create_dir_all(&store).expect("store");
@@ -103,7 +104,7 @@ mod tests {
         assert_eq!(fs::read_dir(&kept).expect("kept").count(), BOOTS_MAX);
         assert!(!kept.join("3").exists() && kept.join("4").exists());
         assert_eq!(fs::read(kept.join("19/dmesg-efi-1")).expect("record"), b"Oops 19");
-        // A size that does not fit.
+        // This exceeds the total size.
         fs::write(kept.join("18/big"), vec![0; KEPT_BYTES_MAX as usize]).expect("big");
         fs::write(store.join("dmesg-efi-1"), "last").expect("record");
         take(&store, &kept, 20).expect("take");

@@ -1,40 +1,41 @@
-//! SMBIOS: labels and the identity that a machine's maker or owner wrote into its firmware. Pure.
+//! Parses labels and the system UUID from the SMBIOS table. No IO.
 //!
 //! ```text
-//! quelea:label=KEY=VALUE       an OEM string (type 11); QEMU: -smbios type=11,value=quelea:label=rack=a3
+//! quelea:label=KEY=VALUE    an OEM string (type 11)
+//!                           QEMU: -smbios type=11,value=quelea:label=rack=a3
 //! ```
 //!
-//! Source: DMTF DSP0134 §6.1.2, §6.1.3 (text strings), §7.2 (system), §7.12 (OEM strings). The bytes come from firmware
-//! and are often wrong: what does not fit ends the reading, and what was read before it counts.
+//! Source: DMTF DSP0134 §6.1.2, §6.1.3 (text strings), §7.2 (system), §7.12 (OEM strings). Firmware
+//! tables are often malformed: parsing stops at the first error and keeps what it has read.
 
 use super::cmdline::{LABELS_MAX, label_is_valid};
 
 /// Largest table read; the rest is ignored. Servers have 4 to 20 kB.
-pub const TABLE_BYTES_MAX: usize = 256 << 10;
-/// Most structures looked at.
+pub(crate) const TABLE_BYTES_MAX: usize = 256 << 10;
+/// Further structures are ignored.
 const STRUCTURES_MAX: usize = 4096;
 /// Longest string taken; longer ones are ignored.
 const STRING_BYTES_MAX: usize = 255;
-/// How an OEM string that is ours begins.
+/// The prefix of an OEM string that holds a label.
 const LABEL_PREFIX: &str = "quelea:label=";
 
 const SYSTEM: u8 = 1;
 const OEM_STRINGS: u8 = 11;
 const END_OF_TABLE: u8 = 127;
 
-/// What is ours in a table.
+/// The values that a node takes from the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Firmware {
+pub(crate) struct Firmware {
     /// `key=value` labels in order, at most [`LABELS_MAX`].
-    pub labels: Vec<String>,
-    /// The system's UUID in the order of its text form, unjudged.
-    pub uuid: Option<[u8; 16]>,
+    pub(crate) labels: Vec<String>,
+    /// The system's UUID in the byte order of its text form, not validated.
+    pub(crate) uuid: Option<[u8; 16]>,
 }
 
 impl Firmware {
     /// Reads a structure table (`/sys/firmware/dmi/tables/DMI`).
     #[must_use]
-    pub fn parse(table: &[u8]) -> Self {
+    pub(crate) fn parse(table: &[u8]) -> Self {
         let mut found = Self::default();
         let mut rest = table.get(..TABLE_BYTES_MAX).unwrap_or(table);
         for _ in 0..STRUCTURES_MAX {
@@ -81,7 +82,7 @@ impl Structure<'_> {
     }
 }
 
-/// The first structure and what follows it. A structure without its end is none.
+/// Splits off the first structure. An unterminated one yields `None`.
 fn next(bytes: &[u8]) -> Option<(Structure<'_>, &[u8])> {
     let (kind, len) = (*bytes.first()?, usize::from(*bytes.get(1)?));
     // Type, length, handle.
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_broken_ends_the_reading_and_keeps_what_was_read() {
+    fn parsing_stops_at_an_error_and_keeps_earlier_values() {
         let good = structure(OEM_STRINGS, &[1], &["quelea:label=a=b"]);
         for bad in [
             &[OEM_STRINGS, 3, 0, 0, 0, 0][..],
@@ -159,12 +160,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..2048)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..2048)) {
             let _ = Firmware::parse(&bytes);
         }
 
         #[test]
-        fn damage_is_survived(at in 0usize..200, to: u8, cut in 0usize..200) {
+        fn a_corrupted_table_does_not_panic(at in 0usize..200, to: u8, cut in 0usize..200) {
             let mut table = system([7; 16]);
             table.extend(structure(OEM_STRINGS, &[2], &["quelea:label=a=b", "quelea:label=c=d"]));
             if let Some(byte) = table.get_mut(at) {
@@ -177,7 +178,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_written_is_read(uuid: [u8; 16], keys in proptest::collection::vec("[a-z]{1,8}=[a-z0-9]{1,8}", 0..8)) {
+        fn labels_round_trip(uuid: [u8; 16], keys in proptest::collection::vec("[a-z]{1,8}=[a-z0-9]{1,8}", 0..8)) {
             let strings: Vec<String> = keys.iter().map(|key| format!("quelea:label={key}")).collect();
             let strings: Vec<&str> = strings.iter().map(String::as_str).collect();
             let mut table = structure(OEM_STRINGS, &[1], &strings);

@@ -1,49 +1,54 @@
-//! The time by SNTP, without IO: whom to ask when, which answers to believe, and what to do to the clock.
+//! An SNTP client without IO: schedules queries, validates replies and decides how to adjust the
+//! clock.
 //!
-//! - An answer counts only when it echoes the 64 random bits that the question has in place of a time (so nothing
-//!   about this clock leaves the machine), comes from a synchronised server, and is plausible.
-//! - Before the machine runs, a clock that is off by more than [`STEP_US`] is stepped at the first answer; later only
-//!   when two answers in a row agree, from two servers where there are two. Anything less is slewed by the kernel.
-//! - SNTP is not authenticated: whoever owns the path can lie. What bounds a lie is [`Client::new`]'s floor (no time
-//!   before the image was made), [`HORIZON_US`] after it, and the second answer.
+//! - A reply counts only if it echoes the query's 64 random bits, comes from a synchronised server,
+//!   and is plausible. The random bits replace the transmit time, so the local time is not
+//!   disclosed.
+//! - During boot, a clock that is off by more than [`STEP_US`] is stepped at the first reply. Later
+//!   that takes two agreeing replies in a row, from two servers if there are two. The kernel slews
+//!   smaller offsets.
+//! - SNTP is not authenticated, so an attacker on the path can lie. The lie is bounded by
+//!   [`Client::new`]'s floor (the image's build time), by [`HORIZON_US`] after it, and by the
+//!   second reply.
 //!
 //! Source: RFC 5905 §7.3 and §14, RFC 4330 §5.
 
 use std::net::SocketAddr;
 
-/// An offset larger than this is stepped, a smaller one slewed; also the kernel's own limit (adjtimex(2)).
+/// An offset larger than this is stepped, a smaller one slewed; also the kernel's own limit
+/// (adjtimex(2)).
 pub(super) const STEP_US: i64 = 500_000;
 /// Bytes of a packet without extensions.
 pub(super) const PACKET_BYTES: usize = 48;
-/// Shortest and longest time between questions, as powers of two seconds.
+/// The bounds of the poll interval, as powers of two seconds.
 const POLL_EXP_MIN: u32 = 6;
 const POLL_EXP_MAX: u32 = 10;
-/// How long an answer may take. One that takes longer says too little.
-const ANSWER_US: u64 = 1_000_000;
-/// How soon a second opinion is asked for.
-const SUSPECT_US: u64 = 16_000_000;
-/// Two opinions agree when they differ by less.
+/// A slower reply is too imprecise to use.
+const REPLY_TIMEOUT_US: u64 = 1_000_000;
+/// The delay before the query that confirms a large offset.
+const CONFIRM_US: u64 = 16_000_000;
+/// Two offsets agree if they differ by less.
 const AGREE_US: i64 = 100_000;
-/// An offset below this is a clock that keeps time: asked less often.
+/// Below this offset the clock is stable, and the poll interval grows.
 const GOOD_US: i64 = 10_000;
-/// Root distance a server may have: half its root delay and its root dispersion.
+/// The largest acceptable root distance: half the server's root delay plus its root dispersion.
 const DISTANCE_US_MAX: i64 = 1_000_000;
-/// No time later than this after the image was made: 20 years.
+/// A time more than 20 years after the image's build time is rejected.
 const HORIZON_US: i64 = 20 * 366 * 86_400 * 1_000_000;
 /// Seconds between 1900 and 1970.
 const NTP_EPOCH_S: i64 = 2_208_988_800;
 
-/// A question to send.
+/// A query to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ask {
+pub(super) struct Query {
     pub(super) server: SocketAddr,
     pub(super) packet: [u8; PACKET_BYTES],
 }
 
-/// What an answer asks for. Offsets are to be added to the clock.
+/// How to adjust the clock after a reply. Offsets are added to the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deed {
-    /// Let the kernel slew; `poll_exp` is how often it will hear.
+pub(super) enum Adjustment {
+    /// Let the kernel slew the clock; `poll_exp` tells it the update interval.
     Slew {
         offset_us: i64,
         poll_exp: u32,
@@ -51,27 +56,27 @@ pub(super) enum Deed {
     Step {
         offset_us: i64,
     },
-    /// Nothing yet: so large an offset needs a second answer.
-    Doubt {
+    /// Do nothing yet: an offset this large needs a second reply.
+    Unconfirmed {
         offset_us: i64,
     },
 }
 
-/// Why an answer is not believed.
+/// Why a reply is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// Nobody was asked, somebody else was, or it does not echo the question. The question stands.
-    Unasked,
+    /// The reply does not match the pending query, if there is one. The query stays pending.
+    Unsolicited,
     /// Not a server's packet of version 3 or 4.
-    Form,
-    /// The server says it has no time itself.
+    Malformed,
+    /// The server reports that it is not synchronised.
     Unsynchronised,
-    /// "Do not ask me again" (DENY, RSTR): it is not.
+    /// A kiss-o'-death (DENY, RSTR). The server is not queried again.
     Denied,
     Rate,
-    /// It is too far from its own source of time.
+    /// The server's root distance is too large.
     Distance,
-    /// Its times contradict each other, or it took too long.
+    /// The timestamps contradict each other, or the reply took too long.
     Delay,
     /// A time before this image was made, or decades after.
     Implausible,
@@ -80,12 +85,12 @@ pub(super) enum Refusal {
 impl Refusal {
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::Unasked => "not an answer to what was asked",
-            Self::Form => "not a server's answer",
+            Self::Unsolicited => "not an answer to what was asked",
+            Self::Malformed => "not a server's answer",
             Self::Unsynchronised => "it has no time itself",
-            Self::Denied => "it wants no questions from here",
+            Self::Denied => "the server denies access",
             Self::Rate => "asked too often",
-            Self::Distance => "too far from its own source",
+            Self::Distance => "the server's root distance is too large",
             Self::Delay => "late, or its times contradict each other",
             Self::Implausible => "a time before this image was made or decades after",
         }
@@ -93,30 +98,31 @@ impl Refusal {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct PendingQuery {
     server: usize,
     nonce: u64,
     wall_us: i64,
     sent_us: u64,
 }
 
-/// The client. `now_us` is monotonic, `wall_us` microseconds since 1970 by the clock that is to be set.
+/// The client. `now_us` is monotonic; `wall_us` is the Unix time of the clock being set.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// With whether it wants no more questions.
+    /// Each with a flag for whether it has denied access.
     servers: Vec<(SocketAddr, bool)>,
     at: usize,
     floor_us: i64,
     poll_exp: u32,
     next_us: u64,
-    asked: Option<Asked>,
+    pending: Option<PendingQuery>,
     suspect_us: Option<i64>,
     misses: u32,
     synced: bool,
 }
 
 impl Client {
-    /// Asks these servers, in turns when one does not answer. No time before `floor_s` (since 1970) is believed.
+    /// Queries these servers, moving on when one does not reply. A Unix time before `floor_s` is
+    /// rejected.
     pub(super) fn new(servers: &[SocketAddr], floor_s: i64, now_us: u64) -> Self {
         Self {
             servers: servers.iter().map(|at| (*at, false)).collect(),
@@ -124,29 +130,29 @@ impl Client {
             floor_us: floor_s.clamp(0, i64::from(u32::MAX)) * 1_000_000,
             poll_exp: POLL_EXP_MIN,
             next_us: now_us,
-            asked: None,
+            pending: None,
             suspect_us: None,
             misses: 0,
             synced: false,
         }
     }
 
-    /// Whether any answer has been believed.
+    /// Whether any reply has been accepted.
     pub(super) fn is_synced(&self) -> bool {
         self.synced
     }
 
-    /// When [`Client::timer`] is due; `None` when there is nobody to ask.
+    /// When [`Client::timer`] is due; `None` without a usable server.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.servers.iter().any(|(_, denied)| !denied).then_some(self.next_us)
     }
 
-    /// Gives up on an unanswered question and asks the next one. `nonce` is random.
-    pub(super) fn timer(&mut self, now_us: u64, wall_us: i64, nonce: u64) -> Option<Ask> {
+    /// Gives up on an unanswered query and returns the next one. `nonce` must be random.
+    pub(super) fn timer(&mut self, now_us: u64, wall_us: i64, nonce: u64) -> Option<Query> {
         if self.next_deadline().is_none_or(|at| now_us < at) {
             return None;
         }
-        if self.asked.take().is_some() {
+        if self.pending.take().is_some() {
             self.miss(now_us);
             if self.next_us > now_us {
                 return None;
@@ -155,36 +161,36 @@ impl Client {
         let count = self.servers.len();
         let server = (0..count).map(|n| (self.at + n) % count).find(|n| !self.servers[*n].1)?;
         self.at = server;
-        self.asked = Some(Asked { server, nonce, wall_us, sent_us: now_us });
-        self.next_us = now_us + ANSWER_US;
+        self.pending = Some(PendingQuery { server, nonce, wall_us, sent_us: now_us });
+        self.next_us = now_us + REPLY_TIMEOUT_US;
         let mut packet = [0; PACKET_BYTES];
         // Leap 0, version 4, mode 3 (client).
         packet[0] = 4 << 3 | 3;
         packet[40..].copy_from_slice(&nonce.to_be_bytes());
-        Some(Ask { server: self.servers[server].0, packet })
+        Some(Query { server: self.servers[server].0, packet })
     }
 
-    /// Judges what came from `from`. `before_running`: nothing depends on the clock yet.
+    /// Handles a packet from `from`. `before_running` means that nothing depends on the clock yet.
     pub(super) fn answer(
         &mut self,
         now_us: u64,
         from: SocketAddr,
         bytes: &[u8],
         before_running: bool,
-    ) -> Result<Deed, Refusal> {
-        let asked = self.asked.ok_or(Refusal::Unasked)?;
-        let server = self.servers.get(asked.server).map(|(at, _)| *at);
-        let packet = Packet::read(bytes).ok_or(Refusal::Unasked)?;
-        if server != Some(from) || packet.originate != asked.nonce {
-            return Err(Refusal::Unasked);
+    ) -> Result<Adjustment, Refusal> {
+        let pending = self.pending.ok_or(Refusal::Unsolicited)?;
+        let server = self.servers.get(pending.server).map(|(at, _)| *at);
+        let packet = Packet::read(bytes).ok_or(Refusal::Unsolicited)?;
+        if server != Some(from) || packet.originate != pending.nonce {
+            return Err(Refusal::Unsolicited);
         }
-        // From here on it is the server that was asked, or somebody who sees its packets.
-        self.asked = None;
-        match self.offset(now_us, &asked, &packet) {
+        // The sender is the queried server, or can see its packets.
+        self.pending = None;
+        match self.offset(now_us, &pending, &packet) {
             Ok(offset_us) => Ok(self.decide(now_us, offset_us, before_running)),
             Err(why) => {
                 match why {
-                    Refusal::Denied => self.servers[asked.server].1 = true,
+                    Refusal::Denied => self.servers[pending.server].1 = true,
                     Refusal::Rate => self.poll_exp = POLL_EXP_MAX,
                     _ => {}
                 }
@@ -197,9 +203,9 @@ impl Client {
         }
     }
 
-    fn offset(&self, now_us: u64, asked: &Asked, packet: &Packet) -> Result<i64, Refusal> {
+    fn offset(&self, now_us: u64, pending: &PendingQuery, packet: &Packet) -> Result<i64, Refusal> {
         if packet.mode != 4 || !(3..=4).contains(&packet.version) {
-            return Err(Refusal::Form);
+            return Err(Refusal::Malformed);
         }
         if packet.stratum == 0 {
             return Err(match &packet.reference {
@@ -219,28 +225,31 @@ impl Client {
         if transmitted < self.floor_us || transmitted > self.floor_us.saturating_add(HORIZON_US) {
             return Err(Refusal::Implausible);
         }
-        let took = i64::try_from(now_us.saturating_sub(asked.sent_us)).unwrap_or(i64::MAX);
+        let took = i64::try_from(now_us.saturating_sub(pending.sent_us)).unwrap_or(i64::MAX);
         let held = transmitted.saturating_sub(received);
-        // Both clocks are read in steps: a millisecond of contradiction is none.
-        if held < 0 || held > took.saturating_add(1000) || now_us > asked.sent_us + ANSWER_US {
+        // Both clocks have limited resolution, so a millisecond of contradiction is tolerated.
+        if held < 0
+            || held > took.saturating_add(1000)
+            || now_us > pending.sent_us + REPLY_TIMEOUT_US
+        {
             return Err(Refusal::Delay);
         }
         // ((T2 - T1) + (T3 - T4)) / 2, with T4 = T1 + what passed on the monotonic clock.
-        let there = received.saturating_sub(asked.wall_us);
-        let back = transmitted.saturating_sub(asked.wall_us.saturating_add(took));
+        let there = received.saturating_sub(pending.wall_us);
+        let back = transmitted.saturating_sub(pending.wall_us.saturating_add(took));
         Ok(there / 2 + back / 2)
     }
 
-    fn decide(&mut self, now_us: u64, offset_us: i64, before_running: bool) -> Deed {
+    fn decide(&mut self, now_us: u64, offset_us: i64, before_running: bool) -> Adjustment {
         self.misses = 0;
         let small = offset_us.saturating_abs() <= STEP_US;
         let agrees =
             self.suspect_us.is_some_and(|other| other.saturating_sub(offset_us).abs() < AGREE_US);
         if !small && !agrees && (!before_running || self.synced) {
             self.suspect_us = Some(offset_us);
-            self.next_us = now_us + SUSPECT_US;
+            self.next_us = now_us + CONFIRM_US;
             self.turn();
-            return Deed::Doubt { offset_us };
+            return Adjustment::Unconfirmed { offset_us };
         }
         self.suspect_us = None;
         self.synced = true;
@@ -251,13 +260,14 @@ impl Client {
         };
         self.next_us = now_us + self.poll_us();
         if small {
-            Deed::Slew { offset_us, poll_exp: self.poll_exp }
+            Adjustment::Slew { offset_us, poll_exp: self.poll_exp }
         } else {
-            Deed::Step { offset_us }
+            Adjustment::Step { offset_us }
         }
     }
 
-    /// No answer, or none to believe: the next server, at once as long as there is one that was not tried.
+    /// After a missing or rejected reply, moves to the next server, at once if that one has not
+    /// been tried.
     fn miss(&mut self, now_us: u64) {
         self.misses = self.misses.saturating_add(1);
         self.turn();
@@ -316,10 +326,11 @@ impl Packet {
     }
 }
 
-/// Microseconds since 1970. The 32 bits of seconds wrap in 2036: the era is the one that starts at the floor.
+/// Microseconds since 1970. The 32 bits of seconds wrap in 2036: the era is the one that starts at
+/// the floor.
 fn unix_us(ntp: u64, floor_us: i64) -> i64 {
     let mut seconds = i64::try_from(ntp >> 32).unwrap_or(0) - NTP_EPOCH_S;
-    // A day of grace, so that a time shortly before the floor is seen as what it is.
+    // One day of tolerance keeps a time shortly before the floor in the same era.
     while seconds < floor_us / 1_000_000 - 86_400 {
         seconds += 1 << 32;
     }

@@ -1,8 +1,8 @@
-//! State: who the machine is, what time it is at least, randomness, and memory where no disk is.
+//! The state boot phase: host name, a lower bound for the clock, and entropy.
 
 use super::{
     cmdline::{Cmdline, hostname_is_valid},
-    console::say,
+    console::log,
     netd, read,
 };
 use rustix::{
@@ -11,14 +11,15 @@ use rustix::{
 };
 use std::time::{Duration, Instant};
 
-/// `floor_s=<unix seconds>`: when the kernel in this image was built. No clock may be before that.
+/// Holds `floor_s=<unix seconds>`, the build time of the image's kernel. An earlier clock is wrong.
 const IMAGE_FILE: &str = "/etc/quelea/image";
 /// A host name given with the node's files.
 const HOSTNAME_FILE: &str = "/etc/quelea/hostname";
-/// How long the boot waits for randomness. Keys are made after this; a machine without any says so.
+/// How long the boot waits for entropy, which key generation needs. A timeout is reported as a
+/// fault.
 const ENTROPY_MS: u64 = 5_000;
 
-/// Does all of it. Returns what failed, a sentence each.
+/// Runs the phase and returns a sentence for each failure.
 pub(super) fn settle(cmdline: &Cmdline, from_network: Option<&str>) -> Vec<String> {
     hostname(cmdline, from_network);
     clock_floor(&read(IMAGE_FILE));
@@ -38,7 +39,7 @@ fn hostname(cmdline: &Cmdline, from_network: Option<&str>) {
         .find(|name| hostname_is_valid(name))
         .map_or_else(fallback_hostname, str::to_owned);
     if let Err(e) = rustix::system::sethostname(name.as_bytes()) {
-        say!("state: host name {name}: {e}");
+        log!("state: host name {name}: {e}");
     }
 }
 
@@ -50,22 +51,22 @@ fn fallback_hostname() -> String {
     )
 }
 
-/// Certificates and records are dated: a clock with a flat battery must not start in 1970.
+/// Certificates and records have dates, so a clock with a flat battery must not start in 1970.
 fn clock_floor(image: &str) {
     let Some(floor_s) = floor(image) else { return };
     let now = clock_gettime(ClockId::Realtime);
     if now.tv_sec < floor_s {
-        say!(
+        log!(
             "state: the clock stands {} s before this image was made; set to that",
             floor_s - now.tv_sec
         );
         if let Err(e) = clock_settime(ClockId::Realtime, Timespec { tv_sec: floor_s, tv_nsec: 0 }) {
-            say!("state: set the clock: {e}");
+            log!("state: set the clock: {e}");
         }
     }
 }
 
-/// The day the image was made, in seconds since 1970; 0 when it does not say.
+/// The image's build time in Unix seconds; 0 if it is unknown.
 pub(super) fn image_floor_s() -> i64 {
     floor(&read(IMAGE_FILE)).unwrap_or(0)
 }

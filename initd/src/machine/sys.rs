@@ -1,4 +1,4 @@
-//! The system calls of this half that rustix has no safe form for, and those that give rights up.
+//! System calls for which rustix has no safe wrapper, and those that drop privileges.
 #![allow(unsafe_code)]
 
 use rustix::{
@@ -16,7 +16,7 @@ use rustix::{
 pub(super) fn packet_socket(device_index: u32) -> Result<OwnedFd, Errno> {
     let every_protocol = u16::try_from(libc::ETH_P_ALL).unwrap_or(3).to_be();
     let index = i32::try_from(device_index).map_err(|_| Errno::NODEV)?;
-    // Protocol 0: nothing is received before the bind names device and protocol together.
+    // With protocol 0, nothing is received until `bind` sets the device and the protocol together.
     let socket = socket_with(
         AddressFamily::PACKET,
         SocketType::RAW,
@@ -47,9 +47,9 @@ pub(super) fn packet_socket(device_index: u32) -> Result<OwnedFd, Errno> {
     }
 }
 
-/// Hands the kernel an offset of at most half a second to work off, and says that the clock follows somebody who is
-/// asked every 2^`poll_exp` seconds (adjtimex(2); the values are those systemd-timesyncd uses). Whether the kernel calls its
-/// clock synchronised after that.
+/// Has the kernel slew an offset of at most half a second, with updates expected every 2^`poll_exp`
+/// seconds (adjtimex(2); the values are those of systemd-timesyncd). Returns whether the kernel
+/// then considers its clock synchronised.
 ///
 /// # Errors
 /// `EPERM` without `CAP_SYS_TIME`.
@@ -62,7 +62,7 @@ pub(super) fn slew(offset_us: i64, poll_exp: u32) -> Result<bool, Errno> {
         | libc::ADJ_MAXERROR
         | libc::ADJ_ESTERROR
         | libc::ADJ_MICRO;
-    // Without STA_UNSYNC: that clears it.
+    // Leaving out STA_UNSYNC clears that flag.
     timex.status = libc::STA_PLL;
     timex.offset = offset_us;
     timex.constant = i64::from(poll_exp.saturating_sub(4));
@@ -74,10 +74,10 @@ pub(super) fn slew(offset_us: i64, poll_exp: u32) -> Result<bool, Errno> {
     Ok(state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0)
 }
 
-/// Keeps of root's rights those over the network and the clock, for good.
+/// Permanently drops all capabilities except those for the network and the clock.
 ///
 /// # Errors
-/// That of capset(2) or prctl(2).
+/// The errno of capset(2) or prctl(2).
 pub(super) fn keep_network_rights() -> Result<(), Errno> {
     let keep = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW | CapabilitySet::SYS_TIME;
     set_no_new_privs(true)?;
@@ -94,7 +94,8 @@ fn done(result: libc::c_long) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Sets a watchdog's timeout; returns the one it has taken, in seconds (linux/watchdog.h).
+/// Sets a watchdog's timeout and returns the one that the driver chose, in seconds
+/// (linux/watchdog.h).
 pub(super) fn watchdog_timeout(device: impl AsFd, timeout_s: i32) -> Result<i32, Errno> {
     // `_IOWR('W', 6, int)`.
     const WDIOC_SETTIMEOUT: u32 = 0xc004_5706;
@@ -106,7 +107,7 @@ pub(super) fn watchdog_timeout(device: impl AsFd, timeout_s: i32) -> Result<i32,
     Ok(timeout_s)
 }
 
-/// Makes a netlink socket hear a multicast group (netlink(7)).
+/// Subscribes a netlink socket to a multicast group (netlink(7)).
 pub(super) fn join_netlink_group(socket: impl AsFd, group: u32) -> Result<(), Errno> {
     // SAFETY: the pointer is to a live u32 and the length is its size.
     done(libc::c_long::from(unsafe {
@@ -120,7 +121,8 @@ pub(super) fn join_netlink_group(socket: impl AsFd, group: u32) -> Result<(), Er
     }))
 }
 
-/// Loads a kernel for a later `reboot(LINUX_REBOOT_CMD_KEXEC)` (kexec_file_load(2)). One that was loaded is replaced.
+/// Loads a kernel for a later `reboot(LINUX_REBOOT_CMD_KEXEC)` (kexec_file_load(2)). One that was
+/// loaded is replaced.
 pub(super) fn kexec_file_load(
     kernel: impl AsFd,
     initrd: impl AsFd,
@@ -140,7 +142,7 @@ pub(super) fn kexec_file_load(
     })
 }
 
-/// Grows a mounted ext4 to so many blocks of its own size (EXT4_IOC_RESIZE_FS, linux/ext4.h).
+/// Grows a mounted ext4 to this many file system blocks (EXT4_IOC_RESIZE_FS, linux/ext4.h).
 pub(super) fn ext4_resize(root: impl AsFd, blocks: u64) -> Result<(), Errno> {
     // `_IOW('f', 16, __u64)`.
     const EXT4_IOC_RESIZE_FS: u32 = 0x4008_6610;

@@ -1,10 +1,11 @@
-//! Devices that come later: loads their drivers, in a process of its own that sleeps until the kernel speaks.
+//! The hotplug helper process: waits for kernel uevents and loads drivers for new devices.
 //!
-//! PID 1 starts it under the name [`PLUGD`]. It holds no index while nothing happens, so it costs a page or two.
+//! PID 1 starts it under the name [`PLUGD`]. While idle it keeps no module index, so it costs a
+//! page or two.
 
 use super::{
     coldplug::{Coldplug, Report},
-    console::say,
+    console::log,
 };
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -20,35 +21,35 @@ use rustix::{
 use std::{collections::BTreeSet, time::Duration};
 
 /// The name (argv\[0\]) this role runs under.
-pub const PLUGD: &str = "quelea-plugd";
+pub(crate) const PLUGD: &str = "quelea-plugd";
 /// Largest event; the kernel's own limit is 2048 bytes (`UEVENT_BUFFER_SIZE`) and the path.
 const EVENT_BYTES_MAX: usize = 8192;
-/// Different devices taken together; further ones are found by a new look at everything.
+/// The most distinct devices in one batch. A larger batch triggers a full rescan.
 const BATCH_MAX: usize = 256;
-/// How long more of a batch is waited for: a card is several devices.
+/// How long to wait for more events of a batch, since one card adds several devices.
 const QUIET_MS: i64 = 50;
-/// Shortest time between two batches: a device that flaps must not keep a processor busy.
+/// The minimum interval between batches, so that a flapping device cannot keep a CPU busy.
 const PAUSE: Duration = Duration::from_millis(500);
-/// What the kernel keeps for us meanwhile.
+/// The socket's receive buffer.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The role. Returns only when the kernel gives no events.
+/// The helper's entry point. It returns only if uevents are unavailable.
 #[must_use]
-pub fn main() -> i32 {
+pub(crate) fn main() -> i32 {
     let socket = match open() {
         Ok(socket) => socket,
         Err(e) => {
-            say!("hotplug: listen to the kernel: {e}");
+            log!("hotplug: listen to the kernel: {e}");
             return 1;
         }
     };
-    // What appeared between the end of coldplug and now.
-    tell("late", &Coldplug::open().run_quietly());
+    // Devices may have appeared since coldplug.
+    log_report("late", &Coldplug::open().run_quietly());
     loop {
         let mut aliases = BTreeSet::new();
         let whole = gather(&socket, &mut aliases);
         if !whole {
-            tell("lost events", &Coldplug::open().run_quietly());
+            log_report("lost events", &Coldplug::open().run_quietly());
         } else if !aliases.is_empty() {
             let mut coldplug = Coldplug::open();
             let mut sum = Report::default();
@@ -57,16 +58,16 @@ pub fn main() -> i32 {
                 sum.loaded += report.loaded;
                 sum.failed += report.failed;
             }
-            tell("new device", &sum);
-            coldplug.tell_missing(|alias| aliases.contains(alias));
+            log_report("new device", &sum);
+            coldplug.report_missing(|alias| aliases.contains(alias));
         }
         std::thread::sleep(PAUSE);
     }
 }
 
-fn tell(why: &str, report: &Report) {
+fn log_report(why: &str, report: &Report) {
     if report.loaded + report.failed > 0 {
-        say!("hotplug: {why}: {} modules, {} failed", report.loaded, report.failed);
+        log!("hotplug: {why}: {} modules, {} failed", report.loaded, report.failed);
     }
 }
 
@@ -83,7 +84,7 @@ fn open() -> Result<OwnedFd, Errno> {
     Ok(socket)
 }
 
-/// Waits for the first event and takes what follows closely. False when some were lost.
+/// Waits for an event and collects those that follow closely. Returns `false` if events were lost.
 fn gather(socket: &OwnedFd, aliases: &mut BTreeSet<String>) -> bool {
     let mut buffer = [0; EVENT_BYTES_MAX];
     loop {
@@ -139,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_event_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_events_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = added(&bytes);
         }
     }

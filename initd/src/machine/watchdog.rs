@@ -1,7 +1,8 @@
-//! The watchdog device: petted while all is well, so that a machine that hangs is reset by its hardware.
+//! The watchdog device. It is fed while the machine is healthy, so that the hardware resets a
+//! machine that hangs.
 //!
-//! `/dev/watchdog` runs from the moment it is opened (Documentation/watchdog/watchdog-api.rst). It is let go by the
-//! magic close at the very end of an orderly way down; a driver with `nowayout` refuses even that, as it should.
+//! `/dev/watchdog` is armed once it is opened (Documentation/watchdog/watchdog-api.rst). A magic
+//! close disarms it at the very end of a clean shutdown, unless the driver has `nowayout`.
 
 use std::path::Path;
 
@@ -9,13 +10,13 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::cmdline::WatchdogMode;
-use super::console::say;
+use super::console::log;
 use super::{coldplug, read, sys};
 use rustix::fd::OwnedFd;
 
-/// What the device is asked for, in seconds.
+/// The timeout requested from the driver.
 const TIMEOUT_S: i32 = 30;
-/// Longest pause between two pets.
+/// The longest interval between two feeds.
 const PET_MS_MAX: u64 = 5_000;
 /// The second name is that of kernels without the numbered ones.
 const DEVICES: [&str; 2] = ["/dev/watchdog0", "/dev/watchdog"];
@@ -26,32 +27,32 @@ pub(super) struct Watchdog {
     device: Option<OwnedFd>,
     every_ms: u64,
     next_ms: u64,
-    /// Not petted at the moment, and said so.
+    /// Feeding is suspended, and that has been logged.
     starved: bool,
 }
 
 impl Watchdog {
-    /// None: petting does nothing.
+    /// No device: feeding does nothing.
     pub(super) fn none() -> Self {
         Self { device: None, every_ms: PET_MS_MAX, next_ms: 0, starved: false }
     }
 
-    /// Opens what there is, and says what.
+    /// Opens the available device and logs which it is.
     pub(super) fn open(mode: WatchdogMode) -> Self {
         if mode == WatchdogMode::Off {
-            say!("watchdog: off, as told");
+            log!("watchdog: off, as configured");
             return Self::none();
         }
         let there = DEVICES.into_iter().find(|path| Path::new(path).exists());
         if there.is_none() && mode == WatchdogMode::Soft {
             let report = coldplug::Coldplug::open().modprobe("softdog");
             if report.failed > 0 {
-                say!("watchdog: the kernel's own could not be loaded");
+                log!("watchdog: the softdog module could not be loaded");
             }
         }
         let Some(path) = there.or_else(|| DEVICES.into_iter().find(|p| Path::new(p).exists()))
         else {
-            say!("watchdog: no device: a machine that hangs stays so until somebody looks");
+            log!("watchdog: no device: a machine that hangs stays so until somebody looks");
             return Self::none();
         };
         match Self::at(Path::new(path)) {
@@ -59,11 +60,11 @@ impl Watchdog {
                 let identity = read("/sys/class/watchdog/watchdog0/identity");
                 let name = if identity.is_empty() { path } else { identity.trim() };
                 let ms = watchdog.every_ms;
-                say!("watchdog: {name}, petted every {ms} ms");
+                log!("watchdog: {name}, petted every {ms} ms");
                 watchdog
             }
             Err(e) => {
-                say!("watchdog: open {path}: {e}");
+                log!("watchdog: open {path}: {e}");
                 Self::none()
             }
         }
@@ -71,18 +72,18 @@ impl Watchdog {
 
     fn at(path: &Path) -> Result<Self, Errno> {
         let device = rustix::fs::open(path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
-        // A driver that cannot be told has its own; the shortest known is ten seconds.
+        // Some drivers have a fixed timeout; the shortest known is ten seconds.
         let timeout_s = sys::watchdog_timeout(&device, TIMEOUT_S).unwrap_or(10).max(1);
         let every_ms = (u64::try_from(timeout_s).unwrap_or(1) * 1000 / 4).min(PET_MS_MAX);
         Ok(Self { device: Some(device), every_ms, next_ms: 0, starved: false })
     }
 
-    /// When it is due; `None` without a device.
+    /// When the next feed is due; `None` without a device.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.device.as_ref().map(|_| self.next_ms)
     }
 
-    /// Pets it when it is due and `fresh`.
+    /// Feeds the watchdog if that is due and `fresh` is set.
     pub(super) fn tend(&mut self, now_ms: u64, fresh: bool) {
         let Some(device) = &self.device else { return };
         if now_ms < self.next_ms {
@@ -96,12 +97,12 @@ impl Watchdog {
         if self.starved == fresh {
             self.starved = !fresh;
             if self.starved {
-                say!("watchdog: not petted while the agent hangs");
+                log!("watchdog: not petted while the agent hangs");
             }
         }
     }
 
-    /// Lets it go: the last thing before the machine ends.
+    /// Disarms the watchdog as the last step of a shutdown.
     pub(super) fn disarm(&mut self) {
         if let Some(device) = self.device.take() {
             let _ = rustix::io::write(&device, b"V");
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_petted_when_due_and_fresh_and_let_go_at_the_end() {
+    fn is_fed_when_due_and_healthy_and_disarmed_at_the_end() {
         let path = std::env::temp_dir().join(format!("quelea-watchdog-{}", std::process::id()));
         std::fs::write(&path, "").expect("file");
         let mut dog = Watchdog::at(&path).expect("open");

@@ -1,4 +1,4 @@
-//! What others need for the same packets.
+//! Measures other tunnels with the same traffic.
 
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use super::support::{MTU, Space, eventually, ip_output};
 use super::{Way, iperf, median, netns, report};
 
-/// Datagrams of 64 bytes a second: what every way here carries without loss.
+/// A rate of 64-byte datagrams that every transport here carries without loss.
 const DATAGRAMS_PER_S: u32 = 20_000;
 
 /// CPU seconds of a process, of all its threads.
@@ -17,11 +17,12 @@ pub(super) fn cpu_s(pid: u32) -> f64 {
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-/// What a round carries: by a slow way less.
+/// The bytes transferred per round; a slow transport gets fewer.
 const GB: [&str; 2] = ["-n", "2G"];
 const GB_SLOW: [&str; 2] = ["-n", "100M"];
 
-/// Two machines on one switch, as this overlay's are, a pod on each, and programs that carry packets between these.
+/// Two machines on one switch with a pod each, like the overlay's setup, and the tunnel processes
+/// between the pods.
 struct Lab {
     /// Kept so that its bridge stays.
     _switch: Space,
@@ -158,7 +159,8 @@ fn wireguard() -> Option<(Lab, Way)> {
     Some((lab, way))
 }
 
-/// CPU time of all who carry them, a GB and a small packet, taking turns.
+/// Measures the CPU time of all involved processes per GB and per small packet, alternating between
+/// transports.
 pub(super) fn cost(rounds: u32, seconds: u32, pod: Way, service: Way) {
     let others: Vec<(Lab, Way)> = [floor(), wireguard()].into_iter().flatten().collect();
     let ways: Vec<&Way> = [&pod, &service].into_iter().chain(others.iter().map(|o| &o.1)).collect();
@@ -166,9 +168,9 @@ pub(super) fn cost(rounds: u32, seconds: u32, pod: Way, service: Way) {
     let seconds = seconds.to_string();
     let small: [&str; 7] = ["-u", "-l", "64", "-b", &rate, "-t", &seconds];
     for (test, unit) in [("gb", "s/GB"), ("packet", "us")] {
-        // A small packet tells of the overlay alone.
+        // Small packets are measured for the overlay only.
         let ways = if test == "gb" { &ways[..] } else { &ways[..2] };
-        // What differs is a hundredth of a small packet's cost: that needs more rounds to be seen.
+        // The difference is about 1 % of a small packet's cost, so it takes more rounds to show.
         let rounds = if test == "gb" { rounds } else { 2 * rounds };
         let mut costs: Vec<Vec<f64>> = ways.iter().map(|_| Vec::new()).collect();
         for round in 0..rounds {

@@ -1,4 +1,4 @@
-//! ICMP errors (RFC 792, RFC 4443): who gets one, and its bytes.
+//! Builds ICMP errors (RFC 792, RFC 4443) and decides when one may be sent.
 
 use std::net::IpAddr;
 
@@ -6,18 +6,18 @@ use crate::wire::{
     self, Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, fill_ipv4_checksum, fold, pseudo_sum, sum_words,
 };
 
-/// ICMP errors a second; more are counted and not sent.
-pub const ERRORS_PER_S_MAX: u32 = 200;
-/// ICMP errors at once.
-pub const ERRORS_BURST: u32 = 50;
+/// The rate limit for ICMP errors; further ones are counted and not sent.
+pub(crate) const ERRORS_PER_S_MAX: u32 = 200;
+/// The burst size of that limit.
+pub(crate) const ERRORS_BURST: u32 = 50;
 /// Largest error for IPv4 (RFC 1812) and IPv6 (the least MTU).
 const ERROR4_MAX_BYTES: usize = 576;
 const ERROR6_MAX_BYTES: usize = 1_280;
 const TTL: u8 = 64;
 
-/// What to tell the sender.
+/// The kind of error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The destination's node is known, but no such pod runs there.
     NoHost,
     /// No node has the destination's prefix.
@@ -28,7 +28,6 @@ pub enum Reason {
     TimeExceeded,
     /// Larger than this MTU.
     TooBig {
-        /// Bytes.
         mtu: u16,
     },
 }
@@ -57,9 +56,9 @@ impl Reason {
     }
 }
 
-/// Writes the error about `packet` (parsed as `inner`) from `gateway` into `out`. `None` where none may be sent: about ICMP errors, later fragments, and
-/// sources that are no single host.
-pub fn error<'a>(
+/// Writes the error about `packet` (parsed as `inner`) from `gateway` into `out`. `None` where none
+/// may be sent: about ICMP errors, later fragments, and sources that are no single host.
+pub(crate) fn error<'a>(
     reason: Reason,
     inner: &Inner,
     packet: &[u8],
@@ -110,7 +109,8 @@ pub fn error<'a>(
 fn is_icmp_error(inner: &Inner, packet: &[u8]) -> bool {
     let kind = packet.get(inner.header_len).copied();
     match inner.protocol {
-        // Echo request and reply, and timestamps, are no errors; a missing type byte is treated as one.
+        // Echo request and reply, and timestamps, are no errors; a missing type byte is treated as
+        // one.
         PROTOCOL_ICMP => !matches!(kind, Some(0 | 8 | 13 | 14)),
         PROTOCOL_ICMPV6 => !matches!(kind, Some(128..)),
         _ => false,

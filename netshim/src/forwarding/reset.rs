@@ -1,4 +1,4 @@
-//! TCP resets (RFC 9293, 3.10.7.1): what ends a connection for its client at once instead of after minutes.
+//! TCP resets (RFC 9293, 3.10.7.1), so that a client fails at once instead of timing out.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,8 +8,9 @@ const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 const TTL: u8 = 64;
 
-/// The answer to a segment of a connection that nobody has. `None` for what is no TCP over IPv4, and for resets.
-pub fn answer(inner: &Inner, packet: &[u8]) -> Option<[u8; 40]> {
+/// The reset for a segment of an unknown connection. Returns `None` for resets and for anything but
+/// TCP over IPv4.
+pub(crate) fn answer(inner: &Inner, packet: &[u8]) -> Option<[u8; 40]> {
     let (IpAddr::V4(source), IpAddr::V4(destination)) = (inner.source, inner.destination) else {
         return None;
     };
@@ -30,8 +31,9 @@ pub fn answer(inner: &Inner, packet: &[u8]) -> Option<[u8; 40]> {
     Some(segment(way, 0, Some(next)))
 }
 
-/// A reset with this number, which the receiver expects next (RFC 5961), or which acknowledges what it has sent.
-pub fn segment(
+/// Builds a reset with the sequence number that the receiver expects (RFC 5961), or one that
+/// acknowledges its data.
+pub(crate) fn segment(
     (from, to): ((Ipv4Addr, u16), (Ipv4Addr, u16)),
     sequence: u32,
     acknowledges: Option<u32>,
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resets_are_summed_and_numbered() {
+    fn resets_have_valid_checksums_and_sequence_numbers() {
         let (from, to) = ((Ipv4Addr::new(10, 0, 0, 1), 80), (Ipv4Addr::new(10, 0, 0, 2), 999));
         let mut packet = segment((to, from), 5, None);
         for (flags, sequence, acknowledges) in [(0x02, 0, 6), (0x10, 77, 0)] {

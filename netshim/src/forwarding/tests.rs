@@ -128,7 +128,7 @@ fn spoofed_sources_are_refused() {
 }
 
 #[test]
-fn what_came_from_a_peer_is_not_forwarded_again() {
+fn packets_from_a_peer_are_not_relayed() {
     for to in ["100.64.3.2", "100.64.2.2", "8.8.8.8", "100.64.9.9"] {
         assert_eq!(decide(PEER, "100.64.2.2", to), Verdict::Drop(DropReason::NotMine), "{to}");
     }
@@ -147,7 +147,7 @@ fn martian_destinations_are_dropped() {
 }
 
 #[test]
-fn senders_learn_why() {
+fn undeliverable_packets_get_the_right_icmp_error() {
     let refused = |why, reason| Verdict::Refuse(why, reason);
     assert_eq!(
         decide(POD, "100.64.1.2", "100.64.1.200"),
@@ -298,9 +298,9 @@ fn pings_get_errors_and_fragments_do_not() {
 }
 
 proptest! {
-    /// No packet from anyone is passed on with a source that is not the sender's.
+    /// A forwarded packet always has a source address that its sender owns.
     #[test]
-    fn forwarded_sources_are_true(from in 0u8..4, s: [u8; 4], d: [u8; 4], narrow: bool, ttl: u8, len in 20usize..3_000) {
+    fn forwarded_sources_belong_to_the_sender(from in 0u8..4, s: [u8; 4], d: [u8; 4], narrow: bool, ttl: u8, len in 20usize..3_000) {
         let near = |a: [u8; 4]| if narrow { [100, 64, a[2] % 5, a[3] % 6] } else { a };
         let (s, d) = (Ipv4Addr::from(near(s)), Ipv4Addr::from(near(d)));
         let from = match from { 0 => POD, 1 => End::Host, 2 => PEER, _ => End::Peer(PeerId(3)) };

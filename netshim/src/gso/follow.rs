@@ -1,13 +1,14 @@
-//! Segments that follow each other: the second one of a large packet goes where the first one went, and nobody asks again.
+//! A fast path for consecutive segments: each reuses the routing and policy decision for the
+//! previous one.
 
-use super::{Layout, Meta, PACKET_MAX_BYTES, Part, PeerId, Rebuild, TCP_PSH, tcp_fields};
+use super::{Coalescer, Layout, Meta, PACKET_MAX_BYTES, Part, PeerId, TCP_PSH, tcp_fields};
 
-/// Headers that are longer are looked at each time: IPv6 and TCP with timestamps have 72 bytes.
+/// Longer headers take the slow path. IPv6 with TCP timestamps needs 72 bytes.
 const SEEN_BYTES: usize = 80;
 
-/// The headers of a segment as its peer sent them, before anybody changed an address.
+/// A segment's headers as the peer sent them, before address translation.
 #[derive(Debug, Clone, Copy)]
-pub struct OriginalHeaders {
+pub(crate) struct OriginalHeaders {
     from: PeerId,
     bytes: [u8; SEEN_BYTES],
     /// Zero where the next segment may differ.
@@ -15,8 +16,9 @@ pub struct OriginalHeaders {
 }
 
 impl OriginalHeaders {
-    /// What the next segment is compared with. `None` if this is none of a large packet, or too short to tell.
-    pub fn of(from: PeerId, meta: Meta, packet: &[u8]) -> Option<Self> {
+    /// The pattern for the next segment. Returns `None` if this packet is not a segment, or is too
+    /// short.
+    pub(crate) fn of(from: PeerId, meta: Meta, packet: &[u8]) -> Option<Self> {
         if meta.part == Part::Whole {
             return None;
         }
@@ -49,17 +51,24 @@ impl OriginalHeaders {
     }
 }
 
-impl Rebuild {
-    /// Remembers how the segment that was taken last had come.
-    pub fn remember(&mut self, seen: Option<OriginalHeaders>) {
+impl Coalescer {
+    /// Records the original headers of the last accepted segment.
+    pub(crate) fn remember(&mut self, seen: Option<OriginalHeaders>) {
         if let Some(open) = &mut self.state {
             open.seen = seen.and_then(|seen| seen.masked(&open.layout, open.ipv4));
         }
     }
 
-    /// Takes a packet that lies at `at` in the receive buffer if it is the next segment of the open one: same peer, same large packet, same headers.
-    /// Whatever was decided about the last one holds for it. Gives the sequence number behind it, 0 for UDP.
-    pub fn follow(&mut self, from: PeerId, meta: Meta, packet: &[u8], at: usize) -> Option<u32> {
+    /// Accepts the packet at `at` in the receive buffer if it continues the current one: same peer,
+    /// same large packet, same headers. The previous decision then applies to it too. Returns the
+    /// next sequence number, or 0 for UDP.
+    pub(crate) fn follow(
+        &mut self,
+        from: PeerId,
+        meta: Meta,
+        packet: &[u8],
+        at: usize,
+    ) -> Option<u32> {
         let open = self.state.as_mut()?;
         let seen = open.seen.as_ref()?;
         let headers = open.layout.headers;

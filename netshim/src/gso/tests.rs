@@ -50,7 +50,7 @@ fn header(ipv4: bool, tcp: bool, gso_size: u16) -> VnetHdr {
 }
 
 /// Splits, and lays the segments into one buffer as a receiver would find them.
-fn split(large: &Large, packet: &[u8]) -> (Vec<u8>, Vec<Range<usize>>) {
+fn split(large: &LargePacket, packet: &[u8]) -> (Vec<u8>, Vec<Range<usize>>) {
     let mut buffer = vec![0xee; 5];
     let mut ranges = Vec::new();
     for index in 0..large.count() {
@@ -76,7 +76,7 @@ fn flat(joined: &CoalescedPacket, buffer: &[u8]) -> Vec<u8> {
 
 /// Pushes as the engine does; gives all that was finished.
 fn push(
-    rebuild: &mut Rebuild,
+    coalescer: &mut Coalescer,
     part: Part,
     index: usize,
     bytes: &[u8],
@@ -84,19 +84,19 @@ fn push(
     done: &mut Vec<CoalescedPacket>,
 ) {
     let inner = Inner::parse(bytes).expect("a segment is a valid packet");
-    if rebuild.push(TO, meta(part, index), &inner, bytes, at) == PushResult::NotNow {
-        done.extend(rebuild.finish().cloned());
-        assert_eq!(rebuild.push(TO, meta(part, index), &inner, bytes, at), PushResult::Taken);
+    if coalescer.push(TO, meta(part, index), &inner, bytes, at) == PushResult::NotNow {
+        done.extend(coalescer.finish().cloned());
+        assert_eq!(coalescer.push(TO, meta(part, index), &inner, bytes, at), PushResult::Taken);
     }
 }
 
 fn join(buffer: &[u8], ranges: &[Range<usize>], part: Part) -> Vec<CoalescedPacket> {
-    let mut rebuild = Rebuild::default();
+    let mut coalescer = Coalescer::default();
     let mut done = Vec::new();
     for (index, range) in ranges.iter().enumerate() {
-        push(&mut rebuild, part, index, &buffer[range.clone()], range.start, &mut done);
+        push(&mut coalescer, part, index, &buffer[range.clone()], range.start, &mut done);
     }
-    done.extend(rebuild.finish().cloned());
+    done.extend(coalescer.finish().cloned());
     done
 }
 
@@ -104,16 +104,16 @@ fn join(buffer: &[u8], ranges: &[Range<usize>], part: Part) -> Vec<CoalescedPack
 fn a_lost_segment_costs_one() {
     let packet = packet(true, true, 5_000, TCP_PSH | 0x10);
     let inner = Inner::parse(&packet).unwrap();
-    let large = Large::parse(&header(true, true, 1_000), &inner, &packet).unwrap();
+    let large = LargePacket::parse(&header(true, true, 1_000), &inner, &packet).unwrap();
     let (buffer, mut ranges) = split(&large, &packet);
     ranges.remove(2);
-    let mut rebuild = Rebuild::default();
+    let mut coalescer = Coalescer::default();
     let mut done = Vec::new();
     for (at, range) in ranges.iter().enumerate() {
         let index = if at < 2 { at } else { at + 1 };
-        push(&mut rebuild, Part::Tcp, index, &buffer[range.clone()], range.start, &mut done);
+        push(&mut coalescer, Part::Tcp, index, &buffer[range.clone()], range.start, &mut done);
     }
-    done.extend(rebuild.finish().cloned());
+    done.extend(coalescer.finish().cloned());
     let counts: Vec<_> = done.iter().map(|j| j.payloads.len()).collect();
     assert_eq!(counts, [2, 2]);
     assert_eq!(done[1].head[20 + 13], TCP_PSH | 0x10, "the end keeps its flags");
@@ -123,7 +123,7 @@ fn a_lost_segment_costs_one() {
 type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
 
 #[test]
-fn strangers_are_not_joined() {
+fn unrelated_packets_are_not_coalesced() {
     let first = packet(true, true, 1_000, 0x10);
     let inner = Inner::parse(&first).unwrap();
     let base = |change: Change| {
@@ -132,9 +132,9 @@ fn strangers_are_not_joined() {
         change(&mut next);
         fill_ipv4_checksum(&mut next, 20);
         let inner2 = Inner::parse(&next).unwrap();
-        let mut rebuild = Rebuild::default();
-        assert_eq!(rebuild.push(TO, meta(Part::Tcp, 0), &inner, &first, 0), PushResult::Taken);
-        rebuild.push(TO, meta(Part::Tcp, 1), &inner2, &next, 2_000)
+        let mut coalescer = Coalescer::default();
+        assert_eq!(coalescer.push(TO, meta(Part::Tcp, 0), &inner, &first, 0), PushResult::Taken);
+        coalescer.push(TO, meta(Part::Tcp, 1), &inner2, &next, 2_000)
     };
     assert_eq!(base(&|_| {}), PushResult::Taken, "the control joins");
     let differs: [Change; 7] = [
@@ -155,11 +155,11 @@ fn strangers_are_not_joined() {
 }
 
 #[test]
-fn headers_that_lie_are_refused() {
+fn inconsistent_headers_are_rejected() {
     let tcp = packet(true, true, 3_000, 0x10);
     let udp = packet(true, false, 3_000, 0);
     let six = packet(false, true, 3_000, 0x10);
-    let parse = |h: VnetHdr, p: &[u8]| Large::parse(&h, &Inner::parse(p).unwrap(), p);
+    let parse = |h: VnetHdr, p: &[u8]| LargePacket::parse(&h, &Inner::parse(p).unwrap(), p);
     let good = header(true, true, 1_000);
     assert!(parse(good, &tcp).is_some());
     for bad in [
@@ -190,7 +190,7 @@ fn headers_that_lie_are_refused() {
 }
 
 #[test]
-fn an_open_checksum_is_finished_right() {
+fn a_partial_checksum_is_completed_correctly() {
     for (ipv4, tcp) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut p = packet(ipv4, tcp, 333, 0x18);
         let inner = Inner::parse(&p).unwrap();
@@ -207,60 +207,59 @@ fn an_open_checksum_is_finished_right() {
 }
 
 proptest! {
-    /// What is split and joined again is the packet it was.
     #[test]
     fn split_and_join_are_inverse(ipv4: bool, tcp: bool, payload in 1usize..20_000, size in 200u16..1_400, push: bool) {
         let flags = if push { TCP_PSH | 0x10 } else { 0x10 };
         let packet = packet(ipv4, tcp, payload, flags);
         let inner = Inner::parse(&packet).unwrap();
-        let large = Large::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
+        let large = LargePacket::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
         let (buffer, ranges) = split(&large, &packet);
         let part = if tcp { Part::Tcp } else { Part::Udp };
         let joined = join(&buffer, &ranges, part);
         prop_assert_eq!(joined.len(), 1);
         prop_assert_eq!(flat(&joined[0], &buffer), packet);
-        let again = Large::parse(&joined[0].header, &inner, &flat(&joined[0], &buffer));
+        let again = LargePacket::parse(&joined[0].header, &inner, &flat(&joined[0], &buffer));
         prop_assert_eq!(again.map_or(1, |l| l.count()), ranges.len());
     }
 
-    /// What is taken as the next segment without a look is joined as it would have been with one, also after a change on the way.
+    /// The fast path coalesces exactly like the slow path, also after address translation.
     #[test]
-    fn followers_are_joined_as_if_looked_at(
+    fn the_fast_path_matches_the_slow_path(
         ipv4: bool, tcp: bool, payload in 1usize..20_000, size in 200u16..1_400, push: bool,
         changed in proptest::option::of((0usize..80, 0u8..8, 1usize..8)), lost in 0usize..40,
     ) {
         let flags = if push { TCP_PSH | 0x10 } else { 0x10 };
         let packet = packet(ipv4, tcp, payload, flags);
         let inner = Inner::parse(&packet).unwrap();
-        let large = Large::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
+        let large = LargePacket::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
         let (mut buffer, ranges) = split(&large, &packet);
         if let Some((at, bit, segment)) = changed && let Some(range) = ranges.get(segment) && at < range.len() {
             buffer[range.start + at] ^= 1 << bit;
         }
         let part = if tcp { Part::Tcp } else { Part::Udp };
         let joined = |follows: bool| {
-            let (mut rebuild, mut done, mut followed) = (Rebuild::default(), Vec::new(), 0);
+            let (mut coalescer, mut done, mut followed) = (Coalescer::default(), Vec::new(), 0);
             for (index, range) in ranges.iter().enumerate().filter(|(index, _)| *index != lost) {
                 let (bytes, at) = (&buffer[range.clone()], range.start);
                 let meta = meta(part, index);
-                if follows && rebuild.follow(PeerId(3), meta, bytes, at).is_some() {
+                if follows && coalescer.follow(PeerId(3), meta, bytes, at).is_some() {
                     followed += 1;
                     continue;
                 }
-                rebuild.remember(None);
+                coalescer.remember(None);
                 let Some(inner) = Inner::parse(bytes) else { continue };
-                let mut pushed = rebuild.push(TO, meta, &inner, bytes, at);
+                let mut pushed = coalescer.push(TO, meta, &inner, bytes, at);
                 if pushed == PushResult::NotNow {
-                    done.extend(rebuild.finish().cloned());
-                    pushed = rebuild.push(TO, meta, &inner, bytes, at);
+                    done.extend(coalescer.finish().cloned());
+                    pushed = coalescer.push(TO, meta, &inner, bytes, at);
                 }
                 if pushed == PushResult::Taken {
-                    rebuild.remember(OriginalHeaders::of(PeerId(3), meta, bytes));
+                    coalescer.remember(OriginalHeaders::of(PeerId(3), meta, bytes));
                 } else {
-                    done.extend(rebuild.finish().cloned());
+                    done.extend(coalescer.finish().cloned());
                 }
             }
-            done.extend(rebuild.finish().cloned());
+            done.extend(coalescer.finish().cloned());
             (done, followed)
         };
         let ((plain, none), (followed, count)) = (joined(false), joined(true));
@@ -271,12 +270,12 @@ proptest! {
         }
     }
 
-    /// Every segment, its checksum finished, is what a receiver without offloads accepts.
+    /// With its checksum completed, every segment is valid for a receiver without offloads.
     #[test]
     fn segments_are_valid_packets(ipv4: bool, tcp: bool, payload in 1usize..9_000, size in 100u16..1_400) {
         let packet = packet(ipv4, tcp, payload, 0x18);
         let inner = Inner::parse(&packet).unwrap();
-        let large = Large::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
+        let large = LargePacket::parse(&header(ipv4, tcp, size), &inner, &packet).unwrap();
         let (buffer, ranges) = split(&large, &packet);
         for range in ranges {
             let mut segment = buffer[range].to_vec();
@@ -289,13 +288,13 @@ proptest! {
         }
     }
 
-    /// Any bytes with any meta are survived, and what is joined is never longer than what came in.
+    /// Arbitrary bytes and metadata cause no panic, and the output is never longer than the input.
     #[test]
-    fn any_packets_are_survived(
+    fn arbitrary_packets_do_not_panic(
         packets in proptest::collection::vec((any::<u8>(), proptest::collection::vec(any::<u8>(), 0..120), any::<u16>(), 0u8..3), 0..12),
         gso_type: u8, gso_size: u16,
     ) {
-        let mut rebuild = Rebuild::default();
+        let mut coalescer = Coalescer::default();
         let mut total = 0;
         let check = |joined: Option<&CoalescedPacket>, total: usize| assert!(joined.is_none_or(|j| j.len <= total));
         for (frame, bytes, index, part) in packets {
@@ -313,16 +312,16 @@ proptest! {
             let Some(inner) = Inner::parse(&bytes) else { continue };
             let part = [Part::Whole, Part::Tcp, Part::Udp][usize::from(part)];
             let meta = Meta { part, partial_checksum: true, frame, index };
-            if rebuild.push(TO, meta, &inner, &bytes, total) != PushResult::Taken {
-                check(rebuild.finish(), total);
+            if coalescer.push(TO, meta, &inner, &bytes, total) != PushResult::Taken {
+                check(coalescer.finish(), total);
             }
             let vnet = VnetHdr { gso_type, gso_size, ..header(true, inner.protocol == 6, 1) };
-            if let Some(large) = Large::parse(&vnet, &inner, &bytes) {
+            if let Some(large) = LargePacket::parse(&vnet, &inner, &bytes) {
                 let mut out = vec![0; large.segment_len(0)];
                 large.write(&bytes, 0, &mut out).unwrap();
             }
             open_checksum(&inner, &mut bytes);
         }
-        check(rebuild.finish(), total);
+        check(coalescer.finish(), total);
     }
 }

@@ -1,11 +1,12 @@
-//! All nodes' claims to IPv4 prefixes, and which of two claims to one prefix counts.
+//! All nodes' claims to IPv4 prefixes, and conflict resolution.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{PREFIX4_COUNT, hash};
 
-/// The order in which a node tries the prefixes: it follows from its name, and meets each index once.
+/// The order in which a node tries prefixes. It derives from the node's name and visits each index
+/// once.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Probes {
     first: u16,
@@ -27,7 +28,8 @@ impl Probes {
 
     /// The place of this index: the inverse of [`Probes::index`].
     pub(super) fn place(self, index: u16) -> u16 {
-        // Newton's iteration for the inverse modulo 2^16: an odd number is its own inverse modulo 8, each turn doubles the bits.
+        // Newton's iteration for the inverse modulo 2^16: an odd number is its own inverse modulo
+        // 8, and each step doubles the correct bits.
         let inverse = (0..3).fold(self.step, |inverse, _| {
             inverse.wrapping_mul(2u16.wrapping_sub(self.step.wrapping_mul(inverse)))
         });
@@ -35,13 +37,14 @@ impl Probes {
     }
 }
 
-/// The claims as they stand in the map: one a node.
+/// The claims in the map, one per node.
 #[derive(Debug, Clone)]
 pub(super) struct Claims {
-    /// Prefixes that the flock's range has: the lowest indexes.
+    /// The number of prefixes in the cluster's range.
     nodes: u16,
     by_node: BTreeMap<Arc<str>, u16>,
-    /// The claimants to an index, with the place of it in their order; sorted, so that the first is its holder.
+    /// The claimants of each index with its position in their probe order, sorted so that the
+    /// holder is first.
     by_index: BTreeMap<u16, Vec<(u16, Arc<str>)>>,
 }
 
@@ -51,7 +54,7 @@ impl Claims {
         Self { nodes, by_node: BTreeMap::new(), by_index: BTreeMap::new() }
     }
 
-    /// A node's claim is now this one, or gone. Returns what it was.
+    /// Sets or removes a node's claim, and returns the previous one.
     pub(super) fn set(&mut self, node: &str, index: Option<u16>) -> Option<u16> {
         let old = self.by_node.remove(node);
         if let Some(claimants) = old.and_then(|old| self.by_index.get_mut(&old)) {
@@ -87,7 +90,7 @@ impl Claims {
         self.claimants(index).iter().map(|(_, name)| &**name).find(|name| *name != node)
     }
 
-    /// Who holds an index against a claim of `node`.
+    /// The node that wins this index against `node`, if there is one.
     pub(super) fn stronger(&self, node: &str, index: u16) -> Option<&str> {
         let (place, name) = self.claimants(index).iter().find(|(_, name)| &**name != node)?;
         ((*place, &**name) < (Probes::of(node).place(index), node)).then_some(&**name)
@@ -113,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_meets_each_prefix_once_and_knows_its_places() {
+    fn the_probe_order_visits_each_prefix_once_and_is_invertible() {
         for node in ["n1", "n2", "a-longer-name", "z"] {
             let probes = Probes::of(node);
             let mut met = BTreeSet::new();
@@ -125,18 +128,19 @@ mod tests {
         }
     }
 
-    /// In a flock of 1,000 nodes each node in turn is the thief: it claims each prefix where its name is the stronger one, again and
-    /// again, and whom it drives out claims the next free one.
+    /// Each of 1,000 nodes in turn is the attacker. It repeatedly claims every prefix that it can
+    /// win, and each displaced node claims the next free one.
     #[test]
-    fn a_thief_drives_out_few_nodes_whatever_it_claims() {
+    fn a_compromised_node_displaces_few_nodes() {
         let names: Vec<String> = (0..1000).map(|n| format!("node-{n:03}")).collect();
         let mut flock = Claims::new(PREFIX4_COUNT);
-        // Whoever comes later has the lower name, and is so the stronger one: the worst case.
+        // The worst case: each later node has a lower name, and so wins ties.
         for name in names.iter().rev() {
             let index = flock.first_free(name);
             flock.set(name, index);
         }
-        // A claim beats only one that its node tries as late or later: further down a thief's order there is nothing to win.
+        // A claim wins only against a node that probes the prefix at the same position or later, so
+        // the attacker's later positions can be skipped.
         const PLACES: u16 = 50;
         let late = |name: &String| {
             flock.of(name).is_none_or(|at| Probes::of(name).place(at) >= PLACES / 2)
@@ -159,7 +163,7 @@ mod tests {
                 let next = flock.first_free(&victim);
                 flock.set(&victim, next);
                 taken.push((victim, index));
-                // Where the victim is now, the thief may be the stronger one as well.
+                // The attacker may win the victim's new prefix too.
                 place = 0;
             }
             flock.set(thief, None);

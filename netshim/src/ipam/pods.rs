@@ -1,4 +1,4 @@
-//! Which pod has which host number of the node's prefixes.
+//! Allocates pod addresses from the node's prefixes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -6,16 +6,18 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use super::{PodAddr, Prefix4, Prefix6};
 use crate::Error;
 
-/// Pods of one node: host numbers 2 to 254 of its /24 (0 and 255 are misread by old software, 1 is the gateway).
+/// Pods of one node: host numbers 2 to 254 of its /24 (0 and 255 are misread by old software, 1 is
+/// the gateway).
 pub const PODS_MAX: usize = 253;
-/// A released address rests this long, so that a client's stale connection does not meet a stranger.
+/// A released address is quarantined this long, so that a stale connection does not reach a
+/// different pod.
 pub const REUSE_AFTER_US: u64 = 60_000_000;
 
 const FIRST: u8 = 2;
 const LAST: u8 = 254;
 
-/// Hands out pod addresses: first those never used, then the longest released. The IPv6 address carries, above the host number, a
-/// count of allocations, so that it is not used twice.
+/// Allocates unused addresses first, then those released longest ago. An IPv6 address also contains
+/// an allocation counter, so it is never reused.
 #[derive(Debug)]
 pub struct PodAddresses {
     prefix4: Prefix4,
@@ -38,8 +40,8 @@ impl PodAddresses {
         Self { prefix4, prefix6, in_use: BTreeMap::new(), free, generation: 0 }
     }
 
-    /// Marks an address that a running pod has (after a restart of the agent). `false` if it is outside of the prefixes or already in use;
-    /// nothing changes then.
+    /// Marks an address that a running pod has (after a restart of the agent). `false` if it is
+    /// outside of the prefixes or already in use; nothing changes then.
     pub fn restore(&mut self, addr: PodAddr) -> bool {
         let host = addr.ip4.octets()[3];
         let number = low32(addr.ip6);
@@ -56,10 +58,11 @@ impl PodAddresses {
         true
     }
 
-    /// Takes an address.
+    /// Allocates an address.
     ///
     /// # Errors
-    /// [`Error::AddressesExhausted`] when all [`PODS_MAX`] are in use or released less than [`REUSE_AFTER_US`] ago.
+    /// [`Error::AddressesExhausted`] when all [`PODS_MAX`] are in use or released less than
+    /// [`REUSE_AFTER_US`] ago.
     pub fn allocate(&mut self, now_us: u64) -> Result<PodAddr, Error> {
         let free_at_us = match self.free.front() {
             Some(free) if free.from_us <= now_us => None,
@@ -85,7 +88,7 @@ impl PodAddresses {
         Ok(addr)
     }
 
-    /// Gives an address back. `false` if it was not in use.
+    /// Releases an address. Returns `false` if it was not in use.
     pub fn release(&mut self, now_us: u64, addr: PodAddr) -> bool {
         let host = addr.ip4.octets()[3];
         if self.in_use.get(&host) != Some(&addr) {
@@ -96,7 +99,7 @@ impl PodAddresses {
         true
     }
 
-    /// An address that a pod had before this table was made is given after all others.
+    /// Moves an address that was used before this table existed to the end of the free list.
     pub fn give_last(&mut self, ip4: Ipv4Addr) {
         let host = ip4.octets()[3];
         let at = self.free.iter().position(|free| free.host == host);
@@ -107,7 +110,7 @@ impl PodAddresses {
         }
     }
 
-    /// The free addresses in the order in which they are given.
+    /// The free addresses in allocation order.
     pub fn free(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
         self.free.iter().map(|free| self.address4(free.host))
     }

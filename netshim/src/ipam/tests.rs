@@ -83,7 +83,7 @@ fn a_lone_node_gets_its_prefix_after_the_settle_time() {
 }
 
 #[test]
-fn claims_of_others_are_probed_past_though_they_are_weaker() {
+fn claimed_prefixes_are_skipped_even_if_they_could_be_won() {
     let mut rig = Rig::new("n1");
     let order = claims::Probes::of("n1");
     rig.claims(&rival(order.index(0), "n1", false), order.index(0));
@@ -161,7 +161,8 @@ fn a_restarted_node_finds_its_prefix_in_the_map_or_on_its_disk() {
     assert_eq!(rig.step(Input::Synced), [put(78, "n1")]);
 }
 
-/// It was forgotten, and somebody took the free prefix in good faith: who serves there keeps it, whoever ranks better.
+/// While it was forgotten, another node took the free prefix. The current user keeps it, regardless
+/// of rank.
 #[test]
 fn a_forgotten_node_that_returns_gives_way() {
     let mut rig = Rig::new("n1");
@@ -174,7 +175,7 @@ fn a_forgotten_node_that_returns_gives_way() {
     assert_eq!(out[0], Output::Lost { prefix, to: weaker });
     assert_eq!(out[1], put(claims::Probes::of("n1").index(1), "n1"));
 
-    // With its claim in the map it is no newcomer: a thief who claims its prefix meanwhile gets nothing.
+    // With its claim still in the map it keeps its rank, so a weaker claim made meanwhile loses.
     let mut rig = Rig::new("n1");
     rig.ipam.restore(prefix, &mut Vec::new());
     rig.claims(&rival(index, "n1", false), index);
@@ -184,7 +185,7 @@ fn a_forgotten_node_that_returns_gives_way() {
 }
 
 #[test]
-fn a_full_overlay_is_told_once_and_left_when_a_prefix_is_free() {
+fn exhaustion_is_reported_once_and_ends_when_a_prefix_is_free() {
     let mut rig = Rig::new("n1");
     for index in 0..PREFIX4_COUNT {
         rig.claims(&format!("o{index}"), index);
@@ -194,7 +195,7 @@ fn a_full_overlay_is_told_once_and_left_when_a_prefix_is_free() {
 }
 
 #[test]
-fn strange_records_change_nothing() {
+fn invalid_records_change_nothing() {
     let mut rig = Rig::new("n1");
     let body = Claim { index: 1 }.encode();
     let long = key(&"n".repeat(NODE_NAME_MAX_BYTES + 1));
@@ -222,7 +223,7 @@ fn ipv6_prefixes_differ_by_flock_and_node() {
 }
 
 #[test]
-fn pod_addresses_rest_before_reuse() {
+fn pod_addresses_are_quarantined_before_reuse() {
     let mut pods = PodAddresses::new(OVERLAY4.node(5).unwrap(), prefix6(b"f", "n"));
     let first = pods.allocate(0).unwrap();
     assert_eq!(first.ip4.to_string(), "100.64.5.2");
@@ -256,12 +257,12 @@ fn restored_pods_keep_their_addresses() {
 }
 
 /// Revision, writer, body: the order of the map.
-type Versioned = (u64, String, Vec<u8>);
+type MapEntry = (u64, String, Vec<u8>);
 
 /// Nodes that exchange claims through a last-writer-wins map, as `gossip` keeps it.
 struct Flock {
     nodes: Vec<Ipam>,
-    views: Vec<BTreeMap<String, Versioned>>,
+    views: Vec<BTreeMap<String, MapEntry>>,
 }
 
 impl Flock {
@@ -313,7 +314,8 @@ proptest! {
     // Each case walks the whole prefix table several times.
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever the order of messages and timers, the flock ends with one prefix a node, all different.
+    /// Whatever the order of messages and timers, the flock ends with one prefix a node, all
+    /// different.
     #[test]
     fn claims_converge(
         count in 2usize..6,
@@ -361,7 +363,7 @@ proptest! {
     }
 
     #[test]
-    fn any_record_body_is_survived(body in proptest::collection::vec(any::<u8>(), 0..80), key in "p/n[0-9]|.{0,8}") {
+    fn arbitrary_record_bodies_do_not_panic(body in proptest::collection::vec(any::<u8>(), 0..80), key in "p/n[0-9]|.{0,8}") {
         let mut ipam = Ipam::new("n1", b"f", OVERLAY4);
         let mut out = Vec::new();
         ipam.step(0, Input::Synced, &mut out);

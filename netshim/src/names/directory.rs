@@ -1,5 +1,5 @@
-//! What the node knows of apps and their replicas, and what each name means by that. Pure; made anew from the scheduler's view
-//! whenever that has changed, so that there is nothing to keep in step.
+//! A snapshot of apps and replicas, and name resolution against it. No IO. The agent rebuilds it
+//! from the scheduler's view on every change, so there is nothing to keep in sync.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -8,21 +8,21 @@ use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
 
 use crate::addr::Prefix4;
 
-/// The flock's own top-level domain: names in it are never asked outside.
+/// The cluster's own top-level domain. Names in it are never forwarded.
 pub const DOMAIN: &str = "quelea";
-/// An app's address stays until the app is deleted; seconds.
+/// The TTL of a service address, which is stable until the app is deleted.
 const ADDRESS_TTL_S: u32 = 30;
-/// Replicas come and go; seconds.
+/// The TTL of replica addresses, which change at any time.
 const REPLICA_TTL_S: u32 = 0;
 
 /// Apps with their replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Directory {
-    /// Every address of the flock's pods and services; nobody outside is asked who they are.
+    /// The range of all pod and service addresses. Reverse lookups in it are never forwarded.
     pub range: Option<Prefix4>,
     /// By namespace and name.
     pub apps: BTreeMap<(String, String), App>,
-    /// The namespaces of this node's pods, who ask by short names.
+    /// The namespace of each local pod, for resolving short names.
     pub askers: BTreeMap<Ipv4Addr, String>,
 }
 
@@ -35,7 +35,7 @@ pub struct App {
     pub labels: BTreeMap<String, String>,
     /// Its replicas on live nodes.
     pub pods: Vec<Pod>,
-    /// These are replicas of other apps, or addresses outside of the flock.
+    /// The replicas belong to other apps, or are external addresses.
     pub borrowed: bool,
 }
 
@@ -44,24 +44,25 @@ pub struct Pod {
     /// Its slot, or for a daemon its node.
     pub slot: String,
     pub ip: Ipv4Addr,
-    /// Its port, if it is another than the one that is asked.
+    /// Its port, if that differs from the requested one.
     pub port: Option<u16>,
     /// It passes its probes and is not about to leave.
     pub ready: bool,
-    /// It is told to stop and still accepts connections: it is named where no replica is ready.
+    /// It is terminating but still accepts connections. It is returned if no replica is ready.
     pub terminating: bool,
-    /// Its containers run and it is not about to leave: it is named where no other is.
+    /// It is running but not ready. It is returned if there is no other replica.
     pub running: bool,
-    /// It is the one that writes, or one of them, as its probe `primary` says.
+    /// Its `primary` probe succeeds.
     pub primary: bool,
-    /// Its node did not answer of late, and is not given up yet.
+    /// Its node is suspected but not yet declared dead.
     pub suspect: bool,
     /// 0 on this node, 1 in its rack, 2 elsewhere.
     pub distance: u8,
 }
 
 impl Pod {
-    /// Of an app's replicas those with the lowest rank are named. Members of a cluster may each be ready only once they have reached another.
+    /// Only the replicas with the lowest rank are returned. Unready ones are a fallback, because
+    /// peers may need to reach each other to become ready.
     fn rank(&self) -> Option<u8> {
         [self.ready, self.terminating, self.running]
             .iter()
@@ -71,31 +72,31 @@ impl Pod {
     }
 }
 
-/// What a question comes to.
+/// The result of resolving a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Meaning {
-    /// The name exists, with these records of the type asked for; maybe none.
+pub(crate) enum Resolution {
+    /// The name exists, with these records of the requested type, possibly none.
     Records(Vec<(u32, RecordData)>),
     /// There is no such name.
-    Nothing,
-    /// It is not the flock's to say.
-    Outside,
-    /// A name of one label that the flock does not have: the host may find it in its own domains.
+    NxDomain,
+    /// The name is not the cluster's; forward the query.
+    Forward,
+    /// An unknown single-label name; try the host's search domains.
     Short,
 }
 
-/// Whom of an app a name means.
+/// The part of an app that a name selects.
 #[derive(Clone, Copy)]
-enum Whom<'a> {
+enum Selector<'a> {
     All,
-    /// Each replica that is ready; where none is, whoever comes next.
+    /// The ready replicas, or else those of the next rank.
     Best,
     Slot(&'a str),
 }
 
 impl Directory {
-    /// What a name in lower case means to who asks from an address.
-    pub(crate) fn resolve(&self, asker: Ipv4Addr, labels: &[&str], kind: u16) -> Meaning {
+    /// Resolves a lower-case name for the client at this address.
+    pub(crate) fn resolve(&self, client_ip: Ipv4Addr, labels: &[&str], kind: u16) -> Resolution {
         if let [name @ .., "in-addr", "arpa"] = labels {
             return self.reverse(name, kind);
         }
@@ -109,40 +110,42 @@ impl Directory {
             }
             all => (None, all),
         };
-        // All names below it as well, of whatever family, and nobody else is asked (RFC 6761, 6.3).
+        // `localhost` and its subdomains resolve to loopback and are never forwarded (RFC 6761,
+        // 6.3).
         if name.last() == Some(&"localhost") {
             let (v4, v6) =
                 (RecordData::A(Ipv4Addr::LOCALHOST), RecordData::Aaaa(Ipv6Addr::LOCALHOST));
             let all = [(A, v4), (AAAA, v6)].into_iter();
             let asked = all.filter(|(own, _)| kind == *own || kind == ANY);
-            return Meaning::Records(asked.map(|(_, data)| (ADDRESS_TTL_S, data)).collect());
+            return Resolution::Records(asked.map(|(_, data)| (ADDRESS_TTL_S, data)).collect());
         }
-        match self.find(asker, name) {
+        match self.find(client_ip, name) {
             Some((key, app, whom)) => answer(key, app, whom, service, kind),
-            None if ours && name.is_empty() => Meaning::Records(Vec::new()),
-            None if ours || name.len() == 1 && service.is_some() => Meaning::Nothing,
-            None if name.len() == 1 => Meaning::Short,
-            None => Meaning::Outside,
+            None if ours && name.is_empty() => Resolution::Records(Vec::new()),
+            None if ours || name.len() == 1 && service.is_some() => Resolution::NxDomain,
+            None if name.len() == 1 => Resolution::Short,
+            None => Resolution::Forward,
         }
     }
 
     fn find<'a>(
         &'a self,
-        asker: Ipv4Addr,
+        client_ip: Ipv4Addr,
         name: &[&'a str],
-    ) -> Option<(&'a (String, String), &'a App, Whom<'a>)> {
-        let own = self.askers.get(&asker).map_or("default", String::as_str);
-        // No app has an underscore in its name; Compose's services do, and others have those names in their settings.
+    ) -> Option<(&'a (String, String), &'a App, Selector<'a>)> {
+        let own = self.askers.get(&client_ip).map_or("default", String::as_str);
+        // App names have no underscores, but Compose service names do, and other services use those
+        // names.
         let dashed = |name: &str| name.replace('_', "-");
         let app =
             |namespace: &str, app: &str| self.apps.get_key_value(&(dashed(namespace), dashed(app)));
         let of = |(key, app), first: &'a str| {
-            (key, app, if first == "pods" { Whom::Best } else { Whom::Slot(first) })
+            (key, app, if first == "pods" { Selector::Best } else { Selector::Slot(first) })
         };
         match name {
-            [one] => app(own, one).map(|(key, app)| (key, app, Whom::All)),
+            [one] => app(own, one).map(|(key, app)| (key, app, Selector::All)),
             [first, second] => match app(second, first) {
-                Some((key, app)) => Some((key, app, Whom::All)),
+                Some((key, app)) => Some((key, app, Selector::All)),
                 None => app(own, second).map(|found| of(found, first)).filter(exists),
             },
             [first, second, third] => app(third, second).map(|f| of(f, first)).filter(exists),
@@ -150,12 +153,12 @@ impl Directory {
         }
     }
 
-    fn reverse(&self, name: &[&str], kind: u16) -> Meaning {
+    fn reverse(&self, name: &[&str], kind: u16) -> Resolution {
         let octets: Vec<u8> = name.iter().rev().filter_map(|label| label.parse().ok()).collect();
-        let Ok(octets) = <[u8; 4]>::try_from(octets) else { return Meaning::Outside };
+        let Ok(octets) = <[u8; 4]>::try_from(octets) else { return Resolution::Forward };
         let ip = Ipv4Addr::from(octets);
         if !self.range.is_some_and(|range| range.contains(ip)) {
-            return Meaning::Outside;
+            return Resolution::Forward;
         }
         let found = self.apps.iter().find_map(|((namespace, name), app)| {
             if app.address == Some(ip) {
@@ -166,37 +169,37 @@ impl Directory {
         });
         match found {
             Some(name) => records(kind, PTR, || vec![(REPLICA_TTL_S, RecordData::Ptr(name))]),
-            None => Meaning::Nothing,
+            None => Resolution::NxDomain,
         }
     }
 }
 
-/// A slot that no replica has is no name.
-fn exists((_, app, whom): &(&(String, String), &App, Whom<'_>)) -> bool {
+/// A slot name exists only while a replica has that slot.
+fn exists((_, app, whom): &(&(String, String), &App, Selector<'_>)) -> bool {
     match whom {
-        Whom::Slot(slot) => app.pods.iter().any(|pod| pod.slot == *slot),
-        Whom::All | Whom::Best => true,
+        Selector::Slot(slot) => app.pods.iter().any(|pod| pod.slot == *slot),
+        Selector::All | Selector::Best => true,
     }
 }
 
-fn records(kind: u16, has: u16, make: impl FnOnce() -> Vec<(u32, RecordData)>) -> Meaning {
-    Meaning::Records(if kind == has || kind == ANY { make() } else { Vec::new() })
+fn records(kind: u16, has: u16, make: impl FnOnce() -> Vec<(u32, RecordData)>) -> Resolution {
+    Resolution::Records(if kind == has || kind == ANY { make() } else { Vec::new() })
 }
 
 fn answer(
     (namespace, name): &(String, String),
     app: &App,
-    whom: Whom<'_>,
+    whom: Selector<'_>,
     service: Option<(&str, &str)>,
     kind: u16,
-) -> Meaning {
+) -> Resolution {
     let pods: Vec<&Pod> = match whom {
-        Whom::All | Whom::Best => {
+        Selector::All | Selector::Best => {
             let best = app.pods.iter().filter_map(Pod::rank).min();
             app.pods.iter().filter(|pod| best.is_some() && pod.rank() == best).collect()
         }
         // While a slot moves, two replicas may have it.
-        Whom::Slot(slot) => {
+        Selector::Slot(slot) => {
             let of_slot = app.pods.iter().filter(|pod| pod.slot == slot);
             of_slot.min_by_key(|pod| pod.rank().unwrap_or(u8::MAX)).into_iter().collect()
         }
@@ -204,7 +207,7 @@ fn answer(
     if let Some((port, protocol)) = service {
         let port = port.get(1..).and_then(|port| app.ports.get(port));
         let Some(port) = port.filter(|_| matches!(protocol, "_tcp" | "_udp")) else {
-            return Meaning::Nothing;
+            return Resolution::NxDomain;
         };
         let target = |pod: &&Pod| {
             let target = format!("{}.{name}.{namespace}.{DOMAIN}", pod.slot);
@@ -214,17 +217,18 @@ fn answer(
         return records(kind, SRV, || pods.iter().map(target).collect());
     }
     match (kind, whom, app.address) {
-        (A | ANY, Whom::All, Some(address)) => {
-            Meaning::Records(vec![(ADDRESS_TTL_S, RecordData::A(address))])
+        (A | ANY, Selector::All, Some(address)) => {
+            Resolution::Records(vec![(ADDRESS_TTL_S, RecordData::A(address))])
         }
         (TXT, ..) => {
             let label = |(key, value): (&String, &String)| {
                 (REPLICA_TTL_S, RecordData::Txt(format!("{key}={value}")))
             };
-            Meaning::Records(app.labels.iter().map(label).collect())
+            Resolution::Records(app.labels.iter().map(label).collect())
         }
-        // Replicas have IPv6 addresses, but their records do not tell them: the name is there, such an address is not.
-        (AAAA, ..) => Meaning::Records(Vec::new()),
+        // Replicas have IPv6 addresses, but the directory does not list them, so the answer is
+        // empty.
+        (AAAA, ..) => Resolution::Records(Vec::new()),
         _ => records(kind, A, || {
             pods.iter().map(|pod| (REPLICA_TTL_S, RecordData::A(pod.ip))).collect()
         }),
@@ -285,12 +289,12 @@ mod tests {
             RecordData::Srv { port, target, .. } => format!("{port} {target}"),
         };
         match directory().resolve([10, 1, 0, 9].into(), &labels, kind) {
-            Meaning::Records(list) => {
+            Resolution::Records(list) => {
                 list.iter().map(|(_, data)| shown(data)).collect::<Vec<_>>().join(" ")
             }
-            Meaning::Nothing => "nothing".into(),
-            Meaning::Outside => "outside".into(),
-            Meaning::Short => "short".into(),
+            Resolution::NxDomain => "nothing".into(),
+            Resolution::Forward => "outside".into(),
+            Resolution::Short => "short".into(),
         }
     }
 
@@ -302,7 +306,7 @@ mod tests {
             &["pods", "web"],
             A,
         ) {
-            Meaning::Records(list) => list.into_iter().map(|(_, data)| data).collect(),
+            Resolution::Records(list) => list.into_iter().map(|(_, data)| data).collect(),
             _ => Vec::new(),
         };
         let pods = |directory: &mut Directory, ready| {
@@ -316,7 +320,7 @@ mod tests {
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 2].into())]);
         pods(&mut directory, true);
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
-        // Those that run, and not one that is about to leave.
+        // Running replicas are returned, but not one that is about to leave.
         pods(&mut directory, false);
         directory.apps.get_mut(&("shop".into(), "web".into())).unwrap().pods.remove(0);
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
@@ -330,12 +334,12 @@ mod tests {
         for name in [&["the_db"][..], &["the-db"], &["the_db", "shop"]] {
             let found = directory.resolve([10, 1, 0, 9].into(), name, A);
             let address = RecordData::A([10, 60, 0, 3].into());
-            assert_eq!(found, Meaning::Records(vec![(ADDRESS_TTL_S, address)]), "{name:?}");
+            assert_eq!(found, Resolution::Records(vec![(ADDRESS_TTL_S, address)]), "{name:?}");
         }
     }
 
     #[test]
-    fn names_mean_what_the_table_says() {
+    fn names_resolve_as_documented() {
         for (name, kind, means) in [
             ("web", A, "10.60.0.1"),
             ("web.shop", A, "10.60.0.1"),
@@ -355,7 +359,7 @@ mod tests {
             ("db", A, "short"),
             ("db.dev", A, "10.1.0.6"),
             ("0.db.dev", A, "10.1.0.6"),
-            // A namespace called like a top-level domain hides none of its names.
+            // A namespace named like a top-level domain does not shadow that domain.
             ("go.dev", A, "outside"),
             ("pkg.go.dev", A, "outside"),
             ("www.example.org", A, "outside"),

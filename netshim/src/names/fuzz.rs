@@ -1,4 +1,4 @@
-//! Bytes of a fuzzer as questions of pods and as what resolvers say.
+//! Fuzzes the DNS server with queries from pods and replies from upstreams.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -6,7 +6,7 @@ use abi::dns::{Query, UDP_MAX_BYTES};
 
 use super::Directory;
 use super::directory::{App, Pod};
-use super::forward::{Client, Forwarder, Next};
+use super::forward::{Action, Client, Forwarder};
 use super::server::{Answer, answer};
 
 fn directory() -> Directory {
@@ -35,43 +35,46 @@ fn directory() -> Directory {
     }
 }
 
-/// A length byte, a question of that length, and what a resolver says: nothing is answered with more than it asked for, no answer is answered, and who asked
-/// outside hears one answer to his own question.
+/// The input is a length byte, a query of that length, and an upstream's reply. No answer may
+/// exceed the size limit, no reply is answered, and a client of a forwarded query gets one answer
+/// to its own question.
 pub fn names(bytes: &[u8]) {
     let Some((len, rest)) = bytes.split_first() else { return };
     let (question, reply) = rest.split_at(usize::from(*len).min(rest.len()));
     let directory = directory();
-    let asker = SocketAddr::from(([10, 0, 0, 9], 5_353));
+    let client_ip = SocketAddr::from(([10, 0, 0, 9], 5_353));
     for whole in [false, true] {
-        let Answer::Here(said) = answer(&directory, asker.ip(), question, whole) else { continue };
-        assert!(whole || said.len() <= UDP_MAX_BYTES, "{} bytes", said.len());
-        assert!(said.get(..2) == question.get(..2), "for somebody else");
-        let again = answer(&directory, asker.ip(), &said, whole);
-        assert!(matches!(again, Answer::Silence), "two servers would speak for ever");
+        let Answer::Local(response) = answer(&directory, client_ip.ip(), question, whole) else {
+            continue;
+        };
+        assert!(whole || response.len() <= UDP_MAX_BYTES, "{} bytes", response.len());
+        assert!(response.get(..2) == question.get(..2), "for somebody else");
+        let again = answer(&directory, client_ip.ip(), &response, whole);
+        assert!(matches!(again, Answer::Ignore), "two servers would speak for ever");
     }
     // The server forwards nothing else.
     if Query::parse(question).is_err() {
         return;
     }
-    let client = Client { addr: asker, socket: 0 };
+    let client = Client { addr: client_ip, socket: 0 };
     let (mut forwarder, mut out) = (Forwarder::default(), Vec::new());
     let id = [reply.first().copied().unwrap_or(1), reply.get(1).copied().unwrap_or(2)];
     let domains = ["lan".to_owned()];
     let search = (id[0] & 1 != 0).then_some(&domains[..]);
-    forwarder.ask(0, (client, question), id, 2, search, &mut out);
-    let Some(Next::Send { token, query, .. }) = out.pop() else { return };
+    forwarder.forward(0, (client, question), id, 2, search, &mut out);
+    let Some(Action::Send { token, query, .. }) = out.pop() else { return };
     assert!(search.is_some() || query.get(2..) == question.get(2..));
-    for said in [reply, &query] {
-        forwarder.answered(1, (token, 0), said, 2, &mut out);
+    for response in [reply, &query] {
+        forwarder.on_reply(1, (token, 0), response, 2, &mut out);
     }
     for next in out.drain(..) {
-        if let Next::Tell(to, answer) = next {
+        if let Action::Reply(to, answer) = next {
             assert!(to == client && answer.get(..2) == question.get(..2));
         }
     }
-    // It is remembered, given up, or asked anew.
+    // The query is cached, abandoned or retried.
     forwarder.failed(2, (token, 0), 2, &mut out);
-    forwarder.ask(3, (client, question), id, 2, search, &mut out);
+    forwarder.forward(3, (client, question), id, 2, search, &mut out);
     forwarder.timer(u64::MAX / 2, 2, &mut out);
     assert_eq!(forwarder.next_deadline(), None);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use abi::dns::{self, A, RecordData, UDP_MAX_BYTES};
 
 use super::Directory;
-use super::directory::Meaning;
+use super::directory::Resolution;
 
 /// Longer than the name server waits for resolvers.
 const TIMEOUT: Duration = Duration::from_secs(7);
@@ -16,14 +16,14 @@ const TIMEOUT: Duration = Duration::from_secs(7);
 /// The response code and the addresses. The calling thread stays in `netns`.
 ///
 /// # Errors
-/// The name is none, or the name server does not answer.
+/// If the name is invalid or the DNS server does not answer.
 pub fn query(
     netns: BorrowedFd<'_>,
     pod: Ipv4Addr,
     name: &str,
 ) -> io::Result<(&'static str, Vec<Ipv4Addr>)> {
     if !dns::is_name(name) {
-        return Err(io::Error::other("it is no DNS name"));
+        return Err(io::Error::other("it is not a DNS name"));
     }
     crate::sys::enter_netns(netns)?;
     let ([a, b, c, _], socket) = (pod.octets(), UdpSocket::bind((pod, 0))?);
@@ -50,10 +50,10 @@ pub fn query(
 #[must_use]
 pub fn source(directory: &Directory, pod: Ipv4Addr, name: &str) -> &'static str {
     match directory.resolve(pod, &Vec::from_iter(name.split('.')), A) {
-        Meaning::Records(_) | Meaning::Nothing => "the flock's own names",
-        Meaning::Short => {
+        Resolution::Records(_) | Resolution::NxDomain => "the flock's own names",
+        Resolution::Short => {
             "the node's search domains, since no app of the pod's namespace has this name"
         }
-        Meaning::Outside => "the node's resolvers",
+        Resolution::Forward => "the node's resolvers",
     }
 }

@@ -1,6 +1,7 @@
-//! The name server's sockets. Decides nothing but whose turn it is.
+//! The DNS server's sockets and event loop.
 //!
-//! Datagrams are served by one thread. A connection is rare (an answer that did not fit a datagram): each has a short-lived thread.
+//! One thread serves UDP. TCP is rare, needed only for truncated answers, so each connection gets a
+//! short-lived thread.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -17,8 +18,8 @@ use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::directory::Meaning;
-use super::forward::{Client, Forwarder, Next, PATIENCE_US, PENDING_MAX, failed, refused};
+use super::directory::Resolution;
+use super::forward::{Action, CLIENT_TIMEOUT_US, Client, Forwarder, PENDING_MAX, failed, refused};
 use super::resolvers::HostResolvers;
 use super::{Directory, Shelf};
 use crate::forwarding::{NAMES_PORT, RESOLVER};
@@ -27,19 +28,20 @@ use crate::{Error, sys};
 
 const WAKE: Token = Token(0);
 const TCP: Token = Token(1);
-/// Tokens of the sockets for datagrams are this, plus their number.
+/// A UDP socket's token is this plus its index.
 const UDP: usize = 2;
-/// Tokens of sockets to resolvers are this, plus [`SERVERS_MAX`] times the question's, plus the resolver's number.
-const OUTSIDE: usize = 16;
+/// An upstream socket's token is this, plus [`SERVERS_MAX`] times the query's token, plus the
+/// upstream's index.
+const UPSTREAM: usize = 16;
 const EVENTS_MAX: usize = 128;
-/// Questions of pods taken in one turn.
+/// The most queries read from one socket per turn.
 const BUDGET: usize = 64;
-/// Connections at once; more are closed.
+/// Further TCP connections are closed.
 const CONNECTIONS_MAX: usize = 32;
-/// How long a connection may say nothing.
+/// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(5);
 const STACK_BYTES: usize = 256 << 10;
-/// How long a resolver may take to accept a connection: one more try than the first packet has (RFC 6298).
+/// The connect timeout for an upstream. It allows one SYN retransmission (RFC 6298).
 const CONNECT: Duration = Duration::from_millis(1_500);
 
 /// A node's name server. Dropping it ends its threads, and with them its network namespace.
@@ -57,19 +59,19 @@ struct Counts {
     failed: AtomicU64,
 }
 
-/// What a name server has done since it was started.
+/// The DNS server's counters since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     pub questions: u64,
-    /// Those that were asked outside.
+    /// Queries that were forwarded.
     pub outside: u64,
-    /// Those of them that no resolver has answered.
+    /// Forwarded queries that no upstream answered.
     pub failed: u64,
 }
 
 impl Server {
-    /// Makes the namespace and starts to answer at these addresses, which are the gateway's, and at [`RESOLVER`]. Also returns the TUN
-    /// for [`crate::Overlay::set_names`].
+    /// Makes the namespace and starts to answer at these addresses, which are the gateway's, and at
+    /// 127.0.0.11. Also returns the TUN for [`crate::Overlay::set_names`].
     ///
     /// # Errors
     /// As [`podnet::create`]; [`Error::Bind`], [`Error::Thread`].
@@ -88,7 +90,7 @@ impl Server {
             resolver: false,
             netns: None,
         })?;
-        // One for each address: an answer has to come from the one that was asked.
+        // Each address has its own socket, because a reply must come from the queried address.
         let (udp, tcp) = podnet::listen(&net.netns, [ip4, RESOLVER], NAMES_PORT)?;
         let thread_error = |op| move |errno| Error::Thread { op, errno };
         let poll = Poll::new().map_err(thread_error("create an epoll instance"))?;
@@ -125,7 +127,6 @@ impl Server {
         Ok((Self { stop, waker, thread: Some(thread), stats }, net.tun))
     }
 
-    /// What it has done so far.
     pub fn stats(&self) -> Stats {
         let Counts { questions, outside, failed } = &*self.stats;
         let [questions, outside, failed] = [questions, outside, failed].map(|c| c.load(Relaxed));
@@ -152,7 +153,7 @@ struct Loop {
     stats: Arc<Counts>,
     start: Instant,
     forwarder: Forwarder,
-    /// One for each question that is asked outside, and each resolver that was asked: an answer must find its port.
+    /// One socket per forwarded query and upstream, so that a spoofer must guess the port.
     sockets: BTreeMap<(u64, usize), UdpSocket>,
     host: HostResolvers,
     connections: Arc<AtomicUsize>,
@@ -161,7 +162,7 @@ struct Loop {
 
 impl Loop {
     fn now_us(&self) -> u64 {
-        // Half a million years.
+        // This overflows after half a million years.
         self.start.elapsed().as_micros() as u64
     }
 
@@ -182,12 +183,12 @@ impl Loop {
                 match event.token() {
                     WAKE => {}
                     TCP => self.accept(),
-                    Token(number) if number < OUTSIDE => {
+                    Token(number) if number < UPSTREAM => {
                         more.iter_mut().skip(number - UDP).take(1).for_each(|more| *more = true);
                     }
                     Token(number) => {
-                        let number = number.saturating_sub(OUTSIDE);
-                        self.resolver_said(((number / SERVERS_MAX) as u64, number % SERVERS_MAX));
+                        let number = number.saturating_sub(UPSTREAM);
+                        self.read_upstream(((number / SERVERS_MAX) as u64, number % SERVERS_MAX));
                     }
                 }
             }
@@ -203,7 +204,7 @@ impl Loop {
         }
     }
 
-    /// Answers what pods ask by one of the sockets. `true` if nothing more waits.
+    /// Serves the queries on one socket. Returns `true` if it is drained.
     fn questions(&mut self, socket: usize) -> bool {
         let directory = self.shelf.get();
         let mut buffer = [0; 1_500];
@@ -218,52 +219,53 @@ impl Loop {
             self.stats.questions.fetch_add(1, Relaxed);
             let bytes = buffer.get(..len).unwrap_or_default();
             let short = match answer(&directory, from.addr.ip(), bytes, false) {
-                Answer::Here(answer) => {
-                    self.tell(from, &answer);
+                Answer::Local(answer) => {
+                    self.send_reply(from, &answer);
                     continue;
                 }
-                Answer::Silence => continue,
+                Answer::Ignore => continue,
                 Answer::Short if self.host.get().search.is_empty() => {
-                    self.tell(from, &refused(bytes, Rcode::NxDomain));
+                    self.send_reply(from, &refused(bytes, Rcode::NxDomain));
                     continue;
                 }
                 Answer::Short => true,
-                Answer::Outside => false,
+                Answer::Forward => false,
             };
             self.stats.outside.fetch_add(1, Relaxed);
             let (mut id, now_us, mut next) = ([0; 2], self.now_us(), Vec::new());
-            // It cannot fail once the kernel's pool is seeded; then the port is still unknown to others.
+            // This cannot fail once the kernel's pool is seeded. If it did, the port would still be
+            // unpredictable.
             let _ = self.random.fill(&mut id);
             let ResolvConf { servers, search, .. } = self.host.get();
             let search = short.then_some(search.as_slice());
-            self.forwarder.ask(now_us, (from, bytes), id, servers.len(), search, &mut next);
+            self.forwarder.forward(now_us, (from, bytes), id, servers.len(), search, &mut next);
             self.act(next);
         }
         false
     }
 
-    fn tell(&self, to: Client, answer: &[u8]) {
-        // A pod whose queue is full asks again.
+    fn send_reply(&self, to: Client, answer: &[u8]) {
+        // If the pod's queue is full, it retries.
         let _ = self.udp.get(to.socket).map(|udp| udp.send_to(answer, to.addr));
     }
 
-    fn act(&mut self, mut all: Vec<Next>) {
+    fn act(&mut self, mut all: Vec<Action>) {
         while !all.is_empty() {
             for next in std::mem::take(&mut all) {
                 match next {
-                    Next::Tell(to, answer) => {
+                    Action::Reply(to, answer) => {
                         let failed = dns::rcode(&answer) == Some(Rcode::ServFail as u8);
                         self.stats.failed.fetch_add(u64::from(failed), Relaxed);
-                        self.tell(to, &answer);
+                        self.send_reply(to, &answer);
                     }
-                    Next::Send { token, resolver, query } => {
+                    Action::Send { token, resolver, query } => {
                         let to = self.host.get().servers.get(resolver).copied();
                         if to.is_none_or(|to| self.send((token, resolver), to, &query).is_err()) {
                             // No route, or refused at once.
                             self.failed((token, resolver), &mut all);
                         }
                     }
-                    Next::Close(token) => {
+                    Action::Close(token) => {
                         (0..SERVERS_MAX).for_each(|resolver| self.close((token, resolver)));
                     }
                 }
@@ -279,7 +281,7 @@ impl Loop {
         }
         self.close(number);
         if self.sockets.len() >= PENDING_MAX {
-            // Too many questions are slow: each has one socket, for whom it has asked last.
+            // With too many slow queries, each keeps only the socket for its latest upstream.
             (0..SERVERS_MAX).for_each(|resolver| self.close((number.0, resolver)));
         }
         let any: IpAddr = match to {
@@ -294,8 +296,8 @@ impl Loop {
         };
         sys::set_option(&socket, level, option, 1)?;
         socket.connect(to)?;
-        // Below 2^61 questions.
-        let token = Token(OUTSIDE + number.0 as usize * SERVERS_MAX + number.1);
+        // This cannot overflow below 2^61 queries.
+        let token = Token(UPSTREAM + number.0 as usize * SERVERS_MAX + number.1);
         self.poll.registry().register(&mut socket, token, Interest::READABLE)?;
         socket.send(query)?;
         self.sockets.insert(number, socket);
@@ -308,14 +310,14 @@ impl Loop {
         }
     }
 
-    fn resolver_said(&mut self, number: (u64, usize)) {
+    fn read_upstream(&mut self, number: (u64, usize)) {
         let (mut buffer, mut next) = ([0; 4_096], Vec::new());
         while let Some(socket) = self.sockets.get(&number) {
             match socket.recv(&mut buffer) {
                 Ok(len) => {
                     let (now_us, resolvers) = (self.now_us(), self.host.get().servers.len());
                     let reply = buffer.get(..len).unwrap_or_default();
-                    self.forwarder.answered(now_us, number, reply, resolvers, &mut next);
+                    self.forwarder.on_reply(now_us, number, reply, resolvers, &mut next);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => {
@@ -327,7 +329,7 @@ impl Loop {
         }
     }
 
-    fn failed(&mut self, number: (u64, usize), next: &mut Vec<Next>) {
+    fn failed(&mut self, number: (u64, usize), next: &mut Vec<Action>) {
         let (now_us, resolvers) = (self.now_us(), self.host.get().servers.len());
         self.forwarder.failed(now_us, number, resolvers, next);
     }
@@ -345,8 +347,8 @@ impl Loop {
                 .name("names-tcp".into())
                 .stack_size(STACK_BYTES)
                 .spawn(move || {
-                    // Who asks sees the connection end.
-                    let _ = converse(stream, from.ip(), &shelf, &resolvers);
+                    // On an error the client sees the connection close.
+                    let _ = serve_tcp(stream, from.ip(), &shelf, &resolvers);
                     open.fetch_sub(1, Relaxed);
                 });
             if spawned.is_err() {
@@ -356,52 +358,57 @@ impl Loop {
     }
 }
 
-/// What becomes of a question.
+/// How a query is handled.
 pub(super) enum Answer {
-    Here(Vec<u8>),
-    Outside,
-    /// As [`Meaning::Short`].
+    Local(Vec<u8>),
+    Forward,
+    /// As [`Resolution::Short`].
     Short,
-    /// It was an answer itself, or too short to be anything.
-    Silence,
+    /// Drop it: it is a reply, or too short to parse.
+    Ignore,
 }
 
-pub(super) fn answer(directory: &Directory, asker: IpAddr, bytes: &[u8], whole: bool) -> Answer {
+pub(super) fn answer(
+    directory: &Directory,
+    client_ip: IpAddr,
+    bytes: &[u8],
+    whole: bool,
+) -> Answer {
     let query = match Query::parse(bytes) {
         Ok(query) => query,
-        Err(Some(refused)) => return Answer::Here(refused),
-        Err(None) => return Answer::Silence,
+        Err(Some(refused)) => return Answer::Local(refused),
+        Err(None) => return Answer::Ignore,
     };
-    let IpAddr::V4(asker) = asker.to_canonical() else {
-        return Answer::Here(query.empty_answer(Rcode::Refused));
+    let IpAddr::V4(client_ip) = client_ip.to_canonical() else {
+        return Answer::Local(query.empty_answer(Rcode::Refused));
     };
     if query.name.is_empty() {
-        return Answer::Outside;
+        return Answer::Forward;
     }
     let labels: Vec<&str> = query.name.split('.').collect();
     let room = if whole { usize::from(u16::MAX) } else { query.udp_limit_bytes() };
-    match directory.resolve(asker, &labels, query.kind) {
-        Meaning::Records(mut records) => {
-            turn(&mut records, bytes);
-            Answer::Here(query.answer(Rcode::NoError, &records, room))
+    match directory.resolve(client_ip, &labels, query.kind) {
+        Resolution::Records(mut records) => {
+            rotate(&mut records, bytes);
+            Answer::Local(query.answer(Rcode::NoError, &records, room))
         }
-        Meaning::Nothing => Answer::Here(query.empty_answer(Rcode::NxDomain)),
-        Meaning::Outside => Answer::Outside,
-        Meaning::Short => Answer::Short,
+        Resolution::NxDomain => Answer::Local(query.empty_answer(Rcode::NxDomain)),
+        Resolution::Forward => Answer::Forward,
+        Resolution::Short => Answer::Short,
     }
 }
 
-/// Most programs take the first address: each question begins the list at another.
-fn turn(records: &mut [(u32, RecordData)], bytes: &[u8]) {
+/// Round-robin DNS: most programs use the first address, so each query rotates the list.
+fn rotate(records: &mut [(u32, RecordData)], bytes: &[u8]) {
     if let (Some([high, low]), 2..) = (bytes.first_chunk::<2>(), records.len()) {
         let by = usize::from(u16::from_be_bytes([*high, *low])) % records.len();
         records.rotate_left(by);
     }
 }
 
-fn converse(
+fn serve_tcp(
     mut stream: TcpStream,
-    asker: IpAddr,
+    client_ip: IpAddr,
     shelf: &Shelf,
     resolvers: &ResolvConf,
 ) -> io::Result<()> {
@@ -410,21 +417,21 @@ fn converse(
     stream.set_write_timeout(Some(IDLE))?;
     loop {
         let query = read_message(&mut stream)?;
-        let reply = match answer(&shelf.get(), asker, &query, true) {
-            Answer::Here(reply) => reply,
-            Answer::Silence => return Ok(()),
-            Answer::Outside => ask_by_tcp(&resolvers.servers, &query),
+        let reply = match answer(&shelf.get(), client_ip, &query, true) {
+            Answer::Local(reply) => reply,
+            Answer::Ignore => return Ok(()),
+            Answer::Forward => forward_by_tcp(&resolvers.servers, &query),
             Answer::Short => short_by_tcp(resolvers, &query),
         };
         write_message(&mut stream, &reply)?;
     }
 }
 
-/// Asks the resolvers in turn, until one can answer.
-fn ask_by_tcp(resolvers: &[SocketAddr], query: &[u8]) -> Vec<u8> {
+/// Tries the upstreams in order until one answers.
+fn forward_by_tcp(resolvers: &[SocketAddr], query: &[u8]) -> Vec<u8> {
     let mut refusal = None;
     for to in resolvers {
-        match ask_one_by_tcp(*to, query) {
+        match query_by_tcp(*to, query) {
             Ok(reply) if dns::is_refusal(&reply) => refusal = Some(reply),
             Ok(reply) => return reply,
             Err(_) => {}
@@ -433,11 +440,11 @@ fn ask_by_tcp(resolvers: &[SocketAddr], query: &[u8]) -> Vec<u8> {
     refusal.unwrap_or_else(|| failed(query))
 }
 
-/// Looks for a short name in the host's domains.
+/// Looks up a short name in the host's search domains.
 fn short_by_tcp(resolvers: &ResolvConf, query: &[u8]) -> Vec<u8> {
     let within = resolvers.search.iter().filter_map(|domain| dns::with_domain(query, domain));
     for longer in within {
-        let reply = ask_by_tcp(&resolvers.servers, &longer);
+        let reply = forward_by_tcp(&resolvers.servers, &longer);
         if dns::rcode(&reply) == Some(Rcode::NoError as u8)
             && let Ok(query) = Query::parse(query)
         {
@@ -447,9 +454,9 @@ fn short_by_tcp(resolvers: &ResolvConf, query: &[u8]) -> Vec<u8> {
     refused(query, Rcode::NxDomain)
 }
 
-fn ask_one_by_tcp(to: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+fn query_by_tcp(to: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&to, CONNECT)?;
-    stream.set_read_timeout(Some(Duration::from_micros(PATIENCE_US)))?;
+    stream.set_read_timeout(Some(Duration::from_micros(CLIENT_TIMEOUT_US)))?;
     write_message(&mut stream, query)?;
     let reply = read_message(&mut stream)?;
     if !dns::is_reply_to(&reply, query) {
@@ -458,7 +465,7 @@ fn ask_one_by_tcp(to: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(reply)
 }
 
-/// A message of a connection has its length before it (RFC 1035, 4.2.2).
+/// Over TCP each message has a length prefix (RFC 1035, 4.2.2).
 fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut len = [0; 2];
     stream.read_exact(&mut len)?;

@@ -25,7 +25,7 @@ pub(super) const GET_ELEMENTS: u16 = 13;
 const GET_GENERATION: u16 = 16;
 const NFPROTO_INET: u8 = 1;
 
-/// Messages of one transaction: all of it happens, or nothing.
+/// The messages of one atomic transaction.
 #[derive(Default)]
 pub(super) struct Batch {
     messages: Vec<Vec<u8>>,
@@ -36,8 +36,9 @@ impl Batch {
         self.messages.push(message(what, flags, attributes));
     }
 
-    /// Hands the transaction to the kernel. Its last message has to ask for an acknowledgement ([`NLM_F_ACK`]), which comes after the commit, and
-    /// no other: one for each would not fit the socket's buffer.
+    /// Commits the transaction. Only its last message may request an acknowledgement
+    /// ([`NLM_F_ACK`]), which arrives after the commit. One per message would overflow the socket's
+    /// buffer.
     pub(super) fn commit(self) -> io::Result<()> {
         let edge = |kind| netlink::request(kind, 0, 0, &[0, 0, 0, SUBSYSTEM as u8]);
         let bytes = [edge(BATCH_BEGIN), self.messages.concat(), edge(BATCH_END)].concat();
@@ -50,7 +51,7 @@ impl Batch {
     }
 }
 
-/// The number of the newest transaction in this network namespace, whoever's.
+/// The ruleset generation of this network namespace, which every transaction increments.
 pub(crate) fn generation() -> io::Result<u32> {
     let mut found = None;
     request(GET_GENERATION, NLM_F_ACK, &[], |body| {
@@ -74,13 +75,13 @@ pub(super) fn dump(what: u16, of: &[Vec<u8>], each: impl FnMut(&[u8])) -> io::Re
 fn request(what: u16, flags: u16, of: &[Vec<u8>], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     let mut socket = open()?;
     socket.write_all(&message(what, flags, of))?;
-    // Behind the address family and the version comes the generation, which is no part of an object.
+    // The header with family, version and generation is not part of the object.
     read_replies(&mut socket, 0, |_, body| each(body.get(4..).unwrap_or_default()))
 }
 
 fn open() -> io::Result<File> {
     let socket = sys::netlink_socket(libc::NETLINK_NETFILTER)?;
-    // A refused message is not sent back.
+    // Errors need not echo the rejected message.
     sys::set_option(&socket, libc::SOL_NETLINK, libc::NETLINK_CAP_ACK, 1)?;
     Ok(File::from(socket))
 }

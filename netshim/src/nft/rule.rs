@@ -1,4 +1,4 @@
-//! Rules of nf_tables as steps, each some expressions of the kernel's.
+//! Builds nf_tables rules from steps, each of which is a few kernel expressions.
 
 use std::net::Ipv4Addr;
 
@@ -21,13 +21,13 @@ pub(super) enum Step {
     InterfaceOut(bool),
     /// Any of these bits of the connection's state.
     State(u32),
-    /// It goes to whoever began the connection.
+    /// The packet travels in the reply direction.
     Reply,
     /// Its destination was translated.
     Translated(bool),
     Family(u8),
     Protocol(u8),
-    /// The byte behind the IP header: an ICMP type.
+    /// The ICMP type.
     IcmpType(u8),
     /// The destination is an address of this machine.
     ToThisMachine,
@@ -37,33 +37,34 @@ pub(super) enum Step {
     FromThisMachine,
     Accept,
     Drop,
-    /// With an ICMP error, or a reset.
+    /// Reject with an ICMP error or a reset.
     Refuse,
     Reset,
     Masquerade,
-    /// A connection of TCP begins, or is accepted.
+    /// A TCP SYN or SYN-ACK.
     Syn,
-    /// The largest segment that it announces is lowered to what the routes there and back take.
+    /// Clamp the MSS to the MTU of the routes in both directions.
     ClampSegments,
-    /// To where a map leads from protocol and port, behind the destination's address in the second case.
+    /// DNAT through a map that is keyed by protocol and port, in the second variant also by
+    /// destination address.
     Translate(&'static str),
     TranslateByAddress(&'static str),
 }
 
-/// What a map has for a port: the protocol and the port, each a word, behind the address if it is of one alone.
+/// A map key: the address if there is one, then the protocol and the port, each padded to a word.
 pub(super) fn key(address: Option<Ipv4Addr>, protocol: u8, port: u16) -> Vec<u8> {
     let [high, low] = port.to_be_bytes();
     let words = [protocol, 0, 0, 0, high, low, 0, 0];
     address.iter().flat_map(Ipv4Addr::octets).chain(words).collect()
 }
 
-/// Where it leads.
+/// A map value.
 pub(super) fn target((ip, port): (Ipv4Addr, u16)) -> Vec<u8> {
     let [high, low] = port.to_be_bytes();
     ip.octets().into_iter().chain([high, low, 0, 0]).collect()
 }
 
-/// Reads both back.
+/// Parses a key and its value.
 pub(super) fn read(key: &[u8], to: &[u8]) -> Option<PortMapping> {
     let (address, words) = key.split_at_checked(key.len().checked_sub(8)?)?;
     let port = |at: &[u8]| at.first_chunk::<2>().map(|port| u16::from_be_bytes(*port));
@@ -82,9 +83,10 @@ fn expression(name: &str, attributes: &[Vec<u8>]) -> Vec<u8> {
     nested(1, &[attribute(1, &text(name)), nested(2, attributes)])
 }
 
-/// The register that each step uses, but for those of a map: none needs what another has loaded.
+/// The register for all steps but map lookups; no step needs another's value.
 const REGISTER: u32 = 1;
-/// The first of the registers of one word, which lie in the same place: a map takes what stands in a row.
+/// The first of the 32-bit registers, which alias the same memory. A map key is consecutive
+/// registers.
 const WORDS: u32 = 8;
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
@@ -119,7 +121,7 @@ fn connection(key: u32) -> Vec<u8> {
     expression("ct", &[number(1, REGISTER), number(2, key)])
 }
 
-/// What kind of address the packet's source (1) or destination (2) is, for this machine's routes.
+/// The routing type of the packet's source (1) or destination (2) address.
 fn address_type(which: u32) -> Vec<u8> {
     expression("fib", &[number(1, REGISTER), number(2, 3), number(3, which)])
 }
@@ -129,7 +131,7 @@ fn verdict(code: u32) -> Vec<u8> {
     expression("immediate", &[number(1, 0), nested(2, &[verdict])])
 }
 
-/// Translates the destination to what a map has for the words that were loaded.
+/// Translates the destination through a map, keyed by the loaded registers.
 fn translate(map: &str) -> [Vec<u8>; 2] {
     let lookup = [attribute(1, &text(map)), number(2, WORDS), number(3, WORDS)];
     let family = number(2, u32::from(NFPROTO_IPV4));
@@ -183,7 +185,8 @@ impl Step {
             Step::ClampSegments => {
                 // To network order: two bytes.
                 let order = [(1, REGISTER), (2, REGISTER), (3, 1), (4, 2), (5, 2)];
-                // Option 2 of TCP, behind its kind and length; the kernel only ever lowers it.
+                // The value of TCP option 2, after its kind and length. The kernel only ever lowers
+                // it.
                 let option = [attribute(2, &[2]), number(3, 2), number(4, 2), number(6, 1)];
                 vec![
                     // NFT_RT_TCPMSS.

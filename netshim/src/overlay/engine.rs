@@ -1,5 +1,5 @@
-//! What happens to a packet between reading and writing: path, sessions and large packets put together. No IO of its own: it writes through
-//! [`Ports`].
+//! The packet pipeline, which combines routing, sessions and offloads. It does no IO itself and
+//! writes through [`Ports`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -9,11 +9,11 @@ use rand::Rng;
 
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, Path, RESOLVER, Verdict, icmp};
-use crate::gso::{Large, OriginalHeaders, PushResult, Rebuild, open_checksum};
+use crate::gso::{Coalescer, LargePacket, OriginalHeaders, PushResult, open_checksum};
 use crate::pmtu::Paths;
 use crate::policy::{Policy, PolicyDenial};
 use crate::service::Services;
-use crate::session::{Bucket, DatagramContent, NotSealed, Output, PeerId, Sessions};
+use crate::session::{Bucket, DatagramContent, Output, PeerId, SealError, Sessions};
 use crate::wire::{
     self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, Part,
     TAG_LEN, VnetHdr,
@@ -34,9 +34,9 @@ use pieces::Pieces;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
-/// What became of a send.
+/// The result of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sent {
+pub(super) enum SendResult {
     Ok,
     /// The socket is full: try again when it is writable.
     Full,
@@ -45,10 +45,10 @@ pub(super) enum Sent {
     Failed,
 }
 
-/// The fds, as the engine sees them.
+/// The engine's outputs: the UDP socket and the TUNs.
 pub(super) trait Ports {
     /// Sends datagrams of `segment` bytes each, the last may be shorter.
-    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> Sent;
+    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult;
     /// Writes a packet to a TUN that takes headers: `head`, then ranges of `buffer`.
     fn write(
         &mut self,
@@ -58,7 +58,7 @@ pub(super) trait Ports {
         payloads: &[Range<usize>],
         buffer: &[u8],
     ) -> bool;
-    /// Whether the TUN takes large packets and open checksums.
+    /// Whether the TUN accepts large packets and partial checksums.
     fn offload(&self, to: End) -> bool;
 }
 
@@ -69,8 +69,8 @@ pub(super) struct Engine<R> {
     pub(super) policy: Policy,
     counters: Arc<Counters>,
     rng: R,
-    rebuild: Rebuild,
-    /// The connection to a service that the packet under construction answers.
+    coalescer: Coalescer,
+    /// The service flow of the packet being coalesced.
     following: Option<u32>,
     batch: Batch,
     /// The socket was full: the batch waits, and no TUN is to be read.
@@ -79,9 +79,9 @@ pub(super) struct Engine<R> {
     /// Probes that are due.
     probes: Vec<(PeerId, usize)>,
     pieces: Pieces,
-    /// The newest time heard of.
+    /// The latest time passed in.
     now_us: u64,
-    /// Sessions came or went since this was last cleared.
+    /// Sessions were opened or closed since this flag was cleared.
     pub(super) sessions_changed: bool,
     icmp_bucket: Bucket,
     icmp: Vec<u8>,
@@ -106,7 +106,7 @@ impl<R: Rng> Engine<R> {
             policy: Policy::default(),
             counters,
             rng,
-            rebuild: Rebuild::default(),
+            coalescer: Coalescer::default(),
             following: None,
             batch: Batch::new(),
             blocked: false,
@@ -123,7 +123,8 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// A packet read from a pod's or the host's TUN, with the header before it if the TUN has those.
+    /// Handles a packet from a pod's or the host's TUN, preceded by its vnet header if the TUN uses
+    /// them.
     pub(super) fn tun_packet(
         &mut self,
         now_us: u64,
@@ -149,7 +150,7 @@ impl<R: Rng> Engine<R> {
         let mut large = if header.gso_type == GSO_NONE {
             None
         } else {
-            match Large::parse(&header, &inner, packet) {
+            match LargePacket::parse(&header, &inner, packet) {
                 Some(large) if large.largest() <= usize::from(self.path.mtu) => Some(large),
                 _ => return self.counters.dropped(DropReason::BadOffload),
             }
@@ -161,7 +162,7 @@ impl<R: Rng> Engine<R> {
             Some(to) => self.path.pass(from, to, &inner, len, is_large),
             None => {
                 let verdict = self.path.decide(from, &inner, len, is_large);
-                self.judged(now_us, verdict, &inner, packet)
+                self.apply_policy(now_us, verdict, &inner, packet)
             }
         };
         match verdict {
@@ -177,7 +178,7 @@ impl<R: Rng> Engine<R> {
                     End::Peer(peer) => self.fit(now_us, peer, size, &mut large),
                     _ => Fit::Whole,
                 };
-                if let Fit::Refused(mtu) = fit {
+                if let Fit::TooBig(mtu) = fit {
                     self.counters.dropped(DropReason::TooBig);
                     let reason = icmp::Reason::TooBig { mtu };
                     way.restore(packet, &mut inner, open);
@@ -199,11 +200,18 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// Asks the rules of the two apps about a packet that has a way. A pod and its own node always reach each other.
-    fn judged(&mut self, now_us: u64, verdict: Verdict, inner: &Inner, packet: &[u8]) -> Verdict {
+    /// Applies network policy to a routed packet. A pod and its own node can always reach each
+    /// other.
+    fn apply_policy(
+        &mut self,
+        now_us: u64,
+        verdict: Verdict,
+        inner: &Inner,
+        packet: &[u8],
+    ) -> Verdict {
         let Verdict::Forward(to) = verdict else { return verdict };
         let gateway = |addr| self.path.routes.gateway(addr) == Some(addr);
-        if to == End::Host && gateway(inner.destination) && self.asks_machine(inner, packet) {
+        if to == End::Host && gateway(inner.destination) && self.connects_to_host(inner, packet) {
             return Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited);
         }
         if self.policy.is_open()
@@ -217,21 +225,23 @@ impl<R: Rng> Engine<R> {
         let path = &self.path;
         match self.policy.pass(now_us, inner, packet, |addr| path.party(addr)) {
             Ok(()) => verdict,
-            // Its pod may be so new that this node has not heard of it: the next try finds out.
+            // The pod may be too new for this node to know. Dropping silently lets the client
+            // retry.
             Err(PolicyDenial::Unknown) => Verdict::Drop(DropReason::Policy),
             Err(_) => Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited),
         }
     }
 
-    /// Whether a packet begins a connection with what listens on this machine. Its firewall refuses that as well, but other programs may delete
-    /// it, and it takes milliseconds to put it back. Published ports lead away from here.
-    fn asks_machine(&self, inner: &Inner, packet: &[u8]) -> bool {
+    /// Whether a packet opens a connection to a service of the host. The firewall rejects that too,
+    /// but other programs may delete it, and restoring it takes milliseconds. Published ports are
+    /// not affected, as they lead to pods.
+    fn connects_to_host(&self, inner: &Inner, packet: &[u8]) -> bool {
         let flags = packet.get(inner.header_len + 13).copied().unwrap_or_default();
         let Some((_, port)) = inner.ports.filter(|_| inner.protocol == PROTOCOL_TCP) else {
             return false;
         };
         let published = match inner.destination {
-            IpAddr::V4(ip) => self.services.asked(PROTOCOL_TCP, (ip, port), true).is_some(),
+            IpAddr::V4(ip) => self.services.lookup(PROTOCOL_TCP, (ip, port), true).is_some(),
             IpAddr::V6(_) => false,
         };
         flags & (SYN | ACK) == SYN && !published
@@ -242,7 +252,7 @@ impl<R: Rng> Engine<R> {
         now_us: u64,
         peer: PeerId,
         fit: Fit,
-        large: &Large,
+        large: &LargePacket,
         packet: &[u8],
         ports: &mut impl Ports,
     ) {
@@ -318,12 +328,12 @@ impl<R: Rng> Engine<R> {
         }
         match self.sessions.seal(now_us, peer, datagram) {
             Ok(()) => self.batch.commit(peer, total),
-            Err(NotSealed::NoSession) => {
+            Err(SealError::NoSession) => {
                 let plain = datagram.get(DATA_HEADER_LEN..total - TAG_LEN).unwrap_or_default();
                 let lost = self.sessions.hold(peer, plain);
                 self.counters.dropped_many(DropReason::PendingFull, lost);
             }
-            Err(NotSealed::Impossible) => self.counters.dropped(DropReason::NoPeer),
+            Err(SealError::Impossible) => self.counters.dropped(DropReason::NoPeer),
         }
     }
 
@@ -333,22 +343,22 @@ impl<R: Rng> Engine<R> {
         if let Some(to) = batch.to.and_then(|peer| self.sessions.endpoint(peer)) {
             let bytes = batch.buffer.get(..batch.len).unwrap_or_default();
             match ports.send(to, bytes, batch.segment) {
-                Sent::Ok => {
+                SendResult::Ok => {
                     self.counters.add(Count::UdpTxCalls, 1);
                     self.counters.add(Count::UdpTxDatagrams, batch.count as u64);
                     self.counters.add(Count::UdpTxBytes, batch.len as u64);
                 }
-                Sent::Full => {
+                SendResult::Full => {
                     self.blocked = true;
                     return false;
                 }
-                Sent::TooBig => {
+                SendResult::TooBig => {
                     self.counters.dropped_many(DropReason::UnderlayMtu, batch.count as u64);
                     if let Some(peer) = batch.to {
                         self.paths.refused(self.now_us, peer, batch.segment);
                     }
                 }
-                Sent::Failed => {
+                SendResult::Failed => {
                     self.counters.dropped_many(DropReason::SendFailed, batch.count as u64)
                 }
             }
@@ -358,7 +368,7 @@ impl<R: Rng> Engine<R> {
         true
     }
 
-    /// What one receive call brought: datagrams of `segment` bytes from one sender.
+    /// Handles the result of one receive call: datagrams of `segment` bytes from one sender.
     pub(super) fn udp_datagrams(
         &mut self,
         now_us: u64,
@@ -379,10 +389,10 @@ impl<R: Rng> Engine<R> {
                 Ok(DatagramContent::Packet { peer, meta, inner }) => {
                     let range = at + inner.start..at + inner.end;
                     let packet = buffer.get(range.clone()).unwrap_or_default();
-                    match self.rebuild.follow(peer, meta, packet, range.start) {
+                    match self.coalescer.follow(peer, meta, packet, range.start) {
                         Some(sequence) => {
                             if let Some(flow) = self.following {
-                                self.services.grown(flow, sequence);
+                                self.services.advance(flow, sequence);
                             }
                         }
                         None if matches!(meta.part, Part::Whole | Part::Tcp | Part::Udp) => {
@@ -392,12 +402,12 @@ impl<R: Rng> Engine<R> {
                             let datagram = buffer.get(at..end).unwrap_or_default();
                             let whole = self.control(now_us, peer, meta, datagram, ports);
                             if let Some(mut packet) = whole {
-                                // Of one buffer at a time.
-                                self.finish_joined(buffer, ports);
+                                // Coalescing works on one buffer at a time.
+                                self.finish_coalesced(buffer, ports);
                                 let meta = Meta { part: Part::Whole, frame: 0, index: 0, ..meta };
                                 let range = 0..packet.len();
                                 self.peer_packet(now_us, peer, meta, range, &mut packet, ports);
-                                self.finish_joined(&packet, ports);
+                                self.finish_coalesced(&packet, ports);
                             }
                         }
                     }
@@ -407,7 +417,7 @@ impl<R: Rng> Engine<R> {
             }
             at = end;
         }
-        self.finish_joined(buffer, ports);
+        self.finish_coalesced(buffer, ports);
         self.act(ports);
     }
 
@@ -427,8 +437,8 @@ impl<R: Rng> Engine<R> {
         };
         let from = End::Peer(peer);
         let seen = OriginalHeaders::of(peer, meta, packet);
-        // Until this one is taken nothing follows: it may change what was decided.
-        self.rebuild.remember(None);
+        // The fast path is off until this packet is accepted, as it may change the decision.
+        self.coalescer.remember(None);
         self.following = None;
         self.clamp(peer, &inner, packet, meta.partial_checksum);
         let way = self.inbound(now_us, peer, &mut inner, packet, meta.partial_checksum);
@@ -436,9 +446,9 @@ impl<R: Rng> Engine<R> {
             Some(to) => self.path.pass(from, to, &inner, packet.len(), false),
             None => self.path.decide(from, &inner, packet.len(), false),
         };
-        // What answers a client here was let through as it asked.
+        // A reply to a local client needs no check, because its request passed the policy.
         let verdict = if way.is_none() || self.path.routes.is_outside(inner.source) {
-            self.judged(now_us, verdict, &inner, packet)
+            self.apply_policy(now_us, verdict, &inner, packet)
         } else {
             verdict
         };
@@ -454,7 +464,7 @@ impl<R: Rng> Engine<R> {
             return self.counters.dropped(DropReason::TooBig);
         }
         if !meta.partial_checksum {
-            self.finish_joined(buffer, ports);
+            self.finish_coalesced(buffer, ports);
             let Some(packet) = buffer.get(range) else { return };
             return self.local(to, VnetHdr::default(), packet, ports);
         }
@@ -463,17 +473,17 @@ impl<R: Rng> Engine<R> {
         };
         let mut pushed = PushResult::Never;
         if ports.offload(to) {
-            pushed = self.rebuild.push(to, meta, &inner, packet, range.start);
+            pushed = self.coalescer.push(to, meta, &inner, packet, range.start);
             if pushed == PushResult::NotNow {
-                self.finish_joined(buffer, ports);
+                self.finish_coalesced(buffer, ports);
                 let Some(packet) = buffer.get(range.clone()) else { return };
-                pushed = self.rebuild.push(to, meta, &inner, packet, range.start);
+                pushed = self.coalescer.push(to, meta, &inner, packet, range.start);
             }
         }
         if pushed == PushResult::Taken {
-            self.rebuild.remember(seen);
+            self.coalescer.remember(seen);
         } else {
-            self.finish_joined(buffer, ports);
+            self.finish_coalesced(buffer, ports);
             let Some(packet) = buffer.get(range) else { return };
             self.local(to, header, packet, ports);
         }
@@ -485,7 +495,7 @@ impl<R: Rng> Engine<R> {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Does what sessions and paths have due.
+    /// Runs the session and path timers.
     pub(super) fn timer(&mut self, now_us: u64, ports: &mut impl Ports) {
         self.now_us = now_us;
         if self.sessions.next_deadline().is_some_and(|at| at <= now_us) {
@@ -496,7 +506,7 @@ impl<R: Rng> Engine<R> {
         self.probe(now_us, ports);
     }
 
-    /// Forgets what belongs to peers that went or moved.
+    /// Drops the state of peers that were removed or have moved.
     pub(super) fn peers_changed(&mut self) {
         let sessions = &self.sessions;
         self.paths.set_peers(|peer| sessions.endpoint(peer));
@@ -508,13 +518,15 @@ impl<R: Rng> Engine<R> {
         for output in self.outputs.drain(..) {
             match output {
                 Output::Send { to, bytes } => match ports.send(to, &bytes, bytes.len()) {
-                    Sent::Ok => {
+                    SendResult::Ok => {
                         self.counters.add(Count::UdpTxCalls, 1);
                         self.counters.add(Count::UdpTxDatagrams, 1);
                         self.counters.add(Count::UdpTxBytes, bytes.len() as u64);
                     }
-                    Sent::TooBig => self.counters.dropped(DropReason::UnderlayMtu),
-                    Sent::Full | Sent::Failed => self.counters.dropped(DropReason::SendFailed),
+                    SendResult::TooBig => self.counters.dropped(DropReason::UnderlayMtu),
+                    SendResult::Full | SendResult::Failed => {
+                        self.counters.dropped(DropReason::SendFailed)
+                    }
                 },
                 Output::Up(peer) => {
                     if let Some(endpoint) = self.sessions.endpoint(peer) {
@@ -529,8 +541,8 @@ impl<R: Rng> Engine<R> {
     }
 }
 
-/// Whether the transport checksum of a packet from a TUN can stay open on the way. If it is open but nothing the receiver could find again, it is
-/// finished here. `None` if the TUN's header lies.
+/// Whether a packet from a TUN can travel with a partial checksum. A checksum that the receiver
+/// could not locate is completed here. Returns `None` if the vnet header is inconsistent.
 fn carry_checksum(header: &VnetHdr, inner: &Inner, packet: &mut [u8]) -> Option<bool> {
     if !header.needs_checksum {
         return Some(false);

@@ -1,4 +1,4 @@
-//! The data thread: reads and writes fds. Decides nothing but whose turn it is.
+//! The data thread: the event loop that reads and writes the TUNs and the UDP socket.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,11 +16,11 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use rand::TryRng;
 
-use super::engine::{Engine, Ports, Sent};
-use super::{Command, Peer, Shared};
+use super::engine::{Engine, Ports, SendResult};
+use super::{Command, Peer, SharedStatus};
 use crate::counters::{Counters, DropReason};
 use crate::forwarding::{End, OwnPrefixes, PeerPrefixes, PodId, Pods, Routes};
-use crate::gso::JOINED_MAX;
+use crate::gso::COALESCED_MAX;
 use crate::sys::{self, RawAddr};
 use crate::wire::VnetHdr;
 
@@ -37,7 +37,7 @@ const TUN_BUDGET: usize = 64;
 const UDP_BUDGET: usize = 16;
 /// A header and the largest IP packet.
 const TUN_BUFFER_BYTES: usize = 66_000;
-/// The largest UDP payload, joined or not.
+/// The largest UDP payload, with or without GRO.
 const UDP_BUFFER_BYTES: usize = 65_536;
 /// How long to wait for a full socket that never reports to be writable.
 const BLOCKED_RETRY: Duration = Duration::from_millis(5);
@@ -54,7 +54,7 @@ struct Fds {
     host: Option<Tun>,
     names: Option<Tun>,
     pods: Vec<Option<Tun>>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedStatus>,
     registry: Registry,
     watches_writable: bool,
     /// Whether the socket is an IPv6 one: IPv4 peers then have mapped addresses.
@@ -66,10 +66,10 @@ pub(super) struct DataThread {
     fds: Fds,
     engine: Engine<SystemRng>,
     commands: Receiver<Command>,
-    /// fds to be closed by whoever uses the overlay: a close may take milliseconds.
+    /// Descriptors for the overlay's owner to close, because a close may take milliseconds.
     closed: Sender<OwnedFd>,
     counters: Arc<Counters>,
-    /// Where connections are written that outlive this agent.
+    /// The file that persists service connections across agent restarts.
     flows: Option<File>,
     ready: VecDeque<Token>,
     start: Instant,
@@ -84,7 +84,7 @@ pub(super) struct Parts {
     pub(super) commands: Receiver<Command>,
     pub(super) closed: Sender<OwnedFd>,
     pub(super) counters: Arc<Counters>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedStatus>,
     pub(super) start: Instant,
 }
 
@@ -132,7 +132,7 @@ impl DataThread {
             for event in &events {
                 match event.token() {
                     WAKE => {
-                        if !self.obey() {
+                        if !self.run_commands() {
                             return;
                         }
                     }
@@ -155,13 +155,13 @@ impl DataThread {
         }
     }
 
-    /// Goes on with the connections that an earlier agent has left.
+    /// Restores the connections of an earlier agent.
     fn take_flows(&mut self, mut file: File) {
         let (mut records, now_us) = (Vec::new(), self.now_us());
-        // What cannot be read is not there: those clients are reset.
+        // The clients of unreadable entries are reset.
         let _ = file.read_to_end(&mut records);
         if self.engine.services.restore(now_us, &records) {
-            // Places differ: what is not written over must not be read again.
+            // The layout differs, so old records must not be read again.
             let _ = file.set_len(0);
         }
         self.flows = Some(file);
@@ -169,14 +169,15 @@ impl DataThread {
 
     fn finish_round(&mut self) {
         if let Some(file) = &self.flows {
-            // In memory, and written in place: a failure costs connections at the agent's next start, and nothing now.
+            // The file is in memory and written in place. A failure only loses connections at the
+            // next agent restart.
             self.engine.services.changes(|at, bytes| drop(file.write_at(bytes, at)));
         }
         self.engine.flush(&mut self.fds);
         let now_us = self.now_us();
         if self.engine.next_deadline().is_some_and(|at| at <= now_us) {
             self.engine.timer(now_us, &mut self.fds);
-            // What was held for a session may have been sent on its own; nothing is left in the batch.
+            // Packets queued for a session are sent separately, so the batch is empty.
         }
         self.fds.watch_writable(self.engine.blocked);
         if self.engine.paths.take_changed() {
@@ -203,7 +204,7 @@ impl DataThread {
     }
 
     fn now_us(&self) -> u64 {
-        // Half a million years.
+        // This overflows after half a million years.
         self.start.elapsed().as_micros() as u64
     }
 
@@ -213,7 +214,8 @@ impl DataThread {
         }
     }
 
-    /// One turn of an fd. `true` if it has nothing more (so that epoll will tell), or is gone.
+    /// Serves one descriptor. Returns `true` if it is drained or gone, so that epoll will report it
+    /// again.
     fn serve(&mut self, token: Token) -> bool {
         match token {
             UDP => self.serve_udp(),
@@ -240,7 +242,8 @@ impl DataThread {
                     self.engine.udp_datagrams(now_us, from, bytes, received.segment, &mut self.fds);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
-                // An ICMP error of an earlier send, or an odd address family: the next call brings the next datagram.
+                // An ICMP error of an earlier send, or an odd address family: the next call brings
+                // the next datagram.
                 Err(_) => {}
             }
         }
@@ -263,7 +266,8 @@ impl DataThread {
                     self.engine.tun_packet(now_us, from, has_header, bytes, &mut self.fds);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // WouldBlock, or the interface is gone (EBADFD) or down (EIO): epoll tells when that changes.
+                // WouldBlock, or the interface is gone (EBADFD) or down (EIO): epoll tells when
+                // that changes.
                 Err(_) => return true,
             }
         }
@@ -271,7 +275,7 @@ impl DataThread {
     }
 
     /// Carries out commands. `false` to stop.
-    fn obey(&mut self) -> bool {
+    fn run_commands(&mut self) -> bool {
         loop {
             match self.commands.try_recv() {
                 Ok(Command::Peers { peers, own }) => self.set_peers(&peers, own),
@@ -330,7 +334,8 @@ impl DataThread {
         let token = token_of(end);
         let fd = tun.as_raw_fd();
         if self.fds.registry.register(&mut SourceFd(&fd), token, Interest::READABLE).is_err() {
-            // Out of epoll watches or memory: the pod stays cut off, and its packets are counted at its TUN.
+            // Out of epoll watches or memory: the pod stays cut off, and its packets are counted at
+            // its TUN.
             return self.dispose(tun);
         }
         if let Some(slot) = self.fds.slot(end) {
@@ -342,13 +347,13 @@ impl DataThread {
 
     fn detach(&mut self, end: End) {
         let Some(tun) = self.fds.slot(end).and_then(Option::take) else { return };
-        // The shim holds a duplicate, so that closing would not end the watch.
+        // The shim holds a duplicate, so closing alone would not remove it from epoll.
         let _ = self.fds.registry.deregister(&mut SourceFd(&tun.file.as_raw_fd()));
         self.dispose(OwnedFd::from(tun.file));
     }
 
     fn dispose(&self, fd: OwnedFd) {
-        // If nobody collects any more it is closed here.
+        // If the receiver is gone, the descriptor is closed here.
         let _ = self.closed.try_send(fd);
     }
 }
@@ -380,7 +385,8 @@ impl Fds {
         }
     }
 
-    /// Watches for room in the socket only while it is wanted: else every sent packet would be an event.
+    /// Polls for writability only while the socket is full; otherwise every sent packet would cause
+    /// an event.
     fn watch_writable(&mut self, wanted: bool) {
         if wanted == self.watches_writable {
             return;
@@ -407,21 +413,26 @@ impl Fds {
         }
     }
 
-    fn send_each(&self, to: &RawAddr, bytes: &[u8], segment: usize) -> Sent {
-        let mut result = Sent::Ok;
+    fn send_each(&self, to: &RawAddr, bytes: &[u8], segment: usize) -> SendResult {
+        let mut result = SendResult::Ok;
         for (n, datagram) in bytes.chunks(segment.max(1)).enumerate() {
             match self.send_once(to, datagram, None) {
                 Ok(_) => {}
-                // Those before it are on their way: they cannot be sent again, so the rest is lost.
-                Err(error) if error.kind() == ErrorKind::WouldBlock && n == 0 => return Sent::Full,
-                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => result = Sent::TooBig,
-                Err(_) => result = Sent::Failed,
+                // Earlier datagrams are already sent, so the batch cannot be retried and the rest
+                // is lost.
+                Err(error) if error.kind() == ErrorKind::WouldBlock && n == 0 => {
+                    return SendResult::Full;
+                }
+                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                    result = SendResult::TooBig
+                }
+                Err(_) => result = SendResult::Failed,
             }
         }
         result
     }
 
-    /// An address as the socket's family wants it.
+    /// Converts an address to the socket's family.
     fn outer(&self, to: SocketAddr) -> RawAddr {
         match to {
             SocketAddr::V4(v4) if self.ipv6 => {
@@ -433,27 +444,28 @@ impl Fds {
 }
 
 impl Ports for Fds {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> Sent {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult {
         let to = self.outer(to);
         if bytes.len() <= segment || !self.shared.gso.load(Relaxed) {
             return self.send_each(&to, bytes, segment);
         }
-        let Ok(size) = u16::try_from(segment) else { return Sent::Failed };
+        let Ok(size) = u16::try_from(segment) else { return SendResult::Failed };
         match self.send_once(&to, bytes, Some(size)) {
-            Ok(_) => Sent::Ok,
+            Ok(_) => SendResult::Ok,
             Err(error) => match error.raw_os_error() {
-                Some(libc::EAGAIN) => Sent::Full,
-                // The device cannot checksum (EIO), or the kernel does not like the sizes (EINVAL; before 6.14 also for what is too large for
-                // the route): if one by one they pass, do without from now on.
+                Some(libc::EAGAIN) => SendResult::Full,
+                // The device cannot checksum (EIO), or the kernel rejects the sizes (EINVAL; before
+                // 6.14 also if they exceed the route's MTU). If the datagrams pass one by one,
+                // offload is disabled.
                 Some(libc::EIO | libc::EINVAL) => {
                     let sent = self.send_each(&to, bytes, segment);
-                    if sent == Sent::Ok {
+                    if sent == SendResult::Ok {
                         self.shared.gso.store(false, Relaxed);
                     }
                     sent
                 }
-                Some(libc::EMSGSIZE) => Sent::TooBig,
-                _ => Sent::Failed,
+                Some(libc::EMSGSIZE) => SendResult::TooBig,
+                _ => SendResult::Failed,
             },
         }
     }
@@ -468,7 +480,7 @@ impl Ports for Fds {
     ) -> bool {
         let Some(tun) = self.tun(to) else { return false };
         let header = header.emit();
-        let mut parts: heapless::Vec<IoSlice<'_>, { JOINED_MAX + 2 }> = heapless::Vec::new();
+        let mut parts: heapless::Vec<IoSlice<'_>, { COALESCED_MAX + 2 }> = heapless::Vec::new();
         if tun.offload {
             let _ = parts.push(IoSlice::new(&header));
         }
@@ -512,8 +524,8 @@ impl TryRng for SystemRng {
     }
 
     fn try_fill_bytes(&mut self, dst: &mut [u8]) -> Result<(), Self::Error> {
-        // getrandom(2) cannot fail once the kernel's pool is seeded, which happens before user space runs; keys from anything else would be
-        // worse than no overlay.
+        // getrandom(2) cannot fail once the kernel's pool is seeded, which happens before user
+        // space runs; keys from anything else would be worse than no overlay.
         assert!(ring::rand::SecureRandom::fill(&self.0, dst).is_ok(), "getrandom(2) failed");
         Ok(())
     }

@@ -86,7 +86,7 @@ fn the_usual_path_is_confirmed_within_a_round_trip() {
     let mut world = World::new(FULL).up();
     assert_eq!(world.run(1_500), FULL);
     assert_eq!((world.probes, world.paths.narrow(PEER)), (3, None));
-    // In use one probe a second; none without.
+    // An active path gets one probe per second, an idle one none.
     world.run(10 * S);
     assert!((8..=11).contains(&(world.probes - 3)), "{}", world.probes);
     world.in_use = false;
@@ -135,7 +135,7 @@ fn slow_paths_are_searched_like_others() {
 }
 
 #[test]
-fn an_outage_says_nothing_of_sizes() {
+fn an_outage_does_not_change_the_size() {
     let mut world = World::new(FULL).up();
     world.run(5 * S);
     world.carries = 0;
@@ -152,7 +152,7 @@ fn an_outage_says_nothing_of_sizes() {
 }
 
 #[test]
-fn an_earlier_build_is_sent_what_it_always_was() {
+fn an_earlier_build_gets_full_size_datagrams() {
     let mut world = World { answers: false, ..World::new(FULL) }.up();
     assert_eq!(world.run(4 * S), FULL);
     assert!(!world.paths.takes_pieces(PEER));
@@ -165,7 +165,7 @@ fn an_earlier_build_is_sent_what_it_always_was() {
         assert_eq!(world.run(22 * S), found, "{takes}");
         assert_eq!(world.run(22 * S), found, "{takes}");
     }
-    // It is renewed.
+    // The peer is upgraded.
     world.answers = true;
     world.carries = 1_300;
     world.paths.up(world.now_us, PEER, addr(1));
@@ -186,7 +186,7 @@ fn a_path_below_the_least_size_of_ipv6_is_told_apart_from_an_outage() {
 }
 
 #[test]
-fn answers_that_nobody_asked_for_change_nothing_and_numbers_are_given_again() {
+fn unsolicited_replies_are_ignored_and_peer_ids_are_reused() {
     let mut world = World::new(1_300).up();
     world.run(S);
     for len in [0, 1_400, 65_000] {

@@ -1,6 +1,7 @@
 //! Exempts `mesh0` from a `FORWARD` policy of `DROP`, which Docker and ufw set.
 //!
-//! A drop in any table is final, so the rules have to be in theirs. The machine's `iptables` writes them, whichever backend it has.
+//! A drop in any table is final, so the rules must go into that program's table. The host's
+//! `iptables` writes them, whichever backend it uses.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use std::time::{Duration, Instant};
 use super::HOST_INTERFACE;
 
 const DIRECTIONS: [&str; 2] = ["-i", "-o"];
-/// Between checks: while nftables changes, and otherwise, since the legacy backend announces nothing.
+/// The check intervals: while nftables is changing, and otherwise, because the legacy backend sends
+/// no notifications.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 fn iptables(action: &str, rule: &[&str]) -> Option<String> {
@@ -32,7 +34,8 @@ pub(super) fn remove() {
 pub(super) struct ForwardPolicy(Option<(Instant, Option<u32>)>);
 
 impl ForwardPolicy {
-    /// Whether rules were added. They come last, and not at all if the operator has one for `mesh0`.
+    /// Whether rules were added. They come last, and not at all if the operator has one for
+    /// `mesh0`.
     pub(super) fn repair(&mut self) -> bool {
         let generation = crate::nft::generation().ok();
         if self.0.is_some_and(|(at, seen)| {

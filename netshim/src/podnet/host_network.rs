@@ -1,14 +1,14 @@
-//! The machine's side of its pods' network, put back whenever another program takes it away.
+//! Maintains the host's side of the pod network, and repairs it when another program changes it.
 //!
 //! ```text
-//!  the kernel's notices, else every 2 s ─▶ firewall's table, forwarding, mesh0 as they were made? ─▶ put back, and told
-//!                                                                │ refused
-//!                                                                ▼
-//!                                      mesh0 is down: pods reach neither this machine nor the outside
+//! netlink notification, or every 2 s ─▶ check firewall, forwarding, mesh0 ─▶ repair, report
+//!                                                                              │ rejected
+//!                                                                              ▼
+//!                                       mesh0 is down: pods reach neither the host nor outside
 //! ```
 //!
-//! Any reload of Debian's nftables deletes the tables of all (`flush ruleset`), `sysctl --system` ends forwarding where a file says so, and
-//! systemd-networkd takes addresses from each link that it is told to manage.
+//! Reloading Debian's nftables deletes all tables (`flush ruleset`), `sysctl --system` may disable
+//! forwarding, and systemd-networkd removes addresses from every link that it manages.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,22 +17,23 @@ use std::time::Duration;
 
 use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
-use super::{HostConfig, close_host, host, mend_host, update_host};
+use super::{HostConfig, close_host, host, repair_host, update_host};
 use crate::listening::{self, InUse};
 use crate::nft::{self, PortMapping};
 use crate::{Error, Overlay, conntrack};
 
-/// From one look to the next where the kernel says nothing.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// While the kernel refuses: doubled from the one to the other.
+/// The check interval in the absence of notifications.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The bounds of the backoff while the kernel rejects the repair.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_LAST: Duration = Duration::from_secs(60);
-/// Pause after a look, so many times as long as it took, and at most: who changes his own firewall all the time costs little.
+/// The pause after a check, as a multiple of its duration, and its cap. This bounds the cost of a
+/// firewall that changes constantly.
 const PAUSE_SHARE: u32 = 9;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Firewall, forwarding and `mesh0` of this machine. There is one of each in a network namespace, and whoever makes a `HostNetwork` there has the same.
-/// Calls wait for each other, and for the kernel some milliseconds.
+/// The host's firewall, forwarding and `mesh0`. All instances in one network namespace share their
+/// state. Calls are serialised and may block for milliseconds.
 pub struct HostNetwork {
     state: Arc<Mutex<State>>,
 }
@@ -41,7 +42,7 @@ pub struct HostNetwork {
 static STATES: Mutex<BTreeMap<u64, Weak<Mutex<State>>>> = Mutex::new(BTreeMap::new());
 
 impl Default for HostNetwork {
-    /// That of the calling thread's network namespace.
+    /// The instance for the calling thread's network namespace.
     fn default() -> Self {
         let netns = std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |netns| netns.ino());
         let mut states = STATES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -57,29 +58,30 @@ struct State {
     /// None until the node has addresses.
     wanted: Option<(HostConfig, Weak<Overlay>)>,
     ports: Vec<PortMapping>,
-    /// Those of programs of this machine that nobody else reaches: [`listening::on_loopback`].
+    /// Loopback ports reserved for host programs; see [`listening::on_loopback`].
     own: Vec<PortMapping>,
-    /// Whether some of them were for datagrams at any time.
+    /// Whether a UDP port was ever published.
     datagrams: bool,
     table: nft::Table,
     /// Whether the data thread has `mesh0`.
     attached: bool,
-    /// Why pods do not reach this machine, nor through it the outside.
+    /// Why pods are cut off from the host and from egress.
     closed: Option<String>,
 }
 
-/// What a look has found.
+/// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Look {
-    /// What others had taken away and is there again, one thing each.
+    /// The things that another program had removed and that were restored.
     pub mended: Vec<String>,
-    /// Why pods do not reach this machine, nor through it the outside.
+    /// Why pods are cut off from the host and from egress.
     pub closed: Option<String>,
 }
 
 impl HostNetwork {
-    /// Makes `mesh0` with its firewall, or brings both up to date, and gives it to the data thread. Ports that an earlier agent has published go on.
-    /// If the kernel takes no firewall `mesh0` stays closed, and the answer says why. `attached`: the data thread has `mesh0` already.
+    /// Creates or updates `mesh0` and its firewall, and attaches it to the data thread unless
+    /// `attached` is set. Ports published by an earlier agent are kept. If the kernel rejects the
+    /// firewall, `mesh0` stays down and the result says why.
     ///
     /// # Errors
     /// [`Error::Tun`], [`Error::Netlink`]: there is no `mesh0`.
@@ -92,7 +94,7 @@ impl HostNetwork {
         let mut state = self.state();
         state.attached |= attached;
         if state.wanted.is_none() {
-            // Whatever cannot be read is published anew.
+            // Ports that cannot be read back are published again later.
             state.ports = nft::published().unwrap_or_default();
         }
         state.wanted = Some((config.clone(), Arc::downgrade(overlay)));
@@ -101,14 +103,14 @@ impl HostNetwork {
         Ok(state.closed.clone())
     }
 
-    /// Leads these ports to services, and no others, but for those that a program of this machine has: they are the answer.
+    /// Publishes exactly these ports, except those that host programs use, which are returned.
     ///
     /// # Errors
-    /// [`Error::Netlink`]: the kernel refuses, and those of before stay.
+    /// [`Error::Netlink`] if the kernel rejects the table. The previous ports stay published.
     pub fn publish(&self, ports: &[PortMapping]) -> Result<Vec<InUse>, Error> {
         let in_use = listening::in_use(ports);
         let mut state = self.state();
-        // A program that came later does not take a port from its app.
+        // A program that starts later does not take a port from an app.
         let lost = |one: &InUse| !state.ports.iter().any(|held| held.has(one));
         let in_use: Vec<InUse> = in_use.into_iter().filter(lost).collect();
         let ports = ports.iter().flat_map(|port| port.without(&in_use)).collect();
@@ -122,13 +124,13 @@ impl HostNetwork {
         Ok(in_use)
     }
 
-    /// Looks whether all is as it was made, and puts back what is not.
+    /// Checks the setup and repairs any changes.
     pub fn look(&self) -> Look {
-        self.look_after(None)
+        self.check_and_repair(None)
     }
 
-    /// `by`: who has changed a firewall last.
-    fn look_after(&self, by: Option<&str>) -> Look {
+    /// `by` names the program that last changed a firewall.
+    fn check_and_repair(&self, by: Option<&str>) -> Look {
         let mut state = self.state();
         let Some((config, overlay)) = state.wanted.clone() else { return Look::default() };
         let Some(overlay) = overlay.upgrade() else {
@@ -136,11 +138,11 @@ impl HostNetwork {
             return Look::default();
         };
         let mut mended = Vec::new();
-        let guarded = state.mend_firewall(by, &mut mended);
+        let guarded = state.repair_firewall(by, &mut mended);
         let result = if guarded.is_err() || state.closed.is_some() {
             state.open(&config, &overlay, guarded)
         } else {
-            mend_host(&config).and_then(|missing| {
+            repair_host(&config).and_then(|missing| {
                 let Some(missing) = missing else {
                     mended.push("mesh0 was deleted".into());
                     state.attached = false;
@@ -156,21 +158,21 @@ impl HostNetwork {
         Look { mended, closed: state.closed.clone() }
     }
 
-    /// Nothing is watched any more: the data thread is about to end.
+    /// Stops watching, because the data thread is about to end.
     pub fn release(&self) {
         *self.state() = State::default();
     }
 
-    /// Looks as soon as the kernel says that something has changed, until the network is released. `tell` is given what is worth telling; `false` from it
-    /// is the end as well.
-    pub fn watch(&self, mut tell: impl FnMut(Look) -> bool) {
+    /// Runs a check on every change notification until the network is released. Noteworthy results
+    /// go to `report`, which can return `false` to stop.
+    pub fn watch(&self, mut report: impl FnMut(Look) -> bool) {
         let (mut notices, mut told, mut pause) = (Notices::open(), None, RETRY_FIRST);
         let mut policy = ForwardPolicy::default();
         loop {
-            let wait = if told.is_some() { pause } else { LOOK_EVERY };
+            let wait = if told.is_some() { pause } else { CHECK_INTERVAL };
             let by = notices.wait(wait);
             let began = std::time::Instant::now();
-            let mut look = self.look_after(by.as_deref());
+            let mut look = self.check_and_repair(by.as_deref());
             if self.state().wanted.is_some() && policy.repair() {
                 look.mended.push("the FORWARD policy of iptables dropped the pods' packets".into());
             }
@@ -178,7 +180,7 @@ impl HostNetwork {
             pause = if look.closed.is_some() { (pause * 2).min(RETRY_LAST) } else { RETRY_FIRST };
             let news = !look.mended.is_empty() || look.closed != told;
             told.clone_from(&look.closed);
-            if (news && !tell(look)) || self.state().wanted.is_none() {
+            if (news && !report(look)) || self.state().wanted.is_none() {
                 return;
             }
             std::thread::sleep((took * PAUSE_SHARE).min(PAUSE_MAX));
@@ -186,7 +188,7 @@ impl HostNetwork {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Whoever panicked left what the next look puts right.
+        // The next check repairs whatever a panicking holder left.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -198,15 +200,16 @@ impl State {
         self.table.write(&ports)?;
         self.datagrams |= ports.iter().any(|port| !port.tcp);
         if let Some((config, _)) = self.wanted.as_ref().filter(|_| self.datagrams) {
-            // A failure costs clients a pause, and the ports are published nevertheless.
-            let _ = conntrack::forget(&ports, config.range4);
+            // After a failure clients wait for their entries to expire; the ports are published
+            // anyway.
+            let _ = conntrack::delete_stale(&ports, config.range4);
         }
         Ok(())
     }
 
-    fn mend_firewall(&mut self, by: Option<&str>, mended: &mut Vec<String>) -> Result<(), Error> {
-        // A look that fails is no reason to believe that the table is there.
-        if !self.table.is_whole().unwrap_or(false) {
+    fn repair_firewall(&mut self, by: Option<&str>, mended: &mut Vec<String>) -> Result<(), Error> {
+        // If the check fails, assume that the table is gone.
+        if !self.table.is_intact().unwrap_or(false) {
             self.write_table()?;
             if self.closed.is_none() {
                 let by = by.map(|by| format!(" by {by}")).unwrap_or_default();
@@ -221,8 +224,8 @@ impl State {
         Ok(())
     }
 
-    /// Lets packets pass between this machine and its pods if the firewall is there, and none if it is not: whatever listens on this machine would
-    /// answer pods.
+    /// Passes traffic between the host and its pods only while the firewall is in place. Without
+    /// it, pods could reach the host's services.
     fn open(
         &mut self,
         config: &HostConfig,

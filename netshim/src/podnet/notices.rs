@@ -1,4 +1,4 @@
-//! What the kernel says when somebody changes a firewall, an address or a link of this machine.
+//! Netlink notifications about changes to the host's firewall, addresses and links.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
@@ -13,8 +13,8 @@ use crate::sys;
 
 /// NFNLGRP_NFTABLES of linux/netfilter/nfnetlink.h.
 const NFTABLES: libc::c_int = 7;
-/// RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR and RTNLGRP_IPV4_NETCONF of linux/rtnetlink.h. Not routes: a router changes
-/// thousands a second.
+/// RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR and RTNLGRP_IPV4_NETCONF of
+/// linux/rtnetlink.h. Not routes: a router changes thousands a second.
 const LINKS: [libc::c_int; 4] = [1, 5, 9, 24];
 /// A notice that a transaction of nf_tables is done: NFNL_SUBSYS_NFTABLES and NFT_MSG_NEWGEN.
 const COMMITTED: u16 = 10 << 8 | 15;
@@ -22,7 +22,7 @@ const NOTICE_MAX_BYTES: usize = 64 * 1024;
 
 /// Sockets of the calling thread's network namespace.
 pub(super) struct Notices {
-    /// None where the kernel gives no notices: then time alone wakes.
+    /// `None` if notifications are unavailable; waits then only time out.
     poll: Option<Poll>,
     sockets: Vec<File>,
     buffer: Vec<u8>,
@@ -49,7 +49,8 @@ impl Notices {
         Some(File::from(socket))
     }
 
-    /// Waits for a notice, or until the time is over. Says who has changed a firewall last: `nft (PID 812)`.
+    /// Waits for a notification or the timeout. Returns the program that last changed a firewall,
+    /// such as `nft (PID 812)`.
     pub(super) fn wait(&mut self, at_most: Duration) -> Option<String> {
         match &mut self.poll {
             // A signal ends it early, which does no harm.
@@ -62,7 +63,8 @@ impl Notices {
                 match socket.read(&mut self.buffer) {
                     Ok(len) => by = committer(self.buffer.get(..len).unwrap_or_default()).or(by),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    // ENOBUFS: some were lost, and all is looked at anyway.
+                    // ENOBUFS means lost notifications, which is harmless as the caller checks
+                    // everything.
                     Err(_) => {}
                 }
             }

@@ -1,37 +1,42 @@
-//! The connections that this node keeps for services: found by what the client sends, and by what the replica does.
+//! The connection table for services, indexed by both directions.
 //!
-//! A replica sees its client's own address and port, whichever node the client came in by. Two connections from one client port, by two nodes or to two
-//! services, can therefore look the same to one replica. kube-proxy prevents that by masquerading behind the node that was asked, and costs the app the
-//! client's address. Here the later of the two gets another port on its way to the replica, as in Calico's eBPF data plane: the node that holds both
-//! connections knows of the clash, and no other node has to.
+//! A replica sees its client's real address and port, whichever node the client entered through. So
+//! two connections from one client port, through two nodes or to two services, can look the same to
+//! one replica. kube-proxy avoids that by masquerading on the entry node, which hides the client's
+//! address. Here the later connection gets another source port, as in Calico's eBPF data plane.
+//! Only the node that holds both connections needs to know about the clash.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
-use super::{FLOWS_MAX, Outward, Place, kept};
+use super::{FLOWS_MAX, Outward, Place, persist};
 use crate::forwarding::End;
 use crate::wire::PROTOCOL_TCP;
 
-/// Connections of clients outside of the flock that came by other nodes: a peer that lies takes no more.
+/// The limit on external connections that entered through other nodes, so that a malicious peer
+/// cannot fill the table.
 const ARRIVED_MAX: usize = FLOWS_MAX / 2;
-/// The replica's kernel keeps a closed connection for so long (TIME_WAIT), and would take a new one that looks the same for the old one.
+/// The replica's kernel keeps a closed connection this long (TIME_WAIT), and would confuse an
+/// identical new one with it.
 pub(super) const ENDED_US: u64 = 60_000_000;
-/// The same in a table that is half full: a late packet of the connection still gets no reset.
+/// The same once the table is half full; it is still long enough that late packets get no reset.
 const ENDED_CROWDED_US: u64 = 5_000_000;
-/// What was never answered, and datagrams, are forgotten after this.
+/// The timeout for unanswered connections, and the one for UDP flows.
 const UNANSWERED_US: u64 = 30_000_000;
 const DATAGRAMS_US: u64 = 180_000_000;
-/// An idle connection may have to make room after this.
+/// A connection that is idle for this long may be evicted.
 pub(super) const IDLE_US: u64 = 300_000_000;
-/// Entries looked at for each new one: what is over goes as fast as new ones come.
+/// The entries swept per insertion, so that expiry keeps up with new connections.
 const SWEEP: usize = 4;
-/// Ports tried for a connection that looks like another. When all are taken, the older connection goes.
+/// The source ports tried for a clashing connection. If all are taken, the older connection is
+/// dropped.
 const PORTS_TRIED_MAX: usize = 128;
 
 /// Both sides have ended the connection.
 pub(super) const ENDED: u8 = 3;
 
-/// Protocol, gateway of the node that the client came by (none: this one), source and destination in one number.
+/// The protocol, the entry node's gateway (none for this node), the source and the destination,
+/// packed into one number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Key(u128);
 
@@ -41,7 +46,7 @@ impl Key {
         Self(u128::from(protocol) << 96 | place(from) << 48 | place(to))
     }
 
-    /// Nodes' prefixes are of 24 bits.
+    /// Node prefixes have 24 bits.
     pub(super) fn by(self, gateway: Ipv4Addr) -> Self {
         Self(self.0 | u128::from(gateway.to_bits() >> 8) << 104)
     }
@@ -49,14 +54,15 @@ impl Key {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The client is here, or came in here.
+    /// The client is local, or entered through this node.
     Client { end: End, front: Place },
-    /// The replica is here; the client is outside of the flock and came by the peer whose gateway has this address.
+    /// The replica is local, and an external client entered through the peer with this gateway.
     Replica { gateway: Ipv4Addr },
 }
 
 impl Kind {
-    /// As whom a replica sees a client: by its own address, unless that is the replica's as well.
+    /// The source that the replica sees: the client's own address, unless that is also the
+    /// replica's.
     pub(super) fn seen(&self, client: Place, backend: Place, port: u16) -> Place {
         match self {
             Self::Client { front, .. } if client.0 == backend.0 => (front.0, port),
@@ -70,16 +76,16 @@ pub(super) struct Flow {
     pub(super) kind: Kind,
     pub(super) protocol: u8,
     pub(super) client: Place,
-    /// As whom the replica sees the client.
+    /// The source that the replica sees.
     pub(super) seen: Place,
     pub(super) backend: Place,
     pub(super) answered: bool,
     /// Bit 0: the client has ended; bit 1: the replica has.
     pub(super) ended: u8,
-    /// The last try of a connection that was not answered.
+    /// The time of an unanswered connection's last SYN.
     pub(super) tried_us: u64,
     pub(super) last_us: u64,
-    /// What the client expects next.
+    /// The sequence number that the client expects next.
     pub(super) sequence: u32,
 }
 
@@ -88,7 +94,7 @@ impl Flow {
         Outward::To(self.backend, (self.seen != self.client).then_some(self.seen))
     }
 
-    /// As it is found by what the client sends, and by what the replica does.
+    /// Its keys for the client's and the replica's direction.
     pub(super) fn keys(&self) -> (Key, Key) {
         let out = match self.kind {
             Kind::Client { front, .. } => Key::new(self.protocol, self.client, front),
@@ -112,21 +118,21 @@ impl Flow {
     }
 }
 
-/// At most [`FLOWS_MAX`] connections, and which of them the file does not have yet.
+/// At most [`FLOWS_MAX`] connections, with those that are not yet persisted.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
     slots: Vec<Option<Flow>>,
     free: Vec<u32>,
     out: HashMap<Key, u32>,
     back: HashMap<Key, u32>,
-    /// Where the next look for what is over begins.
+    /// Where the next sweep starts.
     hand: usize,
     arrived: usize,
-    /// Where the next look for a free port begins.
+    /// Where the next search for a free port starts.
     port: u16,
-    /// Entries that are other than the file has them; none while there is no file.
+    /// The entries that differ from the file; `None` without a file.
     changed: Option<Vec<u32>>,
-    /// The file is of another build.
+    /// The file has another build's format.
     headless: bool,
 }
 
@@ -135,7 +141,7 @@ impl Flows {
         self.back.len()
     }
 
-    /// Places, also those that are free.
+    /// The number of slots, including free ones.
     pub(super) fn places(&self) -> usize {
         self.slots.len()
     }
@@ -158,10 +164,11 @@ impl Flows {
         self.back.get(&key).copied()
     }
 
-    /// Takes over what an earlier agent has left, and tells from now on what changes. `true` if that was of another build: it is written anew.
+    /// Restores the connections of an earlier agent and starts tracking changes. Returns `true` if
+    /// the file has another format and must be rewritten.
     pub(super) fn restore(&mut self, now_us: u64, file: &[u8]) -> bool {
-        let (mut places, head) = (0, kept::head());
-        for record in kept::records(file).take(FLOWS_MAX) {
+        let (mut places, head) = (0, persist::head());
+        for record in persist::records(file).take(FLOWS_MAX) {
             places += 1;
             if let Some(flow) = Flow::parse(record, now_us) {
                 self.insert(now_us, flow);
@@ -173,19 +180,19 @@ impl Flows {
         self.headless
     }
 
-    /// Writes what has changed: an entry's place in the file, and its bytes.
+    /// Calls `write` with the file offset and bytes of each changed entry.
     pub(super) fn changes(&mut self, mut write: impl FnMut(u64, &[u8])) {
         let Some(changed) = &mut self.changed else { return };
         if std::mem::take(&mut self.headless) {
-            write(0, &kept::head());
+            write(0, &persist::head());
         }
         for at in changed.drain(..) {
             let flow = self.slots.get(at as usize).and_then(Option::as_ref);
-            write(kept::place(at), &Flow::record(flow));
+            write(persist::place(at), &Flow::record(flow));
         }
     }
 
-    /// An entry is other than the file has it.
+    /// Marks an entry as differing from the file.
     pub(super) fn note(&mut self, at: u32) {
         if let Some(changed) = &mut self.changed {
             changed.push(at);
@@ -202,7 +209,8 @@ impl Flows {
         }
     }
 
-    /// Keeps a connection, in place of what its client had there before. Returns it as its replica will see it; `None` if there is no room.
+    /// Inserts a connection, replacing any with the same client key. Returns it as the replica will
+    /// see it, or `None` if the table is full.
     pub(super) fn insert(&mut self, now_us: u64, mut flow: Flow) -> Option<Flow> {
         self.sweep(now_us, SWEEP);
         let arrives = matches!(flow.kind, Kind::Replica { .. });
@@ -244,9 +252,11 @@ impl Flows {
         Some(flow)
     }
 
-    /// Gives a connection a port by which its replica tells it from the others. `false` if none was found.
+    /// Picks a source port that makes the connection unique at its replica. Returns `false` if
+    /// there is none.
     fn translate(&mut self, flow: &mut Flow) -> bool {
-        // Some servers trust clients with a privileged port (rresvport(3)): it stays one. The ranges are those of Linux's own translation.
+        // Some servers trust privileged source ports (rresvport(3)), so the port keeps its class.
+        // The ranges are those of Linux's NAT.
         let (first, count) = match flow.client.1 {
             0..512 => (1, 511),
             512..1_024 => (600, 424),
@@ -254,7 +264,7 @@ impl Flows {
         };
         let own = flow.seen.1;
         for _ in 0..PORTS_TRIED_MAX {
-            // Odd: all numbers have their turn. The golden ratio keeps those that follow each other apart.
+            // An odd step visits every number, and the golden ratio spreads consecutive ones.
             self.port = self.port.wrapping_add(40_503);
             flow.seen.1 = first + self.port % count;
             if self.of_replica(flow.keys().1).is_none() {
@@ -279,7 +289,7 @@ impl Flows {
         self.len() > FLOWS_MAX / 2 || self.arrived > ARRIVED_MAX / 2
     }
 
-    /// Looks at the next entries and forgets what is over.
+    /// Removes the expired ones among the next `count` entries.
     fn sweep(&mut self, now_us: u64, count: usize) {
         let crowded = self.is_crowded();
         for _ in 0..count.min(self.slots.len()) {
@@ -292,7 +302,8 @@ impl Flows {
         }
     }
 
-    /// The connection that was idle for longest makes room, if it was for long enough. Its client is reset at its next packet.
+    /// Evicts the longest idle connection if it has been idle long enough. Its client is reset at
+    /// its next packet.
     fn evict(&mut self, now_us: u64) -> bool {
         let flows = (0..).zip(&self.slots);
         let oldest = flows.filter_map(|(at, flow)| Some((flow.as_ref()?.last_us, at))).min();
@@ -305,7 +316,7 @@ impl Flows {
         }
     }
 
-    /// Each connection is found by both of its keys, and nothing else is.
+    /// Checks that both indexes contain exactly the stored connections.
     pub(super) fn check(&self) {
         assert!(self.slots.len() <= FLOWS_MAX);
         let kept = self.slots.iter().flatten().count();

@@ -1,4 +1,5 @@
-//! Bytes of a fuzzer as the file that another agent left, and as packets of clients, replicas and peers.
+//! Fuzzes the connection table with a persisted file and with packets from clients, replicas and
+//! peers.
 
 use std::net::Ipv4Addr;
 
@@ -23,8 +24,8 @@ fn end_of(ip: Ipv4Addr) -> Option<End> {
     }
 }
 
-/// A length byte, so many times 16 bytes of the file, and steps of six bytes: no panic, the table's indexes agree, and what is written to the file is read
-/// as it was.
+/// The input is a length byte, that many 16-byte chunks of the file, and steps of six bytes. There
+/// must be no panic, the indexes must agree, and the file must round-trip.
 pub fn service(bytes: &[u8]) {
     let Some((len, rest)) = bytes.split_first() else { return };
     let (file, ops) = rest.split_at((usize::from(*len) * 16).min(rest.len()));
@@ -57,16 +58,16 @@ pub fn service(bytes: &[u8]) {
             }
             2 => {
                 if let Some(answer) = services.inward(now_us, &from, &back) {
-                    services.grown(answer.flow, u32::from(flags));
+                    services.advance(answer.flow, u32::from(flags));
                 }
             }
             3 => {
-                services.to_outside(now_us, &from, &back);
+                services.external_reply(now_us, &from, &back);
             }
             4 => {
                 let packet = packet((client, port), (replica, 80));
                 let Some(inner) = Inner::parse(&packet) else { return };
-                services.from_outside(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &packet);
+                services.external_request(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &packet);
             }
             _ => {
                 let takes = |n: u8| flags >> n & 1 == 0;

@@ -68,13 +68,13 @@ impl Rig {
         let answer = self.0.inward(now_us, &inner, &packet);
         assert_eq!(answer.map(|a| (a.from, a.to, a.end)), Some((FRONT, client(port), POD)));
         if let Some(End::Peer(peer)) = end_of(from) {
-            self.0.heard(peer);
+            self.0.on_peer_packet(peer);
         }
     }
 }
 
 #[test]
-fn connections_are_shared_out_and_stay_where_they_are() {
+fn connections_are_balanced_and_keep_their_replica() {
     let mut rig = Rig::new(0..6);
     let mut count: BTreeMap<Ipv4Addr, u32> = BTreeMap::new();
     let mut at = Vec::new();
@@ -85,7 +85,7 @@ fn connections_are_shared_out_and_stay_where_they_are() {
         at.push(to);
     }
     assert!(count.len() == 6 && count.values().all(|n| *n == 100), "{count:?}");
-    // Two of them take nothing new: what they have goes on.
+    // Two replicas stop taking new connections, but keep their existing ones.
     let mut changed = table(0..6);
     let backends = &mut changed.services.get_mut(&FRONT.0).unwrap().backends;
     backends.iter_mut().take(2).for_each(|b| b.takes = false);
@@ -117,7 +117,7 @@ fn a_node_without_power_costs_a_client_one_try_and_others_nothing() {
 }
 
 #[test]
-fn what_was_established_on_a_dead_node_is_reset_with_the_number_that_the_client_expects() {
+fn connections_to_a_dead_node_are_reset_with_the_expected_sequence_number() {
     let mut rig = Rig::new([0, 2]);
     let to = [rig.opens(0, 1), rig.opens(0, 2)];
     for (port, to) in (1..).zip(to) {
@@ -134,26 +134,27 @@ fn what_was_established_on_a_dead_node_is_reset_with_the_number_that_the_client_
 }
 
 #[test]
-fn outside_clients_are_answered_by_the_way_that_they_came() {
+fn external_clients_are_answered_through_their_entry_node() {
     let mut services = Services::default();
     let client = (Ipv4Addr::new(203, 0, 113, 9), 4_000);
     let (inner, bytes) = packet(PROTOCOL_TCP, client, (replica(0), 80), SYN, 1);
     let gateway = Ipv4Addr::new(10, 0, 7, 1);
-    assert_eq!(services.from_outside(0, gateway, &inner, &bytes), Some(client));
+    assert_eq!(services.external_request(0, gateway, &inner, &bytes), Some(client));
     let (answer, bytes) = packet(PROTOCOL_TCP, (replica(0), 80), client, SYN | ACK, 1);
-    assert_eq!(services.to_outside(1, &answer, &bytes), Some((gateway, client)));
+    assert_eq!(services.external_reply(1, &answer, &bytes), Some((gateway, client)));
     let (other, bytes) = packet(PROTOCOL_TCP, (replica(0), 81), client, SYN | ACK, 1);
-    assert_eq!(services.to_outside(1, &other, &bytes), None, "that one goes out by itself");
+    assert_eq!(services.external_reply(1, &other, &bytes), None, "that one goes out by itself");
 }
 
-/// Where a client outside of the flock comes in: here, or at the peer with this gateway.
+/// An external client's entry point: this node, or the peer with this gateway.
 type By = Option<Ipv4Addr>;
 
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 9);
 const BY: [By; 3] = [None, Some(Ipv4Addr::new(10, 0, 7, 1)), Some(Ipv4Addr::new(10, 0, 8, 1))];
 
 impl Rig {
-    /// A packet of the client's `port` to the one replica, which is here. Returns the client as the replica sees it.
+    /// A packet of the client's `port` to the one replica, which is here. Returns the client as the
+    /// replica sees it.
     fn comes(&mut self, now_us: u64, protocol: u8, port: u16, by: By, flags: u8) -> Place {
         let client = (OUTSIDE, port);
         let Some(gateway) = by else {
@@ -164,17 +165,17 @@ impl Rig {
             };
         };
         let (inner, bytes) = packet(protocol, client, (replica(0), 80), flags, 1);
-        self.0.from_outside(now_us, gateway, &inner, &bytes).unwrap()
+        self.0.external_request(now_us, gateway, &inner, &bytes).unwrap()
     }
 
-    /// The replica's answer to whom it saw: by which node it goes, and to which port.
+    /// Sends the replica's reply, and returns the node and port that it goes to.
     fn goes(&mut self, now_us: u64, protocol: u8, seen: Place, flags: u8) -> (By, Place) {
         let (inner, bytes) = packet(protocol, (replica(0), 80), seen, flags, 1);
         if let Some(answer) = self.0.inward(now_us, &inner, &bytes) {
             assert_eq!((answer.from, answer.end), (FRONT, End::Host));
             return (None, answer.to);
         }
-        let (gateway, client) = self.0.to_outside(now_us, &inner, &bytes).unwrap();
+        let (gateway, client) = self.0.external_reply(now_us, &inner, &bytes).unwrap();
         (Some(gateway), client)
     }
 }
@@ -201,7 +202,7 @@ fn a_client_port_used_through_several_nodes_is_answered_by_each() {
 }
 
 #[test]
-fn a_closed_connection_keeps_its_port_from_other_ways_as_long_as_the_replica_remembers_it() {
+fn a_closed_connection_reserves_its_port_during_time_wait() {
     let mut rig = Rig::new([0]);
     let own = (OUTSIDE, 4_000);
     assert_eq!(rig.comes(0, PROTOCOL_TCP, 4_000, BY[0], SYN), own);
@@ -216,14 +217,14 @@ fn a_closed_connection_keeps_its_port_from_other_ways_as_long_as_the_replica_rem
 }
 
 #[test]
-fn a_privileged_port_stays_one() {
+fn a_privileged_port_is_translated_to_a_privileged_one() {
     let mut rig = Rig::new([0]);
     let seen = BY.map(|by| rig.comes(0, PROTOCOL_TCP, 700, by, SYN).1);
     assert!(seen[0] == 700 && seen.iter().all(|port| (600..1_024).contains(port)), "{seen:?}");
 }
 
 #[test]
-fn the_table_is_bounded_and_what_is_in_use_stays() {
+fn the_table_is_bounded_and_keeps_active_connections() {
     let mut rig = Rig::new([0]);
     for n in 0..FLOWS_MAX {
         let ip = Ipv4Addr::new(10, 0, (n >> 16) as u8, 2);
@@ -241,7 +242,7 @@ fn the_table_is_bounded_and_what_is_in_use_stays() {
 }
 
 #[test]
-fn an_app_may_ask_itself() {
+fn a_replica_can_connect_to_its_own_service() {
     let mut rig = Rig::new([0]);
     let own = (replica(0), 999);
     let (inner, bytes) = packet(PROTOCOL_TCP, own, FRONT, SYN, 1);
@@ -280,10 +281,10 @@ fn connections_outlive_the_agent() {
     write(&mut rig.0);
     let mut later = Rig(Services::default());
     later.0.restore(5, &file);
-    // It has heard of nobody yet: nothing is reset for that.
+    // The new agent knows no replica yet, which must not reset anything.
     assert!(later.0.set(Table::default()).is_empty());
     for (port, to) in (0..).zip(&at).filter(|(port, _)| *port != 7) {
-        let service = later.0.asked(PROTOCOL_TCP, FRONT, false);
+        let service = later.0.lookup(PROTOCOL_TCP, FRONT, false);
         assert_eq!(service, None, "and still:");
         assert_eq!(later.send(6, port, ACK), Outward::To((*to, 80), None));
         later.answers(7, port, *to, ACK);
@@ -316,7 +317,7 @@ fn chosen(rig: &mut Rig, port: u16) -> Place {
 }
 
 #[test]
-fn the_near_come_first_and_clients_stay() {
+fn near_replicas_are_preferred_and_sticky_clients_stay() {
     let mut rig = Rig::new(0..6);
     let backends = |distance: fn(u8) -> u8, takes: fn(u8) -> bool| {
         let backend =
@@ -351,12 +352,12 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
         let services = [(FRONT.0, service)].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
-    // Its end is heard before its successor is ready.
+    // The replica terminates before its successor is ready.
     let starting = Backend { running: true, ..Backend::new(replica(4), false) };
     set(&mut rig, &[terminating(2), starting]);
     assert_eq!(chosen(&mut rig, 1).0, replica(2));
     rig.answers(1, 1, replica(2), SYN | ACK);
-    // However far the successor is, and even if its node is slow to answer.
+    // A ready successor wins, however far away it is and even on a suspected node.
     let successor = Backend { suspect: true, distance: FAR, ..Backend::new(replica(4), true) };
     set(&mut rig, &[terminating(2), successor]);
     assert!((2..10).all(|port| chosen(&mut rig, port).0 == replica(4)));
@@ -381,7 +382,8 @@ fn a_replica_may_have_a_port_of_its_own() {
 }
 
 proptest! {
-    /// Whatever comes in whatever order: both indexes and the slots agree, and an answer is shown as the address that was asked.
+    /// For any sequence of operations, both indexes agree with the slots, and replies carry the
+    /// address that the client used.
     #[test]
     fn the_indexes_agree(ops in proptest::collection::vec((0u8..7, 0u16..12, 0u8..6, any::<u8>()), 1..300)) {
         let mut rig = Rig::new(0..6);
@@ -398,10 +400,10 @@ proptest! {
                 }
                 4 => {
                     let (inner, bytes) = packet(PROTOCOL_TCP, (Ipv4Addr::new(8, 8, 8, 8), port), (replica(0), 80), flags, 9);
-                    rig.0.from_outside(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &bytes);
+                    rig.0.external_request(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &bytes);
                 }
                 5 => { rig.0.set(table((0..6).filter(|m| flags >> m & 1 == 0))); }
-                _ => rig.0.heard(PeerId(u16::from(n))),
+                _ => rig.0.on_peer_packet(PeerId(u16::from(n))),
             }
             rig.0.flows.check();
         }

@@ -1,11 +1,12 @@
-//! How sessions open: initiations, responses and cookies (the messages themselves are in [`super::handshake`]).
+//! How sessions open: initiations, responses and cookies (the messages themselves are in
+//! [`super::handshake`]).
 
 use std::net::SocketAddr;
 
 use rand::{Rng, RngExt as _};
 
 use super::handshake::{self, INITIATION_LEN, Local, Mac, RESPONSE_LEN, Stamp};
-use super::transport::{Agreed, Cipher, Session};
+use super::transport::{Cipher, Session, SessionParams};
 use super::{
     Attempt, COOKIE_BELOW, COOKIE_VALID_US, DatagramContent, Output, PEER_INITIATION_US, PeerId,
     REJECT_AFTER_US, RETRY_FIRST_US, RETRY_MAX_US, Sessions,
@@ -32,7 +33,7 @@ impl Sessions {
         let Some((initiated, mut bytes)) =
             handshake::initiate(&local, &peer.key, index, stamp, self.me.aes, rng)
         else {
-            // Only a peer key that is no curve point ends here.
+            // This happens only for a peer key that is not a curve point.
             self.indexes.free(index);
             return;
         };
@@ -89,7 +90,7 @@ impl Sessions {
         }
     }
 
-    /// Whether to work on an initiation whose first MAC is right.
+    /// Whether to process an initiation that has a valid first MAC.
     pub(super) fn admit<R: Rng + ?Sized>(
         &mut self,
         now_us: u64,
@@ -129,7 +130,8 @@ impl Sessions {
             if age_us < PEER_INITIATION_US {
                 return Err(DropReason::HandshakeLimit);
             }
-            // A recorded initiation. After a session's life it can do no harm, and a node whose boot count was lost gets in again.
+            // This is a replay. After a session's lifetime it is harmless, and accepting it lets a
+            // node that lost its boot counter reconnect.
             if initiation.stamp <= stamp && age_us < REJECT_AFTER_US {
                 return Err(DropReason::Replayed);
             }
@@ -137,7 +139,8 @@ impl Sessions {
         let (stamp, remote_index) = (initiation.stamp, initiation.sender);
         let (mut bytes, split) =
             initiation.respond(index, cipher).ok_or(DropReason::BadHandshake)?;
-        let agreed = Agreed { cipher, local_index: index, remote_index, initiator: false, split };
+        let agreed =
+            SessionParams { cipher, local_index: index, remote_index, initiator: false, split };
         let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.last_initiation = Some((stamp, now_us));
         peer.macs.sign(&mut bytes, None);
@@ -166,7 +169,8 @@ impl Sessions {
             peer.attempt.as_mut().filter(|a| a.index == index).ok_or(DropReason::UnknownSession)?;
         let (cipher, split) =
             attempt.initiated.read_response(message).ok_or(DropReason::BadHandshake)?;
-        let agreed = Agreed { cipher, local_index: index, remote_index, initiator: true, split };
+        let agreed =
+            SessionParams { cipher, local_index: index, remote_index, initiator: true, split };
         let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.attempt = None;
         peer.unanswered_since_us = None;
@@ -188,7 +192,7 @@ impl Sessions {
         }
         out.push(Output::Up(id));
         if self.flush_pending(now_us, id, out) == 0 {
-            // The responder may send only after it heard from us.
+            // The responder may send only after it has received a packet from us.
             self.send_keepalive(now_us, id, out);
         }
         self.arm_next(now_us, id);

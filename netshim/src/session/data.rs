@@ -1,4 +1,4 @@
-//! What goes through an open session: data, keepalives, what was held until it opened.
+//! Traffic on an established session: data, keepalives, and packets queued during the handshake.
 
 use std::net::SocketAddr;
 
@@ -63,14 +63,14 @@ impl Sessions {
         Ok(DatagramContent::Packet { peer: id, meta, inner })
     }
 
-    /// The initiator has used the session that we answered: from now on so do we.
+    /// Makes the responder's new session current, once the initiator has used it.
     pub(super) fn promote(&mut self, now_us: u64, id: PeerId, out: &mut Vec<Output>) {
         let Some(Some(peer)) = self.peers.get_mut(usize::from(id.0)) else { return };
         let former = std::mem::replace(&mut peer.current, peer.next.take());
         if let Some(older) = std::mem::replace(&mut peer.previous, former) {
             self.indexes.free(older.local_index);
         }
-        // Ours, if we began one as well, is not needed any more.
+        // Our own concurrent handshake is no longer needed.
         if let Some(attempt) = peer.attempt.take() {
             self.indexes.free(attempt.index);
         }
@@ -78,7 +78,7 @@ impl Sessions {
         self.flush_pending(now_us, id, out);
     }
 
-    /// Sends what was held. Returns how many packets.
+    /// Sends the queued packets and returns their number.
     pub(super) fn flush_pending(
         &mut self,
         now_us: u64,
@@ -115,8 +115,8 @@ impl Sessions {
         }
     }
 
-    /// A peer's address sends on a session that we do not have: we were restarted, and it does not know yet. A handshake from our side tells
-    /// it. (A forged address costs one initiation to a true peer.)
+    /// Starts a handshake with a peer that uses a session we do not have, because it has not
+    /// noticed our restart. A spoofed address costs one initiation to a real peer.
     pub(super) fn nudge(&mut self, now_us: u64, from: SocketAddr) {
         let Some(id) = self.by_endpoint.get(&from).copied() else { return };
         let Some(peer) = self.peer_mut(id) else { return };

@@ -205,8 +205,8 @@ pub(super) struct Local<'a> {
     pub(super) psk: &'a Psk,
 }
 
-/// A handshake that we began and that waits for its response.
-pub(super) struct Initiated {
+/// A handshake that we initiated, waiting for its response.
+pub(super) struct PendingHandshake {
     noise: Box<HandshakeState>,
 }
 
@@ -218,7 +218,7 @@ pub(super) fn initiate<R: Rng + ?Sized>(
     stamp: Stamp,
     aes: bool,
     rng: &mut R,
-) -> Option<(Initiated, Vec<u8>)> {
+) -> Option<(PendingHandshake, Vec<u8>)> {
     let mut noise = builder(local, rng)?.remote_public_key(&peer.0).ok()?.build_initiator().ok()?;
     let mut payload = [0; INITIATION_PAYLOAD_LEN];
     payload[..8].copy_from_slice(&stamp.boot.to_le_bytes());
@@ -230,10 +230,11 @@ pub(super) fn initiate<R: Rng + ?Sized>(
     let written = noise
         .write_message(&payload, &mut message[INITIATION_HEADER_LEN..INITIATION_LEN - 2 * MAC_LEN])
         .ok()?;
-    (written == INITIATION_NOISE_LEN).then_some((Initiated { noise: Box::new(noise) }, message))
+    (written == INITIATION_NOISE_LEN)
+        .then_some((PendingHandshake { noise: Box::new(noise) }, message))
 }
 
-/// An initiation whose sender's key is known, but not yet whether that is a peer.
+/// An initiation whose sender's key is decrypted but not yet checked against the peer list.
 pub(super) struct Initiation {
     noise: HandshakeState,
     pub(super) peer: PublicKey,
@@ -301,8 +302,9 @@ pub(super) fn response_indexes(message: &[u8]) -> Option<(u32, u32)> {
     Some((u32::from_le_bytes(*sender), u32::from_le_bytes(*receiver)))
 }
 
-impl Initiated {
-    /// Reads the response. snow keeps its state on failure, so that a forged response does not end the true handshake.
+impl PendingHandshake {
+    /// Reads the response. snow keeps its state on failure, so that a forged response does not end
+    /// the true handshake.
     pub(super) fn read_response(&mut self, message: &[u8]) -> Option<(Cipher, Split)> {
         let message: &[u8; RESPONSE_LEN] = message.try_into().ok()?;
         let mut payload = [0; RESPONSE_NOISE_LEN];

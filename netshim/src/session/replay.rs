@@ -1,14 +1,14 @@
 //! The anti-replay window (RFC 6479): a ring of words, so that it moves without shifting.
 
 /// Packets behind the newest one that are still accepted once.
-pub const WINDOW_PACKETS: u64 = 8_192;
+pub(crate) const WINDOW_PACKETS: u64 = 8_192;
 
 /// One word more than the window, so that the newest word may be half-filled.
 const WORDS: usize = WINDOW_PACKETS as usize / 64 + 1;
 
 /// Which counters of a session were seen. Starts empty; 1 KiB.
 #[derive(Debug, Clone)]
-pub struct ReplayWindow {
+pub(crate) struct ReplayWindow {
     /// One above the highest counter seen.
     next: u64,
     bits: [u64; WORDS],
@@ -21,8 +21,9 @@ impl Default for ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// Whether this counter is new. Changes nothing, so that it may be asked before the packet is authenticated.
-    pub fn is_new(&self, counter: u64) -> bool {
+    /// Whether this counter is new. Changes nothing, so that it may be asked before the packet is
+    /// authenticated.
+    pub(crate) fn is_new(&self, counter: u64) -> bool {
         if counter >= self.next {
             return true;
         }
@@ -30,13 +31,14 @@ impl ReplayWindow {
     }
 
     /// Marks the counter of an authenticated packet; `false` if it was seen or is too old.
-    pub fn commit(&mut self, counter: u64) -> bool {
+    pub(crate) fn commit(&mut self, counter: u64) -> bool {
         if !self.is_new(counter) || counter == u64::MAX {
             return false;
         }
         if counter >= self.next {
             let (old, new) = (self.next.saturating_sub(1) / 64, counter / 64);
-            // Words between the old and the new highest one hold counters of a lap ago.
+            // The words between the old and the new highest counter hold bits from the previous
+            // lap.
             for word in 1..=(new - old).min(WORDS as u64) {
                 if let Some(w) = self.bits.get_mut(slot(old + word)) {
                     *w = 0;
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edges() {
+    fn window_edges_are_exact() {
         let mut w = ReplayWindow::default();
         assert!(w.commit(0) && !w.commit(0));
         assert!(w.commit(WINDOW_PACKETS));
@@ -87,7 +89,7 @@ mod tests {
     proptest! {
         /// Agrees with a set that remembers everything.
         #[test]
-        fn as_a_set(steps in proptest::collection::vec((0u64..4, 0u64..20_000), 1..300)) {
+        fn behaves_like_a_set(steps in proptest::collection::vec((0u64..4, 0u64..20_000), 1..300)) {
             let mut window = ReplayWindow::default();
             let mut seen = BTreeSet::new();
             let mut base = 0u64;

@@ -4,7 +4,8 @@ use rand::{Rng, RngExt};
 
 use super::PeerId;
 
-/// Session indexes: the low 16 bits are a place in the table, the high ones are random, so that a stranger hits one by chance of 1 in 65,536.
+/// Session indexes. The low 16 bits are the slot and the high ones are random, so a guess succeeds
+/// once in 65,536 tries.
 #[derive(Default)]
 pub(super) struct Indexes {
     pub(super) slots: Vec<Option<(u32, PeerId)>>,

@@ -82,11 +82,11 @@ impl Pair {
         datagram.extend_from_slice(&[0; TAG_LEN]);
         match self.nodes[from].seal(self.now_us, PeerId(0), &mut datagram) {
             Ok(()) => self.deliver(1 - from, datagram),
-            Err(NotSealed::NoSession) => {
+            Err(SealError::NoSession) => {
                 let plain = &datagram[DATA_HEADER_LEN..datagram.len() - TAG_LEN];
                 self.nodes[from].hold(PeerId(0), plain);
             }
-            Err(NotSealed::Impossible) => panic!("no such peer"),
+            Err(SealError::Impossible) => panic!("no such peer"),
         }
     }
 
@@ -167,7 +167,7 @@ fn both_ends_may_begin_at_once() {
 }
 
 #[test]
-fn another_flock_hears_nothing() {
+fn a_node_of_another_cluster_gets_no_reply() {
     let mut pair = Pair::new([1, 2]);
     pair.send(0, b"x");
     pair.run(40_000_000);
@@ -180,7 +180,7 @@ fn another_flock_hears_nothing() {
 }
 
 #[test]
-fn a_key_that_is_no_peer_hears_nothing() {
+fn an_unlisted_key_gets_no_reply() {
     let mut pair = Pair::new([1, 1]);
     assert!(pair.nodes[1].set_peers(&[]).is_empty());
     pair.send(0, b"x");
@@ -309,7 +309,8 @@ fn a_handshake_flood_meets_cookies_and_then_silence() {
     let mut rng = TestRng(3);
     let (mut victim, victim_key) = node(&mut rng, 1, 1, 0);
     let (mut outs, mut cookies, mut limited) = (Vec::new(), 0, 0);
-    // Insiders (they have the flock's key) that are no peers: every initiation costs the victim a Noise read.
+    // These senders have the cluster key but are not peers, so every initiation costs the victim a
+    // Noise read.
     for n in 0..600 {
         let (mut sender, _) = node(&mut rng, 1, 1, 0);
         sender.set_peers(&[(victim_key, addr(1))]);
@@ -352,7 +353,7 @@ fn without_aes_on_one_end_chacha_is_used() {
 }
 
 #[test]
-fn changed_lists_keep_sessions_of_those_who_stay() {
+fn sessions_survive_changes_of_the_peer_list() {
     let mut pair = Pair::new([1, 1]);
     pair.send(0, b"x");
     pair.run(10_000);
@@ -380,7 +381,7 @@ mod hostile {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// After any time of heavy loss both ends talk again, and nothing was taken for what it is not.
+        /// After any period of heavy loss both ends recover, and no packet is misinterpreted.
         #[test]
         fn loss_heals(seed: u64, loss in 1u64..90, sends in proptest::collection::vec((0usize..2, 0u64..3_000_000), 1..60)) {
             let mut pair = Pair::new([1, 1]);

@@ -8,7 +8,7 @@ use crate::wire::{DATA_HEADER_LEN, DATA_OVERHEAD, DataHeader, TAG_LEN};
 
 /// The cipher of the data packets of a session: the initiator offers, the responder chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cipher {
+pub(crate) enum Cipher {
     /// Where both ends have AES instructions.
     Aes128Gcm,
     ChaCha20Poly1305,
@@ -36,7 +36,7 @@ impl Cipher {
 pub(super) enum Fault {
     /// The buffer is too short.
     Length,
-    /// The tag does not fit.
+    /// The tag is invalid.
     Authentication,
     Replayed,
 }
@@ -53,8 +53,8 @@ pub(super) struct Session {
     window: ReplayWindow,
 }
 
-/// What both ends know of a new session.
-pub(super) struct Agreed {
+/// The negotiated parameters of a new session.
+pub(super) struct SessionParams {
     pub(super) cipher: Cipher,
     pub(super) local_index: u32,
     pub(super) remote_index: u32,
@@ -64,7 +64,7 @@ pub(super) struct Agreed {
 }
 
 impl Session {
-    pub(super) fn new(agreed: &Agreed, now_us: u64) -> Option<Self> {
+    pub(super) fn new(agreed: &SessionParams, now_us: u64) -> Option<Self> {
         let (to_responder, to_initiator) = &agreed.split;
         let (seal, open) = if agreed.initiator {
             (to_responder, to_initiator)
@@ -106,7 +106,8 @@ impl Session {
         Ok(())
     }
 
-    /// Opens a datagram in place; the plaintext lies behind the header. The window moves only for authentic packets.
+    /// Opens a datagram in place; the plaintext lies behind the header. The window moves only for
+    /// authentic packets.
     pub(super) fn open(&mut self, header: DataHeader, datagram: &mut [u8]) -> Result<(), Fault> {
         if !self.window.is_new(header.counter) {
             return Err(Fault::Replayed);
@@ -125,7 +126,7 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key([0, 0, 0, 0, c[0], c[1], c[2], c[3], c[4], c[5], c[6], c[7]])
 }
 
-/// A key of the cipher's own from Noise's: one never serves two ciphers.
+/// Derives a cipher-specific key from Noise's, so that no key is used with two ciphers.
 fn data_key(cipher: Cipher, noise: &[u8; 32]) -> Option<LessSafeKey> {
     let noise = hmac::Key::new(hmac::HMAC_SHA256, noise);
     let (algorithm, label) = match cipher {

@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(mut bytes in proptest::collection::vec(any::<u8>(), 0..200), version in 0u8..16) {
+    fn arbitrary_bytes_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..200), version in 0u8..16) {
         if let Some(b) = bytes.first_mut() { *b = version << 4 | *b & 0xf; }
         if let Some(inner) = Inner::parse(&bytes) {
             prop_assert!(inner.header_len <= bytes.len());

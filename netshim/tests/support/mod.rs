@@ -1,4 +1,5 @@
-//! Nodes as threads in network namespaces of their own, joined by a bridge in another one. All of it vanishes with the threads.
+//! Nodes as threads in network namespaces of their own, joined by a bridge in another one. All of
+//! it vanishes with the threads.
 
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
@@ -176,7 +177,7 @@ impl Net {
     }
 }
 
-/// Nodes with a router between them that drops what is too large for the next link and says nothing, as firewalls have it.
+/// Nodes behind a router that silently drops packets that are too large, as many firewalls do.
 pub struct RoutedNetwork(pub Net);
 
 impl RoutedNetwork {
@@ -210,7 +211,7 @@ impl RoutedNetwork {
         routed
     }
 
-    /// What the router passes on to any node.
+    /// Sets the MTU of the router's links to all nodes.
     pub fn set_mtu(&self, mtu: u16) {
         for n in 0..self.0.nodes.len() {
             self.0.switch.ip(&format!("link set v{n} mtu {mtu}"));
@@ -331,7 +332,7 @@ pub fn udp(addr: impl Into<IpAddr>) -> UdpSocket {
     socket
 }
 
-/// Answers datagrams until the returned address hears "end".
+/// Echoes datagrams until the returned address receives "end".
 pub fn udp_echo(netns: &OwnedFd, addr: impl Into<IpAddr>) -> (SocketAddr, thread::JoinHandle<u32>) {
     let addr = addr.into();
     let (tell, told) = mpsc::channel();
@@ -360,7 +361,8 @@ pub fn gateway(node: &Node) -> [IpAddr; 2] {
     [node.prefix4.gateway().into(), node.prefix6.gateway().into()]
 }
 
-/// Sends `bytes` over TCP from one namespace to another and compares digests. Returns the seconds it took.
+/// Sends `bytes` over TCP from one namespace to another and compares digests. Returns the seconds
+/// it took.
 pub fn transfer(from: &OwnedFd, to: &OwnedFd, addr: IpAddr, bytes: usize) -> f64 {
     let (tell, told) = mpsc::channel();
     let server = spawn_inside(to, move || {

@@ -1,4 +1,4 @@
-//! One container of a spec in the words of the shim.
+//! Translates one container of an app spec into the shim's container spec.
 
 use std::path::Path;
 
@@ -10,11 +10,11 @@ use containers::pod::{
 use imagefs::Image;
 use sched::spec;
 
-/// `oom_score_adj` of a container without a limit on its memory: when the machine runs out, the kernel ends it before all that stay within
-/// theirs (proc_pid_oom_score_adj(5)).
-const FIRST_TO_GO: i16 = 1000;
+/// The `oom_score_adj` of a container without a memory limit. When the machine runs out of memory,
+/// it is killed before any that stay within their limits (proc_pid_oom_score_adj(5)).
+const OOM_SCORE_UNLIMITED: i16 = 1000;
 
-/// Everything but program, root, environment and binds.
+/// Fills in everything but the program, root, environment and binds.
 pub(super) fn fill(
     container: &mut ContainerSpec,
     from: &spec::Container,
@@ -29,10 +29,10 @@ pub(super) fn fill(
         spec::Role::Sidecar => Kind::Sidecar,
     };
     container.read_only = from.read_only;
-    // Those that are no paths of a directory in the root would keep it from starting.
+    // An image volume that is not an absolute path below `/` would fail the launch.
     let own = image.iter().flat_map(|i| i.config.volumes.keys());
     container.writable = own.filter(|p| p.starts_with('/') && p.len() > 1).cloned().collect();
-    // One that insists is PID 1 itself.
+    // A known init system runs as PID 1 itself.
     container.init = from.init && (from.init_stays || !is_init(&container.argv));
     container.init_yields = !from.init_stays;
     container.workdir = from.workdir.clone().unwrap_or_else(|| of_image(|i| &i.config.working_dir));
@@ -49,7 +49,7 @@ pub(super) fn fill(
     container.rlimits = limits.collect::<Result<_, _>>()?;
     container.resources = resources(from, disk);
     if from.memory_bytes.is_none() {
-        container.oom_score_adj = FIRST_TO_GO;
+        container.oom_score_adj = OOM_SCORE_UNLIMITED;
     }
     container.restart = match from.restart {
         spec::Restart::Always => Restart::Always,
@@ -99,7 +99,8 @@ pub(super) fn cpu_weight(cpu_milli: u64) -> u32 {
     u32::try_from((cpu_milli / 10).clamp(1, 10_000)).unwrap_or(1)
 }
 
-/// The spec's own programs and arguments with `{{ pod.ip }}` and the like replaced; an image's stay as they are.
+/// Expands templates such as `{{ pod.ip }}` in the spec's commands and arguments, but not in the
+/// image's.
 pub(super) fn filled(
     from: &spec::Container,
     lookup: impl Fn(&str) -> Option<String>,
@@ -185,7 +186,7 @@ fn rlimit(name: &str, limit: spec::Rlimit) -> Result<Rlimit, String> {
         .ok_or_else(|| format!("no process limit named {name}"))
 }
 
-/// Milliseconds and thousandths have bounds in the spec that fit.
+/// The spec's bounds keep these values within 32 bits.
 fn narrow(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
@@ -227,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_given_what_the_spec_names() {
+    fn templates_in_commands_are_expanded() {
         let text = "app = \"a\"\n[[container]]\nname = \"c\"\nimage = \"i\"\ncommand = [\"get\", \"{{ pod.ip }}\"]\nargs = [\"{{ .Names }}\", \"{{pod.ip}}:80\"]\nready = { exec = [\"check\", \"{{ pod.ip }}\"] }\n";
         let spec = spec::Spec::parse(text, "a").expect("a spec");
         let filled = filled(&spec.containers[0], |_| Some("10.0.0.2".to_owned()));
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_without_memory_has_no_limit_and_goes_first() {
+    fn a_container_without_a_memory_limit_is_killed_first() {
         let built = |line: &str| {
             let text = format!("app = \"a\"\n[[container]]\nname = \"c\"\nimage = \"i\"\n{line}");
             let spec = spec::Spec::parse(&text, "a").expect("a spec");

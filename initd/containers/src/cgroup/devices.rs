@@ -1,10 +1,10 @@
-//! Which device nodes a cgroup may open: a filter in eBPF, attached to the container's cgroup.
+//! The cgroup device filter: an eBPF program that decides which device nodes a container may open.
 //!
-//! The program is a list of comparisons, written here by hand: every rule is a few instructions that either say yes or
-//! go on, and after the last comes no. (`BPF_PROG_TYPE_CGROUP_DEVICE`: cgroup-v2.rst, "Device controller".)
+//! Each rule is a few instructions that either allow the access or fall through, and the default is
+//! to deny (`BPF_PROG_TYPE_CGROUP_DEVICE`; cgroup-v2.rst, "Device controller").
 //!
-//! Loading one takes the kernel half a millisecond, so the node's directory of pods has one for all, which a container with
-//! devices of its own overrides.
+//! Loading a filter takes half a millisecond, so all pods share one on their parent cgroup. A
+//! container with its own devices overrides it.
 
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -87,13 +87,14 @@ const fn insn(code: u8, to: u8, from: u8, offset: i16, immediate: i32) -> Insn {
     Insn { code, registers: to | from << 4, offset, immediate }
 }
 
-/// The filter that lets these through and refuses all others, and making nodes.
+/// The filter that allows these devices and denies all others, and `mknod`.
 ///
-/// r2 is the kind, r3 what is wanted, r4 and r5 the numbers; r1 is scratch.
+/// r2 holds the device type, r3 the requested access, r4 and r5 the numbers; r1 is scratch.
 #[must_use]
 pub fn program(rules: &[Rule]) -> Vec<Insn> {
     let mut p = vec![
-        // struct bpf_cgroup_dev_ctx { u32 access_type; u32 major; u32 minor; }: kind in the low half, access in the high.
+        // struct bpf_cgroup_dev_ctx { u32 access_type; u32 major; u32 minor; }: kind in the low
+        // half, access in the high.
         insn(LDX_W, 2, 1, 0, 0),
         insn(MOV32_REG, 3, 2, 0, 0),
         insn(AND32_IMM, 2, 0, 0, 0xffff),
@@ -107,7 +108,7 @@ pub fn program(rules: &[Rule]) -> Vec<Insn> {
             insn(JNE_IMM, 4, 0, 0, rule.major as i32),
         ];
         tests.extend(rule.minor.map(|minor| insn(JNE_IMM, 5, 0, 0, minor as i32)));
-        // What is wanted beyond what is granted must be nothing.
+        // The requested access must be a subset of the granted one.
         tests.push(insn(MOV32_REG, 1, 3, 0, 0));
         tests.push(insn(AND32_IMM, 1, 0, 0, !rule.access as i32));
         tests.push(insn(JNE_IMM, 1, 0, 0, 0));
@@ -127,7 +128,7 @@ pub fn program(rules: &[Rule]) -> Vec<Insn> {
     p
 }
 
-/// What a device node of the host is.
+/// The rule for a host device node.
 ///
 /// # Errors
 /// [`Error::Sys`]: `ENOENT`, or `ENODEV` when it is no device.
@@ -155,10 +156,12 @@ pub(crate) fn is_restricted(cgroup: &Path) -> bool {
         .is_ok_and(|n| n > 0)
 }
 
-/// Puts the filter on a cgroup, where it stays until that goes; below it, too, but where there is another.
+/// Attaches the filter to a cgroup for its lifetime. It also applies to descendants without a
+/// filter of their own.
 ///
 /// # Errors
-/// [`Error::Sys`]: `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `EINVAL` or `ENOSYS` where the kernel has no such filters.
+/// [`Error::Sys`]: `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `EINVAL` or `ENOSYS` where the kernel
+/// has no such filters.
 pub fn restrict(cgroup: &Path, rules: &[Rule]) -> Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let dir = rustix::fs::open(cgroup, flags, Mode::empty())
@@ -180,7 +183,7 @@ fn attach(cgroup: BorrowedFd<'_>, program: &OwnedFd) -> rustix::io::Result<()> {
 mod tests {
     use super::*;
 
-    /// What the kernel does, for the instructions that we use.
+    /// Interprets the instructions that the filter uses.
     fn run(p: &[Insn], kind: u32, access: u32, major: u32, minor: u32) -> u64 {
         let context = [access << 16 | kind, major, minor];
         let mut r = [0u64; 11];
@@ -243,7 +246,7 @@ mod tests {
                 }
             }
         }
-        // Nobody makes nodes, and kmsg and the disks are nobody's.
+        // mknod, kmsg and disks are denied by default.
         let p = program(&ALWAYS);
         assert_eq!(run(&p, 2, MKNOD, 1, 3), 0);
         assert_eq!(run(&p, 2, READ, 1, 11), 0);
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn only_devices_are_devices() {
+    fn rules_exist_only_for_device_nodes() {
         let of = |path: &str| {
             rule_of(&Device { name: "x".into(), source: path.into(), read_only: true })
         };

@@ -1,4 +1,4 @@
-//! Limits, in the words of the files that set them.
+//! Writes resource limits to cgroup files.
 
 use std::path::Path;
 
@@ -71,7 +71,7 @@ fn io_line((major, minor): (u32, u32), io: &IoLimit) -> String {
     line
 }
 
-/// Number of the whole disk that a path is or lies on. ENOTBLK: it lies on none.
+/// The device number of the whole disk that holds a path, or ENOTBLK if there is none.
 fn disk_of(path: &Path) -> Result<(u32, u32), Errno> {
     let stat = rustix::fs::stat(path)?;
     let device: Dev = match FileType::from_raw_mode(stat.st_mode) {
@@ -99,7 +99,7 @@ mod tests {
     use crate::pod::HugePages;
 
     #[test]
-    fn limits_in_the_kernels_words() {
+    fn limits_are_written_in_the_kernels_format() {
         let limits = Resources {
             cpu_weight: Some(50),
             cpu_max_milli: Some(1500),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_on_no_disk_is_refused_and_a_limit_that_is_not_there_named() {
+    fn a_path_on_no_disk_is_rejected_and_missing_limits_are_reported() {
         assert_eq!(disk_of(Path::new("/proc")), Err(Errno::NOTBLK));
         assert_eq!(disk_of(Path::new("/no/such/path")), Err(Errno::NOENT));
         let limits = Resources {

@@ -1,28 +1,28 @@
-//! What a cgroup has used and how much it had to wait, for metrics.
+//! A cgroup's resource usage and pressure, for metrics.
 
 use std::path::Path;
 
 /// Largest `io.stat` that is summed up, in lines: one a disk.
 const DISKS_MAX: usize = 256;
 
-/// What a cgroup has used. A field is `None` where the machine lacks the file (or the kernel the line).
+/// A cgroup's usage. A field is `None` if the kernel does not provide it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time: `cpu.stat` `usage_usec`.
     pub cpu_us: Option<u64>,
-    /// Of that in user mode.
+    /// The part of it in user mode.
     pub cpu_user_us: Option<u64>,
-    /// Of that in the kernel.
+    /// The part of it in the kernel.
     pub cpu_system_us: Option<u64>,
-    /// Periods in which it was held back by `cpu.max`.
+    /// The number of periods in which `cpu.max` throttled it.
     pub cpu_throttled: Option<u64>,
-    /// Time for which it was.
+    /// The total throttled time.
     pub cpu_throttled_us: Option<u64>,
     /// `memory.current`, page cache included.
     pub memory_bytes: Option<u64>,
     /// The most it ever was (`memory.peak`, since Linux 5.19).
     pub memory_peak_bytes: Option<u64>,
-    /// Anonymous memory: what does not go away by itself.
+    /// Anonymous memory, which cannot be reclaimed without swap.
     pub memory_anon_bytes: Option<u64>,
     pub memory_file_bytes: Option<u64>,
     /// `memory.swap.current`.
@@ -69,7 +69,7 @@ pub struct PressureTimes {
     pub total_us: u64,
 }
 
-/// Reads what the files give.
+/// Reads all available values.
 #[must_use]
 pub fn usage(dir: &Path) -> Usage {
     let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
@@ -102,7 +102,7 @@ pub fn usage(dir: &Path) -> Usage {
     }
 }
 
-/// Memory that does not go away by itself, bytes: without pages of files that nobody has looked at for a while.
+/// The working set in bytes: memory usage without inactive file pages.
 #[must_use]
 pub fn working_set(dir: &Path) -> Option<u64> {
     let read = |file: &str| std::fs::read_to_string(dir.join(file)).ok();
@@ -127,7 +127,7 @@ pub fn cpu_and_memory(dir: &Path) -> (Option<u64>, Option<u64>) {
     (first_number("cpu.stat"), first_number("memory.current"))
 }
 
-/// Only [`Usage::pids_max_events`]: for who asks often.
+/// Only [`Usage::pids_max_events`], for frequent polling.
 #[must_use]
 pub fn forks_refused(dir: &Path) -> Option<u64> {
     keyed(&std::fs::read_to_string(dir.join("pids.events")).ok()?, "max")
@@ -167,7 +167,8 @@ fn io_totals(text: &str) -> Option<[u64; 4]> {
     total
 }
 
-/// What a pressure file says, of a cgroup or of the machine (`/proc/pressure`); before Linux 5.13 `cpu.pressure` has no `full`.
+/// Parses a pressure file of a cgroup or of the machine (`/proc/pressure`). Before Linux 5.13,
+/// `cpu.pressure` has no `full` line.
 #[must_use]
 pub fn pressure(text: &str) -> Option<Pressure> {
     let line = |name: &str| text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' '));
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_files_that_are_idle_are_no_working_set() {
+    fn the_working_set_excludes_inactive_file_pages() {
         let dir = scratch::temp_dir("working-set");
         std::fs::write(dir.join("memory.current"), "5000\n").expect("a file");
         assert_eq!(working_set(&dir), None);
@@ -239,7 +240,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn whatever_a_file_says(text: String) {
+        fn arbitrary_file_content_does_not_panic(text: String) {
             let _ = (keyed(&text, "max"), io_totals(&text), pressure(&text));
         }
     }

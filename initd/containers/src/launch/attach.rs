@@ -1,4 +1,4 @@
-//! What a container sees: its root and everything that is mounted below it, made detached.
+//! Prepares a container's root and all mounts below it as detached mounts.
 
 use std::ffi::{CString, OsStr};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -23,11 +23,13 @@ pub(super) struct Attach {
     pub(super) tree: OwnedFd,
     pub(super) target: CString,
     pub(super) step: Step,
-    /// Links in the target are followed, inside the root: images have `/var/run -> /run`. Never for ours.
+    /// Whether links in the target are followed, within the root: images have `/var/run -> /run`.
+    /// Built-in mounts never follow links.
     pub(super) follow: bool,
 }
 
-/// The root, mapped into the user namespace where that is asked for and possible; the user namespace to run in.
+/// Opens the root, idmapped if that is requested and possible. Also returns the user namespace to
+/// run in.
 #[allow(clippy::type_complexity)]
 pub(super) fn open_root<'a>(
     context: &Context<'a>,
@@ -53,21 +55,22 @@ pub(super) fn open_root<'a>(
             .push(Condition::NoIdmap { container: spec.name.clone(), errno: e.raw_os_error() });
         userns = None;
     }
-    // A device node in an image is no device.
+    // Device nodes in an image must not be usable.
     sys::mount_setattr(root.as_fd(), false, NODEV | NOSUID, None)
         .map_err(|e| fail(e, "mount_setattr"))?;
     Ok((root, userns))
 }
 
-/// Whose the files are that a launch makes.
+/// The owner of the files that a launch creates.
 #[derive(Clone, Copy)]
 pub(super) struct Owner<'a> {
-    /// The pod's root, as the host numbers it.
+    /// The host id of the pod's root user.
     pub(super) outside: u32,
     pub(super) userns: Option<BorrowedFd<'a>>,
 }
 
-/// Everything that is mounted below the root but `/proc` and the cgroup file system, which only the child can make.
+/// All mounts below the root, except `/proc` and the cgroup file system, which only the child can
+/// create.
 pub(super) fn attachments(
     context: &Context<'_>,
     spec: &ContainerSpec,
@@ -101,28 +104,29 @@ pub(super) fn attachments(
     list.push(ours(mounts::tmpfs(outside, SHM_BYTES, 0o1777), "dev/shm", Step::Dev)?);
     list.push(ours(mounts::mqueue(), "dev/mqueue", Step::Dev)?);
 
-    // What lies above is mounted first, so that a file can be bound into a fresh tmpfs.
+    // Parents are mounted before their children, so that a file can be bound into a fresh tmpfs.
     let place = |target: &str| paths::without_links(root.as_fd(), target);
-    let mut wanted: Vec<(String, Wanted<'_>)> = Vec::new();
-    wanted.extend(spec.tmpfs.iter().map(|t| (place(&t.target), Wanted::Tmpfs(t))));
+    let mut sources: Vec<(String, MountSource<'_>)> = Vec::new();
+    sources.extend(spec.tmpfs.iter().map(|t| (place(&t.target), MountSource::Tmpfs(t))));
     if let (true, Root::Mounted { path, .. }) = (spec.read_only, &spec.root) {
-        wanted
-            .extend(spec.writable.iter().map(|own| (place(own), Wanted::Own { root: path, own })));
+        sources.extend(
+            spec.writable.iter().map(|own| (place(own), MountSource::Own { root: path, own })),
+        );
     }
-    wanted.extend(spec.volumes.iter().map(|v| (place(&v.target), Wanted::Volume(v))));
+    sources.extend(spec.volumes.iter().map(|v| (place(&v.target), MountSource::Volume(v))));
     let granted = &spec.granted;
-    wanted.extend(
-        spec.binds.iter().map(|bind| (place(&bind.target), Wanted::Bind { bind, granted })),
+    sources.extend(
+        spec.binds.iter().map(|bind| (place(&bind.target), MountSource::Bind { bind, granted })),
     );
-    // Of what the image and the spec both have a place for, the spec's counts.
+    // A mount from the spec replaces an image volume at the same path.
     let mut seen = std::collections::BTreeSet::new();
-    wanted.reverse();
-    wanted.retain(|(target, what)| {
-        seen.insert(target.clone()) || !matches!(what, Wanted::Own { .. })
+    sources.reverse();
+    sources.retain(|(target, what)| {
+        seen.insert(target.clone()) || !matches!(what, MountSource::Own { .. })
     });
-    wanted.reverse();
-    wanted.sort_by_key(|(target, _)| target.split('/').count());
-    for (target, what) in &wanted {
+    sources.reverse();
+    sources.sort_by_key(|(target, _)| target.split('/').count());
+    for (target, what) in &sources {
         let (tree, directory) = what.make(context, owner, &spec.name, conditions)?;
         let (base, rest) = enclosing(root, &list, target);
         mounts::ensure(base, rest, directory).map_err(|e| {
@@ -135,7 +139,7 @@ pub(super) fn attachments(
         let target = place(&file.target);
         let (base, rest) = enclosing(root, &list, &target);
         match mounts::write(base, rest, file.text.as_bytes()) {
-            // A volume there that cannot be written has its own.
+            // A read-only volume at that path provides its own file.
             Ok(()) | Err(Errno::ROFS) => {}
             Err(e) => return Err(Failure::new(Step::Mount, e, format!("writing /{target}"))),
         }
@@ -154,10 +158,7 @@ fn device_nodes(context: &Context<'_>, spec: &ContainerSpec) -> Result<Vec<mount
             fail(errno, &std::io::Error::from(errno).to_string())
         })?;
         if d.read_only && !context.device_filter {
-            return Err(fail(
-                Errno::OPNOTSUPP,
-                "for reading only, which this machine cannot enforce",
-            ));
+            return Err(fail(Errno::OPNOTSUPP, "read-only, which this machine cannot enforce"));
         }
         let block = rule.kind == devices::Kind::Block;
         Ok(mounts::Node {
@@ -185,7 +186,7 @@ fn enclosing<'t>(
         .unwrap_or((root.as_fd(), target))
 }
 
-enum Wanted<'a> {
+enum MountSource<'a> {
     Tmpfs(&'a crate::pod::Tmpfs),
     Volume(&'a crate::pod::VolumeMount),
     Bind {
@@ -199,7 +200,7 @@ enum Wanted<'a> {
     },
 }
 
-impl Wanted<'_> {
+impl MountSource<'_> {
     /// The mount, and whether it is a directory.
     fn make(
         &self,

@@ -13,7 +13,7 @@ use rustix::mount::{
 
 use super::attach::Attach;
 use super::mounts::{RESOLVE, openat2};
-use super::plan::{LaunchHooks, Plan, Space};
+use super::plan::{LaunchHooks, Namespaces, Plan};
 use super::{REPORT_BYTES, Step, hooks, small_init};
 use crate::pod::HookStage;
 use crate::sys;
@@ -24,18 +24,19 @@ pub(super) struct Pipes<'a> {
     pub(super) report: Option<BorrowedFd<'a>>,
 }
 
-/// Step, index of what it was about, errno.
-type Stop = (Step, usize, Errno);
+/// A failed step, the index of the item concerned, and the errno.
+type StepError = (Step, usize, Errno);
 
 /// The shim reads the reason from the hooks' own pipe.
-const HOOK_FAILED: Stop = (Step::Hook, 0, Errno::CANCELED);
+const HOOK_FAILED: StepError = (Step::Hook, 0, Errno::CANCELED);
 /// Highest capability number that is tried; the kernel refuses those it does not know.
 const CAP_MAX: u32 = 63;
 /// Numbers of the two pipes once everything else is closed.
 const ERRORS: RawFd = 3;
 const REPORT: RawFd = 4;
 
-/// Files that would show or change the machine, and directories (an empty one is put over them).
+/// Files and directories that expose the host. Files are masked with `/dev/null`, directories with
+/// an empty one.
 const MASKED_FILES: [&CStr; 8] = [
     c"proc/kcore",
     c"proc/keys",
@@ -57,7 +58,7 @@ const MASKED_DIRS: [&CStr; 6] = [
 const READ_ONLY: [&CStr; 5] =
     [c"proc/bus", c"proc/fs", c"proc/irq", c"proc/sys", c"proc/sysrq-trigger"];
 
-/// Becomes the program, or says why not.
+/// Executes the program, or reports the failure.
 pub(super) fn run(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Infallible {
     let stop = match prepare(plan, pipes) {
         Ok(()) => {
@@ -75,17 +76,17 @@ pub(super) fn run(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Infallible {
     report(ERRORS, stop)
 }
 
-fn report(fd: RawFd, (step, index, errno): Stop) -> ! {
+fn report(fd: RawFd, (step, index, errno): StepError) -> ! {
     let e = errno.raw_os_error().to_le_bytes();
     let bytes: [u8; REPORT_BYTES] = [step as u8, index.min(255) as u8, e[0], e[1], e[2], e[3]];
     sys::write_raw(fd, &bytes);
     sys::exit(127)
 }
 
-/// All steps but the last. The flag of an error: descriptors still have their first numbers.
-fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (Stop, bool)> {
+/// All steps before `execve`. An error's flag says that descriptors have not been renumbered yet.
+fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (StepError, bool)> {
     let early = |stop| (stop, true);
-    // What the shim ignores would stay ignored.
+    // Signals that the shim ignores would stay ignored across `execve`.
     for signal in
         [libc::SIGPIPE, libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGUSR1]
     {
@@ -94,15 +95,17 @@ fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (Stop, bool)> {
     let _ = rustix::process::setsid();
     if let Some(score) = &plan.oom_score_adj {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-        // Through the host's own procfs, which no image or volume can have redirected (CVE-2025-52881). Lowering needs a
-        // capability that a node may lack; it is a wish, not isolation.
+        // This goes through the host's procfs, which no image or volume can redirect
+        // (CVE-2025-52881). Errors are ignored: lowering needs a capability that a node may lack,
+        // and isolation does not depend on it.
         let file = c"self/oom_score_adj";
         if let Ok(fd) = rustix::fs::openat(&plan.proc, file, flags, Mode::empty()) {
             let _ = rustix::io::write(&fd, score.to_bytes());
         }
     }
-    if let (Some(last), Space::New { pids: None, .. }) = (&plan.last_pid, &plan.space) {
-        // Of the PID namespace of whoever writes. Kernels without CONFIG_CHECKPOINT_RESTORE have no such file.
+    if let (Some(last), Namespaces::New { pids: None, .. }) = (&plan.last_pid, &plan.space) {
+        // The file refers to the writer's PID namespace. Kernels without CONFIG_CHECKPOINT_RESTORE
+        // lack it.
         let file = c"sys/kernel/ns_last_pid";
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         if let Ok(fd) = rustix::fs::openat(&plan.proc, file, flags, Mode::empty()) {
@@ -110,29 +113,35 @@ fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (Stop, bool)> {
         }
     }
     match &plan.space {
-        Space::New { root, attach, cgroup, empty, .. } => {
+        Namespaces::New { root, attach, cgroup, empty, .. } => {
             mount_all(root, attach, *cgroup, plan.terminal).map_err(early)?;
             if let Some(hooks) = &plan.hooks {
                 create_hooks(hooks, root, empty.host_mounts(), plan.userns).map_err(early)?;
             }
             enter_root(root).map_err(early)?;
         }
-        Space::Join { pidfd, .. } => enter_running(*pidfd).map_err(early)?,
+        Namespaces::Join { pidfd, .. } => enter_running(*pidfd).map_err(early)?,
     }
     become_user(plan).map_err(early)?;
     start_hooks(plan).map_err(early)?;
     stdio(plan, pipes).map_err(early)?;
-    last_rights(plan).map_err(|stop| (stop, false))
+    drop_privileges(plan).map_err(|stop| (stop, false))
 }
 
-fn at<T>(step: Step, index: usize, r: rustix::io::Result<T>) -> Result<T, Stop> {
+fn at<T>(step: Step, index: usize, r: rustix::io::Result<T>) -> Result<T, StepError> {
     r.map_err(|e| (step, index, e))
 }
 
-/// Puts `root` on top of the empty one that this process's own mount namespace has so far.
-fn mount_all(root: &OwnedFd, attach: &[Attach], cgroup: bool, terminal: bool) -> Result<(), Stop> {
+/// Mounts `root` over the empty root of this process's mount namespace, and everything else below
+/// it.
+fn mount_all(
+    root: &OwnedFd,
+    attach: &[Attach],
+    cgroup: bool,
+    terminal: bool,
+) -> Result<(), StepError> {
     if cgroup {
-        // Not by clone3: with CLONE_INTO_CGROUP that would take the shim's cgroup as the root.
+        // With CLONE_INTO_CGROUP, clone3 would make the shim's cgroup the namespace's root.
         at(Step::Cgroup, 0, sys::unshare(libc::CLONE_NEWCGROUP))?;
     }
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
@@ -146,14 +155,14 @@ fn mount_all(root: &OwnedFd, attach: &[Attach], cgroup: bool, terminal: bool) ->
     for (i, a) in attach.iter().enumerate() {
         at(a.step, i, put(root, &a.tree, &a.target, a.follow))?;
         if i == 0 && cgroup {
-            // /sys is the first; the kernel made an empty fs/cgroup there for this.
+            // The first mount is /sys, where the kernel provides the mount point fs/cgroup.
             let view = hidden | MountAttrFlags::MOUNT_ATTR_RDONLY;
             let tree = at(Step::Sys, 0, mounted(c"cgroup2", view))?;
             at(Step::Sys, 0, put(root, &tree, c"sys/fs/cgroup", false))?;
         }
     }
     if terminal {
-        // The first of a new devpts.
+        // The first terminal of a new devpts is number 0.
         let tree = at(Step::Stdio, 1, find(root, c"dev/pts/0", false).and_then(|tty| copy(&tty)))?;
         at(Step::Stdio, 1, put(root, &tree, c"dev/console", false))?;
     }
@@ -166,7 +175,7 @@ fn create_hooks(
     root: &OwnedFd,
     host_mounts: BorrowedFd<'_>,
     userns: Option<BorrowedFd<'_>>,
-) -> Result<(), Stop> {
+) -> Result<(), StepError> {
     if hooks.gate.as_ref().is_some_and(|gate| !hooks::wait_at_gate(gate)) {
         return Err(HOOK_FAILED);
     }
@@ -186,19 +195,20 @@ fn create_hooks(
 }
 
 /// Runs the `startContainer` hooks, with the restrictions that the program will have.
-fn start_hooks(plan: &Plan<'_>) -> Result<(), Stop> {
+fn start_hooks(plan: &Plan<'_>) -> Result<(), StepError> {
     let Some(hooks) = &plan.hooks else { return Ok(()) };
     // These programs come from the image, and this process still has the shim's descriptors.
     at(Step::Hook, 2, sys::set_undumpable())?;
-    let restrict = || last_rights(plan).map_err(|(_, _, errno)| errno);
+    let restrict = || drop_privileges(plan).map_err(|(_, _, errno)| errno);
     let succeeded = hooks.all.run(HookStage::StartContainer, std::process::id(), &restrict);
     if succeeded { Ok(()) } else { Err(HOOK_FAILED) }
 }
 
-fn enter_root(root: &OwnedFd) -> Result<(), Stop> {
+fn enter_root(root: &OwnedFd) -> Result<(), StepError> {
     mask(root)?;
 
-    // It is on top of the namespace's root, so this leaves nothing above it to climb to; below there is an empty directory.
+    // The root is mounted on the namespace's root, so there is nothing above it to escape to, and
+    // only an empty directory beneath it.
     at(Step::Pivot, 0, rustix::process::fchdir(root))?;
     at(Step::Pivot, 1, rustix::process::chroot(c"."))?;
     at(Step::Pivot, 2, rustix::process::chdir(c"/"))
@@ -230,8 +240,9 @@ fn copy(of: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     open_tree(of, c"", flags)
 }
 
-/// Hides and write-protects what `/proc` and `/sys` say about the machine. What a kernel does not have is fine.
-fn mask(root: &OwnedFd) -> Result<(), Stop> {
+/// Masks and write-protects the parts of `/proc` and `/sys` that concern the host. Missing paths
+/// are skipped.
+fn mask(root: &OwnedFd) -> Result<(), StepError> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     for (i, path) in READ_ONLY.iter().enumerate() {
         let Ok(target) = find(root, path, false) else { continue };
@@ -267,15 +278,16 @@ fn mask(root: &OwnedFd) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Namespaces of a running container, but the PID namespace (the shim's clone did that) and the user namespace
-/// (comes last). Network, IPC and UTS are the shim's own.
-fn enter_running(pidfd: BorrowedFd<'_>) -> Result<(), Stop> {
+/// Enters a running container's mount and cgroup namespaces. The clone has entered its PID
+/// namespace, and the user namespace comes last. Network, IPC and UTS are the shim's.
+fn enter_running(pidfd: BorrowedFd<'_>) -> Result<(), StepError> {
     at(Step::Setns, 0, sys::setns(pidfd, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP))?;
     at(Step::Setns, 1, rustix::process::chdir(c"/"))
 }
 
-/// From host root to the spec's user, with all capabilities still at hand for the few things that need them.
-fn become_user(plan: &Plan<'_>) -> Result<(), Stop> {
+/// Changes from the host's root to the spec's user, keeping the capabilities for the remaining
+/// steps.
+fn become_user(plan: &Plan<'_>) -> Result<(), StepError> {
     for (i, (resource, soft, hard)) in plan.rlimits.iter().enumerate() {
         at(Step::Rlimit, i, sys::set_rlimit(*resource, *soft, *hard))?;
     }
@@ -293,7 +305,7 @@ fn become_user(plan: &Plan<'_>) -> Result<(), Stop> {
         }
     }
     at(Step::Ids, 0, sys::set_groups(&plan.groups))?;
-    // The pod's root first: a new working directory belongs to it.
+    // A new working directory is created as the pod's root, so that it belongs to that user.
     at(Step::Ids, 1, sys::set_gid(0))?;
     at(Step::Ids, 2, sys::set_uid(0))?;
     let workdir = enter_workdir(&plan.workdir)?;
@@ -302,8 +314,9 @@ fn become_user(plan: &Plan<'_>) -> Result<(), Stop> {
     at(Step::Workdir, plan.workdir.len(), rustix::process::fchdir(&workdir))
 }
 
-/// Makes and opens the working directory. A link out of the root, or one of `/proc`, leads nowhere (CVE-2024-21626).
-fn enter_workdir(prefixes: &[std::ffi::CString]) -> Result<OwnedFd, Stop> {
+/// Creates and opens the working directory. Links cannot leave the root, and `/proc` links are
+/// rejected (CVE-2024-21626).
+fn enter_workdir(prefixes: &[std::ffi::CString]) -> Result<OwnedFd, StepError> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = at(Step::Workdir, 0, rustix::fs::open(c"/", flags, Mode::empty()))?;
     let open = |p: &CStr| openat2(&root, p, flags, Mode::empty(), RESOLVE);
@@ -315,7 +328,8 @@ fn enter_workdir(prefixes: &[std::ffi::CString]) -> Result<OwnedFd, Stop> {
     let mut above = c"/";
     for (i, prefix) in prefixes.iter().enumerate() {
         if let Err(Errno::NOENT) = open(prefix) {
-            // By the descriptor: another container may change a volume on the way meanwhile.
+            // This uses the descriptor, because another container may change a shared volume
+            // meanwhile.
             let parent = at(Step::Workdir, i, open(above))?;
             let mode = Mode::from_raw_mode(0o755);
             at(Step::Workdir, i, rustix::fs::mkdirat(&parent, last_name(prefix), mode))?;
@@ -333,12 +347,12 @@ fn last_name(path: &CStr) -> &CStr {
     bytes.get(from..).and_then(|name| CStr::from_bytes_with_nul(name).ok()).unwrap_or(path)
 }
 
-fn stdio(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), Stop> {
+fn stdio(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), StepError> {
     for (i, fd) in plan.stdio.iter().enumerate() {
         match fd {
             Some(fd) => at(Step::Stdio, i, sys::dup_to(fd.as_raw_fd(), i as RawFd, false))?,
             None => {
-                // For reading and writing: should it be a FIFO by now, this does not wait.
+                // Opening for reading and writing does not block, even if the path is now a FIFO.
                 let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
                 let null =
                     at(Step::Stdio, i, rustix::fs::open(c"/dev/null", flags, Mode::empty()))?;
@@ -364,8 +378,8 @@ fn stdio(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), Stop> {
     at(Step::Stdio, 6, sys::close_range(first, false))
 }
 
-fn last_rights(plan: &Plan<'_>) -> Result<(), Stop> {
-    // A program that is not root gets none: the kernel would take them at execve anyway.
+fn drop_privileges(plan: &Plan<'_>) -> Result<(), StepError> {
+    // A non-root program gets no capabilities; `execve` would drop them anyway.
     let permitted = at(Step::Caps, 0, sys::permitted_caps())?;
     let caps = if plan.uid == 0 { plan.caps & permitted } else { 0 };
     at(Step::Caps, 1, sys::set_caps(caps, caps))?;
@@ -378,8 +392,8 @@ fn last_rights(plan: &Plan<'_>) -> Result<(), Stop> {
     }
 }
 
-/// Tries the program at each place; the most telling errno wins.
-fn execute(plan: &Plan<'_>) -> Stop {
+/// Tries each candidate path, and returns the most informative errno.
+fn execute(plan: &Plan<'_>) -> StepError {
     let mut worst = (Step::Exec, 0, Errno::NOENT);
     for (i, program) in plan.programs.iter().enumerate() {
         let errno = sys::execve(program, &plan.argv, &plan.envp);
@@ -393,17 +407,18 @@ fn execute(plan: &Plan<'_>) -> Stop {
     worst
 }
 
-/// What the child's child needs to become the program.
+/// The arguments for the grandchild that executes the program.
 struct Program<'a> {
     plan: &'a Plan<'a>,
     /// Hangs up when its parent has become the init.
     init: RawFd,
-    /// The end that does so.
+    /// This process's copy of the pipe's write end.
     own: RawFd,
 }
 
-/// The child's child becomes the program, the child itself the init: PID 1 where the container has a PID namespace of its own.
-fn with_small_init(plan: &Plan<'_>) -> Stop {
+/// A grandchild executes the program, and the child executes the init, which is PID 1 unless the
+/// pod shares a PID namespace.
+fn with_small_init(plan: &Plan<'_>) -> StepError {
     let pipe = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC);
     let (init, own) = match pipe {
         Ok(pipe) => pipe,
@@ -411,7 +426,7 @@ fn with_small_init(plan: &Plan<'_>) -> Stop {
     };
     let program = Program { plan, init: init.as_raw_fd(), own: own.as_raw_fd() };
     let failed = sys::beside(become_program, &program, |pid| {
-        // It keeps input and output, as other inits do: jobs of cron write to /proc/1/fd/1.
+        // The init keeps its stdio, like other inits, because cron jobs write to /proc/1/fd/1.
         let kept = sys::dup_to(REPORT, REPORT, false);
         kept.err().unwrap_or_else(|| sys::become_init(small_init::PATH, pid, &plan.envp))
     });
@@ -428,7 +443,7 @@ fn become_program(Program { plan, init, own }: &Program<'_>) -> Infallible {
     {
         report(ERRORS, (Step::Stdio, 0, e));
     }
-    // Until then PID 1 is a copy of the shim, of which nobody may see anything, its output neither.
+    // Until then PID 1 is a copy of the shim, which the program must not be able to inspect.
     sys::wait_for_hangup(*init, *own);
     sys::block_signals(false);
     report(ERRORS, execute(plan))

@@ -1,8 +1,9 @@
 //! A mount namespace with nothing in it but an empty, read-only directory.
 //!
-//! Containers get a copy of it, with their root on top. A copy of the node's own namespace would first have to lose all that
-//! is mounted there: `pivot_root(2)` looks at every process of the node, and `umount2(2)` waits for a grace period of all
-//! CPUs (0.7 ms of a launch of 4). Here there is nothing to lose, and behind a container's root there is nothing to find.
+//! Containers get a copy of it, with their root on top. A copy of the host's namespace would first
+//! have to shed all its mounts: `pivot_root(2)` visits every process, and `umount2(2)` waits for an
+//! RCU grace period (0.7 ms of a 4 ms launch). The empty namespace has nothing to unmount, and
+//! nothing to find behind a container's root.
 
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
@@ -16,19 +17,20 @@ use rustix::mount::{
 use super::{mounts, small_init};
 use crate::sys;
 
-/// Where it is put while it is made: there on every node.
+/// A temporary mount point that exists on every node.
 const PLACE: &str = "/proc";
 
-/// The namespace, and the process's own; beside them what else containers begin with: the file of the small init.
+/// The empty namespace, the process's own mount namespace, and the built-in init's executable.
 #[derive(Debug)]
-pub(crate) struct Empty {
+pub(crate) struct EmptyNamespace {
     namespace: OwnedFd,
     own: OwnedFd,
     init: OwnedFd,
 }
 
-impl Empty {
-    /// Makes one. For a process with one thread, whose root and working directory are `/`.
+impl EmptyNamespace {
+    /// Creates the namespace. The process must have one thread, and `/` as its root and working
+    /// directory.
     pub(crate) fn make() -> Result<Self> {
         let own = namespace()?;
         let attributes = MountAttrFlags::MOUNT_ATTR_RDONLY
@@ -39,12 +41,12 @@ impl Empty {
         let base = mounts::filesystem("tmpfs", &options, attributes)?;
         sys::unshare(libc::CLONE_NEWNS)?;
         let made = stand_alone(&base);
-        // Back in any case: nothing else of this process belongs there.
+        // The process must return to its own namespace, even after an error.
         sys::setns(own.as_fd(), libc::CLONE_NEWNS)?;
         Ok(Self { namespace: made?, own, init: small_init::file()? })
     }
 
-    /// What becomes PID 1 where a program does not want to be it.
+    /// The built-in init's executable.
     pub(super) fn init(&self) -> BorrowedFd<'_> {
         self.init.as_fd()
     }
@@ -54,7 +56,7 @@ impl Empty {
         self.own.as_fd()
     }
 
-    /// Does `clone` in there, which must not look at any path.
+    /// Calls `clone` inside the namespace, where it must not resolve any path.
     pub(super) fn within<T>(&self, clone: impl FnOnce() -> Result<T>) -> Result<T> {
         sys::setns(self.namespace.as_fd(), libc::CLONE_NEWNS)?;
         let cloned = clone();
@@ -69,7 +71,7 @@ fn namespace() -> Result<OwnedFd> {
 
 /// Leaves nothing but `base` in this namespace, and gives its descriptor.
 fn stand_alone(base: &OwnedFd) -> Result<OwnedFd> {
-    // There will be no /proc.
+    // /proc is gone after the pivot.
     let made = namespace()?;
     mount_change(c"/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     move_mount(base, c"", CWD, PLACE, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;

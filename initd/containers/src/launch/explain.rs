@@ -1,4 +1,4 @@
-//! Turns a step and an errno into what an operator wants to know.
+//! Turns a failed step and its errno into a message for the operator.
 
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
@@ -10,7 +10,7 @@ use super::Step;
 use super::mounts::{RESOLVE, openat2};
 use super::plan::LaunchErrorContext;
 
-/// Most bytes of a program that are looked at.
+/// How much of a program file is read.
 const HEAD_BYTES: usize = 4096;
 
 /// What was being done, on what, and what the errno means there.
@@ -21,7 +21,7 @@ pub(super) fn text(plan: &LaunchErrorContext, step: Step, index: usize, errno: E
         Step::Workdir => {
             let dir = plan.workdir.as_ref().map_or_else(|| "/".into(), |w| w.to_string_lossy());
             match errno {
-                // Made new where it is not there: a link is in the way, which leads nowhere in the image.
+                // A missing directory is created, so these errors mean a dangling or escaping link.
                 Errno::EXIST | Errno::LOOP | Errno::XDEV | Errno::NOENT => format!(
                     "working directory {dir} leads through a link out of the image or to nowhere ({errno_text}); \
                      no link is followed out of it"
@@ -81,7 +81,7 @@ fn exec(plan: &LaunchErrorContext, index: usize, errno: Errno) -> String {
         Errno::TOOBIG => {
             format!("\"{name}\": arguments and environment are larger than the kernel takes")
         }
-        Errno::NOTDIR => format!("\"{name}\": part of the path is no directory"),
+        Errno::NOTDIR => format!("\"{name}\": part of the path is not a directory"),
         Errno::LOOP => format!("\"{name}\": too many links or interpreters"),
         e => format!("\"{name}\": {}", std::io::Error::from(e)),
     }
@@ -103,8 +103,8 @@ fn head(root: &OwnedFd, path: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Why a program would start and fall at once, if it would: the kernel of an x86-64 machine runs those for 32-bit x86, and the system call
-/// filter of containers knows none of their calls.
+/// Explains why a program would crash at once: an x86-64 kernel runs 32-bit x86 programs, but the
+/// default seccomp filter rejects all their system calls.
 pub(super) fn without_calls(root: &OwnedFd, programs: &[CString]) -> Option<String> {
     let found = programs.iter().find_map(|p| Some((p, head(root, p.to_str().ok()?)?)));
     let (program, bytes) = found?;
@@ -159,7 +159,7 @@ fn elf_interpreter(bytes: &[u8]) -> Option<String> {
     None
 }
 
-/// The machine of an ELF file, when it is not ours.
+/// The architecture of an ELF file, if it differs from this machine's.
 fn foreign(bytes: &[u8]) -> Option<String> {
     if !bytes.starts_with(b"\x7fELF") {
         return None;
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cut_and_foreign_files_do_not_confuse_it() {
+    fn truncated_and_foreign_elf_files_are_handled() {
         for len in 0..64 {
             let mut bytes = b"\x7fELF\x02\x01".to_vec();
             bytes.resize(len.max(6), 0xff);

@@ -6,7 +6,7 @@
 //! | stage | runner |
 //! |---|---|
 //! | `createRuntime`, `poststart`, `poststop` | a child of the shim, in the host's namespaces |
-//! | `createContainer` | a child of the container's first process; see [`Staging`] |
+//! | `createContainer` | a child of the container's first process; see [`StagingArea`] |
 //! | `startContainer` | the container's first process itself |
 //!
 //! Runners are clones that never execute a program, so functions marked *child* do not allocate.
@@ -249,14 +249,14 @@ pub(super) fn wait_at_gate((own, runners): &(OwnedFd, OwnedFd)) -> bool {
 /// the host's namespace, mounts a copy of the container's tree in it, and afterwards hands that
 /// tree back, including whatever the hooks mounted. Hooks work on files from an untrusted image, so
 /// they run as the pod's root user, not as the host's.
-pub(super) struct Staging {
+pub(super) struct StagingArea {
     /// A tmpfs with `config.json` and the mount point `rootfs`.
     bundle: OwnedFd,
     path: CString,
     state: String,
 }
 
-impl Staging {
+impl StagingArea {
     /// `outside` is the host's id for the pod's root user.
     pub(super) fn new(hooks: &Hooks, outside: u32) -> Result<Self> {
         // The pod's root user may be unable to reach the host's bundle. The tmpfs then covers the

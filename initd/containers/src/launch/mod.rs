@@ -1,17 +1,17 @@
-//! How one container comes to be, and how a program joins one that runs.
+//! Launches a container, or a program inside a running one.
 //!
-//! The shim prepares everything that can be prepared outside (`plan`): detached mounts, the user's ids, strings,
-//! pipes. The child (`child`) attaches them, gives up what the spec does not grant and executes; it reports the step
-//! and the errno at which it stopped through a close-on-exec pipe, so that end of file means that the program runs.
+//! The shim prepares as much as possible (`plan`): detached mounts, user ids, strings and pipes.
+//! The child (`child`) attaches the mounts, drops privileges and executes. It reports a failed step
+//! and its errno through a close-on-exec pipe, so end of file means that the program is running.
 
 mod attach;
 mod child;
 mod empty;
 mod explain;
-mod holder;
 mod hooks;
 mod mounts;
 mod paths;
+mod pause;
 mod plan;
 mod small_init;
 mod user;
@@ -22,10 +22,10 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use empty::Empty;
-pub(crate) use holder::Holder;
+pub(crate) use empty::EmptyNamespace;
 pub(crate) use hooks::Hooks;
-pub(crate) use plan::{Context, Joining, LaunchErrorContext, Plan, Stdio};
+pub(crate) use pause::PauseProcess;
+pub(crate) use plan::{Context, JoinTarget, LaunchErrorContext, Plan, Stdio};
 pub(crate) use volumes::Volumes;
 
 use crate::sys;
@@ -35,7 +35,7 @@ use crate::sys;
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Step {
-    /// The spec names something that cannot be.
+    /// The spec is invalid.
     Spec,
     /// Making or entering the cgroup.
     Cgroup,
@@ -59,7 +59,7 @@ pub enum Step {
     Mount,
     /// A masked or read-only path.
     Mask,
-    /// Making the new root the root.
+    /// Changing to the new root.
     Pivot,
     Rlimit,
     /// Dropping capabilities from the bounding set.
@@ -125,26 +125,30 @@ impl Failure {
     }
 }
 
-/// What a child writes into its pipe when it stops: step, index of the mount or string concerned, errno.
+/// The size of a child's failure report: the step, the index of the mount or string concerned, and
+/// the errno.
 pub(crate) const REPORT_BYTES: usize = 6;
 
-/// A container's first process, or a joined one, on its way to its program.
+/// A cloned child: a container's first process, or an exec.
 #[derive(Debug)]
-pub(crate) struct Launched {
+pub(crate) struct ChildProcess {
     /// In the shim's PID namespace.
     pub(crate) pid: u32,
     pub(crate) pidfd: OwnedFd,
-    /// End of file: the program runs. [`REPORT_BYTES`]: it does not.
+    /// End of file means that the program runs; [`REPORT_BYTES`] bytes report a failure.
     pub(crate) errors: OwnedFd,
     /// Where the small init writes its program's wait status.
     pub(crate) report: Option<OwnedFd>,
-    /// Keeps the container's mounts from being taken down on its way out: that waits for a grace period of all CPUs, and
-    /// is better done when the end has been told.
+    /// Keeps the container's mounts alive past its exit. Destroying them waits for an RCU grace
+    /// period, which should not delay the exit event.
     pub(crate) _mounts: Option<OwnedFd>,
 }
 
-/// Clones and lets the child go its way.
-pub(crate) fn start(plan: &Plan<'_>, cgroup: Option<BorrowedFd<'_>>) -> Result<Launched, Failure> {
+/// Clones the child, without waiting for it.
+pub(crate) fn start(
+    plan: &Plan<'_>,
+    cgroup: Option<BorrowedFd<'_>>,
+) -> Result<ChildProcess, Failure> {
     let clone_failed = |e| Failure::new(Step::Clone, e, "clone3");
     let (errors, errors_child) = plan::pipe().map_err(clone_failed)?;
     let report = if plan.has_init() { Some(plan::pipe().map_err(clone_failed)?) } else { None };
@@ -155,15 +159,15 @@ pub(crate) fn start(plan: &Plan<'_>, cgroup: Option<BorrowedFd<'_>>) -> Result<L
     let (pid, pidfd) = plan
         .in_namespaces(|flags| sys::clone(flags, cgroup, || child::run(plan, &pipes)))
         .map_err(clone_failed)?;
-    // The shell reads them when poll says so, and must never wait there.
+    // The event loop must never block on these.
     for fd in [Some(&errors), report.as_ref().map(|(r, _)| r)].into_iter().flatten() {
         rustix::io::ioctl_fionbio(fd, true).map_err(clone_failed)?;
     }
     let mounts = plan.is_new().then(|| sys::mount_namespace(pidfd.as_fd())).flatten();
-    Ok(Launched { pid, pidfd, errors, report: report.map(|(r, _)| r), _mounts: mounts })
+    Ok(ChildProcess { pid, pidfd, errors, report: report.map(|(r, _)| r), _mounts: mounts })
 }
 
-/// What a child's report means, in words.
+/// Decodes a child's failure report.
 pub(crate) fn failure(plan: &LaunchErrorContext, report: &[u8]) -> Failure {
     let (Some(step), Some(index), Some(errno)) = (
         report.first().and_then(|s| Step::ALL.get(usize::from(*s))),

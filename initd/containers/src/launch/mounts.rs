@@ -1,5 +1,5 @@
-//! Detached mounts: made by the shim, attached by the child. Everything by descriptor, nothing by a path that an image
-//! could have prepared.
+//! Detached mounts, which the shim creates and the child attaches. Everything works by descriptor,
+//! never by a path that an image controls.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -17,7 +17,8 @@ pub(super) const NODEV: u64 = libc::MOUNT_ATTR_NODEV;
 pub(super) const NOSUID: u64 = libc::MOUNT_ATTR_NOSUID;
 pub(super) const RDONLY: u64 = libc::MOUNT_ATTR_RDONLY;
 
-/// A new file system of this type with `key=value` options (`key` alone for a flag), mounted nowhere.
+/// A new file system of this type with `key=value` options (`key` alone for a flag), mounted
+/// nowhere.
 pub(super) fn filesystem(
     kind: &str,
     options: &[(&str, &str)],
@@ -35,7 +36,7 @@ pub(super) fn filesystem(
     fsmount(fs.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }
 
-/// A detached copy of what is mounted at (or of the directory or file at) a host path of the node's own.
+/// A detached copy of the mount, directory or file at a trusted host path.
 pub(super) fn tree(path: &Path) -> Result<OwnedFd> {
     open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)
 }
@@ -49,7 +50,8 @@ pub(super) fn whole(of: &OwnedFd) -> Result<OwnedFd> {
     open_tree(of, c"", flags)
 }
 
-/// A detached copy of a directory of the file system that is mounted at `root`; made if it is not there. No link leads out of it.
+/// A detached copy of a directory of the file system that is mounted at `root`; made if it is not
+/// there. No link leads out of it.
 pub(super) fn part(root: &Path, directory: &str) -> Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(root, flags, Mode::empty())?;
@@ -64,10 +66,10 @@ pub(super) fn part(root: &Path, directory: &str) -> Result<OwnedFd> {
 /// How paths in a root are walked: `..` and absolute links stay inside, `/proc` links are refused.
 pub(super) const RESOLVE: ResolveFlags = ResolveFlags::IN_ROOT.union(ResolveFlags::NO_MAGICLINKS);
 
-/// Times that the kernel is asked again: each rename and each mount on the machine can be in the way of one try.
+/// The retry limit. Any rename or mount on the machine can fail one attempt.
 const RETRIES_MAX: usize = 1000;
 
-/// `openat2`, asked again where something moved on the machine while a `..` was followed (openat2(2): EAGAIN).
+/// `openat2`, retried if a rename or mount interfered while it resolved `..` (openat2(2): EAGAIN).
 pub(super) fn openat2<P: rustix::path::Arg + Copy>(
     dir: impl AsFd,
     path: P,
@@ -86,13 +88,15 @@ pub(super) fn openat2<P: rustix::path::Arg + Copy>(
     opened
 }
 
-/// Makes new files belong to the pod's root while it lives, without losing the right to write everywhere.
+/// While this guard lives, new files belong to the pod's root, and the process can still write
+/// everywhere.
 pub(super) struct AsPodRoot;
 
 impl AsPodRoot {
     pub(super) fn new(outside: u32) -> Self {
         sys::set_fs_ids(outside, outside);
-        // Leaving id 0 takes the capabilities for files out of the effective set; they are still permitted.
+        // Leaving fsuid 0 clears the file capabilities from the effective set, so they are
+        // restored.
         if let Ok(permitted) = sys::permitted_caps() {
             let _ = sys::set_caps(permitted, permitted);
         }
@@ -106,7 +110,7 @@ impl Drop for AsPodRoot {
     }
 }
 
-/// Makes sure that `path` is there below `base`, as a directory or as something that is none.
+/// Creates `path` below `base` as a directory or a file, unless it exists.
 pub(super) fn ensure(base: BorrowedFd<'_>, path: &str, directory: bool) -> Result<()> {
     let open = |p: &str| openat2(base, p, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), RESOLVE);
     match open(path) {
@@ -197,10 +201,10 @@ pub(super) struct Node {
     pub(super) number: Dev,
 }
 
-/// A `/dev` of its own. Nothing of the image's `/dev` is looked at.
+/// Creates a container's `/dev`. The image's `/dev` is ignored.
 ///
-/// Granted nodes are made, not bound: a node of the host belongs to nobody in a user namespace, and who may use it is
-/// decided by the grant.
+/// Granted nodes are created, not bind-mounted: a host node would belong to `nobody` in the user
+/// namespace. They have mode 0666, so any user in the container can open them.
 pub(super) fn dev(outside: u32, granted: &[Node]) -> Result<OwnedFd> {
     let id = outside.to_string();
     let options = [("mode", "755"), ("size", "64k"), ("uid", &id), ("gid", &id)];
@@ -287,9 +291,9 @@ pub(super) fn sysfs() -> Result<OwnedFd> {
 mod tests {
     use super::*;
 
-    /// The kernel gives up a walk over `..` when anything on the machine is renamed meanwhile.
+    /// The kernel aborts a lookup with `..` if anything on the machine is renamed meanwhile.
     #[test]
-    fn a_busy_machine_keeps_no_path_from_being_found() {
+    fn concurrent_renames_do_not_fail_path_lookups() {
         let dir = scratch::temp_dir("busy");
         std::fs::create_dir_all(dir.join("a/b")).expect("directory");
         let root = std::fs::File::open(&dir).expect("directory");

@@ -1,5 +1,5 @@
-//! Where a path of the spec is in a root with links: Debian has `/var/run -> /run`, and what is mounted at one of the two names
-//! must come before what is mounted below the other.
+//! Resolves symbolic links in mount targets, to order the mounts. Debian has `/var/run -> /run`, so
+//! a mount at one of the two must precede a mount below the other.
 
 use std::os::fd::BorrowedFd;
 
@@ -7,10 +7,11 @@ use rustix::fs::{Mode, OFlags};
 
 use super::mounts::{RESOLVE, openat2};
 
-/// Links followed in one path, as the kernel has it (path_resolution(7)); with more it stays as it is, and its launch fails.
+/// The kernel's limit on links per path (path_resolution(7)). A path with more is left as it is,
+/// and its launch fails.
 const LINKS_MAX: usize = 40;
 
-/// `target` without links, relative to the root. What is not there yet stays as it is written.
+/// `target` with links resolved, relative to the root. Components that do not exist yet are kept.
 pub(super) fn without_links(root: BorrowedFd<'_>, target: &str) -> String {
     resolve(target, |path| {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -29,7 +30,7 @@ fn resolve(target: &str, link: impl Fn(&str) -> Option<String>) -> String {
     let mut links = 0;
     while let Some(part) = ahead.pop() {
         if part == ".." {
-            // Above the root there is the root.
+            // `..` at the root stays at the root.
             done.pop();
             continue;
         }

@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use rustix::io::Errno;
 
 use super::attach::{Attach, Owner, attachments, open_root};
-use super::empty::Empty;
-use super::hooks::{self, Hooks, Staging};
+use super::empty::EmptyNamespace;
+use super::hooks::{self, Hooks, StagingArea};
 use super::mounts::RDONLY;
 use super::volumes::Volumes;
 use super::{Failure, Step, explain, user};
@@ -21,11 +21,11 @@ use crate::userns::IdMap;
 /// Where programs without `/` are looked for when the environment has no `PATH`.
 pub(super) const PATH_DEFAULT: &str =
     "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// What lowering `oom_score_adj` needs.
+/// Needed for lowering `oom_score_adj`.
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
 /// Where each container's terminals are.
 const PTS: &CStr = c"dev/pts";
-/// Descriptors that the child keeps live above those that it gives away (0..=4).
+/// The child's own descriptors are moved above those that it renumbers (0..=4).
 const FD_FLOOR: RawFd = 10;
 
 /// What a pod's containers have in common.
@@ -38,25 +38,25 @@ pub(crate) struct Context<'a> {
     pub(crate) volumes: Option<&'a Volumes>,
     /// The cgroup lets only devices of the spec through.
     pub(crate) device_filter: bool,
-    /// What mount namespaces of containers begin as.
-    pub(crate) empty: &'a Empty,
+    /// The template for containers' mount namespaces.
+    pub(crate) empty: &'a EmptyNamespace,
     /// The container's hooks, if it has any.
     pub(crate) hooks: Option<&'a Hooks>,
 }
 
 /// A running container that a program joins.
-pub(crate) struct Joining<'a> {
-    /// Of its PID 1.
+pub(crate) struct JoinTarget<'a> {
+    /// The pidfd of its PID 1.
     pub(crate) pidfd: BorrowedFd<'a>,
     /// Whether it runs in the pod's user namespace.
     pub(crate) in_userns: bool,
 }
 
 /// How the child gets its mount, PID and cgroup namespaces.
-pub(super) enum Space<'a> {
-    /// New ones, around this root; but for the PID namespace when the pod has one.
+pub(super) enum Namespaces<'a> {
+    /// New namespaces around this root, except for a PID namespace that the pod shares.
     New {
-        empty: &'a Empty,
+        empty: &'a EmptyNamespace,
         root: OwnedFd,
         attach: Vec<Attach>,
         cgroup: bool,
@@ -72,7 +72,7 @@ pub(super) struct LaunchHooks<'a> {
     /// For `createRuntime` hooks: the child's end and the runner's end.
     pub(super) gate: Option<(OwnedFd, OwnedFd)>,
     /// For `createContainer` hooks.
-    pub(super) staging: Option<Staging>,
+    pub(super) staging: Option<StagingArea>,
     /// The child makes the root read-only once the hooks have written to it.
     pub(super) read_only: bool,
 }
@@ -80,19 +80,19 @@ pub(super) struct LaunchHooks<'a> {
 impl<'a> LaunchHooks<'a> {
     fn new(all: &'a Hooks, outside: u32, read_only: bool) -> rustix::io::Result<Self> {
         let gate = all.has(HookStage::CreateRuntime).then(hooks::gate).transpose()?;
-        let staging = all.has(HookStage::CreateContainer).then(|| Staging::new(all, outside));
+        let staging = all.has(HookStage::CreateContainer).then(|| StagingArea::new(all, outside));
         Ok(Self { all, gate, staging: staging.transpose()?, read_only })
     }
 }
 
 /// Everything that a child needs; reading it allocates nothing.
 pub(crate) struct Plan<'a> {
-    pub(super) space: Space<'a>,
+    pub(super) space: Namespaces<'a>,
     pub(super) hooks: Option<LaunchHooks<'a>>,
     pub(super) userns: Option<BorrowedFd<'a>>,
     pub(super) rlimits: Vec<(u32, u64, u64)>,
     pub(super) oom_score_adj: Option<CString>,
-    /// The number before that of the program, where a small init has the first.
+    /// The value for `ns_last_pid`, which selects the program's PID under the built-in init.
     pub(super) last_pid: Option<CString>,
     /// The host's own `/proc`.
     pub(super) proc: OwnedFd,
@@ -100,7 +100,7 @@ pub(crate) struct Plan<'a> {
     pub(super) uid: u32,
     pub(super) gid: u32,
     pub(super) groups: Vec<u32>,
-    /// Each directory on the way, and the last.
+    /// All prefixes of the working directory's path, ending with the full path.
     pub(super) workdir: Vec<CString>,
     /// `None`: the container's own `/dev/null`.
     pub(super) stdio: Stdio,
@@ -112,19 +112,19 @@ pub(crate) struct Plan<'a> {
     pub(super) programs: Vec<CString>,
     pub(super) argv: Strings,
     pub(super) envp: Strings,
-    /// As the spec says it, for messages.
+    /// The program's name as the spec gives it, for messages.
     program: String,
-    /// What the machine could not give.
+    /// The features that the machine lacks.
     pub(crate) conditions: Vec<Condition>,
     /// Our end of the program's terminal, if it has one.
     pub(crate) master: Option<OwnedFd>,
 }
 
-/// Standard input, output and error of a program; `None` is the container's own `/dev/null`, so that no device of the
-/// host is handed in.
+/// Standard input, output and error of a program; `None` is the container's own `/dev/null`, so
+/// that no device of the host is handed in.
 pub(crate) type Stdio = [Option<OwnedFd>; 3];
 
-/// What is left of a plan once the child is on its way: enough to explain where it stopped.
+/// The part of a plan that is kept after the clone, to explain a failure.
 pub(crate) struct LaunchErrorContext {
     pub(super) root: Option<OwnedFd>,
     pub(super) targets: Vec<CString>,
@@ -137,7 +137,7 @@ pub(crate) struct LaunchErrorContext {
     pub(crate) pts: Option<OwnedFd>,
 }
 
-/// A pipe whose ends are above the numbers that the child gives away.
+/// A pipe whose descriptors are above those that the child renumbers.
 pub(super) fn pipe() -> rustix::io::Result<(OwnedFd, OwnedFd)> {
     let (read, write) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     Ok((raise(read)?, raise(write)?))
@@ -202,7 +202,7 @@ impl<'a> Plan<'a> {
         }
         let pids = context.pids.map(|fd| Ok((fd, own_pids()?))).transpose()?;
         let empty = context.empty;
-        let space = Space::New { empty, root, attach, cgroup: context.cgroup, pids };
+        let space = Namespaces::New { empty, root, attach, cgroup: context.cgroup, pids };
         let run = Run {
             argv: &spec.argv,
             env: spec.env.clone(),
@@ -218,7 +218,7 @@ impl<'a> Plan<'a> {
     pub(crate) fn join(
         userns: Option<(BorrowedFd<'a>, IdMap)>,
         spec: &'a ContainerSpec,
-        joining: &Joining<'a>,
+        joining: &JoinTarget<'a>,
         exec: &crate::shim::ExecSpec,
         stdio: Stdio,
         terminal: bool,
@@ -246,13 +246,13 @@ impl<'a> Plan<'a> {
         }
         let workdir = if exec.workdir.is_empty() { &spec.workdir } else { &exec.workdir };
         let run = Run { argv: &exec.argv, env, workdir, init: None, terminal };
-        let space = Space::Join { pidfd: joining.pidfd, own };
+        let space = Namespaces::Join { pidfd: joining.pidfd, own };
         Self::assemble(spec, space, userns, user, run, stdio, Vec::new())
     }
 
     fn assemble(
         spec: &'a ContainerSpec,
-        space: Space<'a>,
+        space: Namespaces<'a>,
         userns: Option<BorrowedFd<'a>>,
         user: user::User,
         run: Run<'_, 'a>,
@@ -266,7 +266,7 @@ impl<'a> Plan<'a> {
         let program = run.argv.first().cloned().unwrap_or_default();
         let path = env.iter().find(|(k, _)| k == "PATH").map_or(PATH_DEFAULT, |(_, v)| v.as_str());
         let programs = candidates(&program, path);
-        if let (Space::New { root, .. }, false) =
+        if let (Namespaces::New { root, .. }, false) =
             (&space, matches!(spec.seccomp, Seccomp::Unconfined | Seccomp::I386))
             && let Some(why) = explain::without_calls(root, &programs)
         {
@@ -284,9 +284,9 @@ impl<'a> Plan<'a> {
             hooks: None,
             userns,
             rlimits: spec.rlimits.iter().map(|r| (r.resource, r.soft, r.hard)).collect(),
-            // Always written: the shim's own is low and would be inherited.
+            // This is always written, because the shim's low value would be inherited.
             oom_score_adj: CString::new(spec.oom_score_adj.to_string()).ok(),
-            last_pid: run.init.and_then(|_| any_pid()),
+            last_pid: run.init.and_then(|_| random_pid()),
             proc: host_proc()?,
             caps: spec.caps.0,
             uid: user.uid,
@@ -313,10 +313,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Closes everything that the child has its own copies of.
-    pub(crate) fn told(self) -> LaunchErrorContext {
+    pub(crate) fn into_error_context(self) -> LaunchErrorContext {
         let mut pts = None;
         let (root, targets) = match self.space {
-            Space::New { root, attach, .. } => {
+            Namespaces::New { root, attach, .. } => {
                 let target = |a: Attach| {
                     if a.target.as_c_str() == PTS {
                         pts = Some(a.tree);
@@ -325,7 +325,7 @@ impl<'a> Plan<'a> {
                 };
                 (Some(root), attach.into_iter().map(target).collect())
             }
-            Space::Join { .. } => (None, Vec::new()),
+            Namespaces::Join { .. } => (None, Vec::new()),
         };
         LaunchErrorContext {
             root,
@@ -352,7 +352,7 @@ impl<'a> Plan<'a> {
 
     /// Whether the child gets namespaces of its own.
     pub(super) fn is_new(&self) -> bool {
-        matches!(self.space, Space::New { .. })
+        matches!(self.space, Namespaces::New { .. })
     }
 
     /// Whether the program runs in the pod's user namespace.
@@ -360,24 +360,25 @@ impl<'a> Plan<'a> {
         self.userns.is_some()
     }
 
-    /// Calls `clone` with the flags that put the child into its mount and PID namespaces; the shim itself stays where it is.
+    /// Calls `clone` with the flags that put the child into its mount and PID namespaces; the shim
+    /// itself stays where it is.
     pub(super) fn in_namespaces<T>(
         &self,
         clone: impl FnOnce(u64) -> rustix::io::Result<T>,
     ) -> rustix::io::Result<T> {
         match &self.space {
-            Space::New { empty, pids: None, .. } => {
+            Namespaces::New { empty, pids: None, .. } => {
                 empty.within(|| clone((libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64))
             }
-            Space::New { empty, pids: Some((pidfd, own)), .. } => {
+            Namespaces::New { empty, pids: Some((pidfd, own)), .. } => {
                 within(*pidfd, own, || empty.within(|| clone(libc::CLONE_NEWNS as u64)))
             }
-            Space::Join { pidfd, own } => within(*pidfd, own, || clone(0)),
+            Namespaces::Join { pidfd, own } => within(*pidfd, own, || clone(0)),
         }
     }
 }
 
-/// Clones into the PID namespace of a pidfd's process. Children of later launches belong into ones of their own.
+/// Clones into the PID namespace of a pidfd's process, then switches back for later launches.
 fn within<T>(
     pidfd: BorrowedFd<'_>,
     own: &OwnedFd,
@@ -396,24 +397,26 @@ fn own_pids() -> Result<OwnedFd, Failure> {
         .map_err(|e| Failure::new(Step::Setns, e, "/proc/self/ns/pid"))
 }
 
-/// Another one at each start: a file that a killed server has left with its process number names nobody then. Else the next
-/// one, which has the same number, would take itself for a server that runs already.
-fn any_pid() -> Option<CString> {
+/// A random PID for each start. Otherwise a restarted server would find its own PID in a stale PID
+/// file and assume that it is already running.
+fn random_pid() -> Option<CString> {
     let mut bytes = [0u8; 2];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::NONBLOCK).ok()?;
-    // Above those that the kernel leaves out once numbers begin anew, and below the least `pid_max` of any machine.
+    // The range is above the PIDs that the kernel skips after wrapping, and below any machine's
+    // `pid_max`.
     let pid = 300 + u32::from(u16::from_ne_bytes(bytes)) % 30_000;
     CString::new(pid.to_string()).ok()
 }
 
-/// Where a child that sees nothing of the host finds itself.
+/// The host's `/proc`, for a child whose mount namespace has none.
 fn host_proc() -> Result<OwnedFd, Failure> {
     let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC;
     rustix::fs::open("/proc", flags, rustix::fs::Mode::empty())
         .map_err(|e| Failure::new(Step::Proc, e, "/proc"))
 }
 
-/// A terminal in the container's own `/dev/pts`: our end, and the program's three descriptors of the other.
+/// A terminal in the container's own `/dev/pts`: our end, and the program's three descriptors of
+/// the other.
 fn new_terminal(attach: &[Attach]) -> Result<(Option<OwnedFd>, Stdio), Failure> {
     let fail = |e| Failure::new(Step::Stdio, e, "a new terminal");
     let pts =
@@ -471,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_looked_for_where_path_says() {
+    fn programs_are_searched_in_path() {
         assert_eq!(candidates("./x", "/bin"), [c"./x".to_owned()]);
         assert_eq!(
             candidates("x", "/bin::/y"),

@@ -1,7 +1,7 @@
-//! The file of the small init, which is PID 1 where a program does not want to be one (`pid1/main.rs`).
+//! The executable of the built-in init (`pid1/main.rs`).
 //!
-//! It lies in sealed memory: whoever finds it through `/proc/1/exe` can neither write to it nor learn anything of the node from it
-//! (CVE-2019-5736).
+//! It is a sealed memfd, so a container that opens `/proc/1/exe` can neither write to it nor learn
+//! anything about the node (CVE-2019-5736).
 
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
@@ -12,15 +12,15 @@ use rustix::io::{Errno, Result};
 use super::plan::raise;
 
 static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pid1"));
-/// Its number in the child that is about to become it.
+/// Its descriptor number in the child that executes it.
 pub(super) const FILE: RawFd = 5;
-/// The same as a path, because a filter of the node's owner need not allow `execveat`.
+/// The same as a path, because a custom seccomp filter may not allow `execveat`.
 pub(super) const PATH: &CStr = c"/proc/self/fd/5";
 
-/// The file, once for all containers of a node.
+/// Creates the memfd, which all containers of a node share.
 pub(super) fn file() -> Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    // Kernels before 6.3 have no word for it: there all such files may be executed.
+    // Kernels before 6.3 lack the flag, and make every memfd executable.
     let fd = match rustix::fs::memfd_create("init", flags | MemfdFlags::EXEC) {
         Err(Errno::INVAL) => rustix::fs::memfd_create("init", flags)?,
         other => other?,

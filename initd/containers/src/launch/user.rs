@@ -1,4 +1,4 @@
-//! Users and groups, as the container's own files know them.
+//! Resolves users and groups from the container's own files.
 
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 /// Most supplementary groups; the rest of a longer list is left out.
 const GROUPS_MAX: usize = 256;
 
-/// Who a program runs as, inside.
+/// The identity of a program inside the container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct User {
     pub(crate) uid: u32,
@@ -39,7 +39,7 @@ fn group_id(name: &str, file: &str) -> Option<u32> {
     id(name).or_else(|| Some(file.lines().filter_map(Group::parse).find(|g| g.name == name)?.gid))
 }
 
-/// The reading of the two files; pure.
+/// Resolves a user from the contents of the two files.
 pub(crate) fn look_up(user: &str, passwd: &str, group: &str) -> Result<User> {
     let no_such = |what: &str, file: &str| Error::NoSuchUser {
         user: what.to_owned(),
@@ -73,13 +73,14 @@ pub(crate) fn look_up(user: &str, passwd: &str, group: &str) -> Result<User> {
             }
         }
     }
-    // Without a line there it is the root, as in runc.
+    // Without a passwd entry the home directory is `/`, as in runc.
     let home = entry.map_or("/", |e| e.home).to_owned();
     let home = Some(home).filter(|h| h.is_empty() || h.starts_with('/'));
     Ok(User { uid, gid, groups, home })
 }
 
-/// Digits only: `+5`, ` 5` and what does not fit (or means "no id") are names, which will not be found.
+/// Parses digits only. `+5`, ` 5`, an overflow and the "no id" value count as names, which will not
+/// be found.
 fn id(s: &str) -> Option<u32> {
     if s.is_empty() || !s.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_user_is_refused() {
+    fn unknown_users_are_rejected() {
         for user in [
             "nobody",
             "web:nogroup",

@@ -1,8 +1,8 @@
 //! File systems that the containers of a pod share.
 //!
-//! They live in a mount namespace of their own, which nobody is in and which goes with its descriptor: nothing is mounted on
-//! the host that a shim which is killed could leave there. (Linux before 6.15 does not copy a mount that is in no
-//! namespace, so holding them detached is not enough.)
+//! They live in a mount namespace of their own, which only a descriptor keeps alive, so a killed
+//! shim leaves no mounts on the host. Detached mounts would not do, because Linux before 6.15
+//! cannot copy them.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -28,7 +28,8 @@ pub(crate) struct Volumes {
 }
 
 impl Volumes {
-    /// Makes them; `outside` is the pod's root. `place` is a directory that a mount can be attached to for a moment.
+    /// Creates the volumes. `outside` is the host id of the pod's root, and `place` is a temporary
+    /// mount point.
     pub(crate) fn make(volumes: &[Volume], outside: u32, place: &Path) -> Result<Self> {
         let own = namespace()?;
         let base = mounts::tmpfs(0, 1 << 16, 0o700)?;
@@ -43,7 +44,7 @@ impl Volumes {
         }
         sys::unshare(libc::CLONE_NEWNS)?;
         let apart = fill(&base, &trees, place);
-        // Back in any case: nothing else of the shim belongs there.
+        // The shim must return to its own namespace, even after an error.
         sys::setns(own.as_fd(), libc::CLONE_NEWNS)?;
         let names = volumes.iter().map(|v| v.name.clone()).collect();
         Ok(Self { apart: apart?, own, names })
@@ -73,7 +74,7 @@ fn fill(base: &OwnedFd, trees: &[OwnedFd], place: &Path) -> Result<OwnedFd> {
     for (i, tree) in trees.iter().enumerate() {
         move_mount(tree, c"", base, i.to_string(), empty)?;
     }
-    // There will be no /proc.
+    // /proc is gone after the pivot.
     let apart = namespace()?;
     rustix::process::fchdir(base)?;
     rustix::process::pivot_root(c".", c".")?;

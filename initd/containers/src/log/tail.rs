@@ -11,16 +11,16 @@ use crate::pod::is_name;
 /// Most rotated files that are looked for.
 const FILES_MAX: u32 = 1000;
 const CHUNK_BYTES: usize = 64 << 10;
-/// Numbers without a file before there are no more.
+/// The search for rotated files ends after this many missing numbers.
 const HOLES_MAX: u32 = 2;
 
-/// A place in a container's log. The log need not be there yet.
+/// A read position in a container's log, which need not exist yet.
 #[derive(Debug)]
 pub struct Tail {
     path: PathBuf,
     part: Option<Part>,
     offset: u64,
-    /// Bytes that were gone before they could be read, until that is said.
+    /// Bytes that were rotated away unread and not yet reported.
     missed: u64,
 }
 
@@ -28,7 +28,7 @@ pub struct Tail {
 #[derive(Debug)]
 struct Part {
     file: File,
-    /// `None`: of an older version.
+    /// `None` for a file from an older version.
     head: Option<Head>,
 }
 
@@ -44,10 +44,11 @@ impl Part {
 }
 
 impl Tail {
-    /// At the oldest line that is kept of `<dir>/<container>.log`; what was before it is told as missed.
+    /// Starts at the oldest retained line of `<dir>/<container>.log`. Anything earlier is reported
+    /// as missed.
     ///
     /// # Errors
-    /// [`Error::Spec`] for a name that is none, [`Error::Sys`] when a file cannot be opened.
+    /// [`Error::Spec`] for an invalid name, [`Error::Sys`] if a file cannot be opened.
     pub fn oldest(dir: &Path, container: &str) -> Result<Self> {
         let mut tail = Self::nowhere(dir, container)?;
         tail.begin()?;
@@ -92,7 +93,8 @@ impl Tail {
         Error::io(op, self.path.display(), e)
     }
 
-    /// Opens what there is, newest first. Meanwhile files move on: one may be met twice, none is passed over.
+    /// Opens the existing files, newest first. A concurrent rotation may show a file twice, but
+    /// hides none.
     fn parts(&self) -> Result<Vec<Part>> {
         let mut parts = Vec::new();
         let mut holes = 0;
@@ -116,9 +118,9 @@ impl Tail {
         Ok(parts)
     }
 
-    /// Appends the whole lines that have come since the last call, at most about `limit` bytes of them; false when there
-    /// were none. What was gone before it could be read is told in a line of its own. Never waits: who follows calls it again,
-    /// some times a second.
+    /// Appends the complete new lines, about `limit` bytes at most, and returns whether there were
+    /// any. A gap is reported in a line of its own. This never blocks, so a follower polls it
+    /// several times a second.
     ///
     /// # Errors
     /// [`Error::Sys`] when a file cannot be opened or read.
@@ -136,7 +138,7 @@ impl Tail {
                 }
             }
             let Some(part) = &self.part else { break };
-            // Asked first: a file that is not the newest has got its last line already.
+            // This is checked before reading, because a rotated file is already complete.
             let rotated = self.is_rotated(part)?;
             let mut chunk = vec![0u8; CHUNK_BYTES];
             let n = part.file.read_at(&mut chunk, self.offset);
@@ -148,7 +150,8 @@ impl Tail {
             };
             if !whole.is_empty() {
                 if self.missed > 0 {
-                    // At the time of what follows, so that it stays there among other logs.
+                    // The notice gets the next line's time, so that it keeps its place when logs
+                    // are merged.
                     let time = whole.split(|b| *b == b' ').next().unwrap_or_default();
                     out.extend_from_slice(time);
                     out.extend_from_slice(gap(self.missed).as_bytes());
@@ -184,7 +187,7 @@ impl Tail {
             let at = parts.iter().position(|p| next.is_some() && starts(p) == next);
             return Ok(at.map(|at| parts.swap_remove(at)));
         }
-        // Of an older version: the one before it in the list, or the oldest.
+        // For a file from an older version: the one before it in the list, or the oldest.
         let own = part.id().map_err(|e| self.fail("stat", &e))?;
         let at = parts.iter().position(|p| p.id().is_ok_and(|id| id == own));
         let next = at.unwrap_or(parts.len()).checked_sub(1);
@@ -192,7 +195,7 @@ impl Tail {
     }
 }
 
-/// What stands in the place of lines that are gone, from behind its time on.
+/// The notice for a gap, without its timestamp.
 fn gap(bytes: u64) -> String {
     format!(
         " stderr F [{bytes} bytes of this log were gone before they could be read; `log` in the spec keeps more]\n"

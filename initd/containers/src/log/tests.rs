@@ -16,7 +16,7 @@ fn writer(policy: LogPolicy) -> (std::path::PathBuf, Writer) {
 fn texts(file: &std::path::Path) -> Vec<String> {
     let bytes = std::fs::read(file).expect("log");
     let lines = bytes.split(|b| *b == b'\n').filter(|l| !l.is_empty());
-    // The first says how much was before it.
+    // The first line is the header.
     lines
         .skip(1)
         .map(|l| {
@@ -170,9 +170,10 @@ fn following_loses_nothing_across_rotations() {
     std::fs::remove_dir_all(dir).expect("clean up");
 }
 
-/// Who was away too long reads its file to the end and goes on with the oldest that is kept: one gap, which is told with its size.
+/// A slow reader finishes its file and continues with the oldest retained one. The gap is reported
+/// once, with its size.
 #[test]
-fn a_gap_is_told_with_its_size() {
+fn a_gap_is_reported_with_its_size() {
     let policy = LogPolicy { file_bytes: 4096, files: 3, overflow: Overflow::Wait };
     let (dir, mut w) = writer(policy);
     let line = |i: u32| format!("{i:05}\n");
@@ -198,7 +199,7 @@ fn a_gap_is_told_with_its_size() {
     std::fs::remove_dir_all(dir).expect("clean up");
 }
 
-/// The writer rotates as fast as it can while somebody reads: what is missing at the end is what was told.
+/// While the writer rotates as fast as it can, the reported gaps must add up to what is missing.
 #[test]
 fn a_reader_beside_a_fast_writer_knows_what_it_missed() {
     let policy = LogPolicy { file_bytes: 16 << 10, files: 3, overflow: Overflow::Wait };
@@ -235,9 +236,9 @@ fn a_reader_beside_a_fast_writer_knows_what_it_missed() {
     std::fs::remove_dir_all(dir).expect("clean up");
 }
 
-/// Somebody opens a log in the moment between a file and its first line, which says what was before it.
+/// A reader opens the log after a file is created but before its header is written.
 #[test]
-fn a_file_that_is_opened_before_its_first_line_tells_its_gaps_as_well() {
+fn a_file_opened_before_its_header_still_reports_gaps() {
     let (dir, _) = writer(LogPolicy::default());
     let log = |n: &str, text: &str| std::fs::write(dir.join(format!("c.log{n}")), text).unwrap();
     log("", "");
@@ -255,7 +256,7 @@ fn a_file_that_is_opened_before_its_first_line_tells_its_gaps_as_well() {
 }
 
 #[test]
-fn the_last_line_that_says_something_is_kept_and_forgotten_at_the_next_start() {
+fn the_last_non_blank_line_is_kept_until_the_next_start() {
     let (dir, mut w) = writer(LogPolicy::default());
     w.feed(Stream::Stderr, b"Traceback\n  File x\nError: \x1b[1mno\tdatabase\n\n  \n", 1);
     assert_eq!(w.last_line(), "Error:  [1mno database");

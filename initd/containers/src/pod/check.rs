@@ -1,4 +1,4 @@
-//! What can be known to be wrong with a pod without starting anything.
+//! Validates a pod spec without starting anything.
 
 use super::{
     CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe, Resources,
@@ -7,11 +7,11 @@ use super::{
 use crate::error::{Error, Result};
 use crate::seccomp;
 
-/// A field and what is wrong with it.
-type Wrong = (&'static str, &'static str);
+/// A field and its problem.
+type Violation = (&'static str, &'static str);
 
 impl PodSpec {
-    /// Everything that can be known to be wrong without starting anything.
+    /// Validates the spec without starting anything.
     ///
     /// # Errors
     /// [`Error::Spec`] with the first field that cannot be run.
@@ -60,7 +60,7 @@ impl PodSpec {
 }
 
 impl ContainerSpec {
-    fn check(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Wrong> {
+    fn check(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Violation> {
         let nul = |s: &str| s.contains('\0');
         if !is_name(&self.name) {
             return Err(("name", "must be [A-Za-z0-9._-]{1,128} and not start with a dot"));
@@ -113,7 +113,7 @@ impl ContainerSpec {
         probes.into_iter().try_for_each(Probe::check)
     }
 
-    fn check_mounts(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Wrong> {
+    fn check_mounts(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Violation> {
         let nul = |s: &str| s.contains('\0');
         if self.tmpfs.len().max(self.volumes.len()).max(self.files.len()) > MOUNTS_MAX {
             return Err(("tmpfs/volumes/files", "more than 64"));
@@ -155,7 +155,7 @@ impl ContainerSpec {
 }
 
 impl Probe {
-    fn check(&self) -> Result<(), Wrong> {
+    fn check(&self) -> Result<(), Violation> {
         if self.every_ms == 0 || self.timeout_ms == 0 || self.failures == 0 || self.successes == 0 {
             return Err(("ready/live", "every, timeout, failures and successes are at least 1"));
         }
@@ -180,7 +180,7 @@ impl Probe {
 }
 
 impl Resources {
-    fn check(&self) -> Result<(), Wrong> {
+    fn check(&self) -> Result<(), Violation> {
         let weights =
             [("resources.cpu_weight", self.cpu_weight), ("resources.io_weight", self.io_weight)];
         for (field, weight) in weights {

@@ -12,9 +12,9 @@ pub struct Probe {
     pub timeout_ms: u32,
     /// Time after the start in which failures do not count.
     pub start_grace_ms: u32,
-    /// Failures in a row that turn it bad.
+    /// The number of consecutive failures that make it fail.
     pub failures: u32,
-    /// Successes in a row that turn it good.
+    /// The number of consecutive successes that make it pass.
     pub successes: u32,
 }
 
@@ -33,23 +33,16 @@ impl Probe {
     }
 }
 
-/// What a probe asks.
+/// The kind of check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Check {
     /// `GET path` on a port; a status of 200..=399 is good.
-    Http {
-        /// TCP port on 127.0.0.1 of the pod.
-        port: u16,
-        path: String,
-    },
+    Http { port: u16, path: String },
     /// A connection is accepted.
-    Tcp {
-        /// TCP port on 127.0.0.1 of the pod.
-        port: u16,
-    },
+    Tcp { port: u16 },
     /// `grpc.health.v1.Health/Check` answers `SERVING`.
     Grpc {
-        /// TCP port on 127.0.0.1 of the pod, without TLS.
+        /// A port without TLS.
         port: u16,
         /// The service that is asked for; empty for the server as a whole.
         service: String,

@@ -1,8 +1,8 @@
-//! Which programs want to be process 1 of their container: inits of systems, and of images that bring one.
+//! Detects programs that must be PID 1 of their container, such as init systems.
 
 /// Names of inits that refuse to run below another.
 const INITS: [&str; 4] = ["init", "systemd", "runit-init", "openrc-init"];
-/// What systemd says in place of a number.
+/// systemd's messages for this case, which do not mention the PID.
 const SYSTEMD: [&str; 2] = ["been booted with systemd", "to run as user manager"];
 /// What may stand between `process` and its number.
 const BETWEEN: [&str; 6] = ["no", "nr", "number", "id", "is", "be"];
@@ -18,7 +18,8 @@ pub fn is_init(argv: &[String]) -> bool {
     }
 }
 
-/// Whether a program that has ended says that it has to be process 1: `can only run as pid 1`, `must be run as process no 1`.
+/// Whether a program's last line demands PID 1, like `can only run as pid 1` or `must be run as
+/// process no 1`.
 #[must_use]
 pub(crate) fn asks_for_pid_1(last_line: &str) -> bool {
     let text = last_line.to_ascii_lowercase();
@@ -48,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_to_be_process_1_says_so() {
+    fn messages_that_demand_pid_1_are_recognised() {
         for text in [
             "s6-overlay-suexec: fatal: can only run as pid 1",
             "init: must be run as PID 1",

@@ -1,4 +1,4 @@
-//! What is mounted in a container besides its root.
+//! The mounts and devices of a container, besides its root.
 
 use std::path::PathBuf;
 
@@ -12,8 +12,8 @@ pub struct Bind {
     pub target: String,
     /// Read-only, with everything mounted below the source.
     pub read_only: bool,
-    /// Map the owners into the pod's user namespace (host root appears as the pod's root). Where the file
-    /// system cannot, the mount is made unmapped and owners appear as `nobody`.
+    /// Map the owners into the pod's user namespace (host root appears as the pod's root). Where
+    /// the file system cannot, the mount is made unmapped and owners appear as `nobody`.
     pub idmap: bool,
 }
 
@@ -31,14 +31,14 @@ pub struct Tmpfs {
 pub struct Device {
     /// Path below `/dev`, inside.
     pub name: String,
-    /// Path of the node on the host. Inside there is a node of the same number that the pod may use; every other device is
-    /// refused by the cgroup's device filter.
+    /// Path of the node on the host. Inside there is a node of the same number that the pod may
+    /// use; every other device is refused by the cgroup's device filter.
     pub source: PathBuf,
     pub read_only: bool,
 }
 
-/// A tmpfs that several containers of a pod mount. It is empty when the pod starts, survives restarts of containers and
-/// ends with the pod; its pages count as memory of who writes them.
+/// A tmpfs that several containers of a pod mount. It starts empty, survives container restarts and
+/// ends with the pod. Its pages count towards the writer's memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Unique in the pod, `[A-Za-z0-9._-]{1,128}`.
@@ -52,7 +52,7 @@ pub struct Volume {
     pub owner: (u32, u32),
 }
 
-/// Where a container has a volume.
+/// A volume's mount point in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMount {
     pub volume: String,
@@ -66,6 +66,5 @@ pub struct VolumeMount {
 pub struct File {
     /// Absolute path inside the container.
     pub target: String,
-    /// What is in it.
     pub text: String,
 }

@@ -1,4 +1,4 @@
-//! Limits of a cgroup, as the spec says them.
+//! The cgroup limits in a pod spec.
 
 use std::path::PathBuf;
 
@@ -9,10 +9,11 @@ pub(crate) const IO_LIMITS_MAX: usize = 16;
 /// Most sizes of huge pages; no machine has more.
 pub(crate) const HUGE_PAGES_MAX: usize = 8;
 
-/// Of [`Resources::memory_max_bytes`]: no limit.
+/// The value of [`Resources::memory_max_bytes`] for no limit.
 pub const UNLIMITED: u64 = u64::MAX;
 
-/// Cgroup limits; `None` leaves the kernel's default. What the machine lacks is reported as a condition.
+/// Cgroup limits; `None` leaves the kernel's default. What the machine lacks is reported as a
+/// condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// `cpu.weight`, 1..=10000.
@@ -25,7 +26,7 @@ pub struct Resources {
     pub memory_nodes: Option<String>,
     /// `memory.max`, or [`UNLIMITED`]; sets `memory.oom.group` as well.
     pub memory_max_bytes: Option<u64>,
-    /// `memory.high`: above this it is slowed down and its memory taken back.
+    /// `memory.high`: above this it is throttled and its memory is reclaimed.
     pub memory_high_bytes: Option<u64>,
     /// `memory.swap.max`.
     pub swap_max_bytes: Option<u64>,
@@ -39,7 +40,7 @@ pub struct Resources {
     pub io: Vec<IoLimit>,
 }
 
-/// How much of one size of huge pages.
+/// The limit for one huge page size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HugePages {
     /// Size of a page, 2 MiB for example.
@@ -51,7 +52,8 @@ pub struct HugePages {
 /// Limits on the traffic with one disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IoLimit {
-    /// A block device, or a file or directory on it. A partition stands for its whole disk, which is what the kernel limits.
+    /// A block device, or a file or directory on it. A partition stands for its whole disk, which
+    /// is what the kernel limits.
     pub device: PathBuf,
     /// Bytes read a second.
     pub read_bytes_per_s: Option<u64>,
@@ -64,7 +66,7 @@ pub struct IoLimit {
 }
 
 impl IoLimit {
-    /// In the words of `io.max` (cgroup-v2.rst).
+    /// The limits with their keys in `io.max` (cgroup-v2.rst).
     pub(crate) fn values(&self) -> impl Iterator<Item = (&'static str, Option<u64>)> {
         [
             ("rbps", self.read_bytes_per_s),

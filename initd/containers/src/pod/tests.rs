@@ -32,7 +32,7 @@ fn cpu_lists_are_those_of_the_kernel() {
 }
 
 #[test]
-fn nothing_is_mounted_where_the_kernel_speaks() {
+fn mounts_on_proc_and_sys_are_rejected() {
     for target in ["/proc", "/proc/self", "//sys/fs", "/proc/"] {
         let t = Tmpfs { target: target.into(), size_bytes: 1, mode: 0o755 };
         assert!(with(|c| c.tmpfs.push(t)).check().is_err(), "{target}");
@@ -70,7 +70,7 @@ fn capabilities_by_name() {
 }
 
 #[test]
-fn specs_come_back_and_other_versions_are_refused() {
+fn specs_round_trip_and_other_versions_are_rejected() {
     let mut bytes = spec().encode().expect("small");
     assert_eq!(PodSpec::decode(&bytes), Ok(spec()));
     for cut in 0..bytes.len() {

@@ -1,9 +1,10 @@
-//! `grpc.health.v1.Health/Check` without a library: one request over HTTP/2 without TLS, written whole, and of the answer
-//! only its first message.
+//! `grpc.health.v1.Health/Check` without a library: one request over HTTP/2 without TLS, written
+//! whole, and of the answer only its first message.
 //!
-//! What is sent at once: the preface, empty SETTINGS, HEADERS (RFC 7541 literals without indexing and without Huffman
-//! codes), one DATA frame. The server's header blocks need not be read: a server that is well answers with a DATA frame,
-//! one that is not (or does not know the service) answers with headers alone. Frames: RFC 9113, section 4.1.
+//! The preface, empty SETTINGS, HEADERS (RFC 7541 literals without indexing or Huffman coding) and
+//! one DATA frame are sent at once. The server's header blocks need no decoding: a healthy server
+//! sends a DATA frame, and one that fails or does not know the service sends only headers. For
+//! frames see RFC 9113, section 4.1.
 
 /// RFC 9113, 3.4.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -21,7 +22,7 @@ const SERVING: u64 = 1;
 /// Longer names have a two-byte length in the message, which the longest that is allowed needs.
 const SERVICE_BYTES_MAX: usize = 256;
 
-/// Everything that the client says.
+/// The complete request.
 pub(super) fn request(service: &str) -> Vec<u8> {
     let mut out = PREFACE.to_vec();
     frame(&mut out, SETTINGS, 0, 0, &[]);
@@ -35,7 +36,8 @@ pub(super) fn request(service: &str) -> Vec<u8> {
         ("te", "trailers"),
         ("user-agent", "quelea-probe"),
     ] {
-        // Literal header field without indexing, new name (RFC 7541, 6.2.2); lengths below 127 are one byte.
+        // Literal header field without indexing, new name (RFC 7541, 6.2.2); lengths below 127 are
+        // one byte.
         block.push(0);
         for text in [name, value] {
             block.push(text.len() as u8);
@@ -74,7 +76,7 @@ fn varint(out: &mut Vec<u8>, mut n: u64) {
     out.push(n as u8);
 }
 
-/// What the server said so far. `None`: not enough yet.
+/// Evaluates the response so far. Returns `None` if more is needed.
 pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), String>> {
     let mut rest = bytes;
     let mut first = true;
@@ -82,7 +84,7 @@ pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), String>> {
     loop {
         let head: &[u8; FRAME_HEAD_BYTES] = match rest.first_chunk() {
             Some(head) => head,
-            // HTTP/1 says something that is no SETTINGS frame.
+            // An HTTP/1 server does not start with a SETTINGS frame.
             None if first && rest.starts_with(b"HTTP") => {
                 return Some(Err("not HTTP/2".to_owned()));
             }
@@ -130,8 +132,8 @@ fn unpadded(payload: &[u8], flags: u8) -> &[u8] {
     }
 }
 
-/// The status in a `HealthCheckResponse` behind gRPC's five bytes; `None`: not all of it is there. A message without the
-/// field has its default, UNKNOWN.
+/// The status in a `HealthCheckResponse` behind gRPC's five bytes; `None`: not all of it is there.
+/// A message without the field has its default, UNKNOWN.
 fn status(body: &[u8]) -> Option<u64> {
     let (&[compressed, a, b, c, d], message) = body.split_first_chunk()?;
     let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).ok()?;
@@ -163,7 +165,7 @@ mod tests {
     const HEAD: (u8, u8, u32, &[u8]) = (HEADERS, END_HEADERS, 1, &[0x88]);
 
     #[test]
-    fn what_servers_say() {
+    fn responses_are_evaluated() {
         let data = |message: &'static [u8]| (DATA, 0u8, 1u32, message);
         let says = |frames: &[(u8, u8, u32, &[u8])]| answer(&reply(frames));
         assert_eq!(says(&[SETTINGS_FRAME, HEAD, data(&[0, 0, 0, 0, 2, 8, 1])]), Some(Ok(())));
@@ -204,7 +206,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn whatever_comes(bytes: Vec<u8>) {
+        fn arbitrary_responses_do_not_panic(bytes: Vec<u8>) {
             let _ = answer(&bytes);
             let mut later = reply(&[SETTINGS_FRAME]);
             later.extend(bytes);

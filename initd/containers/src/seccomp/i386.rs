@@ -1,6 +1,7 @@
 //! The default filter, extended to 32-bit x86 programs.
 //!
-//! A spec has to ask for it: `socketcall` keeps its address family behind a pointer, out of a filter's sight.
+//! A spec has to ask for it: `socketcall` keeps its address family behind a pointer, out of a
+//! filter's sight.
 
 use std::sync::LazyLock;
 

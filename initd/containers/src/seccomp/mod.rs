@@ -1,12 +1,12 @@
 //! The system call filter, compiled to classic BPF at build time.
 //!
-//! [`table`] says what is done with each system call number. The compiler turns that into ranges of equal verdict
-//! and those into a balanced tree of comparisons: about nine instructions to a verdict instead of a walk over
-//! hundreds, and a program small enough that the kernel checks and loads it in under 50 µs.
+//! [`table`] gives a verdict for each system call number. The compiler merges equal verdicts into
+//! ranges and builds a balanced tree of comparisons. A verdict takes about nine instructions
+//! instead of hundreds, and the kernel loads the program in under 50 µs.
 //!
-//! Verdicts: allowed; EPERM for what is known and refused; ENOSYS for numbers that no kernel we know has, for
-//! `clone3` (whose flags lie behind a pointer, so that a C library falls back to `clone`) and for calls of another
-//! architecture; a few are allowed by their first arguments.
+//! A call is allowed, allowed depending on its first arguments, or denied. Known calls are denied
+//! with EPERM. ENOSYS is for unknown numbers, for other architectures, and for `clone3`, whose
+//! flags the filter cannot read, so that libc falls back to `clone`.
 
 pub mod i386;
 pub mod names;
@@ -16,7 +16,7 @@ pub mod table;
 use serde::{Deserialize, Serialize};
 use table::{Profile, Verdict};
 
-/// Largest program. The built-in ones are compiled, and this checked, when this crate is.
+/// The size limit of a program. For the built-in ones it is checked at compile time.
 pub const INSNS_MAX: usize = 544;
 
 /// One instruction, laid out as `struct sock_filter`.
@@ -45,7 +45,7 @@ impl Program {
 }
 
 pub static DEFAULT: &[Insn] = &cut::<{ DEFAULT_PROGRAM.len }>(&DEFAULT_PROGRAM);
-/// What containers get that ask for `compat`.
+/// The filter for containers with the `compat` profile.
 pub static COMPAT: &[Insn] = &cut::<{ COMPAT_PROGRAM.len }>(&COMPAT_PROGRAM);
 
 const DEFAULT_PROGRAM: Program = built_in(false);
@@ -93,7 +93,8 @@ const ARCH: u32 = 0xc000_00b7;
 #[cfg(not(target_endian = "little"))]
 compile_error!("the filter reads the low halves of arguments in little-endian order");
 
-/// Flags of `clone` that make a namespace. CLONE_NEWTIME overlaps the exit signal and is only known to `clone3`.
+/// Flags of `clone` that make a namespace. CLONE_NEWTIME overlaps the exit signal and is only known
+/// to `clone3`.
 const CLONE_NS: u32 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS
@@ -104,7 +105,8 @@ const CLONE_NS: u32 = (libc::CLONE_NEWNS
 
 const TIOCSTI: u32 = 0x5412;
 const TIOCLINUX: u32 = 0x541c;
-/// `personality(2)` values that change nothing that matters: none, UNAME26, PER_LINUX32 and both, and the query.
+/// `personality(2)` values that change nothing that matters: none, UNAME26, PER_LINUX32 and both,
+/// and the query.
 const PERSONALITIES: [u32; 5] = [0, 0x0002_0000, 0x0008, 0x0002_0008, 0xffff_ffff];
 
 /// A run of numbers with one verdict, from `from` up to the next range's.
@@ -119,7 +121,7 @@ const RANGES_MAX: usize = 256;
 
 struct Emitter {
     program: Program,
-    /// Where the block of each conditional verdict is wanted: instruction index, for patching.
+    /// The jumps to each conditional verdict's block, by instruction index, for patching.
     wanted: [(usize, Verdict); 16],
     wanted_len: usize,
 }
@@ -245,11 +247,12 @@ pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
     Ok(e.program)
 }
 
-/// Whether a program from elsewhere is one that [`compile`] could have made: bounded, forward jumps only, loads of the call's
-/// data, verdicts that allow or give an errno, and never another architecture.
+/// Checks that a program is one that [`compile`] could have produced: it is bounded, jumps only
+/// forward, loads only the call's data, either allows or returns an errno, and admits no other
+/// architecture.
 ///
 /// # Errors
-/// What is wrong.
+/// The violated rule.
 pub fn verify(program: &[Insn]) -> Result<(), &'static str> {
     let head = [
         Insn { code: LD_W_ABS, jt: 0, jf: 0, k: OFF_ARCH },

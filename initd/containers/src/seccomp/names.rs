@@ -50,7 +50,7 @@ const EVERYWHERE: &[(&str, libc::c_long)] = named! {
     SYS_utimensat SYS_vhangup SYS_vmsplice SYS_wait4 SYS_waitid SYS_write SYS_writev
 };
 
-/// What only old numbering has.
+/// Calls that exist only in the legacy numbering.
 #[cfg(target_arch = "x86_64")]
 const HERE: &[(&str, libc::c_long)] = named! {
     SYS__sysctl SYS_access SYS_afs_syscall SYS_alarm SYS_arch_prctl SYS_chmod SYS_chown SYS_creat SYS_dup2
@@ -61,7 +61,7 @@ const HERE: &[(&str, libc::c_long)] = named! {
     SYS_set_thread_area SYS_setrlimit SYS_signalfd SYS_stat SYS_symlink SYS_sync_file_range SYS_sysfs SYS_time
     SYS_tuxcall SYS_unlink SYS_uselib SYS_ustat SYS_utime SYS_utimes SYS_vfork SYS_vserver
 };
-/// What only old numbering has.
+/// Calls that exist only in the legacy numbering.
 #[cfg(not(target_arch = "x86_64"))]
 const HERE: &[(&str, libc::c_long)] = &[];
 

@@ -1,4 +1,4 @@
-//! Filters that a node's owner writes. Lines of words, compiled when the node reads them:
+//! Custom seccomp filters of a node's owner, in a line-based format that the node compiles:
 //!
 //! ```text
 //! # what follows a # is for people
@@ -8,8 +8,8 @@
 //! absent io_uring_setup # ENOSYS
 //! ```
 //!
-//! Later lines win. `allow` of a call that the base allows by its arguments (`clone`, `socket`, `ioctl`, `personality`)
-//! allows it whole.
+//! Later lines win. `allow` of a call that the base allows by its arguments (`clone`, `socket`,
+//! `ioctl`, `personality`) allows it whole.
 
 use std::fmt;
 
@@ -22,13 +22,13 @@ pub const TEXT_BYTES_MAX: usize = 64 << 10;
 /// Calls without which nothing starts: a filter is loaded before the program is executed.
 const NEEDED: [&str; 2] = ["execve", "exit_group"];
 
-/// What is wrong with a profile. Nothing was compiled.
+/// An error in a profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Wrong {
+pub enum ProfileError {
     /// Larger than [`TEXT_BYTES_MAX`].
     TooLong,
-    /// A line that begins with another word.
+    /// A line with an unknown keyword.
     Word {
         /// From 1.
         line: usize,
@@ -39,7 +39,7 @@ pub enum Wrong {
         /// From 1.
         line: usize,
     },
-    /// A name that is no system call of this machine.
+    /// A name that is not a system call on this machine.
     Call {
         /// From 1.
         line: usize,
@@ -47,22 +47,22 @@ pub enum Wrong {
     },
     /// Without this call nothing could start.
     Needs(&'static str),
-    /// Allowed and refused numbers alternate more often than a filter has room for.
+    /// Allowed and denied numbers alternate too often to fit a filter.
     TooScattered,
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for ProfileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong => write!(f, "longer than 64 KiB"),
             Self::Word { line, word } => {
-                write!(f, "line {line}: \"{word}\" is none of base, allow, deny, absent")
+                write!(f, "line {line}: \"{word}\" is not one of base, allow, deny, absent")
             }
             Self::Base { line } => {
                 write!(f, "line {line}: base comes first, once, and is default, compat or none")
             }
             Self::Call { line, name } => {
-                write!(f, "line {line}: \"{name}\" is no system call of this machine")
+                write!(f, "line {line}: \"{name}\" is not a system call on this machine")
             }
             Self::Needs(call) => write!(f, "{call} must be allowed, or nothing starts"),
             Self::TooScattered => write!(f, "more rules than a filter has room for"),
@@ -70,22 +70,22 @@ impl fmt::Display for Wrong {
     }
 }
 
-impl std::error::Error for Wrong {}
+impl std::error::Error for ProfileError {}
 
 /// Reads and compiles a profile.
 ///
 /// # Errors
-/// [`Wrong`], with the line.
-pub fn compile(text: &str) -> Result<Vec<Insn>, Wrong> {
+/// [`ProfileError`], with the line.
+pub fn compile(text: &str) -> Result<Vec<Insn>, ProfileError> {
     let profile = parse(text)?;
-    let program = super::compile(&profile).map_err(|_| Wrong::TooScattered)?;
+    let program = super::compile(&profile).map_err(|_| ProfileError::TooScattered)?;
     Ok(program.insns().to_vec())
 }
 
-/// What a profile says about each number.
-pub(super) fn parse(text: &str) -> Result<Profile, Wrong> {
+/// Parses a profile into a verdict for each number.
+pub(super) fn parse(text: &str) -> Result<Profile, ProfileError> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(Wrong::TooLong);
+        return Err(ProfileError::TooLong);
     }
     let mut profile: Option<Profile> = None;
     for (i, line) in text.lines().enumerate() {
@@ -98,7 +98,7 @@ pub(super) fn parse(text: &str) -> Result<Profile, Wrong> {
                 (Some("default"), None, None) => table::profile(false),
                 (Some("compat"), None, None) => table::profile(true),
                 (Some("none"), None, None) => none(),
-                _ => return Err(Wrong::Base { line: line_number }),
+                _ => return Err(ProfileError::Base { line: line_number }),
             };
             profile = Some(base);
             continue;
@@ -107,24 +107,25 @@ pub(super) fn parse(text: &str) -> Result<Profile, Wrong> {
             "allow" => Verdict::Allow,
             "deny" => Verdict::Eperm,
             "absent" => Verdict::Enosys,
-            other => return Err(Wrong::Word { line: line_number, word: short(other) }),
+            other => return Err(ProfileError::Word { line: line_number, word: short(other) }),
         };
         let profile = profile.get_or_insert_with(|| table::profile(false));
         for name in words {
             let slot = names::number(name).and_then(|nr| profile.get_mut(nr));
-            *slot.ok_or_else(|| Wrong::Call { line: line_number, name: short(name) })? = verdict;
+            *slot.ok_or_else(|| ProfileError::Call { line: line_number, name: short(name) })? =
+                verdict;
         }
     }
     let profile = profile.unwrap_or_else(|| table::profile(false));
     for call in NEEDED {
         if names::number(call).and_then(|nr| profile.get(nr)) != Some(&Verdict::Allow) {
-            return Err(Wrong::Needs(call));
+            return Err(ProfileError::Needs(call));
         }
     }
     Ok(profile)
 }
 
-/// Everything refused; what no kernel has is absent, as in the built-in profile.
+/// A profile that denies everything; unknown numbers get ENOSYS, as in the built-in one.
 fn none() -> Profile {
     let mut profile: Profile = [Verdict::Eperm; NUMBERS];
     let known: Vec<usize> = names::all().map(|(_, nr)| nr).collect();
@@ -136,7 +137,7 @@ fn none() -> Profile {
     profile
 }
 
-/// Enough of a word to find it.
+/// Shortens a word for an error message.
 fn short(word: &str) -> String {
     word.chars().take(64).collect()
 }

@@ -27,7 +27,8 @@ macro_rules! numbers {
     ($($name:ident)*) => { &[$(libc::$name),*] };
 }
 
-/// What ordinary programs use: files, memory, processes of one's own, signals, time, sockets, IPC, scheduling.
+/// What ordinary programs use: files, memory, processes of one's own, signals, time, sockets, IPC,
+/// scheduling.
 const ALLOWED: &[libc::c_long] = numbers! {
     // files by descriptor
     SYS_read SYS_write SYS_pread64 SYS_pwrite64 SYS_readv SYS_writev SYS_preadv SYS_pwritev SYS_preadv2 SYS_pwritev2
@@ -82,7 +83,7 @@ const ALLOWED: &[libc::c_long] = numbers! {
     SYS_uname SYS_sysinfo SYS_getrandom
 };
 
-/// What only old numbering has.
+/// Calls that exist only in the legacy numbering.
 #[cfg(target_arch = "x86_64")]
 const ALLOWED_HERE: &[libc::c_long] = numbers! {
     SYS_open SYS_creat SYS_stat SYS_lstat SYS_access SYS_readlink SYS_mkdir SYS_rmdir SYS_unlink SYS_rename SYS_link
@@ -91,7 +92,7 @@ const ALLOWED_HERE: &[libc::c_long] = numbers! {
     SYS_signalfd SYS_inotify_init SYS_alarm SYS_pause SYS_time SYS_getpgrp SYS_fork SYS_vfork SYS_arch_prctl
     SYS_modify_ldt SYS_set_thread_area SYS_get_thread_area
 };
-/// What only old numbering has.
+/// Calls that exist only in the legacy numbering.
 #[cfg(not(target_arch = "x86_64"))]
 const ALLOWED_HERE: &[libc::c_long] = &[];
 

@@ -3,7 +3,7 @@
 use super::table::{NUMBERS, Verdict, profile};
 use super::*;
 
-/// What the kernel does, for the instructions that we use.
+/// Interprets the instructions that the filters use.
 fn run(insns: &[Insn], arch: u32, nr: u32, args: [u32; 2]) -> u32 {
     let (mut pc, mut acc) = (0usize, 0u32);
     for _ in 0..insns.len() + 1 {
@@ -173,18 +173,18 @@ fn own_profiles_change_what_they_name_and_nothing_else() {
 }
 
 #[test]
-fn what_is_wrong_with_a_profile_is_said() {
-    use own::Wrong;
+fn profile_errors_are_explained() {
+    use own::ProfileError;
 
     let wrong = |text: &str| own::compile(text).expect_err(text);
-    assert_eq!(wrong("permit x"), Wrong::Word { line: 1, word: "permit".into() });
-    assert_eq!(wrong("\nallow reed"), Wrong::Call { line: 2, name: "reed".into() });
-    assert_eq!(wrong("base odd"), Wrong::Base { line: 1 });
-    assert_eq!(wrong("base none\nbase none"), Wrong::Base { line: 2 });
-    assert_eq!(wrong("allow read\nbase none"), Wrong::Base { line: 2 });
-    assert_eq!(wrong("base none"), Wrong::Needs("execve"));
-    assert_eq!(wrong("deny exit_group"), Wrong::Needs("exit_group"));
-    assert_eq!(wrong(&"#".repeat(own::TEXT_BYTES_MAX + 1)), Wrong::TooLong);
+    assert_eq!(wrong("permit x"), ProfileError::Word { line: 1, word: "permit".into() });
+    assert_eq!(wrong("\nallow reed"), ProfileError::Call { line: 2, name: "reed".into() });
+    assert_eq!(wrong("base odd"), ProfileError::Base { line: 1 });
+    assert_eq!(wrong("base none\nbase none"), ProfileError::Base { line: 2 });
+    assert_eq!(wrong("allow read\nbase none"), ProfileError::Base { line: 2 });
+    assert_eq!(wrong("base none"), ProfileError::Needs("execve"));
+    assert_eq!(wrong("deny exit_group"), ProfileError::Needs("exit_group"));
+    assert_eq!(wrong(&"#".repeat(own::TEXT_BYTES_MAX + 1)), ProfileError::TooLong);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_profile_that_alternates_for_ever_is_refused_or_right() {
                 assert_eq!(run(&p, ARCH, nr as u32, [0; 2]), want, "{name}");
             }
         }
-        Err(e) => assert_eq!(e, own::Wrong::TooScattered),
+        Err(e) => assert_eq!(e, own::ProfileError::TooScattered),
     }
 }
 

@@ -1,32 +1,32 @@
-//! Health checks on their way, and what they got, for people.
+//! Runs health checks and describes their results.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use rustix::fs::Mode;
 
 use super::container::log_pipe;
-use super::core::{Input, Which};
+use super::core::{Input, ProbeKind};
 use super::listeners;
 use super::shell::{Owner, Shell};
 use super::wire::{Exit, Reply};
 use crate::launch::{Failure, Step};
 use crate::pod::{Check, ContainerSpec, Probe};
-use crate::probe::{Ask, Fault, Progress, TcpCheck};
+use crate::probe::{CheckRequest, Fault, Progress, TcpCheck};
 
 /// Bytes kept of what a check's program writes: enough for its last line.
 const OUTPUT_BYTES_MAX: usize = 512;
 /// Longest part of a check's command that is shown.
 const COMMAND_CHARS_MAX: usize = 80;
 
-pub(super) struct Connecting {
+pub(super) struct PendingCheck {
     container: usize,
-    which: Which,
+    probe_kind: ProbeKind,
     pub(super) check: TcpCheck,
     pub(super) gone: bool,
 }
 
-/// What the programs of one check write. It is open as long as the container runs: what a check leaves in the background may go on
-/// writing.
+/// The output pipe for one probe's programs. It stays open while the container runs, because a
+/// check may leave a background process that keeps writing.
 pub(super) struct CheckOutput {
     pub(super) read: OwnedFd,
     write: OwnedFd,
@@ -41,7 +41,7 @@ impl CheckOutput {
         Ok(Self { read, write, last: Vec::new() })
     }
 
-    /// Takes what is there.
+    /// Reads all available output.
     fn drain(&mut self) {
         let mut chunk = [0u8; 4 << 10];
         while let Ok(n @ 1..) = rustix::io::read(&self.read, &mut chunk) {
@@ -57,26 +57,26 @@ impl CheckOutput {
     }
 }
 
-/// What a check got last, until it is good.
+/// The last failure of each probe, until it passes.
 #[derive(Default)]
 pub(super) struct Checks {
     faults: [Option<Fault>; 4],
     pub(super) outputs: [Option<CheckOutput>; 4],
-    /// What was told of why the container is not ready.
+    /// The last reported reason why the container is not ready.
     told: String,
 }
 
-/// Another's words, fit for a line.
+/// Makes untrusted text safe for one line.
 fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-fn probe(spec: &ContainerSpec, which: Which) -> Option<&Probe> {
-    match which {
-        Which::Ready => spec.ready.as_ref(),
-        Which::Live => spec.live.as_ref(),
-        Which::Start => spec.start.as_ref(),
-        Which::Primary => spec.primary.as_ref(),
+fn probe(spec: &ContainerSpec, probe_kind: ProbeKind) -> Option<&Probe> {
+    match probe_kind {
+        ProbeKind::Ready => spec.ready.as_ref(),
+        ProbeKind::Live => spec.live.as_ref(),
+        ProbeKind::Start => spec.start.as_ref(),
+        ProbeKind::Primary => spec.primary.as_ref(),
     }
 }
 
@@ -101,15 +101,15 @@ fn port(check: &Check) -> Option<u16> {
 }
 
 impl Shell {
-    pub(super) fn begin_check(&mut self, i: usize, which: Which) -> Option<Input> {
+    pub(super) fn begin_check(&mut self, i: usize, probe_kind: ProbeKind) -> Option<Input> {
         let spec = self.spec.containers.get(i)?;
-        let probe = probe(spec, which)?;
-        let bad = Some(Input::Checked(i, which, false));
+        let probe = probe(spec, probe_kind)?;
+        let bad = Some(Input::Checked(i, probe_kind, false));
         let start = |port, ask| TcpCheck::start(&self.spec.addresses, port, ask);
         let started = match &probe.check {
-            Check::Http { port, path } => start(*port, Ask::Http { path }),
-            Check::Tcp { port } => start(*port, Ask::Connection),
-            Check::Grpc { port, service } => start(*port, Ask::Grpc { service }),
+            Check::Http { port, path } => start(*port, CheckRequest::Http { path }),
+            Check::Tcp { port } => start(*port, CheckRequest::Connection),
+            Check::Grpc { port, service } => start(*port, CheckRequest::Grpc { service }),
             Check::Exec { argv } => {
                 let exec = super::ExecSpec {
                     container: spec.name.clone(),
@@ -118,11 +118,11 @@ impl Shell {
                     workdir: String::new(),
                     user: String::new(),
                 };
-                let stdio = self.check_stdio(i, which);
-                return match self.join(Owner::Check(i, which), &exec, stdio, false) {
+                let stdio = self.check_stdio(i, probe_kind);
+                return match self.join(Owner::Check(i, probe_kind), &exec, stdio, false) {
                     Ok(_) => None,
                     Err(failure) => {
-                        self.note_check(i, which, Some(not_started(&failure)));
+                        self.note_check(i, probe_kind, Some(not_started(&failure)));
                         bad
                     }
                 };
@@ -130,20 +130,20 @@ impl Shell {
         };
         match started {
             Ok(check) => {
-                self.checks.push(Connecting { container: i, which, check, gone: false });
+                self.checks.push(PendingCheck { container: i, probe_kind, check, gone: false });
                 None
             }
             Err(fault) => {
-                self.note_check(i, which, Some(fault));
+                self.note_check(i, probe_kind, Some(fault));
                 bad
             }
         }
     }
 
     /// Without a pipe its output goes to `/dev/null`.
-    fn check_stdio(&mut self, i: usize, which: Which) -> [Option<OwnedFd>; 3] {
+    fn check_stdio(&mut self, i: usize, probe_kind: ProbeKind) -> [Option<OwnedFd>; 3] {
         let c = self.containers.get_mut(i);
-        let Some(slot) = c.and_then(|c| c.checks.outputs.get_mut(which as usize)) else {
+        let Some(slot) = c.and_then(|c| c.checks.outputs.get_mut(probe_kind as usize)) else {
             return [None, None, None];
         };
         if slot.is_none() {
@@ -156,29 +156,29 @@ impl Shell {
         [None, write(), write()]
     }
 
-    pub(super) fn check_wrote(&mut self, i: usize, which: Which) {
+    pub(super) fn check_wrote(&mut self, i: usize, probe_kind: ProbeKind) {
         let c = self.containers.get_mut(i);
-        let output = c.and_then(|c| c.checks.outputs.get_mut(which as usize)?.as_mut());
+        let output = c.and_then(|c| c.checks.outputs.get_mut(probe_kind as usize)?.as_mut());
         output.into_iter().for_each(CheckOutput::drain);
     }
 
-    fn note_check(&mut self, i: usize, which: Which, fault: Option<Fault>) {
+    fn note_check(&mut self, i: usize, probe_kind: ProbeKind, fault: Option<Fault>) {
         let c = self.containers.get_mut(i);
-        if let Some(slot) = c.and_then(|c| c.checks.faults.get_mut(which as usize)) {
+        if let Some(slot) = c.and_then(|c| c.checks.faults.get_mut(probe_kind as usize)) {
             *slot = fault;
         }
     }
 
-    /// What a check got last, and the likely way out.
-    pub(super) fn check_words(&self, i: usize, which: Which) -> String {
-        let kind = match which {
-            Which::Ready => "ready",
-            Which::Live => "live",
-            Which::Start => "start",
-            Which::Primary => "primary",
+    /// Describes a probe's last failure, with advice.
+    pub(super) fn describe_check(&self, i: usize, probe_kind: ProbeKind) -> String {
+        let kind = match probe_kind {
+            ProbeKind::Ready => "ready",
+            ProbeKind::Live => "live",
+            ProbeKind::Start => "start",
+            ProbeKind::Primary => "primary",
         };
-        let check = self.spec.containers.get(i).and_then(|c| Some(&probe(c, which)?.check));
-        let fault = self.containers.get(i).and_then(|c| c.checks.faults.get(which as usize));
+        let check = self.spec.containers.get(i).and_then(|c| Some(&probe(c, probe_kind)?.check));
+        let fault = self.containers.get(i).and_then(|c| c.checks.faults.get(probe_kind as usize));
         let (Some(check), Some(Some(fault))) = (check, fault) else {
             return format!("its `{kind}` probe failed");
         };
@@ -194,23 +194,23 @@ impl Shell {
         format!("its `{kind}` probe ({}): {got}", name(check))
     }
 
-    /// Says why a container is not ready, unless that was said already.
-    pub(super) fn tell_unready(&mut self, i: usize, which: Which) {
-        let text = self.check_words(i, which);
+    /// Reports why a container is not ready, unless the reason is unchanged.
+    pub(super) fn report_unready(&mut self, i: usize, probe_kind: ProbeKind) {
+        let text = self.describe_check(i, probe_kind);
         let Some(c) = self.containers.get_mut(i).filter(|c| c.checks.told != text) else { return };
         c.checks.told.clone_from(&text);
         let container = self.name(i);
-        self.tell(&Reply::NotReady { container, text });
+        self.broadcast(&Reply::NotReady { container, text });
     }
 
-    /// It is ready: what comes next is news.
+    /// Clears the reported reason once the container is ready.
     pub(super) fn forget_unready(&mut self, i: usize) {
         if let Some(c) = self.containers.get_mut(i) {
             c.checks.told.clear();
         }
     }
 
-    /// For who has not heard it: why containers are not ready.
+    /// The current reasons for unready containers, for a new client.
     pub(super) fn unready(&self) -> impl Iterator<Item = Reply> {
         let told = self.containers.iter().map(|c| &c.checks.told).enumerate();
         let told = told.filter(|(_, text)| !text.is_empty());
@@ -218,31 +218,35 @@ impl Shell {
     }
 
     /// It has taken longer than its timeout.
-    pub(super) fn check_timed_out(&mut self, i: usize, which: Which) {
-        self.check_wrote(i, which);
-        let probe = self.spec.containers.get(i).and_then(|c| probe(c, which));
+    pub(super) fn check_timed_out(&mut self, i: usize, probe_kind: ProbeKind) {
+        self.check_wrote(i, probe_kind);
+        let probe = self.spec.containers.get(i).and_then(|c| probe(c, probe_kind));
         let Some(probe) = probe else { return };
         let s = f64::from(probe.timeout_ms) / 1e3;
         let late = match &probe.check {
-            Check::Exec { .. } => format!("it was not done within {s} s{}", self.wrote(i, which)),
+            Check::Exec { .. } => {
+                format!("it did not finish within {s} s{}", self.wrote(i, probe_kind))
+            }
             _ => format!("no answer within {s} s"),
         };
-        self.note_check(i, which, Some(Fault::Answer(late)));
-        self.cancel_check(i, which);
+        self.note_check(i, probe_kind, Some(Fault::Answer(late)));
+        self.cancel_check(i, probe_kind);
     }
 
     /// `: LAST LINE`, where a check's program wrote something.
-    fn wrote(&self, i: usize, which: Which) -> String {
+    fn wrote(&self, i: usize, probe_kind: ProbeKind) -> String {
         let c = self.containers.get(i);
-        let output = c.and_then(|c| c.checks.outputs.get(which as usize)?.as_ref());
+        let output = c.and_then(|c| c.checks.outputs.get(probe_kind as usize)?.as_ref());
         let line = output.map(CheckOutput::last_line).unwrap_or_default();
         if line.is_empty() { line } else { format!(": {line}") }
     }
 
-    pub(super) fn cancel_check(&mut self, i: usize, which: Which) {
-        self.checks.retain(|c| (c.container, c.which) != (i, which));
+    pub(super) fn cancel_check(&mut self, i: usize, probe_kind: ProbeKind) {
+        self.checks.retain(|c| (c.container, c.probe_kind) != (i, probe_kind));
         for k in 0..self.joined.len() {
-            if let Some(j) = self.joined.get_mut(k).filter(|j| j.owner == Owner::Check(i, which)) {
+            if let Some(j) =
+                self.joined.get_mut(k).filter(|j| j.owner == Owner::Check(i, probe_kind))
+            {
                 j.cancelled = true;
                 self.kill_joined(k);
             }
@@ -257,34 +261,34 @@ impl Shell {
             Progress::Bad(fault) => Some(fault),
         };
         c.gone = true;
-        let (container, which, ok) = (c.container, c.which, fault.is_none());
-        self.note_check(container, which, fault);
-        self.feed(Input::Checked(container, which, ok));
+        let (container, probe_kind, ok) = (c.container, c.probe_kind, fault.is_none());
+        self.note_check(container, probe_kind, fault);
+        self.feed(Input::Checked(container, probe_kind, ok));
     }
 
     /// The program of a check has ended, or could not be started.
     pub(super) fn check_ended(
         &mut self,
         i: usize,
-        which: Which,
+        probe_kind: ProbeKind,
         exit: Exit,
         failure: Option<&Failure>,
     ) {
-        self.check_wrote(i, which);
+        self.check_wrote(i, probe_kind);
         let ok = failure.is_none() && exit.success();
         let fault = match (failure, exit.code, exit.signal) {
             _ if ok => None,
             (Some(failure), ..) => Some(not_started(failure)),
             (None, Some(code), _) => {
-                Some(Fault::Answer(format!("exited with code {code}{}", self.wrote(i, which))))
+                Some(Fault::Answer(format!("exited with code {code}{}", self.wrote(i, probe_kind))))
             }
             (None, None, signal) => {
-                let (signal, wrote) = (signal.unwrap_or(0), self.wrote(i, which));
+                let (signal, wrote) = (signal.unwrap_or(0), self.wrote(i, probe_kind));
                 Some(Fault::Answer(format!("was killed by signal {signal}{wrote}")))
             }
         };
-        self.note_check(i, which, fault);
-        self.feed(Input::Checked(i, which, ok));
+        self.note_check(i, probe_kind, fault);
+        self.feed(Input::Checked(i, probe_kind, ok));
     }
 }
 
@@ -303,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_that_says_something_is_kept_without_control_characters() {
+    fn the_last_non_blank_line_is_kept_without_control_characters() {
         let mut output = CheckOutput::new().expect("pipe");
         let long = format!("{}\nno such \x1b[31mtable\r\n \n", "x".repeat(5000));
         rustix::io::write(&output.write, long.as_bytes()).expect("write");

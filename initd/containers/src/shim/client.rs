@@ -29,18 +29,19 @@ pub const STATUS_NAME: &str = "status";
 /// How long [`Shim::attach`] waits for a shim that lives but does not listen yet.
 const STARTING_WAIT: Duration = Duration::from_secs(1);
 
-/// How long [`Shim::spawn`] waits for the directory's last shim, whose connection ends shortly before it does.
+/// How long [`Shim::spawn`] waits for the directory's last shim, whose connection ends shortly
+/// before it does.
 const LOCK_WAIT: Duration = Duration::from_millis(100);
 
-/// What the caller hands to a pod. The shim gets duplicates; the caller may close its own.
+/// The descriptors for a pod. The shim gets duplicates, so the caller may close its own.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PodFds<'a> {
     /// Network namespace; without one the pod's spec says that it runs in the caller's.
     pub netns: Option<BorrowedFd<'a>>,
     /// The pod's TUN. Only kept open.
     pub tun: Option<BorrowedFd<'a>>,
-    /// User namespace and the map it was made with, see [`userns::create`](crate::userns::create). Without one root
-    /// inside is root outside.
+    /// User namespace and the map it was made with, see [`userns::create`](crate::userns::create).
+    /// Without one root inside is root outside.
     pub userns: Option<(BorrowedFd<'a>, IdMap)>,
 }
 
@@ -49,7 +50,7 @@ pub struct PodFds<'a> {
 pub struct Shim {
     socket: OwnedFd,
     dir: PathBuf,
-    /// Of programs and of connections.
+    /// The next id for an exec or a connection.
     next_id: u64,
     /// The shim's pidfd, when it is a child of ours that has not been reaped.
     child: Option<OwnedFd>,
@@ -57,14 +58,14 @@ pub struct Shim {
     gone: bool,
 }
 impl Shim {
-    /// Starts `exe shim <pod id>` and gives it the spec. Returns as soon as the shim has been executed; what becomes
-    /// of the containers comes as events.
+    /// Starts `exe shim <pod id>` and gives it the spec. Returns as soon as the shim has been
+    /// executed; what becomes of the containers comes as events.
     ///
     /// The shim is a child of the caller until that ends; [`reap`](Self::reap) collects it.
     ///
     /// # Errors
-    /// [`Error::Spec`] when the spec cannot run, [`Error::Sys`] when a shim cannot be started: `EAGAIN` when the pod's
-    /// directory has one. No process is left.
+    /// [`Error::Spec`] when the spec cannot run, [`Error::Sys`] when a shim cannot be started:
+    /// `EAGAIN` when the pod's directory has one. No process is left.
     pub fn spawn(exe: &Path, spec: &PodSpec, fds: PodFds<'_>) -> Result<Self> {
         Self::spawn_with(spec, fds, |socket| execute_shim(exe, spec, &socket))
     }
@@ -106,7 +107,7 @@ impl Shim {
         };
         let mut pass = vec![memfd.as_fd(), lock.as_fd()];
         pass.extend([fds.netns, fds.tun, fds.userns.map(|(fd, _)| fd)].into_iter().flatten());
-        // It is there before there is somebody to read it: nobody waits for us.
+        // The socket buffers the request, so the shim never waits for it.
         shim.send(&request, &pass)?;
         rustix::io::ioctl_fionbio(&shim.socket, true)
             .map_err(|e| Error::sys("ioctl FIONBIO on socket of", &spec.id, e))?;
@@ -114,8 +115,9 @@ impl Shim {
         Ok(shim)
     }
 
-    /// Connects to the shim of a pod directory, after a restart of the agent for example. Waits up to a second for a
-    /// shim that has only just been spawned. The first event is a [`Event::Status`].
+    /// Connects to the shim of a pod directory, after a restart of the agent for example. Waits up
+    /// to a second for a shim that has only just been spawned. The first event is a
+    /// [`Event::Status`].
     ///
     /// # Errors
     /// [`Error::Gone`] when no shim listens there: see [`last_status`], and
@@ -124,7 +126,7 @@ impl Shim {
         let deadline = Instant::now() + STARTING_WAIT;
         let socket = loop {
             match connect(dir) {
-                // A shim that an agent spawned just before it fell may still be on its way to its socket.
+                // A shim that an agent spawned just before crashing may not be listening yet.
                 Err(Error::Gone { .. }) if has_shim(dir) && Instant::now() < deadline => {
                     std::thread::sleep(Duration::from_millis(2));
                 }
@@ -150,7 +152,7 @@ impl Shim {
         &self.dir
     }
 
-    /// Everything that the shim has said since the last call; never blocks. Empty when there is nothing.
+    /// All events since the last call. It never blocks.
     ///
     /// # Errors
     /// [`Error::Sys`] when the socket fails.
@@ -168,8 +170,8 @@ impl Shim {
         Ok(events)
     }
 
-    /// Waits until `until` says yes to an event, at most `timeout`; returns all events seen. For tests and tools: an
-    /// agent polls [`AsFd`] instead.
+    /// Waits at most `timeout` for an event that satisfies `until`, and returns all events seen.
+    /// This is for tests and tools; an agent polls [`AsFd`] instead.
     ///
     /// # Errors
     /// As [`recv`](Self::recv).
@@ -214,7 +216,8 @@ impl Shim {
         self.send(&Request::Status, &[])
     }
 
-    /// Stops all containers, sidecars last. `grace_ms` replaces each container's own. Ends with [`Event::Stopped`].
+    /// Stops all containers, sidecars last. `grace_ms` replaces each container's own. Ends with
+    /// [`Event::Stopped`].
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -234,7 +237,8 @@ impl Shim {
     /// [`Event::ExecExited`] or [`Event::ExecFailed`]; it is killed when this connection ends.
     ///
     /// # Errors
-    /// As [`request_status`](Self::request_status); [`Error::Format`] when it is larger than 64 KiB.
+    /// As [`request_status`](Self::request_status); [`Error::Format`] when it is larger than 64
+    /// KiB.
     pub fn exec(&mut self, spec: &ExecSpec, stdio: [BorrowedFd<'_>; 3]) -> Result<ExecId> {
         let id = self.next_id;
         self.send(&Request::Exec(id, spec.clone()), &stdio)?;
@@ -242,8 +246,8 @@ impl Shim {
         Ok(ExecId(id))
     }
 
-    /// Sets how large the terminals are that [`exec_terminal`](Self::exec_terminal) makes from now on, so that a program finds its own
-    /// from its first moment. An old shim passes it over.
+    /// Sets the initial size of terminals that [`exec_terminal`](Self::exec_terminal) creates from
+    /// now on. An old shim ignores this.
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -251,8 +255,9 @@ impl Shim {
         self.send(&Request::TerminalSize { columns, rows }, &[])
     }
 
-    /// Starts a program on a new terminal of the container: [`Event::Terminal`] brings its descriptor, to read, write and
-    /// resize (`TIOCSWINSZ`); reading gives EIO when the program is gone. Ends as [`exec`](Self::exec) does.
+    /// Starts a program on a new terminal of the container: [`Event::Terminal`] brings its
+    /// descriptor, to read, write and resize (`TIOCSWINSZ`); reading gives EIO when the program is
+    /// gone. Ends as [`exec`](Self::exec) does.
     ///
     /// # Errors
     /// As [`exec`](Self::exec).
@@ -263,7 +268,8 @@ impl Shim {
         Ok(ExecId(id))
     }
 
-    /// Asks for the input and output of a container's program: [`Event::Attached`] or [`Event::AttachFailed`].
+    /// Asks for the input and output of a container's program: [`Event::Attached`] or
+    /// [`Event::AttachFailed`].
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -271,7 +277,8 @@ impl Shim {
         self.send(&Request::AttachTo { container: container.to_owned() }, &[])
     }
 
-    /// Lets a container's input end once those who attached have closed it. A terminal's input does not end.
+    /// Lets a container's input end once those who attached have closed it. A terminal's input does
+    /// not end.
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -279,8 +286,8 @@ impl Shim {
         self.send(&Request::CloseStdin { container: container.to_owned() }, &[])
     }
 
-    /// Asks for a TCP connection to a port of the pod, made inside it (its addresses, then its loopback): [`Event::Connected`] or
-    /// [`Event::ConnectFailed`].
+    /// Asks for a TCP connection to a port of the pod, made inside it (its addresses, then its
+    /// loopback): [`Event::Connected`] or [`Event::ConnectFailed`].
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -307,7 +314,8 @@ impl Shim {
         self.send(&Request::Fds, &[])
     }
 
-    /// Tells a shim whose pod is stopped to end. Ends with [`Event::Gone`]; ignored while a container runs.
+    /// Tells a shim whose pod is stopped to end. Ends with [`Event::Gone`]; ignored while a
+    /// container runs.
     ///
     /// # Errors
     /// As [`request_status`](Self::request_status).
@@ -315,8 +323,8 @@ impl Shim {
         self.send(&Request::Quit, &[])
     }
 
-    /// Collects the shim's process when it has ended and is a child of ours. Call it after [`Event::Gone`]; a caller
-    /// that reaps all its children itself needs not.
+    /// Reaps the shim if it has exited and is our child. Call this after [`Event::Gone`], unless
+    /// the caller reaps all its children itself.
     pub fn reap(&mut self) -> bool {
         let Some(pidfd) = &self.child else { return true };
         // ECHILD: somebody else has reaped it.
@@ -352,7 +360,7 @@ impl Shim {
             let Some(bytes) = buffer.get(..n).filter(|b| !b.is_empty()) else {
                 return Ok(Some(Event::Gone));
             };
-            // A message of a later version is not for us.
+            // A message of a newer version is skipped.
             if let Some(event) = wire::decode::<Reply>(bytes)?.and_then(|r| event_of(r, fds)) {
                 return Ok(Some(event));
             }
@@ -375,8 +383,8 @@ impl std::os::fd::AsRawFd for Shim {
 /// The status that a shim left in its directory when the pod stopped.
 ///
 /// # Errors
-/// [`Error::Sys`] when it cannot be read (ENOENT: the pod has not stopped by itself), [`Error::Format`] when it is
-/// not one of ours.
+/// [`Error::Sys`] when it cannot be read (ENOENT: the pod has not stopped by itself),
+/// [`Error::Format`] when it is not one of ours.
 pub fn last_status(dir: &Path) -> Result<PodStatus> {
     let path = dir.join(STATUS_NAME);
     let bytes = std::fs::read(&path).map_err(|e| Error::io("read", path.display(), &e))?;
@@ -395,8 +403,8 @@ fn connect(dir: &Path) -> Result<OwnedFd> {
     }
 }
 
-/// One shim for a directory, whatever agents do: locked before there is a shim and until it ends, because the lock goes
-/// with the descriptor that it is given.
+/// Locks the pod's directory, so that it has at most one shim. The shim inherits the descriptor and
+/// holds the lock until it exits.
 fn lock(dir: &Path) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let fail = |op| move |e| Error::sys(op, dir.display(), e);
@@ -428,8 +436,8 @@ pub(super) fn pair() -> Result<(OwnedFd, OwnedFd)> {
         .map_err(|e| Error::sys("socketpair", "shim", e))
 }
 
-/// The address of a directory's socket. A path in `sun_path` has at most 107 bytes, so it is named through a
-/// descriptor of the directory, which must live as long as the address is used.
+/// The address of a directory's socket. A path in `sun_path` has at most 107 bytes, so it is named
+/// through a descriptor of the directory, which must live as long as the address is used.
 pub(crate) fn socket_address(dir: &Path) -> Result<(OwnedFd, net::SocketAddrUnix)> {
     use std::os::fd::AsRawFd as _;
 

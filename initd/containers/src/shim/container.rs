@@ -1,4 +1,4 @@
-//! A container of the pod, as the shell holds it: its launch, what the child reports, its end.
+//! A container in the shim's event loop: its launch, the child's report and its exit.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::setup::renew_cgroup;
 use super::shell::{Shell, wall_ns};
 use super::wire::{Exit, Remark, Reply};
 use crate::launch::{
-    self, Context, Failure, Holder, Hooks, LaunchErrorContext, Launched, Plan, Step,
+    self, ChildProcess, Context, Failure, Hooks, LaunchErrorContext, PauseProcess, Plan, Step,
 };
 use crate::log::{Stream, Writer};
 use crate::pod::{HookStage, Stdin, asks_for_pid_1};
@@ -21,9 +21,9 @@ use crate::{cgroup, sys};
 
 /// The first process of a container.
 pub(super) struct Process {
-    pub(super) launched: Launched,
-    /// Until the program runs.
-    pub(super) told: Option<LaunchErrorContext>,
+    pub(super) launched: ChildProcess,
+    /// Set until the program has been executed.
+    pub(super) error_context: Option<LaunchErrorContext>,
     failure: Option<Failure>,
     pub(super) in_userns: bool,
     /// Its devpts, for terminals.
@@ -42,11 +42,11 @@ pub(super) struct Container {
     /// Write end of its input, if that is a pipe.
     pub(super) input: Option<OwnedFd>,
     pub(super) cgroup: Option<PathBuf>,
-    /// All in its cgroup was killed: it takes nobody any more.
+    /// Its cgroup was killed and must be recreated before the next launch.
     pub(super) cgroup_spent: bool,
     pub(super) oom_before: u64,
-    /// It was told that its output is dropped.
-    pub(super) told_of_drops: bool,
+    /// Dropped output has already been reported.
+    pub(super) reported_drops: bool,
     pub(super) last_exit: Option<Exit>,
     pub(super) last_failure: Option<(Step, i32, String)>,
     pub(super) checks: Checks,
@@ -80,13 +80,13 @@ impl Shell {
             return Ok(());
         }
         if c.hook_queue.hooks.is_none() && !spec.hooks.is_empty() {
-            let hooks = Hooks::new(&self.spec, self.held.dir.as_fd(), spec);
+            let hooks = Hooks::new(&self.spec, self.resources.dir.as_fd(), spec);
             c.hook_queue.hooks = Some(hooks.map_err(hooks_failed)?);
         }
         let log_failed = |e| Failure::new(Step::Log, e, format!("logs/{}.log", spec.name));
         if c.log.is_none() {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            let dir = rustix::fs::openat(&self.held.dir, "logs", flags, Mode::empty())
+            let dir = rustix::fs::openat(&self.resources.dir, "logs", flags, Mode::empty())
                 .map_err(log_failed)?;
             c.log = Some(Writer::new(dir, &spec.name, spec.log));
         }
@@ -97,7 +97,7 @@ impl Shell {
         let (output, input, stdio) = streams(spec.stdin).map_err(log_failed)?;
         let cgroup_failed = |e| Failure::new(Step::Cgroup, e, format!("cgroup of {}", spec.name));
         if c.cgroup_spent {
-            renew_cgroup(&self.spec, spec, self.held.device_filter).map_err(|e| {
+            renew_cgroup(&self.spec, spec, self.resources.device_filter).map_err(|e| {
                 cgroup_failed(e.errno().map_or(Errno::IO, Errno::from_raw_os_error))
             })?;
             c.cgroup_spent = false;
@@ -105,23 +105,23 @@ impl Shell {
         let cgroup =
             c.cgroup.as_ref().map(|p| open_cgroup(p)).transpose().map_err(cgroup_failed)?;
         c.oom_before = c.cgroup.as_ref().map_or(0, |p| cgroup::oom_kills(p));
-        if self.spec.share_pid && !self.holder.as_ref().is_some_and(Holder::lives) {
-            let userns = self.held.userns.as_ref().map(|(fd, _)| fd.as_fd());
-            self.holder = Some(Holder::start(userns)?);
+        if self.spec.share_pid && !self.pause.as_ref().is_some_and(PauseProcess::lives) {
+            let userns = self.resources.userns.as_ref().map(|(fd, _)| fd.as_fd());
+            self.pause = Some(PauseProcess::start(userns)?);
         }
         let context = Context {
-            userns: self.held.userns.as_ref().map(|(fd, map)| (fd.as_fd(), *map)),
+            userns: self.resources.userns.as_ref().map(|(fd, map)| (fd.as_fd(), *map)),
             cgroup: cgroup.is_some(),
-            pids: self.holder.as_ref().map(Holder::pidfd),
-            volumes: self.held.volumes.as_ref(),
-            device_filter: self.held.device_filter,
-            empty: &self.held.empty,
+            pids: self.pause.as_ref().map(PauseProcess::pidfd),
+            volumes: self.resources.volumes.as_ref(),
+            device_filter: self.resources.device_filter,
+            empty: &self.resources.empty,
             hooks: c.hook_queue.hooks.as_ref(),
         };
         let mut plan = Plan::container(&context, spec, stdio)?;
         let launched = launch::start(&plan, cgroup.as_ref().map(|c| c.as_fd()))?;
         if let Some((hooks, gate)) = context.hooks.zip(plan.hook_gate()) {
-            let (stage, namespaces) = (HookStage::CreateRuntime, &self.held.host_namespaces);
+            let (stage, namespaces) = (HookStage::CreateRuntime, &self.resources.host_namespaces);
             // Without a runner the gate closes, and the child reports the failure.
             let pidfd = hooks.spawn_on_host(stage, launched.pid, namespaces, Some(gate));
             c.hook_queue.runner = pidfd.ok().map(|pidfd| (stage, pidfd));
@@ -136,13 +136,19 @@ impl Shell {
             None => output,
         };
         c.input = input;
-        let mut told = plan.told();
-        let pts = told.pts.take();
-        c.process = Some(Process { launched, told: Some(told), failure: None, in_userns, pts });
+        let mut error_context = plan.into_error_context();
+        let pts = error_context.pts.take();
+        c.process = Some(Process {
+            launched,
+            error_context: Some(error_context),
+            failure: None,
+            in_userns,
+            pts,
+        });
         for condition in fresh {
             if !self.conditions.contains(&condition) {
                 self.conditions.push(condition.clone());
-                self.tell(&Reply::Condition(condition));
+                self.broadcast(&Reply::Condition(condition));
             }
         }
         Ok(())
@@ -150,20 +156,21 @@ impl Shell {
 
     pub(super) fn signal(&mut self, i: usize, signal: i32) {
         if let Some(p) = self.containers.get(i).and_then(|c| c.process.as_ref()) {
-            // ESRCH: it ended by itself, which poll will tell.
+            // ESRCH means that it has exited, which poll will report.
             let _ = sys::pidfd_signal(p.launched.pidfd.as_fd(), signal);
         }
     }
 
-    /// Asks a container's program to end.
-    pub(super) fn ask_to_end(&mut self, i: usize, signal: i32) {
+    /// Sends the stop signal to a container's program.
+    pub(super) fn send_stop_signal(&mut self, i: usize, signal: i32) {
         let init = self.spec.containers.get(i).is_some_and(|c| c.init);
         let process = self.containers.get(i).and_then(|c| c.process.as_ref());
         let Some(p) = process.filter(|_| init) else { return self.signal(i, signal) };
         let _ = sys::pidfd_stop(p.launched.pidfd.as_fd(), signal);
     }
 
-    /// The cgroup holds programs that joined, too; without one, the end of PID 1 ends its namespace.
+    /// Kills the cgroup, which includes exec processes. Without a cgroup, killing PID 1 ends the
+    /// PID namespace.
     pub(super) fn kill(&mut self, i: usize) -> Option<Input> {
         let c = self.containers.get_mut(i)?;
         if std::mem::take(&mut c.hook_queue.launch_deferred) {
@@ -186,23 +193,23 @@ impl Shell {
     pub(super) fn launch_reported(&mut self, i: usize) {
         let Some(c) = self.containers.get_mut(i) else { return };
         let Some(p) = &mut c.process else { return };
-        let Some(told) = &p.told else { return };
+        let Some(error_context) = &p.error_context else { return };
         match read_report(&p.launched) {
-            Reported::Nothing => {}
-            Reported::Runs => {
-                p.told = None;
+            LaunchReport::Nothing => {}
+            LaunchReport::Runs => {
+                p.error_context = None;
                 let pid = p.launched.pid;
                 self.queue_hooks(i, HookStage::Poststart, pid);
                 self.feed(Input::Started(i));
             }
-            Reported::Stopped(bytes) => {
-                // The process ends now; that is when the failure is told.
-                let mut failure = launch::failure(told, &bytes);
+            LaunchReport::Stopped(bytes) => {
+                // The failure is reported when the process exits.
+                let mut failure = launch::failure(error_context, &bytes);
                 if let Some(text) = c.hook_queue.hooks.as_ref().and_then(Hooks::take_failure) {
                     failure.text = text;
                 }
                 p.failure = Some(failure);
-                p.told = None;
+                p.error_context = None;
             }
         }
     }
@@ -224,7 +231,7 @@ impl Shell {
             log.end(wall_ns());
         }
         if self.spec.share_pid {
-            // With a PID namespace of its own the end of its first process would have ended the others.
+            // In a PID namespace of its own, the other processes would have died with the first.
             c.kill_cgroup();
         }
         let oom = c.cgroup.as_ref().is_some_and(|dir| cgroup::oom_kills(dir) > c.oom_before);
@@ -238,7 +245,7 @@ impl Shell {
             p.launched.report.as_ref().and_then(read_status).unwrap_or((status, false));
         let exit = Exit { oom, ..exit_of(status) };
         if self.becomes_pid_1(i, exit) {
-            return self.feed(Input::Misplaced(i, exit));
+            return self.feed(Input::NeedsPid1(i, exit));
         }
         if let Some(c) = self.containers.get_mut(i) {
             c.last_exit = Some(exit);
@@ -249,7 +256,8 @@ impl Shell {
         self.feed(Input::Exited(i, exit));
     }
 
-    /// A program that says that it has to be PID 1 is that from now on. Containers that share a PID namespace cannot.
+    /// If a program demands to be PID 1, runs it without the built-in init from now on. That is
+    /// impossible in a shared PID namespace.
     fn becomes_pid_1(&mut self, i: usize, exit: Exit) -> bool {
         let shared = self.spec.share_pid;
         let spec = self.spec.containers.get_mut(i).filter(|c| c.init && c.init_yields && !shared);
@@ -264,18 +272,18 @@ impl Shell {
     }
 }
 
-pub(super) enum Reported {
+pub(super) enum LaunchReport {
     Nothing,
     Runs,
     Stopped([u8; launch::REPORT_BYTES]),
 }
 
-pub(super) fn read_report(launched: &Launched) -> Reported {
+pub(super) fn read_report(launched: &ChildProcess) -> LaunchReport {
     let mut bytes = [0u8; launch::REPORT_BYTES];
     match rustix::io::read(&launched.errors, &mut bytes) {
-        Ok(0) => Reported::Runs,
-        Ok(_) => Reported::Stopped(bytes),
-        Err(_) => Reported::Nothing,
+        Ok(0) => LaunchReport::Runs,
+        Ok(_) => LaunchReport::Stopped(bytes),
+        Err(_) => LaunchReport::Nothing,
     }
 }
 
@@ -302,7 +310,8 @@ pub(super) fn open_cgroup(dir: &std::path::Path) -> rustix::io::Result<OwnedFd> 
 
 type Streams = ([Option<OwnedFd>; 2], Option<OwnedFd>, launch::Stdio);
 
-/// Our ends of the output, our end of the input, and what the program gets. A terminal is made later, in its `/dev/pts`.
+/// Our ends of the output, our end of the input, and what the program gets. A terminal is made
+/// later, in its `/dev/pts`.
 fn streams(stdin: Stdin) -> rustix::io::Result<Streams> {
     if stdin == Stdin::Terminal {
         return Ok(([None, None], None, [None, None, None]));

@@ -1,4 +1,5 @@
-//! The state machine that supervises a pod. No clock, no process, no socket: inputs in, outputs out.
+//! The state machine that supervises a pod. No clock, no process, no socket: inputs in, outputs
+//! out.
 //!
 //! ```text
 //!  Waiting ─Launch▶ Starting ─Started▶ Running ─Exited▶ Backoff ─Launch▶ Starting
@@ -7,8 +8,9 @@
 //!     └────────────────┴──── stop, or the policy says no ─────────────────────▶ Done
 //! ```
 //!
-//! Start: init containers and sidecars in the order of the spec, each init container to its end; then all main ones.
-//! Stop: main ones together, then sidecars in reverse order, one after the other.
+//! Start: init containers and sidecars in the order of the spec, each init container to its end;
+//! then all main ones. Stop: main ones together, then sidecars in reverse order, one after the
+//! other.
 
 mod health;
 
@@ -17,39 +19,41 @@ use health::Health;
 use crate::pod::{ContainerSpec, Kind, PodSpec, Probe, Restart};
 use crate::shim::wire::{ContainerState, Exit, PodPhase};
 
-/// A program that has to be PID 1 and is not ends sooner.
-const MISPLACED_US: u64 = 10_000_000;
+/// A program that demands PID 1 exits within this time.
+const NEEDS_PID_1_WITHIN_US: u64 = 10_000_000;
 /// A killed container that does not end is killed again after this.
 const KILL_AGAIN_US: u64 = 1_000_000;
 
-/// Which of a container's checks.
+/// The kinds of probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum ProbeKind {
     Ready,
     Live,
-    /// Whether it has come up. Until then the others are not asked.
+    /// The startup probe. The others wait until it passes.
     Start,
-    /// Is it the one that writes?
+    /// Whether this replica is the primary.
     Primary,
 }
 
 /// In the order of [`Container::checks`].
-pub(super) const CHECKS: [Which; 4] = [Which::Ready, Which::Live, Which::Start, Which::Primary];
+pub(super) const CHECKS: [ProbeKind; 4] =
+    [ProbeKind::Ready, ProbeKind::Live, ProbeKind::Start, ProbeKind::Primary];
 
-/// What happened. `usize` is the container's index in the spec.
+/// An event. The `usize` is the container's index in the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
     Start,
     /// The program was executed.
     Started(usize),
-    /// It could not be.
+    /// The program could not be executed.
     LaunchFailed(usize),
     /// The container's first process was reaped.
     Exited(usize, Exit),
-    /// The same, of a program that had to be PID 1 and was not: it will be at its next start, which is at once and counts as this one.
-    Misplaced(usize, Exit),
-    /// A check came to an end. Late answers are ignored.
-    Checked(usize, Which, bool),
+    /// The program exited because it must be PID 1. It is relaunched as such at once, which does
+    /// not count as a restart.
+    NeedsPid1(usize, Exit),
+    /// A check has finished. Late results are ignored.
+    Checked(usize, ProbeKind, bool),
     Stop {
         /// Replaces each container's own grace.
         grace_ms: Option<u32>,
@@ -58,7 +62,7 @@ pub enum Input {
     Timer,
 }
 
-/// What is to be done.
+/// An action for the event loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Output {
     Launch(usize),
@@ -66,46 +70,45 @@ pub enum Output {
     Signal(usize, i32),
     /// Kill everything in it.
     Kill(usize),
-    Check(usize, Which),
-    /// Forget a check that may be under way.
-    CancelCheck(usize, Which),
-    /// The same of one that has taken too long.
-    CheckTimedOut(usize, Which),
-    /// Tell what that check got: the container is not ready because of it.
-    NotReady(usize, Which),
-    /// Tell: the program runs.
+    Check(usize, ProbeKind),
+    /// Cancel a check that may be running.
+    CancelCheck(usize, ProbeKind),
+    /// Cancel a check that has timed out.
+    CheckTimedOut(usize, ProbeKind),
+    /// Report the result of the probe that keeps the container unready.
+    NotReady(usize, ProbeKind),
+    /// Report that the program runs.
     Started(usize),
     Ready {
         container: usize,
         ready: bool,
         pod_ready: bool,
     },
-    /// Tell: the container ended.
+    /// Report that the container exited.
     Exited {
         container: usize,
         exit: Exit,
         /// When it is started again.
         restart_in_ms: Option<u32>,
     },
-    /// Tell: the launch failed.
+    /// Report that the launch failed.
     Failed {
         container: usize,
         /// When it is tried again.
         retry_in_ms: Option<u32>,
     },
-    /// Tell: it did not end within its grace, and is killed.
+    /// Report that the container outlasted its grace period and is being killed.
     IgnoredStopSignal {
         container: usize,
-        /// How long that was.
         grace_ms: u32,
     },
-    /// Tell: liveness, or its start, gave it up.
-    Unhealthy(usize, Which),
-    /// Tell: its time is up, and it is stopped.
-    Late(usize),
-    /// Tell: one of the main containers says that it is the primary, or none does any more.
+    /// Report that the liveness or startup probe has failed.
+    Unhealthy(usize, ProbeKind),
+    /// Report that the container exceeded its deadline and is being stopped.
+    DeadlineExceeded(usize),
+    /// Report whether any main container is the primary.
     Primary(bool),
-    /// Tell: all is over.
+    /// Report that the pod has stopped.
     Stopped,
 }
 
@@ -123,40 +126,40 @@ enum State {
 struct Container {
     kind: Kind,
     restart: Restart,
-    /// Failures that it is still started again after.
+    /// The remaining restarts after failures.
     retries: u32,
     /// Exit codes that end it for good.
     no_retry: Vec<u8>,
     deadline_ms: Option<u64>,
-    /// When it is out of time: known from its first start on.
-    late_at_us: Option<u64>,
+    /// Its deadline, known from its first start on.
+    deadline_us: Option<u64>,
     backoff: crate::pod::Backoff,
     stop: crate::pod::Stop,
     ready_probe: Option<Probe>,
     live_probe: Option<Probe>,
     ready_after_us: u64,
-    /// When it will have run long enough to be ready without having been asked.
+    /// When it becomes ready without a probe.
     ready_at_us: Option<u64>,
     state: State,
     ready: bool,
     start_probe: Option<Probe>,
     primary_probe: Option<Probe>,
-    /// As it said last.
+    /// The last result of its `primary` probe.
     primary: bool,
     checks: [Option<Health>; 4],
     starts: u32,
     /// Failures since the last long run: the exponent of the backoff.
-    row: u32,
-    /// Gave up by liveness: its end counts as a failure.
+    failures: u32,
+    /// It failed a probe, so its exit counts as a failure.
     unhealthy: bool,
     /// It has exited successfully, for good.
     completed: bool,
     running_since_us: u64,
-    /// When it is told next why it is not ready, and how long after that again.
-    tell_at_us: u64,
-    tell_wait_us: u64,
-    /// When it was asked to end, until that is known to have been in vain.
-    asked_us: Option<u64>,
+    /// When the reason for not being ready is next reported, and the interval after that.
+    report_at_us: u64,
+    report_wait_us: u64,
+    /// When the stop signal was sent, until it is reported as ignored.
+    signalled_us: Option<u64>,
 }
 
 /// A pod under supervision.
@@ -168,7 +171,7 @@ pub struct Supervisor {
     grace_ms: Option<u32>,
     stopped: bool,
     pod_ready: bool,
-    /// As it was told last.
+    /// The last reported value.
     primary: bool,
 }
 
@@ -185,7 +188,7 @@ impl Supervisor {
             retries: c.retries.unwrap_or(u32::MAX),
             no_retry: c.no_retry.clone(),
             deadline_ms: c.deadline_ms,
-            late_at_us: None,
+            deadline_us: None,
             backoff: c.backoff,
             stop: c.stop,
             ready_probe: c.ready.clone(),
@@ -199,13 +202,13 @@ impl Supervisor {
             primary: false,
             checks: [None, None, None, None],
             starts: 0,
-            row: 0,
+            failures: 0,
             unhealthy: false,
             completed: false,
             running_since_us: 0,
-            tell_at_us: 0,
-            tell_wait_us: 0,
-            asked_us: None,
+            report_at_us: 0,
+            report_wait_us: 0,
+            signalled_us: None,
         };
         Self {
             containers: spec.containers.iter().map(container).collect(),
@@ -217,19 +220,20 @@ impl Supervisor {
         }
     }
 
-    /// Takes an input in and appends what is to be done.
+    /// Handles one input and appends the resulting actions.
     pub fn step(&mut self, now_us: u64, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Start | Input::Timer => {}
             Input::Started(i) => self.started(i, now_us, out),
             Input::LaunchFailed(i) => self.launch_failed(i, now_us, out),
             Input::Exited(i, exit) => self.exited(i, exit, now_us, out),
-            Input::Misplaced(i, exit) => self.misplaced(i, exit, now_us, out),
-            Input::Checked(i, which, ok) => self.checked(i, which, ok, now_us, out),
+            Input::NeedsPid1(i, exit) => self.needs_pid_1(i, exit, now_us, out),
+            Input::Checked(i, probe_kind, ok) => self.checked(i, probe_kind, ok, now_us, out),
             Input::Stop { grace_ms } => {
                 self.stopping = true;
                 self.grace_ms = grace_ms;
-                // A second, shorter order takes effect on what is stopping already.
+                // A second stop with a shorter grace period also applies to containers that are
+                // already stopping.
                 if let Some(ms) = grace_ms {
                     for c in &mut self.containers {
                         if let State::Stopping { kill_at_us } = &mut c.state {
@@ -245,8 +249,8 @@ impl Supervisor {
         } else {
             self.advance(out);
         }
-        self.tell_pod_ready(out);
-        self.tell_primary(out);
+        self.report_pod_ready(out);
+        self.report_primary(out);
         if !self.stopped && self.all_done() {
             self.stopped = true;
             out.push(Output::Stopped);
@@ -263,13 +267,12 @@ impl Supervisor {
                 _ => None,
             };
             let checks = c.checks.iter().flatten().map(|h| h.at_us);
-            let late = c.late_at_us.filter(|_| matches!(c.state, State::Running { .. }));
+            let late = c.deadline_us.filter(|_| matches!(c.state, State::Running { .. }));
             state.into_iter().chain(checks).chain(c.ready_at_us).chain(late).min()
         };
         self.containers.iter().filter_map(of).min()
     }
 
-    /// Where the pod is.
     #[must_use]
     pub fn phase(&self) -> PodPhase {
         if self.stopped {
@@ -289,13 +292,13 @@ impl Supervisor {
         self.pod_ready
     }
 
-    /// Whether the pod says that it is the one that writes; `None` where nobody asks it.
+    /// Whether the pod is the primary; `None` without a `primary` probe.
     #[must_use]
     pub fn primary(&self) -> Option<bool> {
         self.containers.iter().any(|c| c.primary_probe.is_some()).then_some(self.primary)
     }
 
-    /// Where a container is; `pid` is what the shell knows.
+    /// A container's state; the caller supplies its `pid`.
     #[must_use]
     pub fn state(&self, i: usize, pid: u32, now_us: u64) -> ContainerState {
         match self.containers.get(i).map(|c| (c.state, c.ready)) {
@@ -327,10 +330,11 @@ impl Supervisor {
     fn started(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
         let Some(c) = self.containers.get_mut(i) else { return };
         c.starts = c.starts.saturating_add(1);
-        let late_at_us = c.deadline_ms.map(|ms| now_us.saturating_add(ms.saturating_mul(1000)));
-        c.late_at_us = c.late_at_us.or(late_at_us);
+        let deadline_us = c.deadline_ms.map(|ms| now_us.saturating_add(ms.saturating_mul(1000)));
+        c.deadline_us = c.deadline_us.or(deadline_us);
         c.running_since_us = now_us;
-        (c.tell_at_us, c.tell_wait_us) = (now_us + health::TELL_AFTER_US, health::TELL_EVERY_US);
+        (c.report_at_us, c.report_wait_us) =
+            (now_us + health::REPORT_AFTER_US, health::REPORT_EVERY_US);
         c.primary = false;
         if c.state != State::Starting {
             return; // stopped meanwhile; its end will come
@@ -339,10 +343,11 @@ impl Supervisor {
         out.push(Output::Started(i));
         match &c.start_probe {
             Some(probe) => {
-                c.checks = [None, None, Some(Health::new(probe, Which::Start, now_us)), None];
+                c.checks = [None, None, Some(Health::new(probe, ProbeKind::Start, now_us)), None];
             }
             None => {
-                // Most of what cannot run ends at once: what has lived for a moment may replace what works.
+                // Most broken programs exit at once, so surviving a moment is the minimum for
+                // replacing a working replica.
                 let lives_first = c.ready_probe.is_none() && c.ready_after_us > 0;
                 c.ready_at_us = lives_first.then(|| now_us.saturating_add(c.ready_after_us));
                 self.come_up(i, now_us, out);
@@ -363,7 +368,7 @@ impl Supervisor {
         }
         c.ready_at_us = None;
         if now_us.saturating_sub(c.running_since_us) >= us(c.backoff.reset_ms) {
-            c.row = 0;
+            c.failures = 0;
         }
         self.forget_checks(i, out);
         let restart_in_ms = self.after_end(i, ok, now_us);
@@ -371,10 +376,10 @@ impl Supervisor {
         out.push(Output::Exited { container: i, exit, restart_in_ms });
     }
 
-    fn misplaced(&mut self, i: usize, exit: Exit, now_us: u64, out: &mut Vec<Output>) {
+    fn needs_pid_1(&mut self, i: usize, exit: Exit, now_us: u64, out: &mut Vec<Output>) {
         let stopping = self.stopping;
         let Some(c) = self.containers.get_mut(i) else { return };
-        let soon = now_us.saturating_sub(c.running_since_us) < MISPLACED_US;
+        let soon = now_us.saturating_sub(c.running_since_us) < NEEDS_PID_1_WITHIN_US;
         if stopping || !soon || !matches!(c.state, State::Running { .. }) {
             return self.exited(i, exit, now_us, out);
         }
@@ -388,23 +393,23 @@ impl Supervisor {
 
     fn forget_checks(&mut self, i: usize, out: &mut Vec<Output>) {
         let checks = self.containers.get_mut(i).into_iter().flat_map(|c| &mut c.checks);
-        for (which, check) in CHECKS.into_iter().zip(checks) {
+        for (probe_kind, check) in CHECKS.into_iter().zip(checks) {
             if check.take().is_some_and(|h| h.running) {
-                out.push(Output::CancelCheck(i, which));
+                out.push(Output::CancelCheck(i, probe_kind));
             }
         }
     }
 
-    /// What follows the end of a container (or a failed launch): backoff, or done.
+    /// Decides between backoff and completion after an exit or a failed launch.
     fn after_end(&mut self, i: usize, ok: bool, now_us: u64) -> Option<u32> {
         let stopping = self.stopping || self.mains_done();
         let c = self.containers.get_mut(i)?;
         c.unhealthy = false;
-        c.asked_us = None;
-        let factor = 1u64 << c.row.min(20);
+        c.signalled_us = None;
+        let factor = 1u64 << c.failures.min(20);
         let wait_ms = (u64::from(c.backoff.first_ms) * factor).min(u64::from(c.backoff.max_ms));
-        // Another try would have no time at all.
-        let late = c.late_at_us.is_some_and(|at| at <= now_us.saturating_add(wait_ms * 1000));
+        // The deadline would pass before the next attempt.
+        let late = c.deadline_us.is_some_and(|at| at <= now_us.saturating_add(wait_ms * 1000));
         let again = match (c.kind, c.restart) {
             _ if stopping || late => false,
             (Kind::Init, _) if ok => false,
@@ -423,12 +428,12 @@ impl Supervisor {
         if !ok && c.retries < u32::MAX {
             c.retries -= 1;
         }
-        c.row = c.row.saturating_add(1);
+        c.failures = c.failures.saturating_add(1);
         c.state = State::Backoff { until_us: now_us + wait_ms * 1000 };
         Some(u32::try_from(wait_ms).unwrap_or(u32::MAX))
     }
 
-    /// Asks a running container to end; it is killed when its grace is over.
+    /// Sends the stop signal, and schedules the kill for the end of the grace period.
     fn stop_one(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
         let grace = self.grace_ms;
         let Some(c) = self.containers.get_mut(i) else { return };
@@ -441,29 +446,29 @@ impl Supervisor {
             out.push(Output::Kill(i));
         } else {
             c.state = State::Stopping { kill_at_us: now_us + grace_us };
-            c.asked_us = Some(now_us);
+            c.signalled_us = Some(now_us);
             out.push(Output::Signal(i, c.stop.signal));
         }
     }
 
-    /// Deadlines that have passed.
+    /// Handles expired deadlines.
     fn due(&mut self, now_us: u64, out: &mut Vec<Output>) {
         for i in 0..self.containers.len() {
             let Some(c) = self.containers.get_mut(i) else { continue };
             match c.state {
                 State::Stopping { kill_at_us } if kill_at_us <= now_us => {
                     c.state = State::Stopping { kill_at_us: now_us + KILL_AGAIN_US };
-                    if let Some(asked_us) = c.asked_us.take() {
-                        let ms = kill_at_us.saturating_sub(asked_us) / 1000;
+                    if let Some(signalled_us) = c.signalled_us.take() {
+                        let ms = kill_at_us.saturating_sub(signalled_us) / 1000;
                         let grace_ms = u32::try_from(ms).unwrap_or(u32::MAX);
                         out.push(Output::IgnoredStopSignal { container: i, grace_ms });
                     }
                     out.push(Output::Kill(i));
                 }
-                State::Running { .. } if c.late_at_us.is_some_and(|at| at <= now_us) => {
+                State::Running { .. } if c.deadline_us.is_some_and(|at| at <= now_us) => {
                     (c.unhealthy, c.retries) = (true, 0);
-                    c.late_at_us = None;
-                    out.push(Output::Late(i));
+                    c.deadline_us = None;
+                    out.push(Output::DeadlineExceeded(i));
                     self.stop_one(i, now_us, out);
                 }
                 State::Backoff { until_us } if until_us <= now_us && !self.stopping => {
@@ -481,7 +486,7 @@ impl Supervisor {
         }
     }
 
-    /// Launches what may be launched.
+    /// Launches the containers whose predecessors are through.
     fn advance(&mut self, out: &mut Vec<Output>) {
         let mut before_mains = true;
         for (i, c) in self.containers.iter_mut().enumerate().filter(|(_, c)| c.kind != Kind::Main) {
@@ -509,7 +514,7 @@ impl Supervisor {
         }
     }
 
-    /// Stops what is next to be stopped.
+    /// Stops the next containers in the stop order.
     fn wind_down(&mut self, now_us: u64, out: &mut Vec<Output>) {
         for c in &mut self.containers {
             if matches!(c.state, State::Waiting | State::Backoff { .. }) {

@@ -1,4 +1,4 @@
-//! What a shim tells its clients.
+//! The events that a shim sends to its clients.
 
 use std::os::fd::OwnedFd;
 
@@ -13,12 +13,12 @@ pub struct ExecId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectId(pub u64);
 
-/// What a shim tells.
+/// An event from a shim.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// A snapshot: the answer to [`Shim::request_status`](super::Shim::request_status), the first thing after an attach, and what a client gets
-    /// that was too slow to take every event.
+    /// A snapshot. It answers [`Shim::request_status`](super::Shim::request_status), follows an
+    /// attach, and replaces the events that a slow client missed.
     Status(PodStatus),
     /// A container's program has been executed.
     Started {
@@ -33,12 +33,12 @@ pub enum Event {
         ready: bool,
         pod_ready: bool,
     },
-    /// Why a container is not ready: what its probe got, and the likely way out.
+    /// Why a container is not ready: its probe's result, with advice.
     NotReady {
         container: String,
         text: String,
     },
-    /// The pod says that it is the one that writes, or no longer does.
+    /// Whether the pod is the primary.
     Primary(bool),
     Exited {
         container: String,
@@ -52,12 +52,12 @@ pub enum Event {
         /// At which step of the launch.
         step: Step,
         errno: i32,
-        /// On what, and what it means.
+        /// A message for the operator.
         text: String,
         /// When it will be tried again.
         retry_in_ms: Option<u32>,
     },
-    /// The liveness probe gave a container up; it is being killed.
+    /// The container failed its liveness probe and is being killed.
     Unhealthy {
         container: String,
         /// What the probe saw last.
@@ -74,9 +74,10 @@ pub enum Event {
         /// At most [`LAST_LINE_BYTES_MAX`](crate::log::LAST_LINE_BYTES_MAX) bytes.
         text: String,
     },
-    /// The machine could not give something.
+    /// The machine lacks a feature.
     Condition(Condition),
-    /// Every container is gone and none will be started again. The shim waits for [`Shim::quit`](super::Shim::quit).
+    /// Every container is gone and none will be started again. The shim waits for
+    /// [`Shim::quit`](super::Shim::quit).
     Stopped,
     /// A program of [`Shim::exec`](super::Shim::exec) runs.
     ExecStarted {
@@ -94,7 +95,7 @@ pub enum Event {
         /// At which step of the launch.
         step: Step,
         errno: i32,
-        /// On what, and what it means.
+        /// A message for the operator.
         text: String,
     },
     /// The terminal of a program of [`Shim::exec_terminal`](super::Shim::exec_terminal).
@@ -103,14 +104,16 @@ pub enum Event {
         /// The end that is ours.
         fd: OwnedFd,
     },
-    /// The answer to [`Shim::attach_to`](super::Shim::attach_to). The container goes on when these are closed.
+    /// The answer to [`Shim::attach_to`](super::Shim::attach_to). The container goes on when these
+    /// are closed.
     Attached {
         container: String,
-        /// Where its input is written to, if its spec gives it one. Of a terminal this is our end: it does not block, and
-        /// `TIOCSWINSZ` on it resizes.
+        /// Where its input is written to, if its spec gives it one. Of a terminal this is our end:
+        /// it does not block, and `TIOCSWINSZ` on it resizes.
         input: Option<OwnedFd>,
-        /// What it writes from now on; of a terminal all of it. End of file: the program ended. Who reads too slowly misses
-        /// what does not fit into the pipe; the log does not.
+        /// Its output from now on, which for a terminal includes errors. End of file means that the
+        /// program has exited. A slow reader misses what does not fit into the pipe; the log does
+        /// not.
         output: OwnedFd,
         /// Its standard error, when it is no terminal.
         errors: Option<OwnedFd>,
@@ -123,7 +126,8 @@ pub enum Event {
         errno: i32,
         text: String,
     },
-    /// The answer to [`Shim::connect`](super::Shim::connect): a connected TCP socket of the pod's network.
+    /// The answer to [`Shim::connect`](super::Shim::connect): a connected TCP socket of the pod's
+    /// network.
     Connected {
         connect: ConnectId,
         socket: OwnedFd,
@@ -141,11 +145,13 @@ pub enum Event {
         tun: Option<OwnedFd>,
         userns: Option<OwnedFd>,
     },
-    /// The shim closed the connection: it quit, or it died and its containers with it. Always the last event.
+    /// The shim closed the connection: it quit, or it died and its containers with it. Always the
+    /// last event.
     Gone,
 }
 
-/// A reply as an event. `None`: it means nothing to a client, or its descriptors did not come.
+/// Converts a reply to an event. Returns `None` if it is irrelevant to clients or its descriptors
+/// are missing.
 pub(super) fn event_of(reply: Reply, fds: Vec<OwnedFd>) -> Option<Event> {
     Some(match reply {
         Reply::Status(s) => Event::Status(s),

@@ -1,4 +1,4 @@
-//! A shim without containers: what speaks with shims is tested against one that says what the test wants.
+//! A scripted shim without containers, for testing a shim's clients.
 
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -23,7 +23,7 @@ impl FakeShim {
     /// Listens in a pod's directory, where [`Shim::attach`](super::Shim::attach) looks for a shim.
     ///
     /// # Errors
-    /// [`Error::Sys`], as where something listens there already.
+    /// [`Error::Sys`], for example if the socket is in use.
     pub fn listen(dir: &Path) -> Result<Self> {
         let fail = |op| move |e| Error::sys(op, dir.display(), e);
         let (kind, flags) = (net::SocketType::SEQPACKET, net::SocketFlags::CLOEXEC);
@@ -36,7 +36,7 @@ impl FakeShim {
         Ok(Self { listener, client: None })
     }
 
-    /// The next thing that the client asks, with the descriptors beside it; `None` while there is nothing.
+    /// The client's next request with its descriptors, if there is one.
     ///
     /// # Errors
     /// [`Error::Sys`] when the socket fails.
@@ -53,7 +53,7 @@ impl FakeShim {
         }
     }
 
-    /// Says something to the client.
+    /// Sends a reply to the client.
     ///
     /// # Errors
     /// [`Error::Gone`] without a client, [`Error::Sys`] when it does not take it.

@@ -41,7 +41,7 @@ impl Shell {
             && let (None, Some(hooks)) = (&queue.runner, &queue.hooks)
             && let Some((stage, pid)) = queue.waiting.pop_front()
         {
-            match hooks.spawn_on_host(stage, pid, &self.held.host_namespaces, None) {
+            match hooks.spawn_on_host(stage, pid, &self.resources.host_namespaces, None) {
                 Ok(pidfd) => queue.runner = Some((stage, pidfd)),
                 Err(errno) => {
                     self.log_hook_failure(

@@ -1,5 +1,5 @@
-//! What containers would inherit from whoever started the agent: a shell, systemd or PID 1. All get the same instead. What their specs
-//! say of it (`rlimits`) comes later and wins.
+//! Resets the limits and priorities that containers would inherit from whatever started the agent
+//! (a shell, systemd or PID 1). A spec's `rlimits` are applied later and take precedence.
 
 use crate::sys;
 
@@ -7,8 +7,9 @@ const UNLIMITED: u64 = u64::MAX;
 /// Open files, as Docker gives them; the kernel's own 1,024 are too few for most servers.
 const FILES_MAX: u64 = 1 << 20;
 
-/// `RLIMIT_*`, soft, hard: as the kernel begins (asm-generic/resource.h), but for open files, and for two that it derives from the
-/// machine's memory: processes, which `pids` bounds, and pending signals.
+/// `RLIMIT_*`, soft and hard, with the kernel's defaults (asm-generic/resource.h). The exceptions
+/// are open files and two limits that the kernel derives from memory size: processes, which `pids`
+/// bounds, and pending signals.
 const LIMITS: [(libc::c_uint, u64, u64); 16] = [
     (libc::RLIMIT_CPU, UNLIMITED, UNLIMITED),
     (libc::RLIMIT_FSIZE, UNLIMITED, UNLIMITED),
@@ -28,7 +29,7 @@ const LIMITS: [(libc::c_uint, u64, u64); 16] = [
     (libc::RLIMIT_RTTIME, UNLIMITED, UNLIMITED),
 ];
 
-/// For the process of which all shims are copies, and so their containers.
+/// Resets this process, and with it the shims and containers that descend from it.
 pub(super) fn reset() {
     sys::reset_signals();
     sys::reset_priority();
@@ -42,8 +43,8 @@ pub fn raise_open_files() {
     set(libc::RLIMIT_NOFILE, FILES_MAX, FILES_MAX);
 }
 
-/// A hard limit that may not be raised (it takes CAP_SYS_RESOURCE, and `fs.nr_open` bounds open files) stays, with as much of the soft
-/// one as it allows.
+/// If the hard limit cannot be raised (that needs CAP_SYS_RESOURCE, and `fs.nr_open` caps open
+/// files), it stays, and the soft limit is capped by it.
 fn set(resource: libc::c_uint, soft: u64, hard: u64) {
     if sys::set_rlimit(resource, soft, hard).is_err()
         && let Ok(given) = sys::hard_limit(resource)

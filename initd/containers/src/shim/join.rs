@@ -1,4 +1,4 @@
-//! Programs that join a running container: exec of clients, and checks.
+//! Runs programs inside a running container, for `exec` and for probes.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;
@@ -6,21 +6,21 @@ use std::path::PathBuf;
 use rustix::fs::Mode;
 use rustix::io::Errno;
 
-use super::container::{Reported, exit_of, open_cgroup, read_report};
+use super::container::{LaunchReport, exit_of, open_cgroup, read_report};
 use super::shell::{Owner, Shell};
 use super::wire::Reply;
-use crate::launch::{self, Failure, LaunchErrorContext, Launched, Plan, Step};
+use crate::launch::{self, ChildProcess, Failure, LaunchErrorContext, Plan, Step};
 use crate::{cgroup, sys};
 
-/// Most programs that joined containers, checks included; more are refused.
+/// The limit on such programs per pod, probes included; further ones are refused.
 const JOINED_MAX: usize = 64;
 
-pub(super) struct Joined {
+pub(super) struct ExecProcess {
     pub(super) owner: Owner,
-    pub(super) launched: Launched,
-    pub(super) told: Option<LaunchErrorContext>,
+    pub(super) launched: ChildProcess,
+    pub(super) error_context: Option<LaunchErrorContext>,
     failure: Option<Failure>,
-    /// A check that nobody waits for any more.
+    /// It belongs to a check that was cancelled.
     pub(super) cancelled: bool,
     cgroup: Option<PathBuf>,
     pub(super) gone: bool,
@@ -37,10 +37,7 @@ impl Shell {
     ) -> Result<u32, Failure> {
         let none = |errno, text: &str| Failure::new(Step::Spec, errno, text);
         if self.joined.len() >= JOINED_MAX {
-            return Err(none(
-                Errno::AGAIN,
-                "64 programs have joined this pod's containers already",
-            ));
+            return Err(none(Errno::AGAIN, "this pod already runs 64 exec commands and probes"));
         }
         let at = self.spec.containers.iter().position(|c| c.name == exec.container);
         let (i, spec) = at
@@ -49,7 +46,7 @@ impl Shell {
         let c = self.containers.get(i);
         let process = c
             .and_then(|c| c.process.as_ref())
-            .filter(|p| p.told.is_none())
+            .filter(|p| p.error_context.is_none())
             .ok_or_else(|| none(Errno::SRCH, "the container is not running"))?;
         let n = self.next_exec;
         let dir = c.and_then(|c| c.cgroup.as_ref()).map(|p| p.join(format!("exec-{n}")));
@@ -61,21 +58,23 @@ impl Shell {
             }
             None => None,
         };
-        let userns = self.held.userns.as_ref().map(|(fd, map)| (fd.as_fd(), *map));
-        let joining =
-            launch::Joining { pidfd: process.launched.pidfd.as_fd(), in_userns: process.in_userns };
+        let userns = self.resources.userns.as_ref().map(|(fd, map)| (fd.as_fd(), *map));
+        let joining = launch::JoinTarget {
+            pidfd: process.launched.pidfd.as_fd(),
+            in_userns: process.in_userns,
+        };
         let started = Plan::join(userns, spec, &joining, exec, stdio, terminal).and_then(|plan| {
             let launched = launch::start(&plan, cgroup.as_ref().map(|c| c.as_fd()))?;
-            Ok((launched, plan.told()))
+            Ok((launched, plan.into_error_context()))
         });
         match started {
-            Ok((launched, told)) => {
+            Ok((launched, error_context)) => {
                 let pid = launched.pid;
                 self.next_exec += 1;
-                self.joined.push(Joined {
+                self.joined.push(ExecProcess {
                     owner,
                     launched,
-                    told: Some(told),
+                    error_context: Some(error_context),
                     failure: None,
                     cancelled: false,
                     cgroup: dir,
@@ -90,7 +89,8 @@ impl Shell {
         }
     }
 
-    /// A new terminal of a running container. Nothing that the container could have put into its `/dev` is looked at.
+    /// Opens a new terminal in a running container, without using anything in the container's
+    /// `/dev`.
     pub(super) fn terminal(&self, container: &str) -> Result<(OwnedFd, OwnedFd), Failure> {
         let i = self.spec.containers.iter().position(|c| c.name == container);
         let process = i.and_then(|i| self.containers.get(i)).and_then(|c| c.process.as_ref());
@@ -110,19 +110,19 @@ impl Shell {
 
     pub(super) fn joined_reported(&mut self, k: usize) {
         let Some(j) = self.joined.get_mut(k) else { return };
-        let Some(told) = &j.told else { return };
+        let Some(error_context) = &j.error_context else { return };
         match read_report(&j.launched) {
-            Reported::Nothing => {}
-            Reported::Runs => {
-                j.told = None;
+            LaunchReport::Nothing => {}
+            LaunchReport::Runs => {
+                j.error_context = None;
                 if let Owner::Client { client, exec } = j.owner {
                     let pid = j.launched.pid;
-                    self.tell_one(client, Reply::ExecStarted { exec, pid });
+                    self.send_to(client, Reply::ExecStarted { exec, pid });
                 }
             }
-            Reported::Stopped(bytes) => {
-                j.failure = Some(launch::failure(told, &bytes));
-                j.told = None;
+            LaunchReport::Stopped(bytes) => {
+                j.failure = Some(launch::failure(error_context, &bytes));
+                j.error_context = None;
             }
         }
     }
@@ -133,21 +133,21 @@ impl Shell {
         let Ok(Some(status)) = sys::reap(j.launched.pid) else { return };
         j.gone = true;
         if let Some(dir) = j.cgroup.take() {
-            // EBUSY: it left something running. That lives and dies with the container.
+            // EBUSY means that it left processes behind, which end with the container.
             let _ = rustix::fs::rmdir(&dir);
         }
         let exit = exit_of(status);
         match (j.owner, j.failure.take()) {
             (Owner::Client { client, exec }, None) => {
-                self.tell_one(client, Reply::ExecExited { exec, exit });
+                self.send_to(client, Reply::ExecExited { exec, exit });
             }
             (Owner::Client { client, exec }, Some(f)) => {
                 let Failure { step, errno, text } = f;
-                self.tell_one(client, Reply::ExecFailed { exec, step, errno, text });
+                self.send_to(client, Reply::ExecFailed { exec, step, errno, text });
             }
             (Owner::Check(..), _) if j.cancelled => {}
-            (Owner::Check(i, which), failure) => {
-                self.check_ended(i, which, exit, failure.as_ref());
+            (Owner::Check(i, probe_kind), failure) => {
+                self.check_ended(i, probe_kind, exit, failure.as_ref());
             }
         }
     }

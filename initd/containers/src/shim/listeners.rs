@@ -1,12 +1,12 @@
-//! Who listens in the network of this process: what to say of a check whose connection was refused.
+//! Lists the pod's listening sockets, to explain a probe whose connection was refused.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
 
-/// Read of each list: the kernel puts those that listen first.
+/// How much of each table is read. The kernel lists listening sockets first.
 const LIST_BYTES_MAX: u64 = 64 << 10;
-/// Ports that are named.
+/// The most ports that a message names.
 const NAMED_MAX: usize = 5;
 /// `TCP_LISTEN` (net/tcp_states.h), as the list has it.
 const LISTEN: &str = "0A";
@@ -22,7 +22,8 @@ pub(super) fn find() -> Vec<SocketAddr> {
     found
 }
 
-/// `  0: 0100007F:1F90 00000000:0000 0A ...`: addresses are words as the machine has them in memory (proc_net_tcp.rst).
+/// `  0: 0100007F:1F90 00000000:0000 0A ...`: addresses are words as the machine has them in memory
+/// (proc_net_tcp.rst).
 fn parse(line: &str) -> Option<SocketAddr> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, _, state) = (fields.next()?, fields.next()?, fields.next()?);
@@ -40,7 +41,7 @@ fn parse(line: &str) -> Option<SocketAddr> {
     (state == LISTEN).then(|| SocketAddr::new(ip, port))
 }
 
-/// Why a port refuses, and what to change. On the node's own network other ports are of other programs.
+/// Explains a refused port, with advice. On the host network, other ports belong to other programs.
 pub(super) fn advice(port: u16, listeners: &[SocketAddr], host_network: bool) -> String {
     if let Some(own) = listeners.iter().find(|l| l.port() == port && l.ip().is_loopback()) {
         return format!(
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_port_is_explained_by_who_listens() {
+    fn a_refused_port_is_explained_by_the_actual_listeners() {
         let say = |listeners: &[&str], host| {
             let all: Vec<_> = listeners.iter().map(|l| l.parse().expect("address")).collect();
             advice(8080, &all, host)

@@ -1,10 +1,12 @@
-//! One shim per pod: launches its containers, watches, logs, probes and restarts them, and outlives the agent.
+//! One shim per pod: launches its containers, watches, logs, probes and restarts them, and outlives
+//! the agent.
 //!
-//! - [`core`]: decides (pure). - [`client`]: the agent's end. - `wire`: their messages.
+//! - [`core`]: the state machine. [`client`]: the agent's end. `wire`: their messages.
 //! - [`fake`]: a shim without containers, for tests.
-//! - `zygote`: the process that shims are copies of.
-//! - `setup`: from a fresh process to a shim in its pod's namespaces; `inherited`: what containers do not take over from it. - `shell`: the loop that does what the core says,
-//!   with `join` (exec), `checks` (probes; `listeners` explains what they got), `streams` (output, attach, port-forward) and `server` (its clients).
+//! - `zygote`: the process from which shims are forked.
+//! - `setup`: enters the pod's namespaces. `inherited`: resets limits and priorities.
+//! - `shell`: the event loop, with `join` (exec), `checks` and `listeners` (probes), `hooks`,
+//!   `streams` (output, attach, port forwarding) and `server` (clients).
 
 mod checks;
 pub mod client;
@@ -33,19 +35,19 @@ pub use wire::{
 };
 pub use zygote::Zygote;
 
-use crate::launch::Empty;
+use crate::launch::EmptyNamespace;
 
-/// The shim role of the binary: `quelead shim <pod id>`, or what [`Zygote`] copies to shims; started by [`Shim::spawn`] and
-/// [`Zygote`] only. Returns the process's exit code.
+/// Runs the shim role of the binary, `quelead shim <pod id>`, or the [`Zygote`]. Only
+/// [`Shim::spawn`] and [`Zygote`] start it. Returns the exit code.
 ///
-/// Call it before anything else in `main`: what runs before it is memory that each pod pays for.
+/// Call it first in `main`, because every pod pays for the memory used before it.
 #[must_use]
 pub fn main() -> i32 {
     let run = setup::process().and_then(|socket| {
         if !zygote::is_zygote() {
             return Ok(shim(socket, None));
         }
-        // One that cannot be made here is tried again by each shim, which can say why not.
+        // If this fails, each shim tries again and reports the error.
         let empty = setup::empty_namespace().ok();
         zygote::run(&socket, empty, |socket, empty| {
             // The zygote's session is not the shim's.
@@ -54,23 +56,23 @@ pub fn main() -> i32 {
         })
         .map(|()| 0)
     });
-    run.unwrap_or_else(|e| say(&e))
+    run.unwrap_or_else(|e| print_error(&e))
 }
 
-fn shim(spawner: OwnedFd, empty: Option<Empty>) -> i32 {
+fn shim(spawner: OwnedFd, empty: Option<EmptyNamespace>) -> i32 {
     match setup::shim(spawner, empty) {
         Ok(shell) => {
             shell.run();
             0
         }
-        Err(e) => say(&e),
+        Err(e) => print_error(&e),
     }
 }
 
-fn say(e: &crate::Error) -> i32 {
+fn print_error(e: &crate::Error) -> i32 {
     use std::io::Write as _;
 
-    // Nobody there to read it is no reason to panic.
+    // A closed stderr must not cause a panic.
     let _ = writeln!(std::io::stderr(), "quelea-shim: {e}");
     1
 }

@@ -1,4 +1,4 @@
-//! The shim's end of its clients.
+//! The shim's side of its client connections.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -21,8 +21,8 @@ const MESSAGES_MAX: usize = 16;
 
 /// A connection.
 ///
-/// Events that it does not take in time are dropped and replaced by a status when it reads again; only what answers
-/// its own requests waits, and of that there is at most one message for each program that it may have running.
+/// Events that a slow client does not read in time are dropped and later replaced by a status. Only
+/// replies to its own requests are queued, at most one per running program.
 pub(super) struct Client {
     id: u64,
     pub(super) socket: OwnedFd,
@@ -35,7 +35,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(id: u64, socket: OwnedFd) -> Self {
-        // A socket pair's end comes blocking.
+        // The spawner's end of the socket pair arrives in blocking mode.
         let _ = rustix::io::ioctl_fionbio(&socket, true);
         Self { id, socket, behind: false, waiting: VecDeque::new(), size: None, gone: false }
     }
@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    /// False: it did not fit.
+    /// Returns `false` if the socket is full.
     fn send(&mut self, reply: &Reply, fds: &[BorrowedFd<'_>]) -> bool {
         let Ok(bytes) = wire::encode(reply) else { return true };
         match send_with_fds(self.socket.as_fd(), &bytes, fds) {
@@ -79,14 +79,14 @@ pub(super) fn accept(listener: &OwnedFd, id: u64, clients: usize) -> Option<Clie
 }
 
 impl Shell {
-    pub(super) fn tell(&mut self, reply: &Reply) {
+    pub(super) fn broadcast(&mut self, reply: &Reply) {
         for c in &mut self.clients {
             c.event(reply);
         }
     }
 
-    /// To one, for sure, as long as it is there.
-    pub(super) fn tell_one(&mut self, client: u64, reply: Reply) {
+    /// Sends a reply to one client, queueing it if necessary.
+    pub(super) fn send_to(&mut self, client: u64, reply: Reply) {
         if let Some(c) = self.clients.iter_mut().find(|c| c.id == client)
             && (!c.waiting.is_empty() || !c.send(&reply, &[]))
         {
@@ -94,7 +94,7 @@ impl Shell {
         }
     }
 
-    /// To one, with descriptors; false when it is not there or does not take them now.
+    /// Sends a reply with descriptors. Returns `false` if the client is gone or its socket is full.
     pub(super) fn hand_over(&mut self, client: u64, reply: &Reply, fds: &[BorrowedFd<'_>]) -> bool {
         let c = self.clients.iter_mut().find(|c| c.id == client);
         c.is_some_and(|c| c.waiting.is_empty() && c.send(reply, fds) && !c.gone)
@@ -130,14 +130,14 @@ impl Shell {
         }
     }
 
-    /// False: there is nothing more now.
+    /// Handles one request. Returns `false` if there is none.
     fn take_message(&mut self, i: usize) -> bool {
         let Some(c) = self.clients.get_mut(i).filter(|c| !c.gone) else { return false };
         // Most messages are tiny, and a buffer for the largest would stay in every shim's memory.
         let peek = RecvFlags::PEEK | RecvFlags::TRUNC;
         let size = match rustix::net::recv(&c.socket, &mut [0u8; 1], peek) {
             Ok((_, size)) => size.clamp(1, MESSAGE_BYTES_MAX),
-            // A message that comes only now must not be read into a buffer that was made for none.
+            // A message that arrives just now would not fit the empty buffer.
             Err(Errno::AGAIN) => return false,
             Err(Errno::INTR) => return true,
             Err(_) => 1, // said again by the next call
@@ -160,33 +160,33 @@ impl Shell {
         let bytes = buffer.get(..n).unwrap_or_default();
         match wire::decode::<Request>(bytes) {
             Ok(Some(request)) => self.request(id, request, fds),
-            Ok(None) | Err(_) => self.tell_one(id, Reply::Unsupported),
+            Ok(None) | Err(_) => self.send_to(id, Reply::Unsupported),
         }
         true
     }
 
     fn request(&mut self, client: u64, request: Request, fds: Vec<OwnedFd>) {
         match request {
-            Request::Launch { .. } => self.tell_one(client, Reply::Unsupported),
+            Request::Launch { .. } => self.send_to(client, Reply::Unsupported),
             Request::Status => {
                 let status = Reply::Status(self.status());
-                self.tell_one(client, status);
+                self.send_to(client, status);
                 if let Some(primary) = self.primary() {
-                    self.tell_one(client, Reply::Primary(primary));
+                    self.send_to(client, Reply::Primary(primary));
                 }
                 for reply in self.unready().collect::<Vec<_>>() {
-                    self.tell_one(client, reply);
+                    self.send_to(client, reply);
                 }
             }
-            // Who asks again is told again.
-            Request::Stop { .. } if self.stopped() => self.tell_one(client, Reply::Stopped),
+            // A repeated stop gets the reply again.
+            Request::Stop { .. } if self.stopped() => self.send_to(client, Reply::Stopped),
             Request::Stop { grace_ms } => self.feed(Input::Stop { grace_ms }),
             Request::Exec(exec, spec) => {
                 let mut fds = fds.into_iter();
                 let stdio = [fds.next(), fds.next(), fds.next()];
                 if let Err(f) = self.join(Owner::Client { client, exec }, &spec, stdio, false) {
                     let Failure { step, errno, text } = f;
-                    self.tell_one(client, Reply::ExecFailed { exec, step, errno, text });
+                    self.send_to(client, Reply::ExecFailed { exec, step, errno, text });
                 }
             }
             Request::ExecTerminal(exec, spec) => self.exec_terminal(client, exec, &spec),
@@ -244,33 +244,36 @@ impl Shell {
             }
             Err(f) => {
                 let Failure { step, errno, text } = f;
-                self.tell_one(client, Reply::ExecFailed { exec, step, errno, text });
+                self.send_to(client, Reply::ExecFailed { exec, step, errno, text });
             }
         }
     }
 
     fn give_fds(&mut self, client: u64) {
-        let held = &self.held;
-        let fds: Vec<BorrowedFd<'_>> =
-            [held.netns.as_ref(), held.tun.as_ref(), held.userns.as_ref().map(|(fd, _)| fd)]
-                .into_iter()
-                .flatten()
-                .map(|fd| fd.as_fd())
-                .collect();
+        let resources = &self.resources;
+        let fds: Vec<BorrowedFd<'_>> = [
+            resources.netns.as_ref(),
+            resources.tun.as_ref(),
+            resources.userns.as_ref().map(|(fd, _)| fd),
+        ]
+        .into_iter()
+        .flatten()
+        .map(|fd| fd.as_fd())
+        .collect();
         let reply = Reply::Fds {
-            netns: held.netns.is_some(),
-            tun: held.tun.is_some(),
-            userns: held.userns.is_some(),
+            netns: resources.netns.is_some(),
+            tun: resources.tun.is_some(),
+            userns: resources.userns.is_some(),
         };
         if let Some(c) = self.clients.iter_mut().find(|c| c.id == client)
             && !c.send(&reply, &fds)
         {
-            // It asks again when it reads again.
+            // The client requests them again once it has caught up.
             c.behind = true;
         }
     }
 
-    /// What it started ends with it.
+    /// Kills the programs that a disconnected client started.
     pub(super) fn client_gone(&mut self, id: u64) {
         self.forget_streams(id);
         for k in 0..self.joined.len() {

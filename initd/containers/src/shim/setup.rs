@@ -10,28 +10,28 @@ use rustix::net;
 use super::client::{SOCKET_NAME, socket_address};
 use super::inherited;
 use super::message::{recv_with_fds, send_with_fds};
-use super::shell::{Held, Shell};
+use super::shell::{PodResources, Shell};
 use super::wire::{self, Condition, Reply, Request};
 use crate::cgroup::devices;
 use crate::error::{Error, Result};
-use crate::launch::{Empty, Step, Volumes};
+use crate::launch::{EmptyNamespace, Step, Volumes};
 use crate::pod::{ContainerSpec, PodSpec, SPEC_BYTES_MAX};
 use crate::{cgroup, sys};
 
 /// Connections that wait to be accepted; more are refused by the kernel.
 const BACKLOG: i32 = 8;
 
-/// What comes before all that is about a pod: of a process, for the shims that are copied from it too. Gives the connection
-/// that came as standard input.
+/// Process setup that does not depend on the pod, so shims forked from the zygote inherit it.
+/// Returns the connection that came as standard input.
 pub(super) fn process() -> Result<OwnedFd> {
     sys::set_undumpable().map_err(|e| Error::sys("prctl", "dumpable", e))?;
-    // The agent's mask is none of ours.
+    // The agent's signal mask is inherited.
     sys::block_signals(false);
     inherited::reset();
     for signal in [libc::SIGPIPE, libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGUSR1] {
         sys::set_signal(signal, true);
     }
-    // What containers expect, and what is made in their root file systems.
+    // Containers expect this umask, and it applies to files created in their roots.
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let _ = rustix::process::setsid();
     rustix::process::chdir("/").map_err(|e| Error::sys("chdir", "/", e))?;
@@ -44,14 +44,14 @@ pub(super) fn process() -> Result<OwnedFd> {
     Ok(spawner)
 }
 
-/// Everything else that a shim does once.
-pub(super) fn shim(spawner: OwnedFd, empty: Option<Empty>) -> Result<Shell> {
-    match receive(&spawner, empty).and_then(|(spec, held)| enter(spec, held)) {
-        Ok((spec, held, listener, conditions)) => {
-            Shell::new(spec, held, listener, spawner, conditions)
+/// Sets up the shim for its pod.
+pub(super) fn shim(spawner: OwnedFd, empty: Option<EmptyNamespace>) -> Result<Shell> {
+    match receive(&spawner, empty).and_then(|(spec, resources)| enter(spec, resources)) {
+        Ok((spec, resources, listener, conditions)) => {
+            Shell::new(spec, resources, listener, spawner, conditions)
         }
         Err(e) => {
-            // The spawner learns why; an event of no container is about the pod.
+            // A failure without a container name concerns the whole pod.
             let reply = Reply::Failed {
                 container: String::new(),
                 step: Step::Spec,
@@ -66,7 +66,7 @@ pub(super) fn shim(spawner: OwnedFd, empty: Option<Empty>) -> Result<Shell> {
 }
 
 /// The spec and the descriptors of the pod.
-fn receive(spawner: &OwnedFd, empty: Option<Empty>) -> Result<(PodSpec, Held)> {
+fn receive(spawner: &OwnedFd, empty: Option<EmptyNamespace>) -> Result<(PodSpec, PodResources)> {
     let mut buffer = [0u8; 256];
     let (n, fds) = recv_with_fds(spawner.as_fd(), &mut buffer)
         .map_err(|e| Error::sys("receive from", "spawner", e))?;
@@ -89,7 +89,7 @@ fn receive(spawner: &OwnedFd, empty: Option<Empty>) -> Result<(PodSpec, Held)> {
         Some(empty) => empty,
         None => empty_namespace()?,
     };
-    let held = Held {
+    let resources = PodResources {
         empty,
         terminate,
         dir,
@@ -101,12 +101,12 @@ fn receive(spawner: &OwnedFd, empty: Option<Empty>) -> Result<(PodSpec, Held)> {
         host_namespaces: Vec::new(),
         device_filter: false,
     };
-    Ok((spec, held))
+    Ok((spec, resources))
 }
 
-/// What mount namespaces of containers begin as.
-pub(super) fn empty_namespace() -> Result<Empty> {
-    Empty::make().map_err(|e| Error::sys("make", "an empty mount namespace", e))
+/// Creates the template for containers' mount namespaces.
+pub(super) fn empty_namespace() -> Result<EmptyNamespace> {
+    EmptyNamespace::make().map_err(|e| Error::sys("make", "an empty mount namespace", e))
 }
 
 fn read_spec(fd: &OwnedFd) -> Result<Vec<u8>> {
@@ -135,22 +135,23 @@ fn open_dir(dir: &Path) -> Result<OwnedFd> {
     rustix::fs::open(dir, flags, Mode::empty()).map_err(|e| Error::sys("open", dir.display(), e))
 }
 
-type Entered = (PodSpec, Held, OwnedFd, Vec<Condition>);
+type PodSetup = (PodSpec, PodResources, OwnedFd, Vec<Condition>);
 
-/// Cgroups, namespaces, socket. The socket is last: who can connect finds a working shim.
-fn enter(mut spec: PodSpec, mut held: Held) -> Result<Entered> {
+/// Sets up cgroups and namespaces, then the socket, so that a client that can connect finds a
+/// working shim.
+fn enter(mut spec: PodSpec, mut resources: PodResources) -> Result<PodSetup> {
     let mut conditions = Vec::new();
     cgroups(&mut spec, &mut conditions);
-    held.device_filter = spec.cgroup.is_some() && device_filters(&spec, &mut conditions);
+    resources.device_filter = spec.cgroup.is_some() && device_filters(&spec, &mut conditions);
     // Lowering needs CAP_SYS_RESOURCE, which a developer's machine may not give.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     if spec.containers.iter().any(|c| !c.hooks.is_empty()) {
         for path in ["/proc/self/ns/net", "/proc/self/ns/ipc", "/proc/self/ns/uts"] {
             let fd = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
-            held.host_namespaces.push(fd.map_err(|e| Error::sys("open", path, e))?);
+            resources.host_namespaces.push(fd.map_err(|e| Error::sys("open", path, e))?);
         }
     }
-    match &held.netns {
+    match &resources.netns {
         Some(netns) => sys::setns(netns.as_fd(), libc::CLONE_NEWNET)
             .map_err(|e| Error::sys("setns", "network namespace", e))?,
         None if spec.host_network && spec.sysctls.is_empty() => {}
@@ -170,23 +171,24 @@ fn enter(mut spec: PodSpec, mut held: Held) -> Result<Entered> {
             .and_then(|file| rustix::io::write(file, value.as_bytes()))
             .map_err(|e| Error::sys("set", format!("the pod's sysctl {name} = {value}"), e))?;
     }
-    if held.userns.is_none() {
+    if resources.userns.is_none() {
         conditions.push(Condition::NoUserns);
     }
     if !spec.volumes.is_empty() {
-        let outside = held.userns.as_ref().map_or(0, |(_, map)| map.outside);
+        let outside = resources.userns.as_ref().map_or(0, |(_, map)| map.outside);
         let made = Volumes::make(&spec.volumes, outside, &spec.dir);
-        held.volumes = Some(made.map_err(|e| Error::sys("make", "volumes of the pod", e))?);
+        resources.volumes = Some(made.map_err(|e| Error::sys("make", "volumes of the pod", e))?);
     }
-    match rustix::fs::mkdirat(&held.dir, "logs", Mode::from_raw_mode(0o750)) {
+    match rustix::fs::mkdirat(&resources.dir, "logs", Mode::from_raw_mode(0o750)) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(e) => return Err(Error::sys("mkdir", spec.dir.join("logs").display(), e)),
     }
-    let listener = listen(&spec, &held)?;
-    Ok((spec, held, listener, conditions))
+    let listener = listen(&spec, &resources)?;
+    Ok((spec, resources, listener, conditions))
 }
 
-/// Makes the pod's and its containers' cgroups; without them the pod goes on and says so.
+/// Creates the cgroups of the pod and its containers. On failure the pod runs without them and
+/// reports a condition.
 fn cgroups(spec: &mut PodSpec, conditions: &mut Vec<Condition>) {
     let no_cgroup =
         |path: &Path, errno| Condition::NoCgroup { path: path.display().to_string(), errno };
@@ -214,7 +216,8 @@ fn cgroups(spec: &mut PodSpec, conditions: &mut Vec<Condition>) {
     }
 }
 
-/// Lets each container's cgroup use the devices of its spec and no others. False when one could not be told so.
+/// Restricts each container's cgroup to the devices in its spec. Returns `false` if that failed for
+/// any.
 fn device_filters(spec: &PodSpec, conditions: &mut Vec<Condition>) -> bool {
     let Some(pod) = &spec.cgroup else { return false };
     let mut all = true;
@@ -229,32 +232,33 @@ fn device_filters(spec: &PodSpec, conditions: &mut Vec<Condition>) -> bool {
 }
 
 fn device_filter(pod: &Path, c: &ContainerSpec) -> Result<()> {
-    // What all may use is said of the directory of all pods, where the kernel took it.
+    // The default filter on the pods' parent cgroup already covers this case.
     if c.devices.is_empty() && pod.parent().is_some_and(devices::is_restricted) {
         return Ok(());
     }
     let mut rules = devices::ALWAYS.to_vec();
-    // One that is not there fails the launch, which says so.
+    // A missing device fails the launch later, with a message.
     rules.extend(c.devices.iter().filter_map(|d| devices::rule_of(d).ok()));
     devices::restrict(&pod.join(&c.name), &rules)
 }
 
-/// Makes a container's cgroup anew. After `cgroup.kill` Linux 6.18 kills whatever is cloned into that one from outside (it compares
-/// the count of kills with that of the parent's own cgroup); older kernels may, too.
+/// Recreates a container's cgroup. After `cgroup.kill`, Linux 6.18 kills any process cloned into
+/// that cgroup from outside, because it compares its kill count with that of the parent's cgroup.
+/// Older kernels may too.
 pub(super) fn renew_cgroup(spec: &PodSpec, c: &ContainerSpec, filtered: bool) -> Result<()> {
     let Some(pod) = &spec.cgroup else { return Ok(()) };
     let dir = pod.join(&c.name);
     cgroup::clear(&dir)?;
     cgroup::create(&dir, false)?;
-    // A limit that this machine lacks was told when the pod began.
+    // Unavailable limits were already reported when the pod started.
     let _ = cgroup::limit(&dir, &c.resources);
     if filtered { device_filter(pod, c) } else { Ok(()) }
 }
 
-fn listen(spec: &PodSpec, held: &Held) -> Result<OwnedFd> {
+fn listen(spec: &PodSpec, resources: &PodResources) -> Result<OwnedFd> {
     let fail = |op| move |e| Error::sys(op, spec.dir.join(SOCKET_NAME).display(), e);
-    // What a shim before us left.
-    match rustix::fs::unlinkat(&held.dir, SOCKET_NAME, rustix::fs::AtFlags::empty()) {
+    // An earlier shim may have left its socket.
+    match rustix::fs::unlinkat(&resources.dir, SOCKET_NAME, rustix::fs::AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(e) => return Err(fail("unlink")(e)),
     }

@@ -1,4 +1,4 @@
-//! The loop that does what the core says, and tells the core what happened. It decides nothing.
+//! The shim's event loop: executes the core's actions and feeds it events.
 
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -6,17 +6,17 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{Mode, OFlags};
 
-use super::checks::Connecting;
+use super::checks::PendingCheck;
 use super::client::STATUS_NAME;
 use super::container::Container;
-use super::core::{CHECKS, Input, Output, Supervisor, Which};
-use super::join::Joined;
+use super::core::{CHECKS, Input, Output, ProbeKind, Supervisor};
+use super::join::ExecProcess;
 use super::server::{Client, accept};
-use super::streams::{Attached, Dialing, READS_MAX};
+use super::streams::{AttachedClient, PendingDial, READS_MAX};
 use super::wire::{self, Condition, ContainerStatus, Exit, PodPhase, PodStatus, Remark, Reply};
 use crate::cgroup;
 use crate::error::Result;
-use crate::launch::{Empty, Holder, Step, Volumes};
+use crate::launch::{EmptyNamespace, PauseProcess, Step, Volumes};
 use crate::log::Stream;
 use crate::pod::PodSpec;
 use crate::userns::IdMap;
@@ -24,18 +24,19 @@ use crate::userns::IdMap;
 /// A stopped pod's shim ends by itself after this time without a client. Its status is on disk.
 const LINGER_US: u64 = 30_000_000;
 
-/// What the pod was given, and what the shim keeps open for it.
-pub(super) struct Held {
-    /// SIGTERM, which means: stop the pod and end. A node that is shut down sends it to all.
+/// The descriptors that the shim keeps open for its pod.
+pub(super) struct PodResources {
+    /// A signalfd for SIGTERM, which stops the pod and ends the shim. A node sends it to all shims
+    /// at shutdown.
     pub(super) terminate: OwnedFd,
     pub(super) dir: OwnedFd,
-    /// Says that this directory has a shim.
+    /// The lock on the pod's directory.
     pub(super) _lock: OwnedFd,
     pub(super) netns: Option<OwnedFd>,
     pub(super) tun: Option<OwnedFd>,
     pub(super) userns: Option<(OwnedFd, IdMap)>,
     pub(super) volumes: Option<Volumes>,
-    pub(super) empty: Empty,
+    pub(super) empty: EmptyNamespace,
     /// The namespaces that the shim has left, for hooks; empty if the pod has none.
     pub(super) host_namespaces: Vec<OwnedFd>,
     /// The containers' cgroups have their device filters.
@@ -46,30 +47,30 @@ pub(super) struct Held {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     Client { client: u64, exec: u64 },
-    Check(usize, Which),
+    Check(usize, ProbeKind),
 }
 
 pub(super) struct Shell {
     pub(super) spec: PodSpec,
-    pub(super) held: Held,
+    pub(super) resources: PodResources,
     listener: OwnedFd,
     pub(super) clients: Vec<Client>,
     next_client: u64,
     supervisor: Supervisor,
     pub(super) containers: Vec<Container>,
     /// PID 1 of the pod, when its containers share a PID namespace.
-    pub(super) holder: Option<Holder>,
-    pub(super) joined: Vec<Joined>,
+    pub(super) pause: Option<PauseProcess>,
+    pub(super) joined: Vec<ExecProcess>,
     pub(super) next_exec: u64,
-    pub(super) checks: Vec<Connecting>,
-    pub(super) attached: Vec<Attached>,
-    pub(super) dialing: Vec<Dialing>,
+    pub(super) checks: Vec<PendingCheck>,
+    pub(super) attached: Vec<AttachedClient>,
+    pub(super) dialing: Vec<PendingDial>,
     pub(super) conditions: Vec<Condition>,
     epoch: Instant,
     stopped_at_us: Option<u64>,
     /// All containers have ended, but hooks are still running.
     pub(super) stop_deferred: bool,
-    /// By SIGTERM: nobody needs to say `quit`.
+    /// After SIGTERM the shim exits without waiting for `quit`.
     terminated: bool,
     pub(super) quit: bool,
 }
@@ -86,17 +87,17 @@ enum Token {
     JoinedErrors(usize),
     JoinedEnded(usize),
     Check(usize),
-    CheckOutput(usize, Which),
-    Dialing(usize),
+    CheckOutput(usize, ProbeKind),
+    PendingDial(usize),
 }
 
 #[derive(Default)]
-struct Watched<'a> {
+struct PollSet<'a> {
     tokens: Vec<Token>,
     fds: Vec<PollFd<'a>>,
 }
 
-impl<'a> Watched<'a> {
+impl<'a> PollSet<'a> {
     fn add(&mut self, token: Token, fd: BorrowedFd<'a>, events: PollFlags) {
         self.tokens.push(token);
         self.fds.push(PollFd::from_borrowed_fd(fd, events));
@@ -106,7 +107,7 @@ impl<'a> Watched<'a> {
 impl Shell {
     pub(super) fn new(
         spec: PodSpec,
-        held: Held,
+        resources: PodResources,
         listener: OwnedFd,
         spawner: OwnedFd,
         conditions: Vec<Condition>,
@@ -124,11 +125,11 @@ impl Shell {
             supervisor,
             containers,
             spec,
-            held,
+            resources,
             listener,
             clients: vec![Client::new(0, spawner)],
             next_client: 1,
-            holder: None,
+            pause: None,
             joined: Vec::new(),
             next_exec: 0,
             checks: Vec::new(),
@@ -147,10 +148,10 @@ impl Shell {
         u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Until the pod is over and nobody wants to know any more.
+    /// Runs until the pod has stopped and no client needs the shim any more.
     pub(super) fn run(mut self) {
         for condition in self.conditions.clone() {
-            self.tell(&Reply::Condition(condition));
+            self.broadcast(&Reply::Condition(condition));
         }
         self.feed(Input::Start);
         while !self.quit {
@@ -165,7 +166,7 @@ impl Shell {
         self.clean_up();
     }
 
-    /// Gives the core an input and does what it says; that may make further inputs.
+    /// Feeds the core an input and executes its actions, which may produce further inputs.
     pub(super) fn feed(&mut self, input: Input) {
         let mut inputs = std::collections::VecDeque::from([input]);
         let mut out = Vec::new();
@@ -191,54 +192,54 @@ impl Shell {
                     return Some(Input::LaunchFailed(i));
                 }
             }
-            Output::Signal(i, signal) => self.ask_to_end(i, signal),
+            Output::Signal(i, signal) => self.send_stop_signal(i, signal),
             Output::Kill(i) => return self.kill(i),
-            Output::Check(i, which) => return self.begin_check(i, which),
-            Output::CancelCheck(i, which) => self.cancel_check(i, which),
-            Output::CheckTimedOut(i, which) => self.check_timed_out(i, which),
-            Output::NotReady(i, which) => self.tell_unready(i, which),
+            Output::Check(i, probe_kind) => return self.begin_check(i, probe_kind),
+            Output::CancelCheck(i, probe_kind) => self.cancel_check(i, probe_kind),
+            Output::CheckTimedOut(i, probe_kind) => self.check_timed_out(i, probe_kind),
+            Output::NotReady(i, probe_kind) => self.report_unready(i, probe_kind),
             Output::Started(i) => {
                 let reply = Reply::Started {
                     container: self.name(i),
                     pid: self.pid(i),
                     restarts: self.supervisor.restarts(i),
                 };
-                self.tell(&reply);
+                self.broadcast(&reply);
             }
             Output::Ready { container, ready, pod_ready } => {
                 if ready {
                     self.forget_unready(container);
                 }
                 let container = self.name(container);
-                self.tell(&Reply::Ready { container, ready, pod_ready });
+                self.broadcast(&Reply::Ready { container, ready, pod_ready });
             }
-            Output::Primary(primary) => self.tell(&Reply::Primary(primary)),
+            Output::Primary(primary) => self.broadcast(&Reply::Primary(primary)),
             Output::Exited { container: i, exit, restart_in_ms } => {
                 let container = self.name(i);
                 if let Some(text) = self.last_line(i, exit) {
-                    self.tell(&Reply::LastLine { container: container.clone(), text });
+                    self.broadcast(&Reply::LastLine { container: container.clone(), text });
                 }
-                self.tell(&Reply::Exited { container, exit, restart_in_ms });
+                self.broadcast(&Reply::Exited { container, exit, restart_in_ms });
             }
             Output::Failed { container: i, retry_in_ms } => {
                 let failure = self.containers.get(i).and_then(|c| c.last_failure.clone());
                 let (step, errno, text) = failure.unwrap_or((Step::Clone, 0, String::new()));
                 let container = self.name(i);
-                self.tell(&Reply::Failed { container, step, errno, text, retry_in_ms });
+                self.broadcast(&Reply::Failed { container, step, errno, text, retry_in_ms });
             }
             Output::IgnoredStopSignal { container: i, grace_ms } => {
                 let signal = self.spec.containers.get(i).map_or(libc::SIGTERM, |c| c.stop.signal);
                 self.remark(i, Remark::IgnoredStopSignal { signal, grace_ms });
             }
-            Output::Unhealthy(i, which) => {
-                let (container, text) = (self.name(i), self.check_words(i, which));
-                self.tell(&Reply::Unhealthy { container, text });
+            Output::Unhealthy(i, probe_kind) => {
+                let (container, text) = (self.name(i), self.describe_check(i, probe_kind));
+                self.broadcast(&Reply::Unhealthy { container, text });
             }
-            Output::Late(i) => {
+            Output::DeadlineExceeded(i) => {
                 let ms = self.spec.containers.get(i).and_then(|c| c.deadline_ms).unwrap_or(0);
-                let text = format!("it was not done within its deadline of {} s", ms / 1000);
+                let text = format!("it did not finish within its deadline of {} s", ms / 1000);
                 let container = self.name(i);
-                self.tell(&Reply::Unhealthy { container, text });
+                self.broadcast(&Reply::Unhealthy { container, text });
             }
             Output::Stopped => self.finish_stop(),
         }
@@ -252,12 +253,12 @@ impl Shell {
             return;
         }
         self.stopped_at_us = Some(self.now_us());
-        self.tell(&Reply::Stopped);
+        self.broadcast(&Reply::Stopped);
         self.save_status();
         self.quit |= self.terminated;
     }
 
-    /// What a container said last, if it failed and was not only asked to end.
+    /// A container's last output line, if it failed for another reason than its stop signal.
     fn last_line(&self, i: usize, exit: Exit) -> Option<String> {
         let stop = self.spec.containers.get(i)?.stop.signal;
         let failed = !exit.success() && exit.shell_code() != 128 + stop;
@@ -267,10 +268,10 @@ impl Shell {
 
     pub(super) fn remark(&mut self, i: usize, remark: Remark) {
         let container = self.name(i);
-        self.tell(&Reply::Remark { container, remark });
+        self.broadcast(&Reply::Remark { container, remark });
     }
 
-    /// Waits for something to happen or to be due.
+    /// Blocks until an event or the next deadline.
     fn wait(&mut self) -> Vec<(Token, PollFlags)> {
         let now = self.now_us();
         let linger = self.stopped_at_us.map(|at| at + LINGER_US);
@@ -290,18 +291,19 @@ impl Shell {
         ready.filter(|(_, events)| !events.is_empty()).collect()
     }
 
-    /// What is waited for. Reports come before ends, so that a program that is short is seen to have run.
+    /// The descriptors to poll. Launch reports precede exits, so that a short-lived program is seen
+    /// to have started.
     fn watched(&self) -> (Vec<Token>, Vec<PollFd<'_>>) {
-        let mut watched = Watched::default();
+        let mut watched = PollSet::default();
         let mut add = |token, fd, events| watched.add(token, fd, events);
-        add(Token::Terminate, self.held.terminate.as_fd(), PollFlags::IN);
+        add(Token::Terminate, self.resources.terminate.as_fd(), PollFlags::IN);
         add(Token::Listener, self.listener.as_fd(), PollFlags::IN);
         for (i, c) in self.clients.iter().enumerate() {
             add(Token::Client(i), c.socket.as_fd(), c.events());
         }
         for (i, c) in self.containers.iter().enumerate() {
             if let Some(p) = &c.process {
-                if p.told.is_some() {
+                if p.error_context.is_some() {
                     add(Token::Errors(i), p.launched.errors.as_fd(), PollFlags::IN);
                 }
                 add(Token::Ended(i), p.launched.pidfd.as_fd(), PollFlags::IN);
@@ -316,14 +318,14 @@ impl Shell {
             }
         }
         for (i, c) in self.containers.iter().enumerate() {
-            for (which, output) in CHECKS.into_iter().zip(&c.checks.outputs) {
+            for (probe_kind, output) in CHECKS.into_iter().zip(&c.checks.outputs) {
                 if let Some(output) = output {
-                    add(Token::CheckOutput(i, which), output.read.as_fd(), PollFlags::IN);
+                    add(Token::CheckOutput(i, probe_kind), output.read.as_fd(), PollFlags::IN);
                 }
             }
         }
         for (k, j) in self.joined.iter().enumerate() {
-            if j.told.is_some() {
+            if j.error_context.is_some() {
                 add(Token::JoinedErrors(k), j.launched.errors.as_fd(), PollFlags::IN);
             }
             add(Token::JoinedEnded(k), j.launched.pidfd.as_fd(), PollFlags::IN);
@@ -332,7 +334,7 @@ impl Shell {
             add(Token::Check(k), c.check.as_fd(), c.check.events());
         }
         for (k, d) in self.dialing.iter().enumerate() {
-            add(Token::Dialing(k), d.socket.as_fd(), PollFlags::OUT);
+            add(Token::PendingDial(k), d.socket.as_fd(), PollFlags::OUT);
         }
         (watched.tokens, watched.fds)
     }
@@ -354,20 +356,20 @@ impl Shell {
             Token::JoinedErrors(k) => self.joined_reported(k),
             Token::JoinedEnded(k) => self.joined_ended(k),
             Token::Check(k) => self.check_ready(k),
-            Token::CheckOutput(i, which) => self.check_wrote(i, which),
-            Token::Dialing(k) => self.dialed(k),
+            Token::CheckOutput(i, probe_kind) => self.check_wrote(i, probe_kind),
+            Token::PendingDial(k) => self.dialed(k),
         }
     }
 
     fn terminate(&mut self) {
         let mut info = [0u8; 128];
-        let _ = rustix::io::read(&self.held.terminate, &mut info);
+        let _ = rustix::io::read(&self.resources.terminate, &mut info);
         self.terminated = true;
         self.quit |= self.stopped();
         self.feed(Input::Stop { grace_ms: None });
     }
 
-    /// Forgets what ended during the last round; indices of tokens are valid within one.
+    /// Removes the entries that ended in this round. Until then the indices in tokens stay valid.
     fn sweep(&mut self) {
         let gone: Vec<u64> = self.clients.iter().filter(|c| c.gone).map(Client::id).collect();
         for id in gone {
@@ -404,15 +406,17 @@ impl Shell {
         self.supervisor.primary()
     }
 
-    /// For an agent that comes when the shim has gone.
+    /// Saves the status for an agent that arrives after the shim has exited.
     fn save_status(&self) {
         let Ok(bytes) = wire::encode(&self.status()) else { return };
         let fresh = "status.new";
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
-        let written = rustix::fs::openat(&self.held.dir, fresh, flags, Mode::from_raw_mode(0o600))
-            .and_then(|fd| rustix::io::write(&fd, &bytes));
+        let written =
+            rustix::fs::openat(&self.resources.dir, fresh, flags, Mode::from_raw_mode(0o600))
+                .and_then(|fd| rustix::io::write(&fd, &bytes));
         if written.is_ok() {
-            let _ = rustix::fs::renameat(&self.held.dir, fresh, &self.held.dir, STATUS_NAME);
+            let _ =
+                rustix::fs::renameat(&self.resources.dir, fresh, &self.resources.dir, STATUS_NAME);
         }
     }
 
@@ -426,7 +430,7 @@ impl Shell {
         if over && self.clients.is_empty() {
             self.quit = true;
         } else if over {
-            // Somebody is still there: ask again later.
+            // A client is still connected, so check again later.
             self.stopped_at_us = Some(self.now_us());
         }
     }
@@ -434,9 +438,9 @@ impl Shell {
     /// The directory and the logs stay: they are the agent's.
     fn clean_up(&mut self) {
         let name = super::client::SOCKET_NAME;
-        let _ = rustix::fs::unlinkat(&self.held.dir, name, rustix::fs::AtFlags::empty());
+        let _ = rustix::fs::unlinkat(&self.resources.dir, name, rustix::fs::AtFlags::empty());
         if let Some(pod) = &self.spec.cgroup {
-            // What was killed last may still be on its way out.
+            // Killed processes may still be exiting.
             let _ = cgroup::clear(pod);
         }
     }

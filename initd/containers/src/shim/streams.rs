@@ -1,4 +1,4 @@
-//! What goes in and out of containers: output into logs and to who is attached, input, connections to ports.
+//! Container IO: output to logs and attached clients, standard input, and port forwarding.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -22,16 +22,16 @@ const DIALING_MAX: usize = 32;
 /// A connection within the pod that takes longer is given up.
 const DIAL_US: u64 = 5_000_000;
 
-/// A client that sees what a container writes.
-pub(super) struct Attached {
+/// A client that receives a container's output.
+pub(super) struct AttachedClient {
     client: u64,
     pub(super) container: usize,
     /// Write ends; they do not block.
     output: [Option<OwnedFd>; 2],
 }
 
-impl Attached {
-    /// What does not fit is missed; who has closed its end is forgotten.
+impl AttachedClient {
+    /// Copies output to the client, dropping what does not fit. A closed pipe is removed.
     fn take(&mut self, stream: Stream, bytes: &[u8]) {
         let Some(slot) = self.output.get_mut(stream as usize) else { return };
         let written = slot.as_ref().map(|fd| rustix::io::write(fd, bytes));
@@ -41,13 +41,13 @@ impl Attached {
     }
 }
 
-/// A connection on its way.
-pub(super) struct Dialing {
+/// A port-forwarding connection that is being established.
+pub(super) struct PendingDial {
     client: u64,
     connect: u64,
     port: u16,
     pub(super) socket: OwnedFd,
-    /// Where to ask if nobody answers there, the last one first.
+    /// The addresses to try if this one fails, in reverse order.
     others: Vec<SocketAddr>,
     pub(super) until_us: u64,
 }
@@ -58,7 +58,7 @@ impl Shell {
         self.drain(i, stream, reads);
         let Some(c) = self.containers.get_mut(i) else { return };
         if c.log.as_ref().is_some_and(|log| log.dropped > 0)
-            && !std::mem::replace(&mut c.told_of_drops, true)
+            && !std::mem::replace(&mut c.reported_drops, true)
         {
             self.remark(i, Remark::LogDropped);
         }
@@ -93,7 +93,7 @@ impl Shell {
     pub(super) fn attach_to(&mut self, client: u64, container: String) {
         if let Err((errno, text)) = self.try_attach(client, &container) {
             let (errno, text) = (errno.raw_os_error(), text.to_owned());
-            self.tell_one(client, Reply::AttachFailed { container, errno, text });
+            self.send_to(client, Reply::AttachFailed { container, errno, text });
         }
     }
 
@@ -118,15 +118,15 @@ impl Shell {
             Reply::Attached { container: container.to_owned(), input: input.is_some(), terminal };
         let fds: Vec<BorrowedFd<'_>> =
             input.iter().chain([&out_read]).chain(&err_read).map(|fd| fd.as_fd()).collect();
-        // One that does not take it now is not there to be told anything.
+        // A client that cannot take the reply now gets no error either.
         if self.hand_over(client, &reply, &fds) {
             let output = [Some(out_write), err_write];
-            self.attached.push(Attached { client, container: i, output });
+            self.attached.push(AttachedClient { client, container: i, output });
         }
         Ok(())
     }
 
-    /// Whoever is attached may still have it open.
+    /// Closes the shim's end; attached clients may still hold theirs.
     pub(super) fn close_stdin(&mut self, container: &str) {
         let found = self.spec.containers.iter().position(|c| c.name == container);
         if let Some(c) = found.and_then(|i| self.containers.get_mut(i)) {
@@ -134,8 +134,8 @@ impl Shell {
         }
     }
 
-    /// Connects to a port of the pod for a client: on its own addresses, as others do, else on the loopback, where debuggers and
-    /// consoles listen.
+    /// Connects to a port of the pod for a client. It tries the pod's addresses, then loopback,
+    /// where debuggers and consoles listen.
     pub(super) fn dial(&mut self, client: u64, connect: u64, port: u16) {
         let until_us = self.now_us().saturating_add(DIAL_US);
         let local = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
@@ -149,7 +149,7 @@ impl Shell {
         };
         match begun {
             Ok(socket) => {
-                self.dialing.push(Dialing { client, connect, port, socket, others, until_us });
+                self.dialing.push(PendingDial { client, connect, port, socket, others, until_us });
             }
             Err(e) => self.dial_failed(client, connect, port, e),
         }
@@ -157,10 +157,11 @@ impl Shell {
 
     fn dial_failed(&mut self, client: u64, connect: u64, port: u16, e: Errno) {
         let text = format!("connect to port {port} of the pod: {}", std::io::Error::from(e));
-        self.tell_one(client, Reply::ConnectFailed { connect, errno: e.raw_os_error(), text });
+        self.send_to(client, Reply::ConnectFailed { connect, errno: e.raw_os_error(), text });
     }
 
-    /// A connection has been made, or refused. Indices are valid within one round, so it is forgotten later.
+    /// Handles a finished connection attempt. The entry is removed later, so that indices stay
+    /// valid within the round.
     pub(super) fn dialed(&mut self, k: usize) {
         let Some(d) = self.dialing.get_mut(k).filter(|d| d.until_us > 0) else { return };
         let mut answer = match rustix::net::sockopt::socket_error(&d.socket) {
@@ -190,7 +191,7 @@ impl Shell {
         }
     }
 
-    /// Forgets connections that are done, and gives up those that take too long.
+    /// Removes finished attempts and fails those that have timed out.
     pub(super) fn dialing_due(&mut self) {
         if self.dialing.is_empty() {
             return;
@@ -208,7 +209,7 @@ impl Shell {
         }
     }
 
-    /// A client is gone.
+    /// Drops the streams of a disconnected client.
     pub(super) fn forget_streams(&mut self, client: u64) {
         self.attached.retain(|a| a.client != client);
         self.dialing.retain(|d| d.client != client);

@@ -1,8 +1,9 @@
-//! The messages between shim and client: one `SOCK_SEQPACKET` message each, a version byte and postcard.
+//! The messages between shim and client: one `SOCK_SEQPACKET` message each, a version byte and
+//! postcard.
 //!
-//! An old shim must serve a new agent and the other way round, so variants are only ever appended and an
-//! unknown one is answered by [`Reply::Unsupported`] or ignored. File descriptors travel beside a message
-//! by `SCM_RIGHTS`.
+//! An old shim must serve a new agent and the other way round, so variants are only ever appended
+//! and an unknown one is answered by [`Reply::Unsupported`] or ignored. File descriptors travel
+//! beside a message by `SCM_RIGHTS`.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,10 +18,11 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Most descriptors beside a message.
 pub(crate) const FDS_MAX: usize = 5;
 
-/// What a client asks.
+/// A message from a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The first message to a fresh shim; descriptors: spec memfd, locked directory, then those named here.
+    /// The first message to a fresh shim; descriptors: spec memfd, locked directory, then those
+    /// named here.
     Launch { netns: bool, tun: bool, userns: Option<IdMap> },
     /// Answered by [`Reply::Status`].
     Status,
@@ -38,17 +40,18 @@ pub enum Request {
     ExecKill(u64),
     /// As `Exec`, on a new terminal of the container.
     ExecTerminal(u64, ExecSpec),
-    /// The input and output of a container's program: answered by [`Reply::Attached`] and the descriptors.
+    /// The input and output of a container's program: answered by [`Reply::Attached`] and the
+    /// descriptors.
     AttachTo { container: String },
     /// The end of a container's input, once nobody else has it open.
     CloseStdin { container: String },
     /// A TCP connection to a port of the pod: answered by [`Reply::Connected`] and its descriptor.
     Connect { connect: u64, port: u16 },
-    /// Of the terminals that `ExecTerminal` makes for this client from now on.
+    /// The size of terminals that `ExecTerminal` creates for this client from now on.
     TerminalSize { columns: u16, rows: u16 },
 }
 
-/// What a shim says.
+/// A message from a shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     Status(PodStatus),
@@ -123,7 +126,7 @@ pub enum Reply {
         errno: i32,
         text: String,
     },
-    /// Nobody waits for it. Of an end, or of a stop that is killed, it comes before [`Reply::Exited`].
+    /// Unsolicited. A remark about an exit or a kill precedes [`Reply::Exited`].
     Remark {
         container: String,
         remark: Remark,
@@ -133,10 +136,10 @@ pub enum Reply {
         container: String,
         text: String,
     },
-    /// Whether the pod says that it is the one that writes; after each status of a pod that is asked.
+    /// Whether the pod is the primary. It follows each status of a pod with that probe.
     Primary(bool),
-    /// What a container's `ready` or `start` probe got, while it is not ready: when that changes, at growing intervals; and after
-    /// each status.
+    /// The failing result of a container's `ready` or `start` probe. It is sent when it changes, at
+    /// growing intervals, and after each status.
     NotReady {
         container: String,
         text: String,
@@ -156,58 +159,45 @@ pub enum Remark {
     },
     /// Its program ended and left processes, which end with it.
     LeftOthers,
-    /// Output was dropped: it writes faster than its log policy lets through, or the disk is full. Told once.
+    /// Output was dropped, because it exceeds the log's rate limit or the disk is full. It is
+    /// reported once.
     LogDropped,
 }
 
-/// Something that the machine could not give.
+/// A feature that the machine lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Condition {
     /// The root file system cannot be idmapped: the container runs without a user namespace.
-    NoIdmap {
-        container: String,
-        /// What the kernel said.
-        errno: i32,
-    },
+    NoIdmap { container: String, errno: i32 },
     /// A bind mount shows its host owners (as `nobody`).
-    BindNotMapped {
-        container: String,
-        target: String,
-        /// What the kernel said.
-        errno: i32,
-    },
+    BindNotMapped { container: String, target: String, errno: i32 },
     /// No cgroup: the pod is stopped by its PID namespaces and has no limits.
     NoCgroup {
-        /// Where it was to be.
         path: String,
-        /// What the kernel said; 0 when the caller gave none.
+        /// 0 if the caller gave no cgroup.
         errno: i32,
     },
     /// A limit was asked for and its controller or file is not there.
     NoLimit {
-        /// Which; empty for the pod's own.
+        /// Empty for a limit of the pod as a whole.
         container: String,
         /// The file, `memory.max` for example.
         file: String,
-        /// What the kernel said.
         errno: i32,
     },
-    /// The node may not give what is asked: a lower `oom_score_adj`.
-    NotPermitted {
-        container: String,
-        what: String,
-        /// What the kernel said.
-        errno: i32,
-    },
-    /// The caller gave no user namespace: root inside is root outside, with the capabilities of the spec.
+    /// The node lacks the privilege for a setting: a lower `oom_score_adj`.
+    NotPermitted { container: String, what: String, errno: i32 },
+    /// The caller gave no user namespace: root inside is root outside, with the capabilities of the
+    /// spec.
     NoUserns,
     /// The container runs without a system call filter, as its spec asks.
     Unconfined { container: String },
-    /// No device filter on the container's cgroup: what keeps it from other devices is that it has no nodes of them.
+    /// The container's cgroup has no device filter, so only the absence of nodes keeps it from
+    /// other devices.
     NoDeviceFilter {
         container: String,
-        /// What the kernel said; 0 without a cgroup.
+        /// 0 without a cgroup.
         errno: i32,
     },
 }
@@ -230,14 +220,14 @@ impl Exit {
         self.code == Some(0) && !self.oom
     }
 
-    /// As a shell says it: the code, or 128 + signal.
+    /// The exit code as a shell reports it: the code, or 128 + signal.
     #[must_use]
     pub fn shell_code(self) -> i32 {
         self.code.or(self.signal.map(|s| 128 + s)).unwrap_or(255)
     }
 }
 
-/// Where the pod is.
+/// The phase of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PodPhase {
     /// Init containers run, or main ones have not all been started once.
@@ -250,7 +240,7 @@ pub enum PodPhase {
     Stopped,
 }
 
-/// Where a container is.
+/// The state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerState {
     Waiting,
@@ -292,13 +282,12 @@ pub struct PodStatus {
     pub id: String,
     /// The shim's PID in its own PID namespace.
     pub shim_pid: u32,
-    /// Where the pod is.
     pub phase: PodPhase,
     /// All main containers run and are ready.
     pub ready: bool,
     /// In the order of the spec.
     pub containers: Vec<ContainerStatus>,
-    /// What the machine could not give.
+    /// The features that the machine lacks.
     pub conditions: Vec<Condition>,
 }
 
@@ -334,7 +323,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Option<T
 mod tests {
     use super::*;
 
-    /// What a later version might ask: one more variant.
+    /// The requests of a newer version, with one more variant.
     #[derive(Serialize)]
     enum Later {
         _A,
@@ -355,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_says_is_not_understood_and_does_no_harm() {
+    fn messages_of_a_newer_version_are_ignored() {
         let bytes = encode(&Later::New { words: vec!["x".into()] }).expect("small");
         assert_eq!(decode::<Request>(&bytes), Ok(None));
         let mut other = encode(&Request::Status).expect("small");
@@ -365,21 +354,21 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_too_large_is_refused_by_who_sends_it() {
+    fn an_oversized_message_is_rejected_by_the_encoder() {
         let text = "x".repeat(MESSAGE_BYTES_MAX);
         assert!(encode(&Reply::Unhealthy { container: String::new(), text }).is_err());
     }
 
     proptest::proptest! {
         #[test]
-        fn rubbish_is_never_more_than_not_understood(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = decode::<Request>(&bytes);
             let _ = decode::<Reply>(&bytes);
             let _ = decode::<PodStatus>(&bytes);
         }
 
         #[test]
-        fn requests_come_back_as_they_were(id: u64, words: Vec<String>, grace: Option<u32>) {
+        fn requests_round_trip(id: u64, words: Vec<String>, grace: Option<u32>) {
             let exec = ExecSpec {
                 container: "c".into(),
                 argv: words,

@@ -1,9 +1,10 @@
-//! A process that has done what every shim does first, and of which each shim is a copy.
+//! The zygote: a pre-initialised process from which shims are forked.
 //!
-//! Executing a static program costs a launch about a millisecond: a new address space, relocations, what the C library asks the
-//! processor (each CPUID leaves a virtual machine), the runtime's start. A copy of a process that has this behind it, has one
-//! thread and little memory costs a tenth. The zygote holds no secret and parses nothing but its agent's short messages; it
-//! ends with its agent's end of the socket. Its copies are the agent's children (`CLONE_PARENT`), as executed shims are.
+//! Executing a static program costs about a millisecond: a new address space, relocations, libc's
+//! CPUID probing (each a VM exit) and runtime start-up. Forking a small, single-threaded process
+//! costs a tenth of that. The zygote holds no secrets, parses only its agent's short messages, and
+//! exits when the agent closes the socket. Its forks are the agent's children (`CLONE_PARENT`),
+//! like executed shims.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
@@ -23,34 +24,36 @@ use crate::error::{Error, Result};
 use crate::pod::PodSpec;
 use crate::sys::{self, Strings};
 
-/// How long an answer of a zygote may take; one that does not answer is replaced.
+/// A zygote that does not answer within this time is replaced.
 const ANSWER_WAIT: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 /// Longest message between the two.
 const MESSAGE_BYTES_MAX: usize = 256;
 /// First word of a zygote, and of a shim.
 const ZYGOTE_NAME: &str = "quelea-zygote";
 const SHIM_NAME: &str = "quelea-shim";
-/// What a zygote has where a shim has its pod's id: room for one of the longest. No id begins so.
+/// The zygote's placeholder for the pod id in its command line. It is as long as the longest id,
+/// and no id starts like it.
 const ROOM: &str = concat!(
     "----------------------------------------------------------------",
     "----------------------------------------------------------------"
 );
 
-/// What an agent asks. Descriptors: the shim's end of its first connection, then its cgroup.
+/// The agent's request. Its descriptors are the shim's end of the first connection, then its
+/// cgroup.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Fork {
-    /// Of the pod, for `ps`.
+    /// The pod's id, for `ps`.
     id: String,
     cgroup: bool,
 }
 
-/// The answer. Descriptor, unless `errno` is one: the shim's pidfd.
+/// The reply. On success it carries the shim's pidfd.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Forked {
+struct ForkReply {
     errno: i32,
 }
 
-/// The agent's end: starts shims by copying a process that it keeps, or by executing one where that cannot be.
+/// The agent's end. It starts shims by forking the zygote, and executes them if that fails.
 #[derive(Debug)]
 pub struct Zygote {
     exe: PathBuf,
@@ -58,7 +61,8 @@ pub struct Zygote {
 }
 
 impl Zygote {
-    /// One that copies `exe shim`. Without the process (no memory, say) each shim is executed, and the next one tries again.
+    /// Starts a zygote from `exe shim`. If that fails (for lack of memory, say), shims are
+    /// executed, and each spawn tries again.
     #[must_use]
     pub fn new(exe: &Path) -> Self {
         Self { exe: exe.to_owned(), process: Process::start(exe).ok() }
@@ -67,12 +71,12 @@ impl Zygote {
     /// As [`Shim::spawn`].
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Shim::spawn`].
     pub fn spawn(&mut self, spec: &PodSpec, fds: PodFds<'_>) -> Result<Shim> {
         Shim::spawn_with(spec, fds, |socket| self.fork(spec, socket))
     }
 
-    /// The zygote's PID, while there is one: for those who count its time.
+    /// The zygote's PID, if it runs, for benchmarks.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().and_then(|p| sys::pid_of(p.pidfd.as_fd()))
@@ -84,7 +88,7 @@ impl Zygote {
         }
         let cgroup = shim_cgroup(spec)?;
         if let Some(process) = &self.process {
-            match process.ask(&spec.id, &socket, cgroup.as_ref()) {
+            match process.request_fork(&spec.id, &socket, cgroup.as_ref()) {
                 Ok(Ok(pidfd)) => return Ok(pidfd),
                 Ok(Err(e)) => return Err(Error::sys("clone the shim of", &spec.id, e)),
                 Err(_) => self.process = None,
@@ -107,8 +111,8 @@ impl Process {
         Ok(Self { socket, pidfd })
     }
 
-    /// The outer error: this process is of no use. The inner: it could not clone.
-    fn ask(
+    /// An outer error means that the zygote is unusable, an inner one that its clone failed.
+    fn request_fork(
         &self,
         id: &str,
         socket: &OwnedFd,
@@ -130,7 +134,7 @@ impl Process {
             }
         };
         let bytes = buffer.get(..n).unwrap_or_default();
-        let answer = wire::decode::<Forked>(bytes)?.ok_or_else(|| fail(Errno::PROTO))?;
+        let answer = wire::decode::<ForkReply>(bytes)?.ok_or_else(|| fail(Errno::PROTO))?;
         match (answer.errno, fds.into_iter().next()) {
             (0, Some(pidfd)) => Ok(Ok(pidfd)),
             (0, None) => Err(fail(Errno::PROTO)),
@@ -146,8 +150,8 @@ impl Drop for Process {
     }
 }
 
-/// Executes a shim or a zygote. The former is in its cgroup from its first instruction: moving it there later takes the
-/// kernel milliseconds (a grace period of all CPUs).
+/// Executes a shim or a zygote. A shim starts inside its cgroup, because moving it later takes
+/// milliseconds (an RCU grace period).
 fn execute(
     exe: &Path,
     words: [&str; 3],
@@ -179,19 +183,19 @@ fn shim_cgroup(spec: &PodSpec) -> Result<Option<OwnedFd>> {
     Ok(Some(fd))
 }
 
-/// Whether this process was executed to be one.
+/// Whether this process was started as a zygote.
 pub(super) fn is_zygote() -> bool {
     std::env::args_os().nth(2).is_some_and(|word| word == ROOM)
 }
 
-/// Makes shims until the agent has gone. `shim` is what each of them does to its end, with its copy of `common`; its result
-/// is its exit code.
+/// Forks shims until the agent is gone. Each runs `shim` with its copy of `common`, and exits with
+/// the result.
 pub(super) fn run<T>(
     agent: &OwnedFd,
     common: Option<T>,
     shim: impl Fn(OwnedFd, Option<T>) -> i32,
 ) -> Result<()> {
-    // Taken by each child out of its own copy of this memory, never here.
+    // Only the children take this, each from its own copy of the memory.
     let mut common = common;
     let title = sys::Title::find();
     let fail = |e| Error::sys("serve", "agent", e);
@@ -205,7 +209,7 @@ pub(super) fn run<T>(
         };
         let bytes = buffer.get(..n).unwrap_or_default();
         let made = fork(bytes, fds, |id, socket| {
-            // An agent that waits for its zygote's end must not wait for this.
+            // Otherwise the agent would not notice the zygote's exit while this shim lives.
             sys::close_raw(agent.as_raw_fd());
             if let Some(title) = &title {
                 title.set([SHIM_NAME, "shim", id]);
@@ -215,7 +219,7 @@ pub(super) fn run<T>(
         let errno = made.as_ref().err().map_or(0, |e| e.raw_os_error());
         let pidfd = made.ok();
         let pass: Vec<_> = pidfd.iter().map(|fd| fd.as_fd()).collect();
-        let answer = wire::encode(&Forked { errno })?;
+        let answer = wire::encode(&ForkReply { errno })?;
         send_with_fds(agent.as_fd(), &answer, &pass).map_err(fail)?;
     }
 }
@@ -248,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_fit_and_come_back() {
+    fn messages_fit_and_round_trip() {
         let ask = Fork { id: "x".repeat(128), cgroup: true };
         let bytes = wire::encode(&ask).expect("small");
         assert!(bytes.len() <= MESSAGE_BYTES_MAX && ROOM.len() >= 128);
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused_without_a_process() {
+    fn a_malformed_request_is_rejected_without_forking() {
         for bytes in [&b""[..], b"\x01", b"\x07abc", b"\x01\x05ab"] {
             let made = fork(bytes, Vec::new(), |_, _| unreachable!("no process"));
             assert_eq!(made.map(drop), Err(Errno::PROTO), "{bytes:?}");

@@ -14,7 +14,8 @@ const BPF_PROG_QUERY: c_int = 16;
 const BPF_F_ALLOW_OVERRIDE: u32 = 1;
 
 fn bpf<T>(command: c_int, attr: &T) -> Result<c_long> {
-    // SAFETY: the kernel reads `size` bytes of a structure that is laid out as `union bpf_attr` is for this command.
+    // SAFETY: the kernel reads `size` bytes of a structure that is laid out as `union bpf_attr` is
+    // for this command.
     check(unsafe { libc::syscall(libc::SYS_bpf, command, &raw const *attr, size_of::<T>()) })
 }
 
@@ -50,8 +51,8 @@ pub fn load_device_filter(insns: &[crate::cgroup::devices::Insn]) -> Result<Owne
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
-/// Attaches a device filter to a cgroup, in place of one that was there; it holds for those below that have none of their
-/// own.
+/// Attaches a device filter to a cgroup, in place of one that was there; it holds for those below
+/// that have none of their own.
 pub fn attach_device_filter(cgroup: BorrowedFd<'_>, program: BorrowedFd<'_>) -> Result<()> {
     #[repr(C)]
     struct Attach {

@@ -5,7 +5,8 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
 use super::{Result, check};
 
-/// A new terminal of a devpts mount, by descriptors only: its two ends. The program gets the second.
+/// A new terminal of a devpts mount, by descriptors only: its two ends. The program gets the
+/// second.
 pub fn terminal(pts: BorrowedFd<'_>) -> Result<(OwnedFd, OwnedFd)> {
     use rustix::fs::{Mode, OFlags};
 
@@ -29,8 +30,8 @@ pub fn control_terminal(fd: RawFd) -> Result<()> {
     check(unsafe { libc::ioctl(fd, libc::TIOCSCTTY, 0) }.into()).map(drop)
 }
 
-/// `mount_setattr` on the mount of a descriptor, which also takes it out of its peer group: a clone of a shared mount would
-/// show on the host what is mounted in it. *child*
+/// Calls `mount_setattr` and makes the mount private. A clone of a shared mount would otherwise
+/// propagate its submounts to the host. *child*
 pub fn mount_setattr(
     mount: BorrowedFd<'_>,
     recursive: bool,
@@ -99,9 +100,10 @@ pub fn close_raw(fd: RawFd) {
     unsafe { libc::close(fd) };
 }
 
-/// Takes over a descriptor that this process was started with, by its number. `EBADF`: there is none.
+/// Takes over a descriptor that this process was started with, by its number. `EBADF`: there is
+/// none.
 ///
-/// For a number that whoever started this process has named for this purpose, once.
+/// Call it only once, and only for a number that the parent passed for this purpose.
 pub fn inherited_fd(fd: RawFd) -> Result<OwnedFd> {
     // SAFETY: F_GETFD takes no pointer, whatever the number.
     check(c_long::from(unsafe { libc::fcntl(fd, libc::F_GETFD) }))?;

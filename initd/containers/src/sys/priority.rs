@@ -1,4 +1,4 @@
-//! What a process inherits from whoever started it, beside its limits: back to what the kernel gives its first process.
+//! Resets inherited scheduling attributes to the kernel's defaults.
 
 use std::ffi::{c_int, c_void};
 
@@ -11,7 +11,8 @@ const TIMER_SLACK_NS: usize = 50_000;
 /// Words of a CPU mask: 8,192 CPUs, the most that a kernel can be built for.
 const CPU_WORDS: usize = 128;
 
-/// Scheduling, CPUs, memory policy and personality. What this process may not change stays as it is.
+/// Scheduling, CPUs, memory policy and personality. What this process may not change stays as it
+/// is.
 pub fn reset_priority() {
     let cpus = [u64::MAX; CPU_WORDS];
     let plain = libc::sched_param { sched_priority: 0 };

@@ -14,11 +14,12 @@ use super::{
 /// The libc crate's constant of this name is cut to 32 bits, which leaves nothing of it.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
-/// `clone3` without CLONE_VM: the child has a copy of the memory, so it may read everything that the parent prepared.
-/// It runs `child` and nothing else. Returns the child's PID here and its pidfd.
+/// `clone3` without CLONE_VM: the child has a copy of the memory, so it may read everything that
+/// the parent prepared. It runs `child` and nothing else. Returns the child's PID here and its
+/// pidfd.
 ///
-/// Shims have one thread; in a process with several the child could find a lock held for ever, which is why nothing
-/// that runs there allocates.
+/// Shims have one thread; in a process with several the child could find a lock held for ever,
+/// which is why nothing that runs there allocates.
 pub fn clone(
     flags: u64,
     cgroup: Option<BorrowedFd<'_>>,
@@ -29,7 +30,7 @@ pub fn clone(
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.flags = flags | libc::CLONE_PIDFD as u64;
     args.pidfd = &raw mut pidfd as u64;
-    // A sister (CLONE_PARENT) ends with the signal that this process ends with.
+    // With CLONE_PARENT the child inherits this process's exit signal.
     if flags & libc::CLONE_PARENT as u64 == 0 {
         args.exit_signal = libc::SIGCHLD as u64;
     }
@@ -37,11 +38,11 @@ pub fn clone(
         args.flags |= CLONE_INTO_CGROUP;
         args.cgroup = fd.as_raw_fd() as u64;
     }
-    // SAFETY: `args` and `pidfd` outlive the call; without CLONE_VM the child runs on its own copy of this stack, and
-    // it never leaves this function.
+    // SAFETY: `args` and `pidfd` outlive the call; without CLONE_VM the child runs on its own copy
+    // of this stack, and it never leaves this function.
     let pid = check(unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, size_of_val(&args)) })?;
     if pid == 0 {
-        // The child ends in there.
+        // This never returns.
         child();
     }
     // SAFETY: the kernel has put a new descriptor there, which nobody else knows.
@@ -49,8 +50,9 @@ pub fn clone(
     Ok((pid as u32, pidfd))
 }
 
-/// What a spawned process gets, and what it says when it cannot be executed. Lives on the spawner's stack, which waits.
-struct Spawned<'a> {
+/// The arguments of a spawned process, and its errno if `execve` fails. It lives on the suspended
+/// spawner's stack.
+struct SpawnArgs<'a> {
     path: &'a CStr,
     argv: &'a Strings,
     envp: &'a Strings,
@@ -62,12 +64,13 @@ struct Spawned<'a> {
 const SPAWN_STACK_BYTES: usize = 64 << 10;
 const CHILD_STACK_BYTES: usize = 16 << 10;
 
-/// The child of [`spawn`]. Its memory is the spawner's, which is suspended until this executes or ends.
-extern "C" fn spawned(arg: *mut Spawned<'_>) -> ! {
+/// The child of [`spawn`]. Its memory is the spawner's, which is suspended until this executes or
+/// ends.
+extern "C" fn spawned(arg: *mut SpawnArgs<'_>) -> ! {
     // SAFETY: the spawner keeps it alive and does not run.
     let what = unsafe { &mut *arg };
     let ready = dup_to(what.stdin, 0, false).and_then(|()| dup_to(what.stdout, 1, false));
-    // Handlers have been cleared by the clone, so nothing of ours runs when the mask goes.
+    // The clone has reset the handlers, so unblocking runs none of our code.
     block_signals(false);
     let failed = match ready {
         Ok(()) => execve(what.path, what.argv, what.envp),
@@ -77,8 +80,9 @@ extern "C" fn spawned(arg: *mut Spawned<'_>) -> ! {
     exit(127)
 }
 
-/// Executes a program as a child in a cgroup without copying this process, however large it is and however many
-/// threads it has. Standard error is shared; every descriptor but 0, 1 and 2 must be close-on-exec.
+/// Executes a program as a child in a cgroup without copying this process, however large it is and
+/// however many threads it has. Standard error is shared; every descriptor but 0, 1 and 2 must be
+/// close-on-exec.
 pub fn spawn(
     path: &CStr,
     argv: &Strings,
@@ -103,7 +107,7 @@ pub fn spawn(
         args.flags |= CLONE_INTO_CGROUP;
         args.cgroup = fd.as_raw_fd() as u64;
     }
-    let mut what = Spawned {
+    let mut what = SpawnArgs {
         path,
         argv,
         envp,
@@ -115,8 +119,8 @@ pub fn spawn(
     let mut before = signal_set(false);
     // SAFETY: both sets are valid. No signal is handled on the child's stack or in its memory.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before) };
-    // SAFETY: the child runs `spawned` on its own stack and never comes back here; this thread is suspended meanwhile,
-    // so everything it is given stays as it is. `args` is right for clone3.
+    // SAFETY: the child runs `spawned` on its own stack and never comes back here; this thread is
+    // suspended meanwhile, so everything it is given stays as it is. `args` is right for clone3.
     let r = unsafe {
         let args = [&raw mut args as usize, size_of::<libc::clone_args>(), 0];
         clone_call(libc::SYS_clone3, args, spawned, &raw mut what)
@@ -136,14 +140,16 @@ pub fn spawn(
     Ok(pidfd)
 }
 
-/// Handlers of the child are set to default. The libc crate's constant is cut like CLONE_INTO_CGROUP's.
+/// Handlers of the child are set to default. The libc crate's constant is cut like
+/// CLONE_INTO_CGROUP's.
 const CLONE_CLEAR_SIGHAND: u64 = 0x1_0000_0000;
 
-/// `clone` or `clone3` with a new stack, and in the child a call of `f(arg)` on it. A wrapper that returned in the child
-/// would return into the parent's frames. Gives the PID or a negative errno.
+/// `clone` or `clone3` with a new stack, and in the child a call of `f(arg)` on it. A wrapper that
+/// returned in the child would return into the parent's frames. Gives the PID or a negative errno.
 ///
 /// # Safety
-/// `args` are right for the call `nr` and name a stack; `f` must not return, and everything it uses outlives it.
+/// `args` are right for the call `nr` and name a stack; `f` must not return, and everything it uses
+/// outlives it.
 #[cfg(target_arch = "x86_64")]
 unsafe fn clone_call<T>(
     nr: libc::c_long,
@@ -213,7 +219,7 @@ unsafe fn clone_call<T>(
     r
 }
 
-/// What the child of [`beside`] runs. Lives on its parent's stack, which is not left before the child is gone.
+/// The task for the child of [`beside`]. It lives on the parent's stack, which outlasts the child.
 struct Task<'a, T> {
     f: fn(&T) -> Infallible,
     arg: &'a T,
@@ -225,16 +231,17 @@ extern "C" fn run<T>(task: *mut Task<'_, T>) -> ! {
     match (task.f)(task.arg) {}
 }
 
-/// Makes a child that runs `f(arg)` in this process's memory, which costs no copy of it, and calls `then` with its PID meanwhile. `then`
-/// is to execute a program; should it return, the child is killed. For a container's init, whose process has one thread and whose filter may
-/// refuse `clone3`. *child*
+/// Starts a child that runs `f(arg)` in this process's memory, without copying it, and calls `then`
+/// with its PID. `then` should execute a program; if it returns, the child is killed. This is for a
+/// container's init, which has one thread and whose filter may deny `clone3`. *child*
 pub fn beside<T, R>(f: fn(&T) -> Infallible, arg: &T, then: impl FnOnce(u32) -> R) -> Result<R> {
     let mut stack = [const { std::mem::MaybeUninit::<u8>::uninit() }; CHILD_STACK_BYTES];
     let top = (stack.as_mut_ptr() as usize + CHILD_STACK_BYTES) & !15;
     let flags = (libc::CLONE_VM | libc::SIGCHLD) as usize;
     let mut task = Task { f, arg };
-    // SAFETY: the child runs `f` on a stack of its own and never comes back here. Stack and task stay as they are until it is gone:
-    // either this process executes a program, and leaves this memory to the child, or the child is killed below.
+    // SAFETY: the child runs `f` on a stack of its own and never comes back here. Stack and task
+    // stay as they are until it is gone: either this process executes a program, and leaves this
+    // memory to the child, or the child is killed below.
     let r = unsafe { clone_call(libc::SYS_clone, [flags, top, 0], run, &raw mut task) };
     if r < 0 {
         return Err(Errno::from_raw_os_error(-(r as i32)));
@@ -249,7 +256,8 @@ pub fn beside<T, R>(f: fn(&T) -> Infallible, arg: &T, then: impl FnOnce(u32) -> 
     Ok(result)
 }
 
-/// Waits until all others have closed the other end of a pipe; `own` is this process's copy of that end. *child*
+/// Waits until all others have closed the other end of a pipe; `own` is this process's copy of that
+/// end. *child*
 pub fn wait_for_hangup(pipe: RawFd, own: RawFd) {
     let mut byte = 0u8;
     // SAFETY: numbers that only this process's own code knows, then a read into this stack.
@@ -291,8 +299,8 @@ pub fn execve(path: &CStr, argv: &Strings, envp: &Strings) -> Errno {
     errno()
 }
 
-/// Executes the small init, whose program is the child `program`, with that one's environment: jobs of cron read it in
-/// `/proc/1/environ`. Returns only when it failed. *child*
+/// Executes the built-in init for the child `program`. It gets the program's environment, which
+/// cron jobs read from `/proc/1/environ`. Returns only on failure. *child*
 pub fn become_init(file: &CStr, program: u32, envp: &Strings) -> Errno {
     let mut digits = [0u8; 11];
     let (mut rest, mut at) = (program, digits.len() - 1);
@@ -308,14 +316,15 @@ pub fn become_init(file: &CStr, program: u32, envp: &Strings) -> Errno {
     }
     let text: *const c_char = digits.get(at..).unwrap_or_default().as_ptr().cast();
     let argv = [c"init".as_ptr(), text, std::ptr::null()];
-    // SAFETY: both arrays are null-terminated, and so are the strings; all of it lives longer than the call.
+    // SAFETY: both arrays are null-terminated, and so are the strings; all of it lives longer than
+    // the call.
     unsafe { libc::execve(file.as_ptr(), argv.as_ptr(), envp.pointers.as_ptr()) };
     errno()
 }
 
 /// This thread acts as another user, with all its rights, until this is dropped.
 struct ActingAs {
-    /// What `PR_SET_DUMPABLE` was: the kernel clears it at each change of ids.
+    /// The saved `PR_SET_DUMPABLE` value, which the kernel clears on every id change.
     dumpable: c_int,
 }
 
@@ -324,7 +333,8 @@ impl ActingAs {
         // SAFETY: takes numbers only.
         let dumpable = unsafe { libc::prctl(libc::PR_GET_DUMPABLE, 0, 0, 0, 0) };
         let acting = Self { dumpable };
-        // SAFETY: takes numbers only. The system call changes this thread alone; the C library's function would change all.
+        // SAFETY: takes numbers only. The system call changes this thread alone; the C library's
+        // function would change all.
         check(unsafe { libc::syscall(libc::SYS_setresuid, -1, uid, -1) })?;
         // Leaving id 0 takes the effective capabilities; they are still permitted.
         let permitted = permitted_caps()?;
@@ -345,8 +355,8 @@ impl Drop for ActingAs {
     }
 }
 
-/// A process that does nothing in a new user namespace, sharing our memory so that it costs nothing to make. It sleeps
-/// in a read from a pipe until it is killed.
+/// A process that does nothing in a new user namespace, sharing our memory so that it costs nothing
+/// to make. It sleeps in a read from a pipe until it is killed.
 pub struct Sleeper {
     pub pid: u32,
     stack: *mut c_void,
@@ -354,14 +364,16 @@ pub struct Sleeper {
 
 const SLEEPER_STACK_BYTES: usize = 16 << 10;
 
-/// `word` is the descriptor to read from and, in its upper half, the PID of whoever made it.
+/// `word` holds the descriptor to read from and, in its upper half, the parent's PID.
 extern "C" fn sleeper(word: *mut c_void) -> c_int {
     let mut byte = 0u8;
     let (hold, parent) = (word as usize as u32 as RawFd, (word as usize >> 32) as i32);
-    // SAFETY: numbers, then a read into this stack. It does not return while who made it lives (this process holds the write
-    // end too, and all signals but SIGKILL are blocked), so errno, which it shares with that thread, is not written.
+    // SAFETY: numbers, then a read into this stack. It does not return while who made it lives
+    // (this process holds the write end too, and all signals but SIGKILL are blocked), so errno,
+    // which it shares with that thread, is not written.
     unsafe {
-        // It has a copy of every descriptor, listening sockets too: killed in the middle, its maker must not leave it behind.
+        // It has a copy of every descriptor, including listening sockets, so it must not outlive a
+        // killed parent.
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
         if libc::getppid() == parent {
             libc::read(hold, (&raw mut byte).cast(), 1);
@@ -371,8 +383,9 @@ extern "C" fn sleeper(word: *mut c_void) -> c_int {
 }
 
 impl Sleeper {
-    /// Starts one that reads from `hold`, the read end of a pipe that nobody writes to. The namespace belongs to `owner`: what its
-    /// processes take of inotify, timers, message queues and namespaces the kernel counts for the owner, too.
+    /// Starts a sleeper that reads from `hold`, a pipe that is never written. The namespace belongs
+    /// to `owner`, to whom the kernel also charges its inotify instances, timers, message queues
+    /// and namespaces.
     pub fn start(hold: BorrowedFd<'_>, owner: u32) -> Result<Self> {
         // SAFETY: a fresh private mapping.
         let stack = unsafe {
@@ -395,8 +408,9 @@ impl Sleeper {
         let word = hold.as_raw_fd() as usize | (std::process::id() as usize) << 32;
         let all = signal_set(true);
         let mut before = signal_set(false);
-        // SAFETY: signals are blocked while the child is made, so that no handler of ours ever runs in it; the stack
-        // is its own and outlives it (see `reap`); it makes system calls that succeed, and ends.
+        // SAFETY: signals are blocked while the child is made, so that no handler of ours ever runs
+        // in it; the stack is its own and outlives it (see `reap`); it makes system calls that
+        // succeed, and ends.
         let pid = unsafe {
             libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
             let pid = libc::clone(
@@ -405,7 +419,7 @@ impl Sleeper {
                 libc::CLONE_VM | libc::CLONE_NEWUSER | libc::SIGCHLD,
                 word as *mut c_void,
             );
-            // Which returns its error and leaves errno alone.
+            // This call returns its error and leaves errno alone.
             libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
             if pid == -1 {
                 let failed = errno();

@@ -1,17 +1,19 @@
-//! The memory of this program.
+//! Releases the resident pages of this process's executable.
 
 use std::ffi::c_void;
 
-/// Lets go of this process's own pages of read-only file mappings, its program, and of free memory. What runs again is
-/// mapped again, from the page cache. Returns how many bytes of address space that was.
+/// Releases the resident pages of read-only file mappings and free heap memory. Code that runs
+/// again is faulted in from the page cache. Returns the bytes of address space affected.
 ///
-/// A mapping with private pages (`Anonymous` in smaps, such as relocations that were made read-only) is left alone.
-pub fn let_program_go() -> usize {
+/// A mapping with private pages (`Anonymous` in smaps, such as relocations that were made
+/// read-only) is left alone.
+pub fn release_program_pages() -> usize {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else { return 0 };
     let mut all = 0;
     for (start, end) in clean_mappings(&smaps) {
-        // SAFETY: the mapping is of a file and has never been written, so its bytes come back as they were; a program's
-        // file cannot be written while it runs (ETXTBSY), and this one is in memory only.
+        // SAFETY: the mapping is of a file and has never been written, so its bytes come back as
+        // they were; a program's file cannot be written while it runs (ETXTBSY), and this one is in
+        // memory only.
         if unsafe { libc::madvise(start as *mut c_void, end - start, libc::MADV_DONTNEED) } == 0 {
             all += end - start;
         }
@@ -25,7 +27,8 @@ pub fn let_program_go() -> usize {
     all
 }
 
-/// Address ranges of read-only mappings of files without a private page, from `/proc/self/smaps` (proc(5)).
+/// Address ranges of read-only mappings of files without a private page, from `/proc/self/smaps`
+/// (proc(5)).
 fn clean_mappings(smaps: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut current = None;
@@ -50,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_let_go_and_goes_on() {
+    fn the_program_runs_on_after_its_pages_are_released() {
         let rss = || {
             let status = std::fs::read_to_string("/proc/self/status").expect("status");
             let line = status.lines().find(|l| l.starts_with("RssFile")).expect("RssFile");
@@ -60,7 +63,7 @@ mod tests {
                 .expect("KiB")
         };
         let before = rss();
-        assert!(let_program_go() > 0);
+        assert!(release_program_pages() > 0);
         let after = rss();
         assert!(after < before, "{before} -> {after} KiB");
         // Everything is still there.
@@ -68,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_been_written_is_left_alone() {
+    fn mappings_with_private_pages_are_skipped() {
         let smaps = "\
 00400000-00500000 r-xp 00000000 00:02 17 /usr/bin/quelead
 Rss:                 512 kB

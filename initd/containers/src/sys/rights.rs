@@ -1,4 +1,4 @@
-//! What a process may do and where it is: ids, capabilities, filters, limits, namespaces.
+//! Process credentials and confinement: ids, capabilities, seccomp, limits and namespaces.
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
@@ -118,7 +118,8 @@ pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<()> {
     .map(drop)
 }
 
-/// Makes the memory and `/proc` files of this process and of the children it clones belong to the host's root.
+/// Makes the memory and `/proc` files of this process and of the children it clones belong to the
+/// host's root.
 pub fn set_undumpable() -> Result<()> {
     // SAFETY: takes numbers only.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) }.into()).map(drop)

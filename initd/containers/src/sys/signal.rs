@@ -38,7 +38,8 @@ pub fn set_signal(signal: c_int, ignore: bool) {
     unsafe { libc::signal(signal, disposition) };
 }
 
-/// Sets all signals to their defaults, those too that the C library keeps for itself and does not change.
+/// Sets all signals to their defaults, those too that the C library keeps for itself and does not
+/// change.
 pub fn reset_signals() {
     /// Handler, flags, restorer and mask: zeroes are `SIG_DFL`.
     const DEFAULT: [u64; 4] = [0; 4];
@@ -90,8 +91,8 @@ static SIGNAL_PIPE: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn note_signal(signal: c_int) {
     let byte = signal as u8;
-    // SAFETY: write is async-signal-safe; errno is put back for whoever was interrupted. A full pipe loses what it
-    // holds many times already.
+    // SAFETY: write is async-signal-safe; errno is put back for whoever was interrupted. A full
+    // pipe loses what it holds many times already.
     unsafe {
         let errno = *libc::__errno_location();
         libc::write(SIGNAL_PIPE.load(Ordering::Relaxed), (&raw const byte).cast(), 1);
@@ -99,8 +100,9 @@ extern "C" fn note_signal(signal: c_int) {
     }
 }
 
-/// A pipe that gets a byte for each of these signals. Handlers instead of a blocked mask, because those end at
-/// `execve` while a mask would be inherited by every child. Once per process: the write end stays open.
+/// A pipe that gets a byte for each of these signals. Handlers instead of a blocked mask, because
+/// those end at `execve` while a mask would be inherited by every child. Once per process: the
+/// write end stays open.
 pub fn signal_pipe(signals: &[c_int]) -> Result<OwnedFd> {
     use std::os::fd::IntoRawFd as _;
 
@@ -118,7 +120,8 @@ pub fn signal_pipe(signals: &[c_int]) -> Result<OwnedFd> {
         }
     }
     // Whoever started this process may have blocked them for itself, and a mask is inherited.
-    // SAFETY: an empty set is made, then filled with the numbers given; the old mask is not asked for.
+    // SAFETY: an empty set is made, then filled with the numbers given; the old mask is not asked
+    // for.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);
@@ -152,7 +155,8 @@ pub fn reap_any() -> Result<Option<(u32, i32)>> {
     Ok((pid > 0).then_some((pid as u32, status)))
 }
 
-/// The PID of a child that has ended, without reaping it. `Ok(None)`: none has; ECHILD: there are no children.
+/// The PID of a child that has ended, without reaping it. `Ok(None)`: none has; ECHILD: there are
+/// no children.
 pub fn peek_ended() -> Result<Option<u32>> {
     // SAFETY: all zeroes is a valid siginfo_t.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
@@ -177,7 +181,7 @@ pub fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<()> {
     send(pidfd, signal, std::ptr::null())
 }
 
-/// The same to a container's small init (`pid1/main.rs`), which knows a queued signal for the one that stops its container.
+/// Sends a queued signal, which the built-in init (`pid1/main.rs`) recognises as the stop signal.
 pub fn pidfd_stop(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<()> {
     // SAFETY: all zeroes is a valid siginfo_t.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };

@@ -1,6 +1,6 @@
-//! What others see of this process's command line.
+//! Sets the process title that `ps` shows.
 
-/// Where this process's arguments are, as others see them in `/proc/PID/cmdline`.
+/// The memory that `/proc/PID/cmdline` shows.
 pub struct Title {
     start: *mut u8,
     bytes: usize,
@@ -17,10 +17,11 @@ impl Title {
         Some(Self { start: start as *mut u8, bytes: end.checked_sub(start).filter(|n| *n > 0)? })
     }
 
-    /// Puts these words there, cut to the room that there is.
+    /// Writes these words there, truncated to fit.
     pub fn set<const N: usize>(&self, words: [&str; N]) {
-        // SAFETY: the kernel put this process's argument strings there when it was executed. They are ours to write, and
-        // nothing in this process refers to them: it has one thread, and does not ask for its arguments any more.
+        // SAFETY: the kernel put this process's argument strings there when it was executed. They
+        // are ours to write, and nothing in this process refers to them: it has one thread, and
+        // does not ask for its arguments any more.
         let room = unsafe { std::slice::from_raw_parts_mut(self.start, self.bytes) };
         let text = words.iter().flat_map(|w| w.bytes().chain([0])).chain(std::iter::repeat(0));
         room.iter_mut().zip(text).for_each(|(to, byte)| *to = byte);

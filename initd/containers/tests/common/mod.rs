@@ -17,17 +17,17 @@ pub use skip::root as root_or_skip;
 /// Longer than anything takes on a busy machine.
 pub const LONG: Duration = Duration::from_secs(20);
 
-/// What containers run here, and what starts shims.
+/// The program that runs in containers and serves as the shim.
 pub fn probe() -> PathBuf {
     program(env!("CARGO_BIN_EXE_initd-probe"))
 }
 
-/// What tries to get out.
+/// The program that tries to escape.
 pub fn escape() -> PathBuf {
     program(env!("CARGO_BIN_EXE_initd-escape"))
 }
 
-/// A program where it was built; beside this test, where both were brought to another machine.
+/// A program's build path, or its path beside this test if both were copied to another machine.
 fn program(built: &str) -> PathBuf {
     let built = PathBuf::from(built);
     if built.exists() {
@@ -37,13 +37,13 @@ fn program(built: &str) -> PathBuf {
     test.with_file_name(built.file_name().expect("a name"))
 }
 
-/// How many of so many repetitions are made: `QUELEA_TEST_PERCENT`, where a machine is emulated and slow.
+/// Scales a repetition count by `QUELEA_TEST_PERCENT`, for slow emulated machines.
 pub fn part(of: usize) -> usize {
     let percent = std::env::var("QUELEA_TEST_PERCENT").ok().and_then(|p| p.parse().ok());
     (of * percent.unwrap_or(100usize)).div_ceil(100)
 }
 
-/// A bed whose image also holds what tries to get out.
+/// A test bed whose image also holds the escape program.
 pub fn escape_bed(name: &str) -> Bed {
     let bed = Bed::new(name);
     std::fs::copy(escape(), bed.root().join("bin/escape")).expect("copy");
@@ -132,7 +132,7 @@ impl Bed {
         (exit, text)
     }
 
-    /// What a container says that cannot start.
+    /// The failure message of a container that cannot start.
     pub fn failure(&self, container: ContainerSpec) -> String {
         let mut shim = self.spawn(&self.pod(vec![container]));
         let events = shim.wait(LONG, |e| matches!(e, Event::Stopped)).expect("events");

@@ -1,4 +1,4 @@
-//! PID 1's decisions, played through.
+//! Tests of PID 1's state machine.
 
 use proptest::prelude::*;
 
@@ -20,16 +20,16 @@ fn machine() -> Machine {
     machine
 }
 
-/// With the agent running as 7.
+/// A core whose agent runs with PID 7.
 fn running(settings: Settings) -> Core {
     let mut c = Core::new(settings, machine(), Vec::new());
-    assert_eq!(play(&mut c, 0, Input::Timer), [Output::Look]);
+    assert_eq!(play(&mut c, 0, Input::Timer), [Output::ReadConfig]);
     assert_eq!(
-        play(&mut c, 0, Input::Looked(SupervisorConfig::Full)),
-        [Output::Spawn(Form::Full, String::new())]
+        play(&mut c, 0, Input::ConfigRead(SupervisorConfig::Full)),
+        [Output::Spawn(AgentMode::Full, String::new())]
     );
     let told = ToAgent::Phase { phase: Phase::Running, reason: String::new() };
-    assert_eq!(play(&mut c, 0, Input::Spawned(7)), [Output::Tell(told)]);
+    assert_eq!(play(&mut c, 0, Input::Spawned(7)), [Output::Send(told)]);
     c
 }
 
@@ -44,21 +44,24 @@ fn report(phase: Phase, why: &str) -> Output {
 }
 
 #[test]
-fn an_orderly_end_drains_asks_kills_unmounts() {
+fn shutdown_drains_signals_kills_and_unmounts() {
     let mut c = running(SETTINGS);
-    play(&mut c, 1, Input::Said(ToInit::Alive));
+    play(&mut c, 1, Input::Received(ToInit::Alive));
     let why = "a signal";
     let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Reboot };
     assert_eq!(
         play(&mut c, 5, Input::Stop(Power::Reboot, why)),
-        [report(Phase::Draining, why), Output::Tell(drain)]
+        [report(Phase::Draining, why), Output::Send(drain)]
     );
-    assert_eq!(play(&mut c, 900, Input::Said(ToInit::Drained)), [Output::Signal(7, libc::SIGTERM)]);
-    assert_eq!(play(&mut c, 901, Input::Said(ToInit::Drained)), [], "once");
-    let ended = play(&mut c, 950, Input::AgentEnded("ended: code 0".into()));
-    assert_eq!(ended[1..], [report(Phase::Killing, why), Output::EndAll { force: false }]);
     assert_eq!(
-        play(&mut c, 960, Input::NobodyLeft),
+        play(&mut c, 900, Input::Received(ToInit::Drained)),
+        [Output::Signal(7, libc::SIGTERM)]
+    );
+    assert_eq!(play(&mut c, 901, Input::Received(ToInit::Drained)), [], "once");
+    let ended = play(&mut c, 950, Input::AgentEnded("ended: code 0".into()));
+    assert_eq!(ended[1..], [report(Phase::Killing, why), Output::SignalAll { force: false }]);
+    assert_eq!(
+        play(&mut c, 960, Input::AllExited),
         [report(Phase::Unmounting, why), Output::Unmount]
     );
     assert_eq!(
@@ -69,16 +72,16 @@ fn an_orderly_end_drains_asks_kills_unmounts() {
 }
 
 #[test]
-fn who_never_answers_is_asked_killed_and_left_behind() {
+fn shutdown_completes_with_an_unresponsive_agent() {
     let mut c = running(SETTINGS);
-    play(&mut c, 1, Input::Said(ToInit::Alive));
+    play(&mut c, 1, Input::Received(ToInit::Alive));
     play(&mut c, 5, Input::Stop(Power::Off, "test"));
     let mut seen = Vec::new();
     for _ in 0..100 {
         let Some(at) = c.next_deadline() else { break };
-        // It is alive, it just does not do what it is told.
+        // The agent is alive but ignores the drain request.
         if c.phase() == Phase::Draining {
-            play(&mut c, at, Input::Said(ToInit::Alive));
+            play(&mut c, at, Input::Received(ToInit::Alive));
         }
         let out = play(&mut c, at, Input::Timer);
         seen.extend(out.into_iter().map(|o| (at, o)));
@@ -90,98 +93,98 @@ fn who_never_answers_is_asked_killed_and_left_behind() {
     let at = |wanted: &Output| seen.iter().find(|(_, o)| o == wanted).map(|(at, _)| *at);
     assert_eq!(at(&Output::Signal(7, libc::SIGTERM)), Some(30_005));
     assert_eq!(at(&Output::Signal(7, libc::SIGKILL)), Some(31_005));
-    assert_eq!(at(&Output::EndAll { force: true }), Some(31_006 + TERM_MS));
+    assert_eq!(at(&Output::SignalAll { force: true }), Some(31_006 + TERM_MS));
     assert!(at(&Output::Unmount).is_some() && at(&Output::End(Power::Off)).is_some(), "{seen:?}");
 }
 
 #[test]
-fn an_agent_that_cannot_be_asked_is_told_to_end() {
+fn an_agent_that_cannot_drain_is_terminated() {
     let mut c = running(SETTINGS);
     let out = play(&mut c, 5, Input::Stop(Power::Off, "test"));
     assert_eq!(out[1..], [Output::Signal(7, libc::SIGTERM)]);
     assert_eq!(c.next_deadline(), Some(1005));
     assert_eq!(play(&mut c, 1005, Input::Timer), [Output::Signal(7, libc::SIGKILL)]);
-    // Down: nothing to ask at all.
+    // The agent is down, so there is nothing to drain.
     let mut c = running(SETTINGS);
     play(&mut c, 1, Input::AgentEnded("ended: code 1".into()));
     let out = play(&mut c, 5, Input::Stop(Power::Off, "test"));
-    assert!(out.contains(&Output::EndAll { force: false }), "{out:?}");
-    // On its way.
+    assert!(out.contains(&Output::SignalAll { force: false }), "{out:?}");
+    // The agent is starting.
     let mut c = Core::new(SETTINGS, machine(), Vec::new());
     play(&mut c, 0, Input::Timer);
-    play(&mut c, 0, Input::Looked(SupervisorConfig::Full));
+    play(&mut c, 0, Input::ConfigRead(SupervisorConfig::Full));
     assert_eq!(play(&mut c, 1, Input::Stop(Power::Off, "test")).len(), 1);
     assert_eq!(play(&mut c, 2, Input::Spawned(9)), [Output::Signal(9, libc::SIGTERM)]);
 }
 
 #[test]
-fn a_second_wish_does_not_wait() {
+fn a_second_shutdown_request_skips_the_drain() {
     let mut c = running(SETTINGS);
-    play(&mut c, 1, Input::Said(ToInit::Alive));
+    play(&mut c, 1, Input::Received(ToInit::Alive));
     play(&mut c, 5, Input::Stop(Power::Reboot, "test"));
     let out = play(&mut c, 6, Input::Stop(Power::Off, "again"));
-    assert_eq!(out, [report(Phase::Killing, "test"), Output::EndAll { force: false }]);
+    assert_eq!(out, [report(Phase::Killing, "test"), Output::SignalAll { force: false }]);
     play(&mut c, 7, Input::AgentEnded("ended".into()));
-    play(&mut c, 8, Input::NobodyLeft);
+    play(&mut c, 8, Input::AllExited);
     assert!(play(&mut c, 9, Input::Unmounted).contains(&Output::End(Power::Off)));
 }
 
 #[test]
-fn falls_show_as_degraded_then_maintenance_and_ready_mends() {
+fn crashes_lead_to_degraded_then_maintenance_until_ready() {
     let mut c = running(SETTINGS);
     let out = play(&mut c, 10, Input::AgentEnded("ended: code 1".into()));
     assert_eq!(
         out,
         [
-            Output::Say("the agent ended: code 1".into()),
+            Output::Log("the agent ended: code 1".into()),
             report(Phase::Degraded, "the agent ended: code 1")
         ]
     );
     let at = c.next_deadline().expect("again");
     play(&mut c, at, Input::Timer);
-    play(&mut c, at, Input::Looked(SupervisorConfig::Full));
+    play(&mut c, at, Input::ConfigRead(SupervisorConfig::Full));
     play(&mut c, at, Input::Spawned(8));
-    assert_eq!(play(&mut c, at + 1, Input::Said(ToInit::Ready)), [report(Phase::Running, "")]);
+    assert_eq!(play(&mut c, at + 1, Input::Received(ToInit::Ready)), [report(Phase::Running, "")]);
     let mut out = Vec::new();
     for pid in 9..13 {
         out = play(&mut c, at + 2, Input::AgentEnded("ended: code 1".into()));
         let again = c.next_deadline().expect("again");
         play(&mut c, again, Input::Timer);
-        let spawn = play(&mut c, again, Input::Looked(SupervisorConfig::Full));
-        let form = if pid == 12 { Form::Maintenance } else { Form::Full };
-        assert!(matches!(spawn.first(), Some(Output::Spawn(f, _)) if *f == form), "{spawn:?}");
+        let spawn = play(&mut c, again, Input::ConfigRead(SupervisorConfig::Full));
+        let mode = if pid == 12 { AgentMode::Maintenance } else { AgentMode::Full };
+        assert!(matches!(spawn.first(), Some(Output::Spawn(f, _)) if *f == mode), "{spawn:?}");
         play(&mut c, again, Input::Spawned(pid));
     }
-    let why = "the agent fell 5 times in 60 s; last, it ended: code 1";
+    let why = "the agent crashed 5 times in 60 s; last, it ended: code 1";
     assert!(out.contains(&report(Phase::Maintenance, why)), "{out:?}");
-    let retry = play(&mut c, 9_000, Input::Said(ToInit::Retry));
+    let retry = play(&mut c, 9_000, Input::Received(ToInit::Retry));
     assert_eq!(retry, [Output::Signal(12, libc::SIGTERM)]);
 }
 
 #[test]
 fn the_watchdog_kills_a_silent_agent_with_a_line() {
     let mut c = running(SETTINGS);
-    play(&mut c, 1, Input::Said(ToInit::Ready));
+    play(&mut c, 1, Input::Received(ToInit::Ready));
     play(&mut c, 8_001, Input::Timer);
-    assert!(c.is_fresh(10_001));
+    assert!(c.is_healthy(10_001));
     let out = play(&mut c, 10_005, Input::Timer);
     assert_eq!(
         out,
         [
-            Output::Say("the agent is silent: killed".into()),
+            Output::Log("the agent is silent: killed".into()),
             report(Phase::Degraded, "the agent hung and was killed"),
             Output::Signal(7, libc::SIGKILL)
         ]
     );
-    assert!(c.is_fresh(13_001) && !c.is_fresh(13_002));
+    assert!(c.is_healthy(13_001) && !c.is_healthy(13_002));
 }
 
 #[test]
 fn a_kernel_is_loaded_first_and_a_refusal_changes_nothing() {
     let mut c = running(SETTINGS);
-    let kexec = || Input::Said(ToInit::Kexec("/k".into()));
+    let kexec = || Input::Received(ToInit::Kexec("/k".into()));
     assert_eq!(play(&mut c, 1, kexec()), [Output::LoadKernel("/k".into())]);
-    let refused = |why: &str| Output::Tell(ToAgent::Refused { reason: why.into() });
+    let refused = |why: &str| Output::Send(ToAgent::Refused { reason: why.into() });
     assert_eq!(play(&mut c, 2, kexec()), [refused("a kernel is being loaded")]);
     let out = play(&mut c, 3, Input::Loaded(Err("no cmdline".into())));
     assert_eq!(out[1..], [refused("no cmdline")]);
@@ -189,24 +192,24 @@ fn a_kernel_is_loaded_first_and_a_refusal_changes_nothing() {
     play(&mut c, 4, kexec());
     let out = play(&mut c, 5, Input::Loaded(Ok(())));
     assert_eq!(out[0], report(Phase::Draining, "a new kernel is loaded"));
-    let Some(Output::Tell(ToAgent::Drain { power: Power::Kexec, .. })) = out.get(1) else {
+    let Some(Output::Send(ToAgent::Drain { power: Power::Kexec, .. })) = out.get(1) else {
         panic!("{out:?}")
     };
     assert_eq!(play(&mut c, 6, kexec()), [refused("the machine is going down")]);
     let mut c = running(Settings { kexec: false, ..SETTINGS });
-    assert_eq!(play(&mut c, 1, kexec()), [refused("this is no machine of its own")]);
+    assert_eq!(play(&mut c, 1, kexec()), [refused("kexec is not available here")]);
 }
 
 #[test]
-fn a_kernel_on_trial_is_kept_or_left() {
+fn a_trial_kernel_is_confirmed_or_rolled_back() {
     let on_trial = Settings { trial_until_ms: Some(60_000), ..SETTINGS };
     let mut c = running(on_trial);
     assert_eq!(c.next_deadline(), Some(60_000));
     let out = play(&mut c, 60_000, Input::Timer);
     assert!(out.contains(&report(Phase::Draining, "the kernel on trial was not kept")), "{out:?}");
     let mut c = running(on_trial);
-    play(&mut c, 1_000, Input::Said(ToInit::Kept));
-    // Later deadlines are the agent's.
+    play(&mut c, 1_000, Input::Received(ToInit::Kept));
+    // The remaining deadlines concern the agent.
     assert_eq!(c.next_deadline(), Some(9_000));
 }
 
@@ -214,16 +217,16 @@ fn a_kernel_on_trial_is_kept_or_left() {
 fn a_node_without_configuration_waits_for_one() {
     let mut c = Core::new(SETTINGS, machine(), Vec::new());
     play(&mut c, 0, Input::Timer);
-    let out = play(&mut c, 0, Input::Looked(SupervisorConfig::Nothing));
-    assert_eq!(out, [report(Phase::Maintenance, "no configuration of a node")]);
+    let out = play(&mut c, 0, Input::ConfigRead(SupervisorConfig::Nothing));
+    assert_eq!(out, [report(Phase::Maintenance, "no node configuration")]);
     assert_eq!(c.next_deadline(), Some(300_000));
     play(&mut c, 300_000, Input::Timer);
-    let out = play(&mut c, 300_000, Input::Looked(SupervisorConfig::Full));
+    let out = play(&mut c, 300_000, Input::ConfigRead(SupervisorConfig::Full));
     assert!(out.contains(&report(Phase::Running, "")), "{out:?}");
 }
 
 #[test]
-fn an_address_that_comes_late_mends_what_it_can() {
+fn a_late_address_clears_only_the_network_fault() {
     let mut machine = Machine::new(1);
     for ok in [true, true, false] {
         machine.step(0, Event::Done { ok }, &mut Vec::new());
@@ -236,31 +239,31 @@ fn an_address_that_comes_late_mends_what_it_can() {
         (c.phase(), c.reason()),
         (Phase::Degraded, "net-up: no address; state: vda is full".into())
     );
-    assert_eq!(play(&mut c, 1, Input::Mended(Phase::NetUp)), []);
+    assert_eq!(play(&mut c, 1, Input::Recovered(Phase::NetUp)), []);
     assert_eq!(c.reason(), "state: vda is full");
-    assert_eq!(play(&mut c, 2, Input::Mended(Phase::State)), [report(Phase::Running, "")]);
+    assert_eq!(play(&mut c, 2, Input::Recovered(Phase::State)), [report(Phase::Running, "")]);
 }
 
 proptest! {
-    /// Whatever comes in whatever order, a machine that is told to end ends, and by then.
+    /// For any sequence of inputs, a shutdown completes within its deadline.
     #[test]
-    fn the_way_down_always_ends(inputs in prop::collection::vec((0u8..12, 0u64..20_000), 0..60)) {
+    fn shutdown_always_completes(inputs in prop::collection::vec((0u8..12, 0u64..20_000), 0..60)) {
         let mut c = running(SETTINGS);
         let mut now = 0;
         for (which, later) in inputs {
             now += later;
             let input = match which {
-                0 => Input::Looked(SupervisorConfig::Full),
+                0 => Input::ConfigRead(SupervisorConfig::Full),
                 1 => Input::Spawned(8),
                 2 => Input::SpawnFailed("no memory".into()),
                 3 => Input::AgentEnded("ended".into()),
-                4 => Input::Said(ToInit::Alive),
-                5 => Input::Said(ToInit::Ready),
-                6 => Input::Said(ToInit::Drained),
-                7 => Input::Said(ToInit::Retry),
+                4 => Input::Received(ToInit::Alive),
+                5 => Input::Received(ToInit::Ready),
+                6 => Input::Received(ToInit::Drained),
+                7 => Input::Received(ToInit::Retry),
                 8 => Input::Loaded(Err("x".into())),
-                9 => Input::Said(ToInit::Kexec("/k".into())),
-                10 => Input::NobodyLeft,
+                9 => Input::Received(ToInit::Kexec("/k".into())),
+                10 => Input::AllExited,
                 _ => Input::Timer,
             };
             play(&mut c, now, input);

@@ -1,4 +1,4 @@
-//! The link's words, and that neither side ever waits.
+//! Tests of the message encoding, and that neither side blocks.
 
 use proptest::prelude::*;
 
@@ -45,8 +45,8 @@ fn to_agent() -> impl Strategy<Value = ToAgent> {
     ]
 }
 
-/// A reason may lose what does not fit on a line, nothing else.
-fn as_said(message: ToAgent) -> ToAgent {
+/// Encoding may normalise a reason to one line, and must change nothing else.
+fn normalized(message: ToAgent) -> ToAgent {
     match message {
         ToAgent::Phase { phase, reason } => ToAgent::Phase { phase, reason: reason_line(&reason) },
         ToAgent::Refused { reason } => ToAgent::Refused { reason: reason_line(&reason) },
@@ -56,19 +56,19 @@ fn as_said(message: ToAgent) -> ToAgent {
 
 proptest! {
     #[test]
-    fn the_agents_words_come_back(message in to_init()) {
+    fn agent_messages_round_trip(message in to_init()) {
         prop_assert_eq!(ToInit::parse(message.to_string().as_bytes()), Ok(message));
     }
 
     #[test]
-    fn pid_1s_words_come_back(message in to_agent()) {
+    fn pid_1_messages_round_trip(message in to_agent()) {
         let text = message.to_string();
         prop_assert!(text.len() <= PACKET_BYTES_MAX);
-        prop_assert_eq!(ToAgent::parse(text.as_bytes()), Ok(as_said(message)));
+        prop_assert_eq!(ToAgent::parse(text.as_bytes()), Ok(normalized(message)));
     }
 
     #[test]
-    fn any_bytes_are_a_message_that_says_the_same_again_or_an_error(
+    fn arbitrary_bytes_round_trip_or_are_rejected(
         bytes in prop::collection::vec(any::<u8>(), 0..1200)
     ) {
         if let Ok(message) = ToInit::parse(&bytes) {
@@ -81,7 +81,7 @@ proptest! {
 }
 
 #[test]
-fn the_words_are_these() {
+fn the_encoding_is_stable() {
     let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Off };
     assert_eq!(drain.to_string(), "drain 30000 off");
     let phase = ToAgent::Phase { phase: Phase::NetUp, reason: " no\naddress ".into() };
@@ -93,7 +93,7 @@ fn the_words_are_these() {
 }
 
 #[test]
-fn what_is_wrong_is_refused() {
+fn malformed_messages_are_rejected() {
     for packet in [
         &b""[..],
         b"alive now",
@@ -124,7 +124,7 @@ fn what_is_wrong_is_refused() {
 }
 
 #[test]
-fn both_ends_speak_and_see_the_end() {
+fn both_ends_exchange_messages_and_see_the_close() {
     let (mut init, agent) = InitEnd::pair().expect("pair");
     assert_eq!(agent.receive(), Ok(None));
     assert_eq!(init.receive(), Ok(None));

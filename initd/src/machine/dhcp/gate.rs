@@ -1,10 +1,11 @@
-//! Which DHCP messages reach the client: the judgement that smoltcp's state machine leaves out. No IO, no clock.
+//! Filters the DHCP messages that reach the client, adding checks that smoltcp omits. No IO or
+//! clock.
 //!
-//! - Of several offers the one of the lowest server identifier wins, whoever was quicker: a rack with two servers boots
-//!   the same way every time. Offers are gathered for [`OFFERS_US`] after the first.
-//! - An offer that lacks what a machine needs is dropped, with a note for the console.
-//! - An answer counts only when it comes from the server that was asked and speaks of the address that was asked for;
-//!   once T2 has passed any server may answer (RFC 2131 §4.4.5).
+//! - Offers are collected for [`OFFERS_US`] after the first, and the lowest server identifier wins.
+//!   A rack with two servers thus boots the same way every time.
+//! - An offer that lacks required options is dropped, with a message for the console.
+//! - A reply counts only if it comes from the requested server and is for the requested address.
+//!   After T2, any server may reply (RFC 2131 §4.4.5).
 
 use smoltcp::wire::{
     DhcpMessageType, DhcpPacket, DhcpRepr, EthernetFrame, IpAddress, Ipv4Packet, UdpPacket,
@@ -14,30 +15,30 @@ use std::{
     net::Ipv4Addr,
 };
 
-/// How long further offers are waited for.
+/// How long to wait for further offers.
 pub(super) const OFFERS_US: u64 = 100_000;
-/// Most offers gathered; further servers are not heard.
+/// Further offers are ignored.
 const OFFERS_MAX: usize = 8;
-/// Most different notes in a life; further ones are kept silent.
+/// The limit on distinct console messages per process; further ones are suppressed.
 const NOTES_MAX: usize = 16;
 
-/// What the last message sent asks for.
+/// What the last sent message requested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Asked {
+enum Request {
     #[default]
     Nothing,
-    /// Anybody for an offer.
+    /// An offer from any server.
     Offer,
-    /// This server for this address.
+    /// This address, from this server.
     Lease(Ipv4Addr, Ipv4Addr),
-    /// Any server for this address.
+    /// This address, from any server.
     Any(Ipv4Addr),
 }
 
-/// The state; one a client.
+/// The filter state of one client.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    asked: Asked,
+    request: Request,
     xid: u32,
     offers: BTreeMap<Ipv4Addr, Vec<u8>>,
     choose_at_us: Option<u64>,
@@ -48,13 +49,13 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// To be shown every frame the client sends.
+    /// Call this with every frame that the client sends.
     pub(super) fn sent(&mut self, frame: &[u8]) {
         let _ = with_message(frame, |message| {
             self.xid = message.transaction_id;
             match message.message_type {
                 DhcpMessageType::Discover => {
-                    self.asked = Asked::Offer;
+                    self.request = Request::Offer;
                     self.offers.clear();
                     self.choose_at_us = None;
                 }
@@ -63,11 +64,11 @@ impl Gate {
                     let address = message.requested_ip.filter(|_| unspecified);
                     let address = address.unwrap_or(message.client_ip);
                     let server = message.server_identifier.or(self.server);
-                    // A renewal goes to the server that gave the lease, a rebinding to everybody.
-                    let everybody = frame.get(..6) == Some(&[0xff; 6]) && !unspecified;
-                    self.asked = match server {
-                        Some(server) if !everybody => Asked::Lease(server, address),
-                        _ => Asked::Any(address),
+                    // A renewal goes to the lease's server; a rebinding is broadcast.
+                    let is_broadcast = frame.get(..6) == Some(&[0xff; 6]) && !unspecified;
+                    self.request = match server {
+                        Some(server) if !is_broadcast => Request::Lease(server, address),
+                        _ => Request::Any(address),
                     };
                 }
                 _ => {}
@@ -75,11 +76,11 @@ impl Gate {
         });
     }
 
-    /// A frame from the wire; returned when the client may see it now.
+    /// Returns a received frame if the client may see it now.
     pub(super) fn received(&mut self, now_us: u64, frame: Vec<u8>) -> Option<Vec<u8>> {
-        let judged = with_message(&frame, |message| self.judge(message));
+        let judged = with_message(&frame, |message| self.classify(message));
         match judged {
-            // Not DHCP: an ARP answer, or rubbish that the client drops itself.
+            // An ARP reply, or garbage that the client drops itself.
             None => Some(frame),
             Some(Verdict::Pass) => Some(frame),
             Some(Verdict::Drop) => None,
@@ -93,7 +94,7 @@ impl Gate {
         }
     }
 
-    /// The offer chosen, once it is time.
+    /// The chosen offer, once the collection period is over.
     pub(super) fn due(&mut self, now_us: u64) -> Option<Vec<u8>> {
         self.choose_at_us.filter(|at| now_us >= *at)?;
         self.choose_at_us = None;
@@ -109,22 +110,22 @@ impl Gate {
         Some(frame)
     }
 
-    /// When [`Gate::due`] has something.
+    /// When [`Gate::due`] will return an offer.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.choose_at_us
     }
 
-    /// Whether a server has refused since this was asked last.
+    /// Whether a NAK has arrived since the last call.
     pub(super) fn take_refused(&mut self) -> bool {
         std::mem::take(&mut self.refused)
     }
 
-    /// Whether one has, and nothing may be sent for now.
+    /// Whether a NAK is pending, so that nothing may be sent.
     pub(super) fn is_refused(&self) -> bool {
         self.refused
     }
 
-    /// Sentences for the console, each once.
+    /// Takes the console messages; each is returned once.
     pub(super) fn take_notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
     }
@@ -135,12 +136,12 @@ impl Gate {
         }
     }
 
-    fn judge(&mut self, message: &DhcpRepr<'_>) -> Verdict {
+    fn classify(&mut self, message: &DhcpRepr<'_>) -> Verdict {
         if message.transaction_id != self.xid {
             return Verdict::Drop;
         }
         match message.message_type {
-            DhcpMessageType::Offer if self.asked == Asked::Offer => match lacks(message) {
+            DhcpMessageType::Offer if self.request == Request::Offer => match lacks(message) {
                 Ok(server) => Verdict::Gather(server),
                 Err(what) => {
                     let server = message.server_identifier.unwrap_or(message.server_ip);
@@ -150,7 +151,7 @@ impl Gate {
             },
             DhcpMessageType::Ack => {
                 let Ok(server) = lacks(message) else { return Verdict::Drop };
-                if !self.is_asked(server, Some(message.your_ip)) {
+                if !self.is_requested(server, Some(message.your_ip)) {
                     return Verdict::Drop;
                 }
                 self.server = Some(server);
@@ -158,7 +159,7 @@ impl Gate {
             }
             DhcpMessageType::Nak => {
                 let server = message.server_identifier.unwrap_or(Ipv4Addr::UNSPECIFIED);
-                if !self.is_asked(server, None) {
+                if !self.is_requested(server, None) {
                     return Verdict::Drop;
                 }
                 self.note(format!("server {server} refuses: asking again later"));
@@ -169,11 +170,11 @@ impl Gate {
         }
     }
 
-    fn is_asked(&self, from: Ipv4Addr, about: Option<Ipv4Addr>) -> bool {
-        match self.asked {
-            Asked::Lease(server, address) => server == from && about.is_none_or(|a| a == address),
-            Asked::Any(address) => about.is_none_or(|a| a == address),
-            Asked::Nothing | Asked::Offer => false,
+    fn is_requested(&self, from: Ipv4Addr, about: Option<Ipv4Addr>) -> bool {
+        match self.request {
+            Request::Lease(server, address) => server == from && about.is_none_or(|a| a == address),
+            Request::Any(address) => about.is_none_or(|a| a == address),
+            Request::Nothing | Request::Offer => false,
         }
     }
 }
@@ -184,7 +185,7 @@ enum Verdict {
     Gather(Ipv4Addr),
 }
 
-/// The server's identifier, or what an offer or a lease lacks.
+/// The server identifier, or the required option that the offer or lease lacks.
 fn lacks(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, &'static str> {
     let machine = |ip: &Ipv4Addr| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast();
     let server = message.server_identifier.filter(machine).ok_or("no server identifier")?;
@@ -193,7 +194,7 @@ fn lacks(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, &'static str> {
     }
     let mask = message.subnet_mask.ok_or("no subnet mask")?;
     if IpAddress::Ipv4(mask).prefix_len().is_none_or(|len| len == 0) {
-        return Err("a subnet mask that is none");
+        return Err("an invalid subnet mask");
     }
     if message.lease_duration.is_none_or(|seconds| seconds == 0) {
         return Err("no lease time");
@@ -201,7 +202,7 @@ fn lacks(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, &'static str> {
     Ok(server)
 }
 
-/// Reads the DHCP message in a frame, whichever way it goes.
+/// Parses the DHCP message in a sent or received frame.
 fn with_message<T>(frame: &[u8], read: impl FnOnce(&DhcpRepr<'_>) -> T) -> Option<T> {
     let ethernet = EthernetFrame::new_checked(frame).ok()?;
     let ip = Ipv4Packet::new_checked(ethernet.payload()).ok()?;

@@ -11,7 +11,7 @@ const MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 const OFFERED: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 77);
 
-/// What a server does that it should not.
+/// A way in which the server misbehaves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Fault {
     #[default]
@@ -34,10 +34,10 @@ struct Server {
     /// The server a request named.
     named: Option<Ipv4Addr>,
     fault: Fault,
-    /// A second server, which answers before this one, whoever is asked.
+    /// A second server, which replies first regardless of the addressee.
     other: Option<Ipv4Addr>,
-    /// What the second one says to a request.
-    other_says: Option<DhcpMessageType>,
+    /// The second server's reply to a request.
+    other_reply: Option<DhcpMessageType>,
     t1_t2: Option<(u32, u32)>,
 }
 
@@ -59,7 +59,7 @@ impl Wire for Server {
         self.named = asked.server_identifier;
         let request = asked.message_type == DhcpMessageType::Request;
         if let Some(other) = self.other {
-            let says = if request { self.other_says } else { Some(DhcpMessageType::Offer) };
+            let says = if request { self.other_reply } else { Some(DhcpMessageType::Offer) };
             if let Some(says) = says {
                 self.answer(&asked, says, other, Ipv4Addr::new(10, 0, 0, 99));
             }
@@ -196,7 +196,7 @@ fn granted(changes: &[Change]) -> Option<&Lease> {
 }
 
 #[test]
-fn a_lease_is_granted_with_what_a_node_wants_and_renewed() {
+fn a_lease_with_all_options_is_granted_and_renewed() {
     let (mut client, mut server, mut now) = (client(), Server::default(), 0);
     let changes = run(&mut client, &mut server, &mut now, 1_000_000);
     let lease = Lease {
@@ -213,7 +213,7 @@ fn a_lease_is_granted_with_what_a_node_wants_and_renewed() {
     };
     assert_eq!(changes.last(), Some(&Change::Granted(lease)));
     assert_eq!(server.requests, [DhcpMessageType::Discover, DhcpMessageType::Request]);
-    // Half of the lease later it asks again. Nobody answers ARP here, so in the end by broadcast.
+    // The client renews at half the lease time. ARP gets no reply here, so it ends up broadcasting.
     let changes = run(&mut client, &mut server, &mut now, 595_000_000);
     assert!(!changes.contains(&Change::Lost), "{changes:?}");
     assert!(server.requests.len() > 2, "{:?}", server.requests);
@@ -222,11 +222,11 @@ fn a_lease_is_granted_with_what_a_node_wants_and_renewed() {
 }
 
 #[test]
-fn the_times_of_renewal_are_the_server_s() {
+fn renewal_follows_the_servers_t1_and_t2() {
     let mut server = Server { t1_t2: Some((100, 200)), ..Server::default() };
     let (mut client, mut now) = (client(), 0);
     run(&mut client, &mut server, &mut now, 199_000_000);
-    // By T1 to this server alone, which nobody here can find by ARP; by T2 to all.
+    // At T1 it unicasts, which fails here for lack of ARP; at T2 it broadcasts.
     assert_eq!(server.requests.len(), 2, "{:?}", server.requests);
     run(&mut client, &mut server, &mut now, 205_000_000);
     assert_eq!(server.requests.len(), 3, "{:?}", server.requests);
@@ -236,19 +236,19 @@ fn the_times_of_renewal_are_the_server_s() {
 fn after_t2_any_server_may_go_on_with_the_lease() {
     let (mut client, mut server, mut now) = (client(), Server::default(), 0);
     run(&mut client, &mut server, &mut now, 1_000_000);
-    // The old server is gone; the new one speaks of another address first.
+    // The old server is gone, and the new one first offers another address.
     server.fault = Fault::Silent;
     server.other = Some(Ipv4Addr::new(10, 0, 0, 3));
-    server.other_says = Some(DhcpMessageType::Ack);
+    server.other_reply = Some(DhcpMessageType::Ack);
     let changes = run(&mut client, &mut server, &mut now, 590_000_000);
     assert_eq!(changes, [], "another address than the one held is no renewal");
-    server.other_says = Some(DhcpMessageType::Nak);
+    server.other_reply = Some(DhcpMessageType::Nak);
     let changes = run(&mut client, &mut server, &mut now, 700_000_000);
     assert_eq!(changes.first(), Some(&Change::Lost));
 }
 
 #[test]
-fn silence_is_asked_again_every_two_seconds() {
+fn discover_is_repeated_every_two_seconds() {
     let (mut server, mut client, mut now) = (Server::with(Fault::Silent), client(), 0);
     let changes = run(&mut client, &mut server, &mut now, 9_000_000);
     assert!(changes.iter().all(|c| *c == Change::Lost), "{changes:?}");
@@ -259,7 +259,7 @@ fn silence_is_asked_again_every_two_seconds() {
 }
 
 #[test]
-fn a_refusal_starts_over_after_pauses_that_double() {
+fn a_nak_restarts_with_exponential_backoff() {
     let (mut server, mut client, mut now) = (Server::with(Fault::Nak), client(), 0);
     let changes = run(&mut client, &mut server, &mut now, 130_000_000);
     assert!(changes.iter().all(|c| *c == Change::Lost), "{changes:?}");
@@ -272,7 +272,7 @@ fn a_refusal_starts_over_after_pauses_that_double() {
 }
 
 #[test]
-fn of_two_servers_the_lower_one_is_taken_whoever_is_quicker() {
+fn the_lowest_server_identifier_wins() {
     for (other, address, server) in [
         (Ipv4Addr::new(10, 0, 0, 250), OFFERED, SERVER),
         (Ipv4Addr::new(9, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 99), Ipv4Addr::new(9, 0, 0, 1)),
@@ -280,7 +280,7 @@ fn of_two_servers_the_lower_one_is_taken_whoever_is_quicker() {
         let (mut client, mut now) = (client(), 0);
         let mut servers = Server {
             other: Some(other),
-            other_says: Some(DhcpMessageType::Ack),
+            other_reply: Some(DhcpMessageType::Ack),
             ..Server::default()
         };
         let changes = run(&mut client, &mut servers, &mut now, 1_000_000);
@@ -294,11 +294,11 @@ fn of_two_servers_the_lower_one_is_taken_whoever_is_quicker() {
 }
 
 #[test]
-fn a_refusal_by_a_server_that_was_not_asked_is_nothing() {
+fn a_nak_from_another_server_is_ignored() {
     let (mut client, mut now) = (client(), 0);
     let mut servers = Server {
         other: Some(Ipv4Addr::new(10, 0, 0, 250)),
-        other_says: Some(DhcpMessageType::Nak),
+        other_reply: Some(DhcpMessageType::Nak),
         ..Server::default()
     };
     let changes = run(&mut client, &mut servers, &mut now, 1_000_000);
@@ -311,7 +311,7 @@ fn offers_that_lack_something_are_ignored_with_a_reason() {
         (Fault::NoIdentifier, "no server identifier"),
         (Fault::NoAddress, "no address"),
         (Fault::NoMask, "no subnet mask"),
-        (Fault::CrookedMask, "a subnet mask that is none"),
+        (Fault::CrookedMask, "an invalid subnet mask"),
         (Fault::NoLease, "no lease time"),
         (Fault::LeaseOfNothing, "no lease time"),
     ] {
@@ -327,7 +327,7 @@ fn offers_that_lack_something_are_ignored_with_a_reason() {
 }
 
 #[test]
-fn a_lease_of_another_address_than_was_asked_for_is_none() {
+fn an_ack_for_another_address_is_ignored() {
     let (mut server, mut client, mut now) = (Server::with(Fault::OtherAddressInAck), client(), 0);
     let changes = run(&mut client, &mut server, &mut now, 5_000_000);
     assert!(granted(&changes).is_none(), "{changes:?}");
@@ -349,22 +349,22 @@ fn only_dhcp_and_arp_answers_are_seen() {
     let mut arp = vec![0; 42];
     arp[12..14].copy_from_slice(&[8, 6]);
     arp[21] = 1;
-    assert!(!wanted(&arp), "an ARP question is the kernel's");
+    assert!(!is_relevant(&arp), "an ARP question is the kernel's");
     arp[21] = 2;
-    assert!(wanted(&arp));
+    assert!(is_relevant(&arp));
     let mut udp = vec![0; 60];
     udp[12..15].copy_from_slice(&[8, 0, 0x45]);
     udp[23] = 17;
     udp[36..38].copy_from_slice(&[0, 68]);
-    assert!(wanted(&udp));
+    assert!(is_relevant(&udp));
     udp[20] = 0x20;
-    assert!(!wanted(&udp), "a fragment");
+    assert!(!is_relevant(&udp), "a fragment");
     udp[20] = 0;
     udp[37] = 53;
-    assert!(!wanted(&udp));
+    assert!(!is_relevant(&udp));
     udp[23] = 6;
-    assert!(!wanted(&udp), "a TCP segment would be reset");
+    assert!(!is_relevant(&udp), "a TCP segment would be reset");
     for len in 0..60 {
-        let _ = wanted(&udp[..len]);
+        let _ = is_relevant(&udp[..len]);
     }
 }

@@ -1,11 +1,11 @@
-//! Which disk holds the state: what is wished, what is there, what follows. Pure.
+//! Chooses the state disk from the configured policy and the devices present. No IO.
 
 use super::ext4::{LABEL, SuperblockProbe};
 
 /// Smallest disk that can be formatted: the template's size.
 pub const FORMAT_BYTES_MIN: u64 = 128 << 20;
 
-/// What `quelea.state=` or `/etc/quelea/state` says.
+/// The value of `quelea.state=` or `/etc/quelea/state`.
 ///
 /// ```text
 /// auto                  the labelled disk if there is one, else memory (default)
@@ -20,29 +20,29 @@ pub const FORMAT_BYTES_MIN: u64 = 128 << 20;
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Wish {
-    /// Take what is there.
+    /// Use a labelled disk if there is one.
     #[default]
     Auto,
     Memory,
     Disk,
-    /// One is expected; this one may be made.
+    /// A disk is required, and the selected one may be formatted.
     Format(Selector),
 }
 
 /// Which disk may be formatted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selector {
-    /// The only blank one of at least so many bytes.
+    /// The only blank disk of at least this many bytes.
     Only(u64),
     Serial(String),
     Name(String),
 }
 
 impl Wish {
-    /// Parses it.
+    /// Parses the setting.
     ///
     /// # Errors
-    /// What is wrong, for the console.
+    /// A message for the console.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let Some(selector) = text.strip_prefix("format:") else {
             return match text {
@@ -74,7 +74,7 @@ impl Wish {
     }
 }
 
-/// `2G`, as of `2Gi`, `2g` and `2GiB`.
+/// Parses `2G`, `2Gi`, `2g` or `2GiB`.
 fn size_bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let shift = match unit.to_ascii_lowercase().as_str() {
@@ -86,15 +86,15 @@ fn size_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// What is on a device.
+/// The content of a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holds {
-    /// First and last MiB are zeros, no partition, no backup of a superblock of ours.
+pub enum Content {
+    /// The first and last MiB are zero, and there is no partition and no backup of our superblock.
     Blank,
-    /// An ext file system or what is left of one.
+    /// An ext file system or its remains.
     Ext(SuperblockProbe),
     Other(String),
-    /// It could not be read: why.
+    /// The device is unreadable, with the reason.
     Unreadable(String),
 }
 
@@ -102,68 +102,65 @@ pub enum Holds {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     pub name: String,
-    /// As its firmware says.
+    /// The serial number that its firmware reports.
     pub serial: Option<String>,
     pub bytes: u64,
-    /// It cannot be written.
     pub read_only: bool,
     pub whole: bool,
     /// Partitions the kernel has found on it.
     pub partitions: usize,
-    /// What is on it.
-    pub holds: Holds,
+    pub content: Content,
 }
 
 impl Candidate {
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         if self.partitions > 0 {
             return format!("{} holds {} partitions", self.name, self.partitions);
         }
-        match &self.holds {
-            Holds::Blank => format!("{} is blank", self.name),
-            Holds::Ext(SuperblockProbe::Other(label)) if label.is_empty() => {
+        match &self.content {
+            Content::Blank => format!("{} is blank", self.name),
+            Content::Ext(SuperblockProbe::Other(label)) if label.is_empty() => {
                 format!("{} holds an ext file system without a label", self.name)
             }
-            Holds::Ext(SuperblockProbe::Other(label)) => {
+            Content::Ext(SuperblockProbe::Other(label)) => {
                 format!("{} holds an ext file system labelled {label:?}", self.name)
             }
-            Holds::Ext(_) => format!("{} is a state disk", self.name),
-            Holds::Other(what) => format!("{} holds {what}", self.name),
-            Holds::Unreadable(why) => format!("{} cannot be read: {why}", self.name),
+            Content::Ext(_) => format!("{} is a state disk", self.name),
+            Content::Other(what) => format!("{} holds {what}", self.name),
+            Content::Unreadable(why) => format!("{} cannot be read: {why}", self.name),
         }
     }
 
     fn is_blank(&self) -> bool {
-        self.holds == Holds::Blank && self.partitions == 0
+        self.content == Content::Blank && self.partitions == 0
     }
 }
 
-/// What is to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// State lives in memory, as wished.
+    /// Keep state in memory, as configured.
     Memory,
     Wait,
     Mount(String),
     /// Format this device, then mount it.
     Format(String),
-    /// Memory, and a fault: why.
+    /// Keep state in memory and report this fault.
     Refuse(String),
 }
 
-/// Decides. `settled`: no device has appeared for long enough, or the time to wait is over.
+/// `settled` means that no device has appeared for a while, or that the wait is over.
 ///
-/// A disk is formatted only when it is blank, writable, large enough, the one that was meant, and no disk has the
-/// label.
+/// A disk is formatted only if it is blank, writable, large enough and selected, and no disk has
+/// the label.
 #[must_use]
-pub fn choose(wish: &Wish, there: &[Candidate], settled: bool) -> Decision {
+pub fn choose(wish: &Wish, devices: &[Candidate], settled: bool) -> Decision {
     if *wish == Wish::Memory {
         return Decision::Memory;
     }
     let is_ours = |c: &&Candidate| {
-        matches!(c.holds, Holds::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)))
+        matches!(c.content, Content::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)))
     };
-    let ours: Vec<&Candidate> = there.iter().filter(is_ours).collect();
+    let ours: Vec<&Candidate> = devices.iter().filter(is_ours).collect();
     match ours.as_slice() {
         [] => {}
         [one] => return mount(one),
@@ -178,8 +175,8 @@ pub fn choose(wish: &Wish, there: &[Candidate], settled: bool) -> Decision {
     match wish {
         _ if !settled => Decision::Wait,
         Wish::Auto | Wish::Memory => Decision::Memory,
-        Wish::Disk => Decision::Refuse(format!("no disk is labelled {LABEL}: {}", all(there))),
-        Wish::Format(selector) => match format(selector, there) {
+        Wish::Disk => Decision::Refuse(format!("no disk is labelled {LABEL}: {}", all(devices))),
+        Wish::Format(selector) => match format(selector, devices) {
             Ok(name) => Decision::Format(name),
             Err(why) => Decision::Refuse(format!("nothing was formatted: {why}")),
         },
@@ -188,8 +185,8 @@ pub fn choose(wish: &Wish, there: &[Candidate], settled: bool) -> Decision {
 
 fn mount(one: &Candidate) -> Decision {
     let name = &one.name;
-    match &one.holds {
-        Holds::Ext(SuperblockProbe::Broken(why)) => Decision::Refuse(format!("{name}: {why}")),
+    match &one.content {
+        Content::Ext(SuperblockProbe::Broken(why)) => Decision::Refuse(format!("{name}: {why}")),
         _ if one.partitions > 0 => {
             let n = one.partitions;
             Decision::Refuse(format!("{name} is labelled {LABEL} and has {n} partitions as well"))
@@ -199,18 +196,18 @@ fn mount(one: &Candidate) -> Decision {
     }
 }
 
-fn format(selector: &Selector, there: &[Candidate]) -> Result<String, String> {
+fn format(selector: &Selector, devices: &[Candidate]) -> Result<String, String> {
     let (one, named) = match selector {
         Selector::Only(min) => {
             let fits = |c: &&Candidate| c.whole && c.is_blank() && !c.read_only && c.bytes >= *min;
-            let blank: Vec<&Candidate> = there.iter().filter(fits).collect();
+            let blank: Vec<&Candidate> = devices.iter().filter(fits).collect();
             match blank.as_slice() {
                 [one] => (*one, "it".to_owned()),
                 [] => {
                     return Err(format!(
                         "no blank disk of {} MiB or more: {}",
                         min >> 20,
-                        all(there)
+                        all(devices)
                     ));
                 }
                 several => {
@@ -221,14 +218,14 @@ fn format(selector: &Selector, there: &[Candidate]) -> Result<String, String> {
         }
         Selector::Serial(serial) => {
             let same = |c: &&Candidate| c.whole && c.serial.as_deref() == Some(serial);
-            (only(there, same, &format!("has the serial number {serial}"))?, serial.clone())
+            (only(devices, same, &format!("has the serial number {serial}"))?, serial.clone())
         }
         Selector::Name(name) => {
-            (only(there, |c| c.name == *name, &format!("is named {name}"))?, name.clone())
+            (only(devices, |c| c.name == *name, &format!("is named {name}"))?, name.clone())
         }
     };
     if !one.is_blank() {
-        Err(format!("{named}: {}", one.in_words()))
+        Err(format!("{named}: {}", one.describe()))
     } else if one.read_only {
         Err(format!("{} is read-only", one.name))
     } else if one.bytes < FORMAT_BYTES_MIN {
@@ -240,23 +237,23 @@ fn format(selector: &Selector, there: &[Candidate]) -> Result<String, String> {
 }
 
 fn only<'a>(
-    there: &'a [Candidate],
+    devices: &'a [Candidate],
     wanted: impl Fn(&&Candidate) -> bool,
     what: &str,
 ) -> Result<&'a Candidate, String> {
-    let found: Vec<&Candidate> = there.iter().filter(wanted).collect();
+    let found: Vec<&Candidate> = devices.iter().filter(wanted).collect();
     match found.as_slice() {
         [one] => Ok(one),
-        [] => Err(format!("no disk {what}: {}", all(there))),
+        [] => Err(format!("no disk {what}: {}", all(devices))),
         _ => Err(format!("more than one disk {what}")),
     }
 }
 
-/// Every device in words.
-fn all(there: &[Candidate]) -> String {
-    if there.is_empty() {
+/// Describes all devices.
+fn all(devices: &[Candidate]) -> String {
+    if devices.is_empty() {
         return "there is no disk at all".into();
     }
-    let words: Vec<String> = there.iter().map(Candidate::in_words).collect();
+    let words: Vec<String> = devices.iter().map(Candidate::describe).collect();
     words.join(", ")
 }

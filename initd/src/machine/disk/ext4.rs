@@ -1,12 +1,13 @@
-//! The ext4 superblock: enough of it to tell ours from others', whole from damaged, and to make one our own.
+//! Reads enough of the ext4 superblock to recognise a state disk and detect damage, and gives a new
+//! one its own UUID.
 //!
-//! Layout: Documentation/filesystems/ext4/super.rst. It lies 1024 bytes into the device and is as long.
+//! The layout is in Documentation/filesystems/ext4/super.rst.
 
 /// The label of a state disk.
 pub const LABEL: &str = "quelea-state";
-/// Where the superblock begins.
+/// The superblock's offset on the device.
 pub(super) const OFFSET: usize = 1024;
-/// How long it is.
+/// The superblock's size.
 pub(super) const BYTES: usize = 1024;
 
 const MAGIC: u16 = 0xEF53;
@@ -35,32 +36,32 @@ const AT_BLOCKS_HI: usize = 0x150;
 const AT_ERROR_COUNT: usize = 0x194;
 const AT_CHECKSUM: usize = 0x3FC;
 
-/// What a superblock says.
+/// The relevant fields of a superblock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Superblock {
     /// The file system's size.
     pub bytes: u64,
     pub block_bytes: u32,
     pub label: String,
-    /// It counts, and can bound, what belongs to a project.
+    /// Project quotas are enabled.
     pub quota: bool,
-    /// The journal has what must be replayed: it was not unmounted.
+    /// The journal needs replay, because the file system was not unmounted.
     pub replay: bool,
 }
 
-/// What lies where a superblock would be.
+/// What was found at the superblock's offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SuperblockProbe {
-    /// No ext file system, nor what is left of ours.
+    /// No ext file system, and no remains of a state disk.
     None,
-    /// Someone's, with this label.
+    /// A foreign file system with this label.
     Other(String),
     Ours(Superblock),
-    /// Ours, and not to be mounted: why.
+    /// A state disk that must not be mounted, with the reason.
     Broken(String),
 }
 
-/// Reads it. `block` are the [`BYTES`] at [`OFFSET`]; `device_bytes` is how large its device is.
+/// Parses the [`BYTES`] at [`OFFSET`] of a device of `device_bytes`.
 #[must_use]
 pub(super) fn parse(block: &[u8], device_bytes: u64) -> SuperblockProbe {
     let Some(read) = Reader::new(block) else { return SuperblockProbe::None };
@@ -117,10 +118,11 @@ fn whole(read: &Reader<'_>, has_magic: bool, device_bytes: u64) -> Result<Superb
     Ok(Superblock { bytes, block_bytes, label: LABEL.into(), quota, replay })
 }
 
-/// Gives a superblock an identity of its own. The sums of everything else hang on `s_checksum_seed`, which stays.
+/// Sets a new UUID and hash seed. All other checksums depend on `s_checksum_seed`, which stays the
+/// same.
 ///
 /// # Errors
-/// False, and nothing changed, when it is none or its identity cannot be changed.
+/// Returns `false` and changes nothing if this is no superblock or its UUID cannot be changed.
 #[must_use]
 pub(super) fn rename(block: &mut [u8], uuid: [u8; 16], hash_seed: [u8; 16]) -> bool {
     let Some(read) = Reader::new(block) else { return false };

@@ -1,25 +1,26 @@
-//! The disk that outlives a reboot: found by its label, formatted when told to and blank, mounted, grown.
+//! The state disk: found by its label, formatted if requested and blank, mounted and grown.
 //!
 //! ```text
-//! PID 1 ──spawns──▶ quelea-disk: look at /sys/class/block ─▶ choose ─▶ format ─▶ mount at STAGE ─▶ say so ─▶ grow
-//!   └── moves STAGE to /var/lib/quelea, or takes memory
+//! PID 1 ──spawns──▶ quelea-disk: scan ─▶ choose ─▶ format ─▶ mount at STAGE ─▶ report ─▶ grow
+//!   └── moves STAGE to /var/lib/quelea, or mounts a tmpfs there
 //! ```
 //!
-//! A process of its own, because a dying disk holds whoever reads it, and because PID 1 parses nobody's bytes. When it
-//! does not answer in time, the machine goes on with memory; should the mount still come, it stays aside.
+//! This runs in a helper process, because a dying disk blocks its reader and because PID 1 parses
+//! no untrusted data. If the helper does not report in time, the machine keeps state in memory, and
+//! a late mount stays unused.
 //!
-//! Never formatted: a disk with anything on it, whatever is told. Never repaired: there is no fsck on a node, only the
-//! journal's replay when it is mounted.
+//! A disk with any content is never formatted, whatever the settings. Nothing is ever repaired: a
+//! node has no fsck, only the journal replay at mount time.
 
 mod choose;
 mod ext4;
 mod scan;
 mod template;
 
-pub use choose::{Candidate, Decision, FORMAT_BYTES_MIN, Holds, Selector, Wish, choose};
+pub use choose::{Candidate, Content, Decision, FORMAT_BYTES_MIN, Selector, Wish, choose};
 pub use ext4::{LABEL, Superblock, SuperblockProbe};
 
-use super::console::say;
+use super::console::log;
 use super::{mounts, sys};
 use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags};
@@ -31,36 +32,36 @@ use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The name the process goes by.
+/// The helper's process name.
 pub(super) const DISK: &str = "quelea-disk";
 const STAGE: &str = "/run/quelea/disk";
-/// How long mounting may take once the disk is chosen: a journal is replayed in it.
+/// The timeout for mounting the chosen disk, including journal replay.
 const MOUNT_MS_MAX: u64 = 60_000;
-/// How long an expected disk is waited for, where nobody says otherwise.
+/// The default wait for a required disk.
 const WAIT_S: u32 = 15;
-/// The same for one that nobody expects, while a controller is still looking for its disks.
+/// The wait for an optional disk, while a controller is still scanning.
 const AUTO_WAIT_S: u32 = 5;
-/// No disk has appeared for this long: all are there.
+/// The scan is complete once no disk has appeared for this long.
 const SETTLED_MS: u64 = 3_000;
 const LOOK_EVERY_MS: u64 = 100;
-/// A disk that has grown by less is left as it is.
+/// The file system is not resized for a smaller gain.
 const GROW_BYTES_MIN: u64 = 8 << 20;
-/// A disk with less free is full: nothing could be kept on it.
+/// A disk with less free space counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
-/// A file with the same words as `quelea.state=`, which goes before it.
+/// A file with the syntax of `quelea.state=`. The kernel argument takes precedence.
 pub(super) const FILE: &str = "/etc/quelea/state";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// This device is mounted on the state directory.
     Disk(String),
-    /// Memory, as wished or because there is no disk.
+    /// State is in memory, as configured or because there is no disk.
     Memory,
-    /// Memory, because of this.
+    /// State is in memory because of this fault.
     Fault(String),
 }
 
-/// What is wished: the command line's word, else the file's, else [`Wish::Auto`].
+/// The policy from the command line, else from the file, else [`Wish::Auto`].
 pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
     if let Some(wish) = cmdline {
         return wish.clone();
@@ -70,12 +71,12 @@ pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
         return Wish::default();
     }
     Wish::parse(text.trim()).unwrap_or_else(|why| {
-        say!("state: ignored {FILE}: {why}");
+        log!("state: ignored {FILE}: {why}");
         Wish::default()
     })
 }
 
-/// Starts the process. Its first line is for [`arrived`].
+/// Starts the helper. Pass its first line to [`arrived`].
 pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Duration), String> {
     let wait_s = wait_s.unwrap_or(if wish.expects() { WAIT_S } else { AUTO_WAIT_S });
     let mut child = Command::new("/proc/self/exe")
@@ -91,8 +92,9 @@ pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Du
     Ok((child.stdout.take().ok_or("no pipe")?, limit))
 }
 
-/// Takes the process's first line; `None`: there was none in time. Puts the disk in its place.
-pub(super) fn arrived(line: Option<&str>) -> Outcome {
+/// Handles the helper's report, or `None` after a timeout, and moves the disk to the state
+/// directory.
+pub(super) fn handle_report(line: Option<&str>) -> Outcome {
     let Some(line) = line else {
         return Outcome::Fault("the disk does not answer".into());
     };
@@ -107,7 +109,7 @@ pub(super) fn arrived(line: Option<&str>) -> Outcome {
 }
 
 fn text(wish: &Wish) -> String {
-    // As `Wish::parse` reads it.
+    // The inverse of `Wish::parse`.
     match wish {
         Wish::Auto => "auto".into(),
         Wish::Memory => "memory".into(),
@@ -118,11 +120,11 @@ fn text(wish: &Wish) -> String {
     }
 }
 
-/// The process's role: one line on stdout, then it may go on growing the disk.
+/// The helper's entry point. It prints one line, and may then go on to grow the file system.
 pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
     let wish = args.next().and_then(OsStr::to_str).and_then(|w| Wish::parse(w).ok());
     let wait_s = args.next().and_then(OsStr::to_str).and_then(|s| s.parse().ok()).unwrap_or(0);
-    let chosen = look(&wish.unwrap_or_default(), Duration::from_secs(wait_s));
+    let chosen = find_device(&wish.unwrap_or_default(), Duration::from_secs(wait_s));
     let mounted = chosen.and_then(|chosen| match chosen {
         Some(name) => mount(&name).map(|(superblock, root)| Some((name, superblock, root))),
         None => Ok(None),
@@ -144,11 +146,11 @@ pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
     }
 }
 
-/// Which device is to be mounted; formats it when that is what was decided.
-fn look(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
+/// Finds the device to mount, and formats it if the policy says so.
+fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
     let start = Instant::now();
     let (mut names, mut changed) = (Vec::new(), start);
-    let mut told = false;
+    let mut logged = false;
     loop {
         let now = scan::names(None);
         if now != names {
@@ -156,15 +158,16 @@ fn look(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
         }
         let settled = start.elapsed() >= wait
             || !names.is_empty() && changed.elapsed() >= Duration::from_millis(SETTLED_MS);
-        let there: Vec<Candidate> =
+        let devices: Vec<Candidate> =
             names.iter().filter_map(|name| scan::candidate(name, &names)).collect();
-        // A labelled disk may come as late as it likes, one to format only after the others.
+        // A labelled disk may appear at any time until the timeout. A disk is formatted only once
+        // the scan has settled.
         let settled = match wish {
             Wish::Disk => start.elapsed() >= wait,
-            Wish::Auto => has_all(wait.saturating_sub(start.elapsed()), &mut told),
+            Wish::Auto => scan_is_complete(wait.saturating_sub(start.elapsed()), &mut logged),
             _ => settled,
         };
-        match choose(wish, &there, settled) {
+        match choose(wish, &devices, settled) {
             Decision::Memory => return Ok(None),
             Decision::Wait => std::thread::sleep(Duration::from_millis(LOOK_EVERY_MS)),
             Decision::Mount(name) => return Ok(Some(name)),
@@ -177,28 +180,28 @@ fn look(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
     }
 }
 
-/// Whether no more disks are to be expected, or the time `left` for them is over. Says once for what it waits, and at the end that
-/// it did in vain.
-fn has_all(left: Duration, told: &mut bool) -> bool {
+/// Whether no more disks are expected or no time is `left`. Logs once what it waits for, and again
+/// if it gives up.
+fn scan_is_complete(left: Duration, logged: &mut bool) -> bool {
     let searching = scan::searching(Path::new("/sys"));
     if searching.is_empty() {
         return true;
     }
     let whom = searching.join(", ");
     if left.is_zero() {
-        say!("state: no disk has come of {whom}");
+        log!("state: no disk has come of {whom}");
         return true;
     }
-    if !std::mem::replace(told, true) {
+    if !std::mem::replace(logged, true) {
         let s = left.as_secs_f64().ceil();
-        say!("state: waiting up to {s} s for disks of {whom} (quelea.state=memory does not)");
+        log!("state: waiting up to {s} s for disks of {whom} (quelea.state=memory does not)");
     }
     false
 }
 
 fn format(name: &str) -> std::io::Result<()> {
     let path = Path::new("/dev").join(name);
-    // O_EXCL: refused while anybody else has it mounted or in a volume.
+    // O_EXCL fails while the device is mounted or part of a volume.
     let flags = OFlags::RDWR | OFlags::EXCL | OFlags::CLOEXEC;
     let device = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
     let (mut uuid, mut seed) = (random()?, random()?);
@@ -207,13 +210,13 @@ fn format(name: &str) -> std::io::Result<()> {
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
     }
-    template::write(&device, knows_quotas(), uuid, seed)?;
-    say!("state: {name} was blank and is formatted now");
+    template::write(&device, supports_quotas(), uuid, seed)?;
+    log!("state: {name} was blank and is formatted now");
     Ok(())
 }
 
-/// Whether the kernel can mount a file system with quotas: without the module it refuses.
-fn knows_quotas() -> bool {
+/// Whether the kernel can mount a file system with quotas, which needs a module.
+fn supports_quotas() -> bool {
     Path::new("/sys/module/quota_v2").exists()
 }
 
@@ -223,26 +226,27 @@ fn random() -> std::io::Result<[u8; 16]> {
     Ok(bytes)
 }
 
-/// Mounts it at [`STAGE`]. The descriptor is of its root, wherever PID 1 moves it.
+/// Mounts the device at [`STAGE`]. The returned descriptor of its root stays valid when PID 1 moves
+/// the mount.
 fn mount(name: &str) -> Result<(Superblock, OwnedFd), String> {
     let device = Path::new("/dev").join(name);
     let bytes = device_bytes(&device).map_err(|e| format!("{name}: {e}"))?;
-    // What a format has written, or what has been there.
-    let superblock = match scan::holds(&device, bytes) {
-        Holds::Ext(SuperblockProbe::Ours(superblock)) => superblock,
-        Holds::Ext(SuperblockProbe::Broken(why)) => return Err(format!("{name}: {why}")),
-        _ => return Err(format!("{name} is no state disk any more")),
+    // The superblock is read again, as the disk may just have been formatted.
+    let superblock = match scan::content(&device, bytes) {
+        Content::Ext(SuperblockProbe::Ours(superblock)) => superblock,
+        Content::Ext(SuperblockProbe::Broken(why)) => return Err(format!("{name}: {why}")),
+        _ => return Err(format!("{name} is no longer a state disk")),
     };
     if superblock.replay {
-        say!("state: {name} was not unmounted; its journal is replayed");
+        log!("state: {name} was not unmounted; its journal is replayed");
     }
     let _ = std::fs::create_dir_all(STAGE);
     let flags = MountFlags::NOATIME | MountFlags::NODEV | MountFlags::NOSUID;
-    // Without the word they are counted and bound nobody.
+    // Without `prjquota`, usage is counted but limits are not enforced.
     let options =
         if superblock.quota { c"errors=remount-ro,prjquota" } else { c"errors=remount-ro" };
     rustix::mount::mount(&device, STAGE, "ext4", flags, options).map_err(|e| {
-        let lacks = superblock.quota && !knows_quotas();
+        let lacks = superblock.quota && !supports_quotas();
         let hint = if lacks { "; it has quotas, and this kernel lacks quota_v2" } else { "" };
         format!("mount {name}: {e}{hint}")
     })?;
@@ -272,8 +276,8 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), String> {
     }
 }
 
-/// What root can still write. The part that is kept for root counts: that is who writes here. What the kernel keeps for
-/// its own conversions does not (`ext4_calculate_resv_clusters`): 2 % or 4096 blocks.
+/// The space that root can still write, which includes the reserved blocks. It excludes the
+/// kernel's own reserve of 2 % or 4096 blocks (`ext4_calculate_resv_clusters`).
 fn usable_bytes(stat: &rustix::fs::StatVfs) -> u64 {
     let kept = (stat.f_blocks / 50).min(4096);
     stat.f_bfree.saturating_sub(kept).saturating_mul(stat.f_frsize)
@@ -284,7 +288,7 @@ fn device_bytes(device: &Path) -> std::io::Result<u64> {
     File::open(device)?.seek(std::io::SeekFrom::End(0))
 }
 
-/// Takes all of a disk that is larger than its file system, while it is in use.
+/// Grows the mounted file system to the size of its disk.
 fn grow(name: &str, superblock: &Superblock, root: OwnedFd) {
     let Ok(bytes) = device_bytes(&Path::new("/dev").join(name)) else { return };
     if bytes.saturating_sub(superblock.bytes) < GROW_BYTES_MIN {
@@ -294,8 +298,8 @@ fn grow(name: &str, superblock: &Superblock, root: OwnedFd) {
     let grown = sys::ext4_resize(&root, bytes / u64::from(superblock.block_bytes));
     let (from, to, ms) = (superblock.bytes >> 20, bytes >> 20, start.elapsed().as_millis());
     match grown {
-        Ok(()) => say!("state: {name} grown from {from} to {to} MiB in {ms} ms"),
-        Err(e) => say!("state: grow {name} from {from} to {to} MiB: {e}"),
+        Ok(()) => log!("state: {name} grown from {from} to {to} MiB in {ms} ms"),
+        Err(e) => log!("state: grow {name} from {from} to {to} MiB: {e}"),
     }
 }
 

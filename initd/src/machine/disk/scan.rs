@@ -1,24 +1,23 @@
-//! What block devices there are, and what is on them.
+//! Lists block devices and probes their content.
 
-use super::choose::{Candidate, Holds};
+use super::choose::{Candidate, Content};
 use super::ext4::{self, SuperblockProbe};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-/// Most devices looked at.
+/// Further devices are ignored.
 const DEVICES_MAX: usize = 256;
-/// What is looked at of either end of a device.
+/// How much is read at each end of a device.
 pub(super) const END_BYTES: usize = 1 << 20;
-/// Where ext4 keeps its first backup, in the second group: with blocks of 4 KiB, and of 1 KiB.
+/// The offsets of ext4's first backup superblock, for blocks of 4 KiB and of 1 KiB.
 const BACKUPS_AT: [u64; 2] = [32_768 * 4096, 8_193 * 1024];
-/// Devices that are made of others or of memory, or whose medium changes.
+/// Name prefixes of stacked, memory-backed and removable-media devices.
 const NOT_DISKS: [&str; 9] = ["loop", "ram", "zram", "dm-", "md", "sr", "fd", "nbd", "mtd"];
 
-/// Where the kernel lists them.
 const CLASS: &str = "/sys/class/block";
 
-/// Names of disks and partitions, sorted. `more`: of this kind as well (`loop`, for tests).
+/// The sorted names of disks and partitions. `more` admits one further prefix (`loop`, for tests).
 pub(super) fn names(more: Option<&str>) -> Vec<String> {
     let skipped = |name: &str| {
         NOT_DISKS.iter().any(|kind| name.starts_with(kind) && more.is_none_or(|m| m != *kind))
@@ -35,8 +34,9 @@ pub(super) fn names(more: Option<&str>) -> Vec<String> {
     names
 }
 
-/// Controllers that may still be looking for their disks: SCSI hosts behind which nothing has appeared, or a disk whose
-/// driver is not there yet, and USB storage without a host so far. SATA is not among them: its drivers are loaded when every port has been looked at.
+/// Controllers that may still be scanning for disks: SCSI hosts without any device or with a disk
+/// that has no driver yet, and USB storage without a SCSI host. SATA is excluded, because its
+/// drivers finish loading only after every port is probed.
 pub(super) fn searching(sys: &Path) -> Vec<String> {
     let entries = |dir: &Path| -> Vec<_> {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().take(DEVICES_MAX);
@@ -49,7 +49,8 @@ pub(super) fn searching(sys: &Path) -> Vec<String> {
         let sata = std::fs::canonicalize(&host).is_ok_and(|path| {
             path.components().any(|part| part.as_os_str().to_string_lossy().starts_with("ata"))
         });
-        // host2/target2:0:0/2:0:0:0: type 0 is a disk (SPC-4, 6.6.2), and has `block` once its driver knows it.
+        // host2/target2:0:0/2:0:0:0: type 0 is a disk (SPC-4, 6.6.2), and `block` appears once a
+        // driver is bound.
         let targets = entries(&host.join("device"));
         let units =
             targets.iter().filter(|(n, _)| n.starts_with("target")).flat_map(|t| entries(&t.1));
@@ -72,7 +73,8 @@ pub(super) fn searching(sys: &Path) -> Vec<String> {
     found
 }
 
-/// One of them; `None` for a drive without a medium, or one that has just gone.
+/// Probes one device. Returns `None` for a drive without a medium, or one that has just
+/// disappeared.
 pub(super) fn candidate(name: &str, all: &[String]) -> Option<Candidate> {
     let sys = Path::new(CLASS).join(name);
     let fact = |file: &str| {
@@ -87,20 +89,20 @@ pub(super) fn candidate(name: &str, all: &[String]) -> Option<Candidate> {
         read_only: fact("ro").is_some_and(|ro| ro != "0"),
         whole: !sys.join("partition").exists(),
         partitions: all.iter().filter(parts).count(),
-        holds: holds(&Path::new("/dev").join(name), bytes),
+        content: content(&Path::new("/dev").join(name), bytes),
         name: name.to_owned(),
     })
 }
 
-/// SCSI and SATA: the unit's page of its serial number (SPC-4, 7.8.15).
+/// Reads the Unit Serial Number page of a SCSI or SATA device (SPC-4, 7.8.15).
 fn vpd_serial(sys: &Path) -> Option<String> {
     let page = std::fs::read(sys.join("device/vpd_pg80")).ok()?;
     let text = String::from_utf8_lossy(page.get(4..)?).trim().to_owned();
     (!text.is_empty()).then_some(text)
 }
 
-pub(super) fn holds(device: &Path, bytes: u64) -> Holds {
-    let read = || -> std::io::Result<Holds> {
+pub(super) fn content(device: &Path, bytes: u64) -> Content {
+    let read = || -> std::io::Result<Content> {
         let file = File::open(device)?;
         let end = usize::try_from(bytes).unwrap_or(usize::MAX).min(END_BYTES);
         let (mut first, mut last) = (vec![0; end], vec![0; end]);
@@ -112,36 +114,41 @@ pub(super) fn holds(device: &Path, bytes: u64) -> Holds {
                 file.read_exact_at(backup, at)?;
             }
         }
-        Ok(what(&first, &last, &backups, bytes))
+        Ok(classify(&first, &last, &backups, bytes))
     };
-    read().unwrap_or_else(|e| Holds::Unreadable(e.to_string()))
+    read().unwrap_or_else(|e| Content::Unreadable(e.to_string()))
 }
 
-/// What these bytes are. Pure.
-pub(super) fn what(first: &[u8], last: &[u8], backups: &[[u8; ext4::BYTES]], bytes: u64) -> Holds {
+/// Classifies a device by the bytes read from it. No IO.
+pub(super) fn classify(
+    first: &[u8],
+    last: &[u8],
+    backups: &[[u8; ext4::BYTES]],
+    bytes: u64,
+) -> Content {
     let block = first.get(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).unwrap_or_default();
     match ext4::parse(block, bytes) {
         SuperblockProbe::None => {}
-        found => return Holds::Ext(found),
+        found => return Content::Ext(found),
     }
     if let Some(signature) = signature(first, last) {
-        return Holds::Other(signature.into());
+        return Content::Other(signature.into());
     }
     let is_ours = |b: &[u8; ext4::BYTES]| {
         matches!(ext4::parse(b, u64::MAX), SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_))
     };
     if backups.iter().any(is_ours) {
         let why = "its superblock is gone and a backup is there: it needs fsck.ext4 elsewhere";
-        return Holds::Ext(SuperblockProbe::Broken(why.into()));
+        return Content::Ext(SuperblockProbe::Broken(why.into()));
     }
     if first.iter().chain(last).all(|byte| *byte == 0) {
-        Holds::Blank
+        Content::Blank
     } else {
-        Holds::Other("bytes that are not zero and that we do not know".into())
+        Content::Other("bytes that are not zero and that we do not know".into())
     }
 }
 
-/// What others write at the ends of what is theirs (util-linux, libblkid/src).
+/// Magic numbers of other formats (util-linux, libblkid/src).
 const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (512, b"EFI PART", "a GPT"),
     (4096, b"EFI PART", "a GPT"),
@@ -165,9 +172,10 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
 
 fn signature(first: &[u8], last: &[u8]) -> Option<&'static str> {
     let at_start = SIGNATURES.iter().find(|(at, bytes, _)| {
-        first.get(*at..at + bytes.len()).is_some_and(|there| there == *bytes)
+        first.get(*at..at + bytes.len()).is_some_and(|devices| devices == *bytes)
     });
-    // A GPT's copy outlives an overwritten start. In the last sector of either size.
+    // The backup GPT survives when the start is overwritten. It is in the last sector, for either
+    // sector size.
     let gpt = [512, 4096].iter().any(|back| {
         let from = last.len().saturating_sub(*back);
         last.get(from..).is_some_and(|sector| sector.starts_with(b"EFI PART"))

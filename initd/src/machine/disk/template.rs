@@ -1,10 +1,13 @@
-//! A new ext4 without mkfs on the node: a template of 128 MiB, written to the blank disk, then grown in place.
+//! Creates an ext4 without mkfs: a 128 MiB template is written to the blank disk, then grown in
+//! place.
 //!
-//! `template.bin` (and `template-quota.bin`, with project quotas) holds what `mkfs.ext4` of e2fsprogs 1.47 makes, as runs of bytes that are not zero; it is made again
-//! by `cargo run -p initd --example state-template`. Everything else up to its last used block is zeros.
+//! `template.bin` (and `template-quota.bin`, with project quotas) holds the output of `mkfs.ext4`
+//! from e2fsprogs 1.47, as runs of nonzero bytes. Everything else up to the last used block is
+//! zero. Regenerate both with `cargo run -p initd --example state-template`.
 //!
 //! ```text
-//! used blocks u32 ┊ { offset u32 ┊ length u16 ┊ bytes (length) }... or { offset ┊ length | 0x8000 ┊ one byte }...
+//! used blocks u32, then runs:  offset u32 ┊ length u16          ┊ that many bytes
+//!                          or  offset u32 ┊ length u16 | 0x8000 ┊ one byte, repeated
 //! ```
 
 use super::ext4;
@@ -15,16 +18,16 @@ use std::os::unix::fs::FileExt as _;
 const TEMPLATE: &[u8] = include_bytes!("template.bin");
 const WITH_QUOTA: &[u8] = include_bytes!("template-quota.bin");
 const BLOCK_BYTES: u64 = 4096;
-/// Written last, in one piece: until then the disk is still blank to whoever looks.
+/// The head is written last and in one piece, so that the disk looks blank until then.
 const HEAD_BYTES: usize = 1 << 20;
 /// A run of one repeated byte.
 const FILL: u16 = 0x8000;
 
-/// Writes a template with an identity of its own and makes it durable. One with quotas can only be mounted by a kernel that knows
-/// them.
+/// Writes a template with a new UUID and syncs it. The variant with quotas needs a kernel that
+/// supports them.
 ///
 /// # Errors
-/// Of writing. A disk that was only partly written is still blank at its ends, unless the last write was cut.
+/// Write errors. A partly written disk still looks blank, unless the last write was interrupted.
 pub(super) fn write(
     device: &File,
     quota: bool,

@@ -1,11 +1,11 @@
-//! On what the real tools make.
+//! Tests against images made by the real tools.
 
 use super::*;
 use proptest::prelude::*;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-/// Root's programs are not in everybody's path.
+/// The sbin directories are not in every user's `PATH`.
 fn tool(name: &str) -> Command {
     let mut command = Command::new(name);
     command.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
@@ -47,14 +47,14 @@ impl Image {
         image
     }
 
-    fn holds(&self) -> Holds {
-        scan::holds(&self.path, self.bytes())
+    fn content(&self) -> Content {
+        scan::content(&self.path, self.bytes())
     }
 
     fn words(&self) -> String {
-        match self.holds() {
-            Holds::Other(what) => what,
-            Holds::Ext(SuperblockProbe::Broken(why)) => why,
+        match self.content() {
+            Content::Other(what) => what,
+            Content::Ext(SuperblockProbe::Broken(why)) => why,
             other => panic!("{other:?}"),
         }
     }
@@ -73,20 +73,23 @@ impl Drop for Image {
 #[test]
 fn a_blank_disk_is_blank_and_one_byte_at_either_end_is_not() {
     let image = Image::new("blank", 4);
-    assert_eq!(image.holds(), Holds::Blank);
-    // Old bytes in the middle are nobody's: neither end says whose.
+    assert_eq!(image.content(), Content::Blank);
+    // Old data in the middle does not count, as long as both ends are blank.
     image.put(2 << 20, b"old");
-    assert_eq!(image.holds(), Holds::Blank);
+    assert_eq!(image.content(), Content::Blank);
     image.put((4 << 20) - 1, b"x");
     assert_eq!(image.words(), "bytes that are not zero and that we do not know");
     let image = Image::new("blank-tiny", 0);
     image.file.set_len(512).expect("size");
-    assert_eq!(image.holds(), Holds::Blank);
-    assert!(matches!(scan::holds(&image.path, 4096), Holds::Unreadable(_)), "shorter than told");
+    assert_eq!(image.content(), Content::Blank);
+    assert!(
+        matches!(scan::content(&image.path, 4096), Content::Unreadable(_)),
+        "shorter than told"
+    );
 }
 
 #[test]
-fn what_mkfs_and_partitioners_write_is_known_by_name() {
+fn foreign_file_systems_and_partition_tables_are_recognised() {
     let image = Image::new("vfat", 64);
     image.run(&["mkfs.vfat"]);
     assert_eq!(image.words(), "a FAT file system");
@@ -110,20 +113,20 @@ fn what_mkfs_and_partitioners_write_is_known_by_name() {
 }
 
 #[test]
-fn anothers_label_is_anothers() {
+fn a_foreign_label_is_not_a_state_disk() {
     let image = Image::new("other", 16);
     image.run(&["mkfs.ext4", "-q", "-F", "-L", "quelea-stat"]);
-    assert_eq!(image.holds(), Holds::Ext(SuperblockProbe::Other("quelea-stat".into())));
+    assert_eq!(image.content(), Content::Ext(SuperblockProbe::Other("quelea-stat".into())));
     let image = Image::new("unlabelled", 16);
     image.run(&["mkfs.ext4", "-q", "-F"]);
-    assert_eq!(image.holds(), Holds::Ext(SuperblockProbe::Other(String::new())));
+    assert_eq!(image.content(), Content::Ext(SuperblockProbe::Other(String::new())));
 }
 
 #[test]
-fn ours_is_ours_whole_or_damaged() {
+fn a_state_disk_is_recognised_even_if_damaged() {
     let image = Image::ours("ours", 256);
-    let Holds::Ext(SuperblockProbe::Ours(superblock)) = image.holds() else {
-        panic!("{:?}", image.holds())
+    let Content::Ext(SuperblockProbe::Ours(superblock)) = image.content() else {
+        panic!("{:?}", image.content())
     };
     assert_eq!((superblock.bytes, superblock.replay), (256 << 20, false));
 
@@ -133,13 +136,13 @@ fn ours_is_ours_whole_or_damaged() {
 
     let mut block = [0; ext4::BYTES];
     image.file.read_exact_at(&mut block, ext4::OFFSET as u64).expect("read");
-    // A bit of the free blocks' count.
+    // Flips a bit in the count of free blocks.
     image.put(1024 + 0x0c, &[block[0x0c] ^ 1]);
     assert!(image.words().contains("wrong checksum"), "{}", image.words());
     image.put(1024, &block);
     image.put(1024 + 0x38, &[0, 0]);
     assert!(image.words().contains("no magic"), "{}", image.words());
-    // The whole start is gone: blank to look at, and not.
+    // With the start overwritten the disk looks blank, but the backup superblock gives it away.
     image.put(0, &[0; 1 << 20]);
     assert!(image.words().contains("a backup is there"), "{}", image.words());
 }
@@ -147,7 +150,7 @@ fn ours_is_ours_whole_or_damaged() {
 #[test]
 fn errors_an_open_journal_and_a_missing_one_are_told_apart() {
     let image = Image::ours("errors", 64);
-    // Set as the kernel sets it, with the sum made again.
+    // debugfs sets the error state as the kernel would, and updates the checksum.
     image.run(&["debugfs", "-w", "-R", "set_super_value state 3"]);
     assert!(image.words().contains("the kernel has found errors"), "{}", image.words());
     let image = Image::ours("error-count", 64);
@@ -156,8 +159,8 @@ fn errors_an_open_journal_and_a_missing_one_are_told_apart() {
     let image = Image::ours("dirty", 64);
     image.run(&["debugfs", "-w", "-R", "feature needs_recovery"]);
     assert!(matches!(
-        image.holds(),
-        Holds::Ext(SuperblockProbe::Ours(Superblock { replay: true, .. }))
+        image.content(),
+        Content::Ext(SuperblockProbe::Ours(Superblock { replay: true, .. }))
     ));
     let image = Image::new("no-journal", 64);
     image.run(&["mkfs.ext4", "-q", "-F", "-L", LABEL, "-O", "^has_journal"]);
@@ -173,12 +176,12 @@ fn the_template_is_a_clean_file_system_with_its_own_identity() {
 
 fn template_is_whole(quota: bool) {
     let image = Image::new("template", 300);
-    // What another life left in the middle.
+    // Stale data in the middle of the disk.
     image.put(2 << 20, &vec![0xa5; 60 << 20]);
     let (uuid, seed) = ([0x11; 16], [0x22; 16]);
     template::write(&image.file, quota, uuid, seed).expect("write");
-    let Holds::Ext(SuperblockProbe::Ours(superblock)) = image.holds() else {
-        panic!("{:?}", image.holds())
+    let Content::Ext(SuperblockProbe::Ours(superblock)) = image.content() else {
+        panic!("{:?}", image.content())
     };
     assert_eq!((superblock.bytes, superblock.replay), (FORMAT_BYTES_MIN, false));
     assert_eq!(superblock.quota, quota);
@@ -190,7 +193,7 @@ fn template_is_whole(quota: bool) {
     );
     assert!(text.contains("22222222-2222-2222-2222-222222222222"), "{text}");
     assert!(text.contains("Total journal size:       32M"), "{text}");
-    // e2fsprogs' own way to grow it leaves it whole as well.
+    // It also stays consistent when resize2fs grows it.
     let grown = tool("resize2fs").arg(&image.path).output().expect("resize2fs");
     assert!(grown.status.success(), "{}", String::from_utf8_lossy(&grown.stderr));
     image.run(&["e2fsck", "-f", "-n"]);
@@ -202,10 +205,10 @@ fn a_format_cut_before_its_end_leaves_a_blank_disk() {
     let image = Image::new("cut", 300);
     template::write(&image.file, true, [1; 16], [2; 16]).expect("write");
     image.put(0, &[0; 1 << 20]);
-    assert_eq!(image.holds(), Holds::Blank);
+    assert_eq!(image.content(), Content::Blank);
 }
 
-/// An image as a block device, in a mount namespace of this thread's own with an empty /run.
+/// An image attached as a loop device, in this thread's own mount namespace with an empty /run.
 struct Loop {
     name: String,
 }
@@ -245,7 +248,7 @@ fn unmount() {
     rustix::mount::unmount(STAGE, UnmountFlags::empty()).expect("unmount");
 }
 
-/// Runs it on a thread that sees mounts of its own. False (and says so): the test needs root.
+/// Runs the test on a thread with its own mount namespace, or skips it without root.
 fn apart(test: &str, run: impl FnOnce() + Send + 'static) {
     if !rustix::process::geteuid().is_root() {
         skip::because(test, "needs root");
@@ -271,16 +274,17 @@ fn a_blank_disk_is_formatted_grown_and_keeps_what_is_written() {
     apart("state_disk_life", || {
         let image = Image::new("life", 300);
         let device = Loop::new(&image, &[]);
-        let there = [device.candidate()];
-        assert_eq!((there[0].holds.clone(), there[0].whole), (Holds::Blank, true));
+        let devices = [device.candidate()];
+        assert_eq!((devices[0].content.clone(), devices[0].whole), (Content::Blank, true));
         let wish = Wish::Format(Selector::Name(device.name.clone()));
-        assert_eq!(choose(&wish, &there, true), Decision::Format(device.name.clone()));
+        assert_eq!(choose(&wish, &devices, true), Decision::Format(device.name.clone()));
         format(&device.name).expect("format");
         let (superblock, root) = device.mount().expect("mount");
         assert_eq!(superblock.bytes, FORMAT_BYTES_MIN);
         grow(&device.name, &superblock, root);
         let mib = |stat: rustix::fs::StatVfs| (stat.f_blocks * stat.f_frsize) >> 20;
-        // Resizing needs CAP_SYS_RESOURCE, which a container that runs this may lack; `qemu-tests` has it.
+        // Resizing needs CAP_SYS_RESOURCE, which a container that runs this may lack; `qemu-tests`
+        // has it.
         let grows = may_resize();
         let size = || mib(rustix::fs::statvfs(STAGE).expect("statvfs"));
         assert!(!grows || size() > 240, "{}", size());
@@ -299,7 +303,7 @@ fn a_blank_disk_is_formatted_grown_and_keeps_what_is_written() {
         grow(&device.name, &superblock, root);
         assert!(!grows || size() > 900, "{}", size());
         assert_eq!(std::fs::read(Path::new(STAGE).join("kept")).expect("read"), b"kept");
-        // A second format of what is in use is refused by the kernel, should all else fail.
+        // As a last line of defence, the kernel refuses to format a disk that is in use.
         assert_eq!(format(&device.name).expect_err("busy").raw_os_error(), Some(libc::EBUSY));
         unmount();
         drop(device);
@@ -327,13 +331,13 @@ fn a_disk_that_lost_its_power_is_replayed() {
         let path = Path::new(STAGE).join("synced");
         std::fs::write(&path, "synced").expect("write");
         File::open(&path).expect("open").sync_all().expect("sync");
-        // The disk as it is at this moment.
+        // A copy of the mounted disk is what a power cut would leave.
         let copy = Image::new("power-copy", 64);
         std::fs::copy(&image.path, &copy.path).expect("copy");
         drop(root);
         unmount();
         let device = Loop::new(&copy, &[]);
-        let Holds::Ext(SuperblockProbe::Ours(superblock)) = device.candidate().holds else {
+        let Content::Ext(SuperblockProbe::Ours(superblock)) = device.candidate().content else {
             panic!()
         };
         assert!(superblock.replay, "it was mounted");
@@ -359,9 +363,10 @@ fn full_damaged_and_read_only_disks_are_refused_with_their_names() {
         assert!(why.starts_with(&format!("{} is full", device.name)), "{why}");
         drop(device);
 
-        // Group descriptors gone, the superblock whole: only the kernel can tell.
+        // The group descriptors are gone but the superblock is intact, which only the kernel
+        // detects.
         let image = Image::ours("descriptors", 256);
-        let block = if let Holds::Ext(SuperblockProbe::Ours(s)) = image.holds() {
+        let block = if let Content::Ext(SuperblockProbe::Ours(s)) = image.content() {
             s.block_bytes
         } else {
             0
@@ -379,7 +384,7 @@ fn full_damaged_and_read_only_disks_are_refused_with_their_names() {
     });
 }
 
-fn disk(name: &str, holds: Holds) -> Candidate {
+fn disk(name: &str, content: Content) -> Candidate {
     Candidate {
         name: name.into(),
         serial: Some(format!("S-{name}")),
@@ -387,11 +392,11 @@ fn disk(name: &str, holds: Holds) -> Candidate {
         read_only: false,
         whole: true,
         partitions: 0,
-        holds,
+        content,
     }
 }
 
-fn good() -> Holds {
+fn good() -> Content {
     let superblock = Superblock {
         bytes: 1 << 30,
         block_bytes: 4096,
@@ -399,11 +404,11 @@ fn good() -> Holds {
         quota: false,
         replay: false,
     };
-    Holds::Ext(SuperblockProbe::Ours(superblock))
+    Content::Ext(SuperblockProbe::Ours(superblock))
 }
 
-fn refused(wish: &Wish, there: &[Candidate]) -> String {
-    match choose(wish, there, true) {
+fn refused(wish: &Wish, devices: &[Candidate]) -> String {
+    match choose(wish, devices, true) {
         Decision::Refuse(why) => why,
         other => panic!("{other:?}"),
     }
@@ -412,16 +417,16 @@ fn refused(wish: &Wish, there: &[Candidate]) -> String {
 #[test]
 fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     let ours = disk("vdb", good());
-    let there = [disk("vda", Holds::Blank), ours.clone()];
+    let devices = [disk("vda", Content::Blank), ours.clone()];
     for wish in [Wish::Auto, Wish::Disk, Wish::Format(Selector::Only(0))] {
-        assert_eq!(choose(&wish, &there, false), Decision::Mount("vdb".into()));
+        assert_eq!(choose(&wish, &devices, false), Decision::Mount("vdb".into()));
     }
-    assert_eq!(choose(&Wish::Memory, &there, true), Decision::Memory);
+    assert_eq!(choose(&Wish::Memory, &devices, true), Decision::Memory);
     let read_only = Candidate { read_only: true, ..ours.clone() };
     assert_eq!(refused(&Wish::Auto, &[read_only]), "vdb is read-only");
     let parts = Candidate { partitions: 2, ..ours.clone() };
     assert!(refused(&Wish::Auto, &[parts]).contains("2 partitions"));
-    let broken = disk("vda", Holds::Ext(SuperblockProbe::Broken("it is damaged".into())));
+    let broken = disk("vda", Content::Ext(SuperblockProbe::Broken("it is damaged".into())));
     assert_eq!(refused(&Wish::Auto, std::slice::from_ref(&broken)), "vda: it is damaged");
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
     assert_eq!(two, "vda, vdb are all labelled quelea-state: none is used");
@@ -429,30 +434,30 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
 
 #[test]
 fn an_expected_disk_is_waited_for_and_an_unexpected_one_is_not() {
-    let there = [disk("vda", Holds::Other("a GPT".into()))];
-    assert_eq!(choose(&Wish::Auto, &there, true), Decision::Memory);
-    assert_eq!(choose(&Wish::Auto, &there, false), Decision::Wait);
-    assert_eq!(choose(&Wish::Disk, &there, false), Decision::Wait);
-    assert_eq!(refused(&Wish::Disk, &there), "no disk is labelled quelea-state: vda holds a GPT");
+    let devices = [disk("vda", Content::Other("a GPT".into()))];
+    assert_eq!(choose(&Wish::Auto, &devices, true), Decision::Memory);
+    assert_eq!(choose(&Wish::Auto, &devices, false), Decision::Wait);
+    assert_eq!(choose(&Wish::Disk, &devices, false), Decision::Wait);
+    assert_eq!(refused(&Wish::Disk, &devices), "no disk is labelled quelea-state: vda holds a GPT");
     assert!(refused(&Wish::Disk, &[]).ends_with("there is no disk at all"));
 }
 
 #[test]
 fn only_a_blank_disk_that_was_meant_is_formatted() {
     let format = |text: &str| Wish::parse(text).expect("a wish");
-    let gpt = disk("vda", Holds::Other("a GPT".into()));
-    let other = disk("vdc", Holds::Ext(SuperblockProbe::Other("data".into())));
-    let blank = disk("vdb", Holds::Blank);
-    let there = [gpt.clone(), blank.clone(), other.clone()];
+    let gpt = disk("vda", Content::Other("a GPT".into()));
+    let other = disk("vdc", Content::Ext(SuperblockProbe::Other("data".into())));
+    let blank = disk("vdb", Content::Blank);
+    let devices = [gpt.clone(), blank.clone(), other.clone()];
     for text in ["format:auto", "format:vdb", "format:serial:S-vdb", "format:min:1G"] {
-        assert_eq!(choose(&format(text), &there, false), Decision::Wait, "{text}");
-        assert_eq!(choose(&format(text), &there, true), Decision::Format("vdb".into()), "{text}");
+        assert_eq!(choose(&format(text), &devices, false), Decision::Wait, "{text}");
+        assert_eq!(choose(&format(text), &devices, true), Decision::Format("vdb".into()), "{text}");
     }
-    assert!(refused(&format("format:vda"), &there).contains("vda: vda holds a GPT"));
-    let why = refused(&format("format:vdc"), &there);
+    assert!(refused(&format("format:vda"), &devices).contains("vda: vda holds a GPT"));
+    let why = refused(&format("format:vdc"), &devices);
     assert!(why.contains("vdc holds an ext file system labelled \"data\""), "{why}");
-    assert!(refused(&format("format:vdz"), &there).contains("no disk is named vdz"));
-    assert!(refused(&format("format:min:2G"), &there).contains("no blank disk of 2048 MiB"));
+    assert!(refused(&format("format:vdz"), &devices).contains("no disk is named vdz"));
+    assert!(refused(&format("format:min:2G"), &devices).contains("no blank disk of 2048 MiB"));
     let second = Candidate { name: "vdd".into(), ..blank.clone() };
     let why = refused(&format("format:auto"), &[blank.clone(), second.clone()]);
     assert_eq!(why, "nothing was formatted: vdb, vdd are all blank: name one");
@@ -462,21 +467,21 @@ fn only_a_blank_disk_that_was_meant_is_formatted() {
         Candidate { read_only: true, ..blank.clone() },
         Candidate { bytes: FORMAT_BYTES_MIN - 1, ..blank.clone() },
         Candidate { partitions: 1, ..blank.clone() },
-        Candidate { holds: Holds::Unreadable("I/O error".into()), ..blank.clone() },
+        Candidate { content: Content::Unreadable("I/O error".into()), ..blank.clone() },
     ] {
-        let there = [unfit];
-        assert!(refused(&format("format:vdb"), &there).starts_with("nothing was formatted"));
-        assert!(refused(&format("format:auto"), &there).starts_with("nothing was formatted"));
+        let devices = [unfit];
+        assert!(refused(&format("format:vdb"), &devices).starts_with("nothing was formatted"));
+        assert!(refused(&format("format:auto"), &devices).starts_with("nothing was formatted"));
     }
-    // A partition only by its name.
+    // A partition is formatted only if it is selected by name.
     let part = Candidate { whole: false, ..blank };
-    let there = [part];
-    assert_eq!(choose(&format("format:vdb"), &there, true), Decision::Format("vdb".into()));
-    assert!(refused(&format("format:auto"), &there).contains("no blank disk"));
+    let devices = [part];
+    assert_eq!(choose(&format("format:vdb"), &devices, true), Decision::Format("vdb".into()));
+    assert!(refused(&format("format:auto"), &devices).contains("no blank disk"));
 }
 
 #[test]
-fn wishes_are_these_words() {
+fn parses_the_state_setting() {
     assert_eq!(Wish::parse("disk"), Ok(Wish::Disk));
     let min = |n| Ok(Wish::Format(Selector::Only(n)));
     assert_eq!(Wish::parse("format:min:2T"), min(2 << 40));
@@ -520,36 +525,35 @@ proptest! {
         let _ = ext4::parse(&block[..block.len() / 2], device);
     }
 
-    /// Nothing that is not blank is ever formatted, whatever is wished.
     #[test]
-    fn what_is_not_blank_is_never_formatted(
+    fn a_disk_with_content_is_never_formatted(
         kinds in prop::collection::vec((0u8..6, any::<bool>(), any::<bool>(), 0usize..2), 0..5),
         which in 0usize..6,
         settled in any::<bool>(),
     ) {
-        let there: Vec<Candidate> = kinds.iter().enumerate().map(|(n, (kind, ro, whole, parts))| {
-            let holds = match kind {
-                0 | 1 => Holds::Blank,
+        let devices: Vec<Candidate> = kinds.iter().enumerate().map(|(n, (kind, ro, whole, parts))| {
+            let content = match kind {
+                0 | 1 => Content::Blank,
                 2 => good(),
-                3 => Holds::Ext(SuperblockProbe::Other("x".into())),
-                4 => Holds::Other("a GPT".into()),
-                _ => Holds::Ext(SuperblockProbe::Broken("x".into())),
+                3 => Content::Ext(SuperblockProbe::Other("x".into())),
+                4 => Content::Other("a GPT".into()),
+                _ => Content::Ext(SuperblockProbe::Broken("x".into())),
             };
             let name = format!("vd{n}");
-            Candidate { read_only: *ro, whole: *whole, partitions: *parts, ..disk(&name, holds) }
+            Candidate { read_only: *ro, whole: *whole, partitions: *parts, ..disk(&name, content) }
         }).collect();
         let wishes = ["auto", "memory", "disk", "format:auto", "format:vd0", "format:serial:S-vd1"];
         let wish = Wish::parse(wishes[which]).expect("a wish");
-        match choose(&wish, &there, settled) {
+        match choose(&wish, &devices, settled) {
             Decision::Format(name) => {
-                let one = there.iter().find(|c| c.name == name).expect("there");
-                prop_assert!(settled && one.holds == Holds::Blank && one.partitions == 0 && !one.read_only);
-                let labelled = |c: &Candidate| matches!(c.holds, Holds::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)));
-                prop_assert!(!there.iter().any(labelled));
+                let one = devices.iter().find(|c| c.name == name).expect("there");
+                prop_assert!(settled && one.content == Content::Blank && one.partitions == 0 && !one.read_only);
+                let labelled = |c: &Candidate| matches!(c.content, Content::Ext(SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_)));
+                prop_assert!(!devices.iter().any(labelled));
             }
             Decision::Mount(name) => {
-                let one = there.iter().find(|c| c.name == name).expect("there");
-                prop_assert!(matches!(one.holds, Holds::Ext(SuperblockProbe::Ours(_))) && !one.read_only);
+                let one = devices.iter().find(|c| c.name == name).expect("there");
+                prop_assert!(matches!(one.content, Content::Ext(SuperblockProbe::Ours(_))) && !one.read_only);
             }
             _ => {}
         }
@@ -557,7 +561,7 @@ proptest! {
 }
 
 #[test]
-fn controllers_that_are_still_looking() {
+fn detects_controllers_that_are_still_scanning() {
     let sys = std::env::temp_dir().join(format!("quelea-searching-{}", std::process::id()));
     let dir = |path: &str| std::fs::create_dir_all(sys.join(path)).expect("dir");
     let file = |path: &str, text: &str| std::fs::write(sys.join(path), text).expect("file");
@@ -574,7 +578,7 @@ fn controllers_that_are_still_looking() {
         let class = sys.join(format!("class/scsi_host/{name}"));
         std::os::unix::fs::symlink(to.join("scsi_host").join(&name), class).expect("link");
     };
-    // All there is has been found when the driver is loaded.
+    // A SATA controller has finished scanning once its driver is loaded.
     host(0, "pci0/0000:00:1f.2/ata1", "ahci");
     assert!(searching().is_empty());
     host(2, "pci0/0000:00:03.0/virtio1", "virtio_scsi");

@@ -1,8 +1,8 @@
-//! The clock of the machine under [`sntp`]: sockets in, adjtimex(2) out.
+//! Drives the [`sntp`] client: sends its packets and adjusts the clock with adjtimex(2).
 
 use super::super::{
-    console::say,
-    sntp::{Client, Deed, PACKET_BYTES, Refusal},
+    console::log,
+    sntp::{Adjustment, Client, PACKET_BYTES, Refusal},
     sys,
 };
 use rustix::{
@@ -11,30 +11,30 @@ use rustix::{
 };
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// What the clock follows, for people: `key=value` lines.
-pub const CLOCK_FILE: &str = "/run/quelea/clock";
-/// Datagrams looked at in one go; the rest waits in the socket.
+/// The clock's source and state, for operators: `key=value` lines.
+pub(crate) const CLOCK_FILE: &str = "/run/quelea/clock";
+/// The most datagrams read in one poll; the rest stay in the socket.
 const BURST_MAX: usize = 16;
 
-/// The clock. Peers' clocks are no source: a flock that follows itself drifts together.
+/// Peers are not a time source, because a cluster that follows itself drifts as a whole.
 #[derive(Debug)]
 pub(super) struct Clock {
     servers: Vec<SocketAddr>,
     floor_s: i64,
     client: Client,
-    /// To the server that was asked last.
+    /// Connected to the server that was queried last.
     socket: Option<(SocketAddr, UdpSocket)>,
     told: Option<(SocketAddr, Refusal)>,
 }
 
 impl Clock {
-    /// `floor_s`: no time before that is believed.
+    /// Any time before `floor_s` is rejected.
     pub(super) fn new(floor_s: i64) -> Self {
         let client = Client::new(&[], floor_s, 0);
         Self { servers: Vec::new(), floor_s, client, socket: None, told: None }
     }
 
-    /// Whom to ask from now on.
+    /// Replaces the list of servers.
     pub(super) fn follow(&mut self, now_us: u64, servers: Vec<SocketAddr>) {
         if servers != self.servers {
             self.client = Client::new(&servers, self.floor_s, now_us);
@@ -59,7 +59,8 @@ impl Clock {
         self.socket.as_ref().map(|(_, socket)| socket.as_fd())
     }
 
-    /// Reads answers and asks what is due. `before_running`: nothing depends on the clock yet.
+    /// Reads replies and sends a query if one is due. `before_running` means that nothing depends
+    /// on the clock yet.
     pub(super) fn poll(&mut self, now_us: u64, before_running: bool) {
         for _ in 0..BURST_MAX {
             let Some((server, socket)) = &self.socket else { break };
@@ -69,38 +70,38 @@ impl Clock {
             let bytes = bytes.get(..len).unwrap_or_default();
             match self.client.answer(super::now_us(), server, bytes, before_running) {
                 Ok(deed) => self.apply(server, deed),
-                Err(why) => self.tell(server, why),
+                Err(why) => self.log_refusal(server, why),
             }
         }
-        if let Some(ask) = self.client.timer(now_us, wall_us(), super::seed()) {
-            // A new port for every question: one more thing a stranger has to guess.
-            self.socket = connect(ask.server).ok().map(|socket| (ask.server, socket));
+        if let Some(query) = self.client.timer(now_us, wall_us(), super::seed()) {
+            // Each query uses a new port, which a spoofer has to guess too.
+            self.socket = connect(query.server).ok().map(|socket| (query.server, socket));
             if let Some((_, socket)) = &self.socket {
-                let _ = socket.send(&ask.packet);
+                let _ = socket.send(&query.packet);
             }
         }
     }
 
-    /// A server's refusal is said once, until another one follows.
-    fn tell(&mut self, server: SocketAddr, why: Refusal) {
-        if why != Refusal::Unasked && self.told != Some((server, why)) {
+    /// Logs a rejected reply, unless it repeats the previous rejection.
+    fn log_refusal(&mut self, server: SocketAddr, why: Refusal) {
+        if why != Refusal::Unsolicited && self.told != Some((server, why)) {
             self.told = Some((server, why));
-            say!("clock: answer of {server} not believed: {}", why.reason());
+            log!("clock: answer of {server} not believed: {}", why.reason());
         }
     }
 
-    fn apply(&mut self, server: SocketAddr, deed: Deed) {
+    fn apply(&mut self, server: SocketAddr, deed: Adjustment) {
         let first = self.told.take().is_some() || !std::path::Path::new(CLOCK_FILE).exists();
         let (offset_us, done) = match deed {
-            Deed::Slew { offset_us, poll_exp } => (offset_us, sys::slew(offset_us, poll_exp)),
-            Deed::Step { offset_us } => {
+            Adjustment::Slew { offset_us, poll_exp } => (offset_us, sys::slew(offset_us, poll_exp)),
+            Adjustment::Step { offset_us } => {
                 let done = step(offset_us).and_then(|()| sys::slew(0, 6));
-                say!("clock: stepped by {} ms, told by {server}", offset_us / 1000);
+                log!("clock: stepped by {} ms, according to {server}", offset_us / 1000);
                 (offset_us, done)
             }
-            Deed::Doubt { offset_us } => {
+            Adjustment::Unconfirmed { offset_us } => {
                 let ms = offset_us / 1000;
-                say!(
+                log!(
                     "clock: {server} says it is off by {ms} ms; asking once more before it is set"
                 );
                 return;
@@ -108,8 +109,8 @@ impl Clock {
         };
         match done {
             Ok(synchronised) => {
-                if first && matches!(deed, Deed::Slew { .. }) {
-                    say!("clock: follows {server}, off by {} ms", offset_us / 1000);
+                if first && matches!(deed, Adjustment::Slew { .. }) {
+                    log!("clock: follows {server}, off by {} ms", offset_us / 1000);
                 }
                 let text = format!(
                     "server={server}\noffset_us={offset_us}\nsynchronised={}\n",
@@ -117,7 +118,7 @@ impl Clock {
                 );
                 let _ = super::replace(std::path::Path::new(CLOCK_FILE), &text);
             }
-            Err(e) => say!("clock: set the clock: {e}"),
+            Err(e) => log!("clock: set the clock: {e}"),
         }
     }
 }

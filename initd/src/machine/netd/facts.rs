@@ -1,4 +1,4 @@
-//! What the network is, as text for the agent: [`NET_FILE`](super::NET_FILE).
+//! Formats the network's state for the agent as [`NET_FILE`](super::NET_FILE).
 //!
 //! ```text
 //! device=eth0                  where the default route and the lease are
@@ -15,8 +15,8 @@
 //! lease_s=3600
 //! ```
 //!
-//! Labels of the command line are in `/run/quelea/boot` and come before these; those of the node's own configuration
-//! come before all.
+//! Labels from the command line are in `/run/quelea/boot` and override these. Labels in the node's
+//! configuration override both.
 
 use super::super::{
     cmdline::{LABELS_MAX, NTP_MAX, SEEDS_MAX, hostname_is_valid, label_is_valid, seed_is_valid},
@@ -28,16 +28,16 @@ use std::{
     net::{IpAddr, Ipv6Addr, SocketAddr},
 };
 
-/// What goes into the file, whoever said it.
+/// The content of the file, from all sources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Facts<'a> {
     pub(super) device: Option<&'a str>,
     pub(super) lease: Option<&'a Lease>,
     pub(super) address6: Option<(Ipv6Addr, u8)>,
     pub(super) via: String,
-    /// Of the command line.
+    /// From the command line.
     pub(super) seeds: &'a [SocketAddr],
-    /// Of the command line.
+    /// From the command line.
     pub(super) ntp: &'a [SocketAddr],
     pub(super) labels: &'a [String],
     /// Further devices and their leases.
@@ -76,7 +76,7 @@ impl Facts<'_> {
         out
     }
 
-    /// Time servers, in the order they are asked.
+    /// Time servers, in the order in which they are queried.
     pub(super) fn ntp(&self) -> Vec<SocketAddr> {
         let leased = self.lease.into_iter().flat_map(|lease| &lease.ntp);
         let leased = leased.map(|ip| SocketAddr::new(IpAddr::V4(*ip), 123));

@@ -1,8 +1,8 @@
-//! The network devices of a machine: which there are, which have a carrier, which IPv6 address the kernel gave them.
+//! Lists the machine's network devices with their carrier state and IPv6 addresses.
 
 use super::super::{
     cmdline::{Device, parse_mac},
-    console::say,
+    console::log,
     netlink::{Listener, request},
 };
 use rustix::fd::BorrowedFd;
@@ -12,8 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Devices tried at once; further ones are left alone.
-pub const DEVICES_MAX: usize = 16;
+/// Further devices are left alone.
+pub(crate) const DEVICES_MAX: usize = 16;
 
 /// A network device with hardware behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Whether an operator's words mean this one.
+    /// Whether the configured device selects this one.
     pub(super) fn is(&self, device: Option<&Device>) -> bool {
         match device {
             None => true,
@@ -70,19 +70,19 @@ pub(in crate::machine) fn lowest_mac() -> Option<[u8; 6]> {
     links().iter().map(|link| link.mac).min()
 }
 
-/// What has been seen of the devices.
+/// The last known state of the devices.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct LinkWatcher {
     known: BTreeMap<u32, bool>,
     listener: Option<Listener>,
 }
 
-impl Watch {
-    /// Asks the kernel to tell of changes. Without that, one has to look again and again.
+impl LinkWatcher {
+    /// Subscribes to change notifications. If that fails, the caller has to poll.
     pub(super) fn new() -> Self {
         let listener = Listener::open();
         if let Err(e) = &listener {
-            say!("net: {e}");
+            log!("net: {e}");
         }
         Self { known: BTreeMap::new(), listener: listener.ok() }
     }
@@ -91,13 +91,13 @@ impl Watch {
         self.listener.as_ref().map(Listener::fd)
     }
 
-    /// Whether a device, a carrier or an IPv6 address has changed since this was asked last.
-    pub(super) fn has_news(&self) -> bool {
+    /// Whether a device, a carrier or an IPv6 address has changed since the last call.
+    pub(super) fn has_changed(&self) -> bool {
         self.listener.as_ref().is_some_and(Listener::drain)
     }
 
-    /// Switches on what is off, once per device, and says when a carrier comes or goes.
-    pub(super) fn look(&mut self) -> Vec<Link> {
+    /// Brings each new device up once, and logs carrier changes.
+    pub(super) fn scan(&mut self) -> Vec<Link> {
         let links = links();
         self.known.retain(|index, _| links.iter().any(|link| link.index == *index));
         for link in &links {
@@ -107,11 +107,11 @@ impl Watch {
                     if let Err(e) = request("link up", &link.name, |rt| {
                         rt.link_up(link.index, Default::default())
                     }) {
-                        say!("net: {e}");
+                        log!("net: {e}");
                     }
                 }
                 Some(before) if before != link.carrier => {
-                    say!("net: {} carrier {}", link.name, if link.carrier { "up" } else { "down" });
+                    log!("net: {} carrier {}", link.name, if link.carrier { "up" } else { "down" });
                 }
                 Some(_) => {}
             }
@@ -120,19 +120,21 @@ impl Watch {
     }
 }
 
-/// IPv6 by router advertisements, which the kernel does alone: addresses from the prefix and the hardware address,
-/// the same at every boot. 2: also when this machine forwards for others (ip-sysctl.rst).
+/// Enables SLAAC, which the kernel handles alone. Addresses derive from the prefix and the MAC
+/// address, so they are stable across boots. The value 2 accepts advertisements even while
+/// forwarding (ip-sysctl.rst).
 fn autoconfigure(device: &str) {
     let dir = Path::new("/proc/sys/net/ipv6/conf").join(device);
     for (name, value) in
         [("accept_ra", "2"), ("autoconf", "1"), ("addr_gen_mode", "0"), ("use_tempaddr", "0")]
     {
-        // A kernel without IPv6 has none of them.
+        // A kernel without IPv6 lacks these files.
         let _ = std::fs::write(dir.join(name), value);
     }
 }
 
-/// The lowest global address of the devices in `indexes` that is ready to be used, with its prefix length.
+/// The lowest global address of the devices in `indexes` that is ready to be used, with its prefix
+/// length.
 pub(super) fn address6(indexes: impl Fn(u32) -> bool) -> Option<(Ipv6Addr, u8)> {
     lowest6(&std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default(), indexes)
 }
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_means_a_device_by_name_or_address() {
+    fn a_device_is_selected_by_name_or_mac_address() {
         let link = Link { name: "eth0".into(), index: 2, mac: [2, 0, 0, 0, 0, 1], carrier: true };
         assert!(link.is(None));
         assert!(link.is(Some(&Device::Name("eth0".into()))));

@@ -1,12 +1,12 @@
-//! A device and its address: the DHCP client's packets, the lease that is put on it and taken away.
+//! One network device: its DHCP packet socket, and applying and removing its lease.
 
 use super::super::{
-    console::say,
+    console::log,
     dhcp::{Change, Client, Lease, Wire},
     netlink::request,
     sys,
 };
-use super::{LISTEN_US, LOOK_US, links::Link, via};
+use super::{LISTEN_US, SCAN_US, links::Link, via};
 use rustix::{
     fd::OwnedFd,
     net::{RecvFlags, SendFlags, recv, send},
@@ -15,12 +15,12 @@ use rustix::{
 /// A device that has, or is to get, an IPv4 address.
 pub(super) struct Nic {
     pub(super) link: Link,
-    /// None for a given address.
+    /// `None` for a static address.
     pub(super) client: Option<Client>,
     pub(super) socket: Option<Packets>,
     pub(super) closes_at_us: u64,
     pub(super) lease: Option<Lease>,
-    /// Which one got its lease first.
+    /// The order in which devices got their leases.
     pub(super) order: u64,
 }
 
@@ -45,7 +45,8 @@ impl Nic {
         let due = client.next_deadline(now_us).is_some_and(|at| at <= now_us);
         if due {
             if self.socket.is_none() {
-                // A device that went away or down: tried again when the next message is due.
+                // This fails for a device that is gone or down, and is retried when the next
+                // message is due.
                 self.socket = sys::packet_socket(self.link.index).ok().map(Packets);
             }
             self.closes_at_us = now_us + LISTEN_US;
@@ -53,7 +54,7 @@ impl Nic {
         let wire = self.socket.as_mut()?;
         let change = client.poll(now_us, wire);
         for note in client.take_notes() {
-            say!("net: {} {note}", self.link.name);
+            log!("net: {} {note}", self.link.name);
         }
         if matches!(change, Some(Change::Granted(_))) || now_us >= self.closes_at_us {
             self.socket = None;
@@ -66,12 +67,12 @@ impl Nic {
         Some(if self.socket.is_some() {
             due.min(self.closes_at_us)
         } else {
-            // Without a socket nothing can be sent: not a busy loop while the device is away.
-            due.max(now_us + LOOK_US)
+            // Without a socket nothing can be sent, so avoid a busy loop while the device is away.
+            due.max(now_us + SCAN_US)
         })
     }
 
-    /// Gives the kernel the address.
+    /// Configures the leased address.
     pub(super) fn grant(&mut self, lease: Lease, order: u64) {
         let (link, old) = (&self.link, self.lease.as_ref());
         let Lease { address, prefix, .. } = lease;
@@ -83,11 +84,11 @@ impl Nic {
         if let Err(e) = request("address", &link.name, |rt| {
             rt.lease_add(link.index, address, prefix, lease.lease_s)
         }) {
-            say!("net: {e}");
+            log!("net: {e}");
         }
         if old.is_none_or(|old| old.address != address) {
             let via = via(&lease);
-            say!("net: up device={} address={address}/{prefix} via={via}", link.name);
+            log!("net: up device={} address={address}/{prefix} via={via}", link.name);
         }
         if old.is_none() {
             self.order = order;
@@ -106,6 +107,6 @@ impl Nic {
         let _ = request("address", &link.name, |rt| {
             rt.address_delete(link.index, old.address.into(), old.prefix)
         });
-        say!("net: {} {why}: address {} removed", link.name, old.address);
+        log!("net: {} {why}: address {} removed", link.name, old.address);
     }
 }

@@ -1,4 +1,4 @@
-//! What leaves with one system call.
+//! A batch of datagrams that is sent with one system call.
 
 use crate::session::PeerId;
 

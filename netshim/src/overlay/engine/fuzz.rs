@@ -1,4 +1,4 @@
-//! Two engines joined in memory, and bytes of a fuzzer between them. They panic if an invariant breaks.
+//! Fuzzes two engines that are connected in memory. The functions panic if an invariant breaks.
 
 use std::net::Ipv4Addr;
 
@@ -17,30 +17,30 @@ const POD: End = End::Pod(PodId(2));
 /// Steps of one run.
 const OPS_MAX: usize = 64;
 
-/// Ends that keep what comes out.
+/// Ports that record their output.
 #[derive(Default)]
 pub(super) struct Wires {
     pub(super) sent: Vec<(SocketAddr, Vec<u8>, usize)>,
     pub(super) written: Vec<(End, VnetHdr, Vec<u8>)>,
     pub(super) offload: bool,
-    /// The socket takes nothing.
+    /// The socket is full.
     pub(super) full: bool,
     /// Largest datagram, if not 0.
     pub(super) narrow: usize,
-    /// Largest datagram that arrives, if not 0; others vanish without a word.
+    /// The largest datagram that arrives, if not 0; larger ones are dropped silently.
     pub(super) carries: usize,
-    /// Answers to probes are lost, as if the node were of an earlier build.
+    /// Probe replies are lost, as with a peer on an earlier build.
     pub(super) mute: bool,
 }
 
 impl Ports for Wires {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> Sent {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult {
         assert!(segment > 0 && bytes.len() <= BATCH_MAX_BYTES);
         if self.full {
-            return Sent::Full;
+            return SendResult::Full;
         }
         if self.narrow != 0 && segment.min(bytes.len()) > self.narrow {
-            return Sent::TooBig;
+            return SendResult::TooBig;
         }
         let (whole, last) = bytes.split_at(bytes.len() - bytes.len() % segment);
         let arrives = |len: usize| {
@@ -53,7 +53,7 @@ impl Ports for Wires {
         } else if arrives(last.len()) {
             self.sent.push((to, last.to_vec(), segment));
         }
-        Sent::Ok
+        SendResult::Ok
     }
 
     fn write(
@@ -178,7 +178,7 @@ impl Pair {
         }
     }
 
-    /// What came out at node 2 is for its pod or itself, and from where node 1 may send.
+    /// Everything that node 2 delivered is for its pod or itself, from a source that node 1 owns.
     fn check(&mut self) {
         for (to, _, packet) in std::mem::take(&mut self.wires[1].written) {
             let inner = Inner::parse(&packet).expect("a whole packet");
@@ -199,7 +199,8 @@ impl Pair {
     }
 }
 
-/// Anything from an address that may be a peer's: nothing is answered, nothing comes out, and the session goes on.
+/// Feeds an arbitrary datagram from a peer's address. It must get no reply, deliver nothing, and
+/// leave the session intact.
 pub fn datagram(bytes: &[u8]) {
     let mut pair = Pair::new(true);
     let Some((how, bytes)) = bytes.split_first() else { return };
@@ -214,8 +215,8 @@ pub fn datagram(bytes: &[u8]) {
     pair.hello();
 }
 
-/// Runs of: a length byte, what to do, and so many bytes of a packet; from a pod, or from a peer that holds the key and
-/// checks nothing.
+/// The input is a series of a length byte, an operation and a packet. Each comes from a pod, or
+/// from a malicious peer that holds the key.
 pub fn packet(bytes: &[u8]) {
     let Some((flags, mut rest)) = bytes.split_first() else { return };
     let mut pair = Pair::new(flags & 1 == 0);
@@ -225,7 +226,7 @@ pub fn packet(bytes: &[u8]) {
         let (piece, tail) = tail.split_at(usize::from(*len).min(tail.len()));
         rest = tail;
         let mut packet = piece.to_vec();
-        // Longer than a fuzzer likes to write.
+        // Fuzzers rarely generate long inputs.
         packet.resize(piece.len() + usize::from(*repeat) * 64, 0x55);
         if what & 0x80 != 0 {
             right_lengths(&mut packet);
@@ -267,7 +268,7 @@ pub fn packet(bytes: &[u8]) {
     pair.hello();
 }
 
-/// Version, lengths and addresses as a pod of node 1 would write them to one of node 2: past the first checks.
+/// Fixes up version, lengths and addresses, so that the packet passes the first checks.
 fn right_lengths(packet: &mut [u8]) {
     let len = packet.len() as u16;
     if packet.len() >= 20 && packet[0] & 1 == 0 {

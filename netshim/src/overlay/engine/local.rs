@@ -1,4 +1,4 @@
-//! What is written to a TUN of this node: packets, joined ones, and the ICMP errors that answer them.
+//! Writes to local TUNs: single packets, coalesced ones and ICMP errors.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Engine, Ports, carry_checksum};
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, icmp};
-use crate::gso::{CoalescedPacket, Large, open_checksum};
+use crate::gso::{CoalescedPacket, LargePacket, open_checksum};
 use crate::wire::{self, Inner, Meta, VnetHdr};
 
 impl<R: Rng> Engine<R> {
@@ -29,15 +29,15 @@ impl<R: Rng> Engine<R> {
         self.local(to, header, packet, ports);
     }
 
-    pub(super) fn finish_joined(&mut self, buffer: &[u8], ports: &mut impl Ports) {
-        if let Some(joined) = self.rebuild.finish() {
+    pub(super) fn finish_coalesced(&mut self, buffer: &[u8], ports: &mut impl Ports) {
+        if let Some(joined) = self.coalescer.finish() {
             let CoalescedPacket { to, header, head, payloads, len } = joined;
             let written = ports.write(*to, header, head, payloads, buffer);
             count_written(&self.counters, written, *len);
         }
     }
 
-    /// Writes a packet to a TUN of this node, finished in software if the TUN takes no offloads.
+    /// Writes a packet to a local TUN, completing the checksum in software if it has no offloads.
     pub(super) fn local(
         &mut self,
         to: End,
@@ -51,7 +51,8 @@ impl<R: Rng> Engine<R> {
         }
         let (start, offset) =
             (usize::from(header.checksum_start), usize::from(header.checksum_offset));
-        let large = Inner::parse(packet).and_then(|inner| Large::parse(&header, &inner, packet));
+        let large =
+            Inner::parse(packet).and_then(|inner| LargePacket::parse(&header, &inner, packet));
         let mut flat = std::mem::take(&mut self.flat);
         for index in 0..large.map_or(1, |l| l.count()) {
             flat.clear();
@@ -75,7 +76,7 @@ impl<R: Rng> Engine<R> {
         self.flat = flat;
     }
 
-    /// Tells the sender of a packet why it was dropped, at a limited rate.
+    /// Sends a rate-limited ICMP error for a dropped packet.
     pub(super) fn refuse(
         &mut self,
         now_us: u64,

@@ -1,18 +1,21 @@
-//! Packets and the size of the path to their peer. Pods keep their MTU, whatever lies between the nodes:
+//! Fits packets to the path MTU of their peer. Pods keep their own MTU, whatever lies between the
+//! nodes:
 //!
-//! - TCP is told less as a connection begins, and what it sends in large packets is cut to the path's size: both run at full speed, also a connection
-//!   that is older than the narrow path.
-//! - What is still too large travels in pieces. Telling the pod by ICMP would not do: it ignores sizes below 1,280 for IPv6, where the layer
-//!   below is to carry so much (RFC 8200, 5); QUIC needs 1,248 (RFC 9000, 14) and gives up; a connected UDP socket gets EMSGSIZE for a
-//!   datagram that was lost.
-//! - A peer of an earlier build knows no pieces: its senders are told by ICMP once this machine's kernel has refused a packet.
+//! - The MSS of new TCP connections is clamped, and large TCP packets are segmented to the path's
+//!   size. Both keep full speed, also for a connection that predates the smaller MTU.
+//! - Packets that are still too large are split into pieces. ICMP would not work: a pod ignores
+//!   IPv6 sizes below 1,280, which the link layer must carry (RFC 8200, 5); QUIC gives up below
+//!   1,248 (RFC 9000, 14); and a connected UDP socket gets EMSGSIZE for a datagram that is already
+//!   lost.
+//! - A peer on an earlier build cannot reassemble pieces. Senders to it get ICMP once this
+//!   machine's kernel has rejected a packet.
 
 use rand::Rng;
 
 use super::pieces::PIECES_MAX;
-use super::{Engine, Ports, Sent};
+use super::{Engine, Ports, SendResult};
 use crate::counters::{Count, DropReason};
-use crate::gso::Large;
+use crate::gso::LargePacket;
 use crate::mss;
 use crate::pmtu::SAFE_BYTES;
 use crate::session::PeerId;
@@ -23,22 +26,23 @@ use crate::wire::{DATA_HEADER_LEN, DATA_OVERHEAD, DataHeader, Inner, Meta, Part}
 pub(super) enum Fit {
     /// In one datagram, or one for each segment.
     Whole,
-    /// In pieces of so many bytes.
+    /// In pieces of this size.
     Pieces(usize),
-    /// Not at all: only so many bytes pass.
-    Refused(u16),
+    /// Not at all; the path carries only this size.
+    TooBig(u16),
 }
 
 impl<R: Rng> Engine<R> {
-    /// Compares a packet with the path; a large one of TCP is cut to it.
+    /// Compares a packet with the path MTU, and resegments a large TCP packet to fit.
     pub(super) fn fit(
         &mut self,
         now_us: u64,
         peer: PeerId,
         len: usize,
-        large: &mut Option<Large>,
+        large: &mut Option<LargePacket>,
     ) -> Fit {
-        // Packets of just that size are what TCP sends over the narrowest path: these, too, are a reason to look whether it grew.
+        // TCP sends packets of exactly this size on the narrowest path, so they too must trigger
+        // probing for a larger MTU.
         if len < SAFE_BYTES - DATA_OVERHEAD {
             return Fit::Whole;
         }
@@ -56,13 +60,13 @@ impl<R: Rng> Engine<R> {
             Fit::Pieces(room)
         } else if self.paths.narrow(peer).is_some() {
             // Below 64 KiB, as `len` is.
-            Fit::Refused(room as u16)
+            Fit::TooBig(room as u16)
         } else {
             Fit::Whole
         }
     }
 
-    /// Has a connection that begins keep to the path's size, whichever end announces more.
+    /// Clamps the MSS of a new connection in either direction.
     pub(super) fn clamp(&self, peer: PeerId, inner: &Inner, packet: &mut [u8], open: bool) {
         if let Some(size) = self.paths.narrow(peer) {
             mss::clamp(packet, inner, size - DATA_OVERHEAD, open);
@@ -92,7 +96,8 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// An authentic datagram that is no packet by itself. Gives the packet that it completes.
+    /// Handles an authenticated probe, probe reply or piece. Returns the packet that a piece
+    /// completes.
     pub(super) fn control(
         &mut self,
         now_us: u64,
@@ -134,19 +139,20 @@ impl<R: Rng> Engine<R> {
             }
             let meta = Meta { part: Part::Probe, ..Meta::WHOLE };
             match self.send_alone(now_us, peer, meta, size, ports) {
-                Some(Sent::Full) => {
+                Some(SendResult::Full) => {
                     waits = Some(peer);
                     self.paths.delayed(now_us, peer);
                 }
-                Some(Sent::TooBig) => self.paths.refused(now_us, peer, size),
-                // Like one that was lost.
-                Some(Sent::Ok | Sent::Failed) | None => {}
+                Some(SendResult::TooBig) => self.paths.refused(now_us, peer, size),
+                // A failed send counts as a lost probe.
+                Some(SendResult::Ok | SendResult::Failed) | None => {}
             }
         }
         self.probes = probes;
     }
 
-    /// Sends a datagram of `len` bytes by itself: what is batched with a probe would be lost with it. `None` without a session.
+    /// Sends a datagram of `len` bytes outside any batch, which would be lost together with an
+    /// oversized probe. Returns `None` without a session.
     fn send_alone(
         &mut self,
         now_us: u64,
@@ -154,7 +160,7 @@ impl<R: Rng> Engine<R> {
         meta: Meta,
         len: usize,
         ports: &mut impl Ports,
-    ) -> Option<Sent> {
+    ) -> Option<SendResult> {
         let mut datagram = std::mem::take(&mut self.flat);
         datagram.clear();
         datagram.resize(DATA_HEADER_LEN, 0);
@@ -163,7 +169,7 @@ impl<R: Rng> Engine<R> {
         let to = self.sessions.endpoint(peer);
         let sealed = self.sessions.seal(now_us, peer, &mut datagram).ok().and(to);
         let sent = sealed.map(|to| ports.send(to, &datagram, len));
-        if sent == Some(Sent::Ok) {
+        if sent == Some(SendResult::Ok) {
             self.counters.add(Count::UdpTxCalls, 1);
             self.counters.add(Count::UdpTxDatagrams, 1);
             self.counters.add(Count::UdpTxBytes, len as u64);

@@ -1,7 +1,7 @@
-//! Packets that came in several datagrams, until they are whole.
+//! Reassembles packets that were split over several datagrams.
 //!
-//! Their datagrams are sealed one after the other: the session's packet numbers say which belong together, and no number of a packet's own is
-//! needed.
+//! The pieces are sealed consecutively, so the session's packet counters group them and no packet
+//! id is needed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,9 +9,9 @@ use crate::counters::DropReason;
 use crate::session::PeerId;
 use crate::wire::{DataHeader, Meta};
 
-/// Pieces of one packet: the largest that an overlay may be configured for, over the narrowest path.
+/// Enough for the largest configurable packet over the narrowest path.
 pub(super) const PIECES_MAX: usize = 16;
-/// Packets of one peer that lack a piece; the oldest is given up for a new one.
+/// The limit on incomplete packets per peer; a new one evicts the oldest.
 const PACKETS_MAX: usize = 8;
 
 struct Packet {
@@ -27,10 +27,10 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Takes a piece that came with `header`. Gives the packet if it was the last one missing.
+    /// Adds a piece that arrived with `header`, and returns the packet once it is complete.
     ///
     /// # Errors
-    /// Why it, or an older packet for want of room, was dropped.
+    /// The reason why this piece, or an evicted packet, was dropped.
     pub(super) fn push(
         &mut self,
         from: PeerId,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_holds_a_few_packets_and_says_nothing_absurd() {
+    fn incomplete_packets_are_bounded_and_invalid_pieces_rejected() {
         let mut pieces = Pieces::default();
         let bad = Err(DropReason::BadOffload);
         for (count, index) in [(0, 0), (1, 0), (2, 2), (17, 0), (255, 3)] {
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(push(&mut pieces, 9, (2, 1), &[0; 1_400]), Ok(None));
         assert_eq!(push(&mut pieces, 8, (2, 0), b"x"), bad, "larger than any packet");
         for n in 0..1_000 {
-            // Beside the one above.
+            // The packet from above is still incomplete too.
             let full = n as usize + 1 >= PACKETS_MAX;
             let expected = if full { Err(DropReason::Incomplete) } else { Ok(None) };
             assert_eq!(push(&mut pieces, 100 + 2 * n, (2, 0), b"x"), expected);

@@ -1,4 +1,4 @@
-//! Two engines joined in memory: what a hostile pod or peer can make of them.
+//! Tests of two engines connected in memory, including hostile pods and peers.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -312,7 +312,7 @@ fn a_service_is_one_address_there_and_back() {
     world.settle();
     let (to, inner, _) = world.came_out(0);
     assert_eq!((to, inner.source, inner.ports), (POD, FRONT.into(), Some((80, 999))));
-    // Large packets whose checksums are open, both ways.
+    // Large packets with partial checksums, in both directions.
     world.pod_sends(0, open(GSO_TCPV4, 1_360, 16), &segment(client, (FRONT, 80), ACK, 5_000));
     world.settle();
     let (_, inner, packet) = world.came_out(1);
@@ -320,7 +320,7 @@ fn a_service_is_one_address_there_and_back() {
     world.pod_sends(1, open(GSO_TCPV4, 1_360, 16), &segment(web, client, ACK, 5_000));
     world.settle();
     assert_eq!(world.came_out(0).1.source, IpAddr::V4(FRONT));
-    // What nobody serves is refused at once, with a number that its client takes.
+    // A service without backends is reset at once, with a sequence number that the client accepts.
     let nobody = (Ipv4Addr::new(100, 124, 0, 8), 80);
     for (to, flags) in [(nobody, SYN), ((FRONT, 81), ACK)] {
         world.pod_sends(0, VnetHdr::default(), &segment((pod4(1), 7), to, flags, 0));
@@ -334,7 +334,7 @@ fn a_service_is_one_address_there_and_back() {
     );
     let written = std::mem::take(&mut world.ports[0].written);
     assert_eq!((written[0].2[12..16].to_vec(), written[0].2[20]), (FRONT.octets().to_vec(), 0));
-    // Its node is gone: the client hears it without asking.
+    // When the replica's node is gone, the client gets an unsolicited reset.
     let mut ports = std::mem::take(&mut world.ports[0]);
     world.engines[0].set_services(Table { complete: true, ..Table::default() }, &mut ports);
     world.ports[0] = ports;
@@ -344,7 +344,7 @@ fn a_service_is_one_address_there_and_back() {
 }
 
 #[test]
-fn the_world_is_seen_as_itself_and_answered_by_the_node_that_it_asked() {
+fn an_external_client_keeps_its_address_and_is_answered_through_its_entry_node() {
     let mut world = World::connect(World::with(true, true));
     world.serve();
     let world_client = (Ipv4Addr::new(203, 0, 113, 9), 5_000);
@@ -362,7 +362,7 @@ fn the_world_is_seen_as_itself_and_answered_by_the_node_that_it_asked() {
         (End::Host, FRONT.into(), world_client.0.into())
     );
     assert!(world.ports[1].written.is_empty(), "not by its own node");
-    // A pod that asks a machine for a published port is served, and for nothing else there.
+    // A pod can reach a host's published port, and nothing else on that host.
     let IpAddr::V4(machine) = underlay(3).ip() else { panic!("IPv4") };
     world.pod_sends(0, VnetHdr::default(), &segment((pod4(1), 7), (machine, 8_080), SYN, 0));
     world.settle();
@@ -388,7 +388,7 @@ fn one_client_port_at_two_nodes_is_two_connections_to_a_replica() {
         let seen = (client.0, inner.ports.unwrap().0);
         assert_eq!((to, inner.source), (POD, client.0.into()));
         assert_eq!(seen == client, at == 1, "the replica tells them apart");
-        // Large packets whose checksums are open, both ways.
+        // Large packets with partial checksums, in both directions.
         let large = open(GSO_TCPV4, 1_360, 16);
         let begun = |from, to| {
             let mut packet = segment(from, to, ACK, 5_000);
@@ -475,10 +475,11 @@ fn a_peer_sends_only_from_its_prefix_and_only_to_us() {
 }
 
 #[test]
-fn a_peers_metadata_is_not_believed() {
+fn a_peers_metadata_is_validated() {
     let mut world = World::connected(true);
     let meta = |part, partial_checksum, index| Meta { part, partial_checksum, frame: 3, index };
-    // "TCP segments" that are UDP, ICMP, a later fragment, a cut-off header, or a lie about the length.
+    // "TCP segments" that are UDP, ICMP, a later fragment, a cut-off header, or a lie about the
+    // length.
     world.hostile_peer(meta(Part::Tcp, true, 0), &udp(pod4(1), pod4(2), b"x"));
     world.hostile_peer(
         meta(Part::Tcp, true, 0),
@@ -494,7 +495,7 @@ fn a_peers_metadata_is_not_believed() {
     world.hostile_peer(meta(Part::Tcp, true, 0), &long);
     assert_eq!(world.drops(1, DropReason::BadOffload), 3, "ICMP, cut off, fragment");
     assert_eq!(world.drops(1, DropReason::Malformed), 1);
-    // The UDP packet went through as what it is.
+    // The UDP packet was delivered as plain UDP.
     assert_eq!(world.ports[1].written.len(), 1);
     assert_eq!(world.ports[1].written[0].1.gso_type, GSO_NONE);
     // Segments that do not follow each other are not joined, whatever their index says.
@@ -530,7 +531,7 @@ fn bad_transport_checksums_are_passed_unmarked() {
 }
 
 #[test]
-fn a_pods_lies_to_its_tun_are_refused() {
+fn inconsistent_vnet_headers_are_rejected() {
     let mut world = World::connected(true);
     let good = tcp(pod4(1), pod4(2), 5_000);
     for header in [
@@ -640,7 +641,8 @@ fn a_full_socket_loses_nothing_that_was_batched() {
     assert_eq!(world.ports[1].written.len(), 1);
 }
 
-/// What node 2's pod got, packet by packet; node 1 sent no datagram that is longer than what the path carries.
+/// What node 2's pod got, packet by packet; node 1 sent no datagram that is longer than what the
+/// path carries.
 fn arrived(world: &mut World) -> Vec<Vec<u8>> {
     world.settle();
     std::mem::take(&mut world.ports[1].written).into_iter().map(|(_, _, packet)| packet).collect()
@@ -675,7 +677,7 @@ fn large_packets_are_cut_to_the_path_of_their_peer() {
 }
 
 #[test]
-fn what_cannot_be_cut_travels_in_pieces_and_arrives_whole() {
+fn unsegmentable_packets_travel_in_pieces() {
     let mut world = narrow();
     let payload: Vec<u8> = (0..3_900).map(|n| (n % 251) as u8).collect();
     // One datagram, and three in one packet.
@@ -699,7 +701,7 @@ fn what_cannot_be_cut_travels_in_pieces_and_arrives_whole() {
 }
 
 #[test]
-fn connections_that_begin_keep_to_the_path_in_both_directions() {
+fn the_mss_is_clamped_in_both_directions() {
     let mut world = narrow();
     let mut syn = segment((pod4(1), 7), (pod4(2), 80), SYN, 4);
     // MSS 1,360.
@@ -712,7 +714,7 @@ fn connections_that_begin_keep_to_the_path_in_both_directions() {
     world.pod_sends(0, VnetHdr::default(), &syn);
     world.settle();
     assert_eq!(world.came_out(1).2[42..44], most.to_be_bytes(), "as it leaves");
-    // The way back carries everything: node 1 alone knows.
+    // The reverse path is not narrow, so only node 1 knows the limit.
     syn[12..20].copy_from_slice(&[pod4(2).octets(), pod4(1).octets()].concat());
     fill_ipv4_checksum(&mut syn, 20);
     assert_eq!(world.engines[1].paths.narrow(PeerId(0)), None);
@@ -722,7 +724,7 @@ fn connections_that_begin_keep_to_the_path_in_both_directions() {
 }
 
 #[test]
-fn pods_are_told_where_an_earlier_build_is_behind_a_narrow_link() {
+fn an_old_peer_behind_a_narrow_link_causes_icmp_errors() {
     let mut world = World::new(true);
     world.ports[1].mute = true;
     let mut world = World::connect(world);
@@ -746,7 +748,7 @@ fn pods_are_told_where_an_earlier_build_is_behind_a_narrow_link() {
 }
 
 #[test]
-fn what_services_refuse_and_what_comes_too_late_is_counted() {
+fn rejected_and_late_service_packets_are_counted() {
     let mut world = World::connected(true);
     world.serve();
     let sends = |world: &mut World, port, to, flags| {
@@ -756,7 +758,7 @@ fn what_services_refuse_and_what_comes_too_late_is_counted() {
     sends(&mut world, 1, (FRONT, 80), ACK);
     assert_eq!(world.drops(0, DropReason::NoBackend), 2, "no service, no such connection");
 
-    // A table that is full of connections in use, as another agent has left it.
+    // An earlier agent has left a table full of active connections.
     let connection = |n: usize| {
         let mut record = [0; 32];
         let ([_, a, b, c], [w, x, y, z]) = ((n as u32).to_be_bytes(), pod4(2).octets());
@@ -803,7 +805,7 @@ proptest! {
     fn any_pod_bytes(mut bytes in proptest::collection::vec(any::<u8>(), 0..2_000), shape: bool, gso_type in 0u8..8, gso_size in 0u16..1_500) {
         let mut world = World::connected(true);
         if shape && bytes.len() >= 50 {
-            // Mostly right, so that the depths are reached.
+            // A mostly valid packet gets past the first checks.
             let len = (bytes.len() - 10) as u16;
             bytes[0] = 1;
             bytes[1] = gso_type;

@@ -1,4 +1,4 @@
-//! Packets to services and back: other addresses on the way.
+//! Address translation for packets to and from services.
 
 use std::net::IpAddr;
 
@@ -11,17 +11,18 @@ use crate::service::{self, Outward, Place, Table};
 use crate::session::PeerId;
 use crate::wire::{self, Inner, PROTOCOL_ICMP, PROTOCOL_TCP, Side, VnetHdr};
 
-/// What is known of a packet's way before the routes are asked.
+/// The result of translation, before routing.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Way {
-    /// Where it goes, whatever the routes say.
+pub(super) struct Route {
+    /// A destination that overrides the routing table.
     pub(super) to: Option<End>,
-    /// Source and destination as the sender had written them, where they are others now.
+    /// The original source and destination, if they were translated.
     sent: Option<(Place, Place)>,
 }
 
-impl Way {
-    /// Gives a packet back what its sender had written: errors quote it, and the sender has to know its connection by them (RFC 5508, 4).
+impl Route {
+    /// Undoes the translation. An ICMP error quotes the packet, and the sender must recognise its
+    /// connection in it (RFC 5508, 4).
     pub(super) fn restore(&self, packet: &mut [u8], inner: &mut Inner, open: bool) {
         if let Some((source, destination)) = self.sent {
             wire::readdress(packet, inner, Side::Source, source, open);
@@ -31,7 +32,7 @@ impl Way {
 }
 
 impl<R: Rng> Engine<R> {
-    /// Replaces the services. Clients whose replicas are gone are told so.
+    /// Replaces the services, and resets the clients of removed replicas.
     pub(in super::super) fn set_services(&mut self, table: Table, ports: &mut impl Ports) {
         for told in self.services.set(table) {
             let bytes = reset::segment((told.from, told.to), told.sequence, None);
@@ -39,7 +40,8 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// A packet of a pod or of the host. `None`: it was dealt with.
+    /// Translates a packet from a pod or the host. Returns `None` if it has been handled
+    /// completely.
     pub(super) fn outward(
         &mut self,
         now_us: u64,
@@ -48,53 +50,55 @@ impl<R: Rng> Engine<R> {
         packet: &mut [u8],
         open: bool,
         ports: &mut impl Ports,
-    ) -> Option<Way> {
+    ) -> Option<Route> {
         let routes = &self.path.routes;
         let is_pod = matches!(from, End::Pod(_));
         let to_machine = is_pod && routes.is_machine(inner.destination);
         let asks = to_machine || routes.is_service(inner.destination);
-        // The host brings answers of those outside of the flock that have a name in it.
+        // Replies from the external backends of a service arrive through the host.
         let answers = (is_pod || from == End::Host) && self.services.in_use();
-        // Whoever decides says what is wrong with a source.
+        // An invalid source is reported by the routing step.
         if !(asks || answers) || self.path.check_source(from, inner.source).is_err() {
-            return Some(Way::default());
+            return Some(Route::default());
         }
         let sent = service::places(inner);
         if answers {
             if let Some(end) = self.answer(now_us, inner, packet, open) {
-                return Some(Way { to: Some(end), sent });
+                return Some(Route { to: Some(end), sent });
             }
-            let back = if is_pod { self.services.to_outside(now_us, inner, packet) } else { None };
+            let back =
+                if is_pod { self.services.external_reply(now_us, inner, packet) } else { None };
             if let Some((gateway, client)) = back
                 && let Some(peer) = self.path.routes.peer_of(gateway.into())
             {
                 readdress(packet, inner, Side::Destination, client, open);
-                return Some(Way { to: Some(End::Peer(peer)), sent });
+                return Some(Route { to: Some(End::Peer(peer)), sent });
             }
         }
         if !asks {
             self.services.direct(inner, packet);
-            return Some(Way::default());
+            return Some(Route::default());
         }
         let (IpAddr::V4(ip), Some((_, port))) = (inner.destination, inner.ports) else {
             return self.without_ports(now_us, from, inner, packet, ports);
         };
-        let service = self.services.asked(inner.protocol, (ip, port), to_machine);
-        // A connection of before goes on, whoever is known to serve now.
+        let service = self.services.lookup(inner.protocol, (ip, port), to_machine);
+        // An existing connection continues, even if the service is no longer known.
         let Some(service) = service.or((!to_machine).then_some((ip, port))) else {
-            return Some(Way::default());
+            return Some(Route::default());
         };
         let path = &self.path;
         let end_of = |ip| path.end_of(ip);
         match self.services.outward(now_us, from, (inner, packet), service, end_of) {
             Outward::To(backend, source) => {
                 wire::readdress(packet, inner, Side::Destination, backend, open);
-                // A client that is its own replica has another address there: no route knows that.
+                // A client that is its own backend gets a different source address, for which there
+                // is no route.
                 let own = sent.is_some_and(|(client, _)| client.0 == backend.0);
                 if let Some(source) = source {
                     readdress(packet, inner, Side::Source, source, open);
                 }
-                Some(Way { to: own.then_some(from), sent })
+                Some(Route { to: own.then_some(from), sent })
             }
             Outward::Refused | Outward::Unknown => {
                 self.refuse_service(now_us, from, inner, packet, ports);
@@ -111,7 +115,7 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// If a packet answers a client here, it gets the addresses that the client knows.
+    /// If the packet is a reply to a local client, restores the addresses that the client used.
     fn answer(
         &mut self,
         now_us: u64,
@@ -126,7 +130,8 @@ impl<R: Rng> Engine<R> {
         Some(answer.end)
     }
 
-    /// A packet of a peer: an answer to a client here, or one of a client outside that came by it. `None`: as the routes say.
+    /// Translates a packet from a peer: a reply to a local client, or a packet of an external
+    /// client that entered there. Returns `None` to route it normally.
     pub(super) fn inbound(
         &mut self,
         now_us: u64,
@@ -135,12 +140,12 @@ impl<R: Rng> Engine<R> {
         packet: &mut [u8],
         open: bool,
     ) -> Option<End> {
-        self.services.heard(peer);
+        self.services.on_peer_packet(peer);
         if self.path.routes.is_outside(inner.source) {
             let IpAddr::V4(ip) = inner.destination else { return None };
             let pod = self.path.end_of(ip).filter(|end| matches!(end, End::Pod(_)))?;
             let gateway = self.path.routes.gateway_of(peer)?;
-            let client = self.services.from_outside(now_us, gateway, inner, packet)?;
+            let client = self.services.external_request(now_us, gateway, inner, packet)?;
             readdress(packet, inner, Side::Source, client, open);
             return Some(pod);
         }
@@ -150,7 +155,7 @@ impl<R: Rng> Engine<R> {
         self.answer(now_us, inner, packet, open)
     }
 
-    /// People ping names: a service that exists answers. Other packets without ports have nobody to go to.
+    /// An existing service answers pings. Other packets without ports have no backend to go to.
     fn without_ports(
         &mut self,
         now_us: u64,
@@ -158,13 +163,13 @@ impl<R: Rng> Engine<R> {
         inner: &Inner,
         packet: &mut [u8],
         ports: &mut impl Ports,
-    ) -> Option<Way> {
+    ) -> Option<Route> {
         let known = matches!(inner.destination, IpAddr::V4(ip) if self.services.has(ip));
         let echo = inner.protocol == PROTOCOL_ICMP
             && !inner.fragment
             && packet.get(inner.header_len) == Some(&8);
         if !self.path.routes.is_service(inner.destination) {
-            return Some(Way::default());
+            return Some(Route::default());
         }
         if !known || !echo {
             self.refuse_service(now_us, from, inner, packet, ports);
@@ -200,7 +205,7 @@ impl<R: Rng> Engine<R> {
     }
 }
 
-/// Most packets keep the client's place: then there is nothing to write.
+/// Most packets keep the client's address and port, and need no rewrite.
 fn readdress(packet: &mut [u8], inner: &mut Inner, side: Side, place: Place, open: bool) {
     let now = service::places(inner).map(|(source, destination)| match side {
         Side::Source => source,

@@ -1,15 +1,16 @@
-//! A container's checks: when each is asked, what its answers in a row mean, and what follows for readiness.
+//! Schedules a container's probes, counts their consecutive results and derives readiness.
 
-use super::{CHECKS, Output, State, Supervisor, Which, us};
+use super::{CHECKS, Output, ProbeKind, State, Supervisor, us};
 use crate::pod::{Kind, Probe};
 
-/// Until a container is ready for the first time it is asked more often than the spec says, from this on doubling.
+/// Until a container is first ready, it is probed more often than the spec says: at this interval,
+/// doubling each time.
 const EAGER_US: u64 = 10_000;
-/// Most that start are ready by then; of others it is told why not.
-pub(super) const TELL_AFTER_US: u64 = 3_000_000;
-/// From then on it is told again when its check gets something else, after this and then at doubled intervals: each time, the whole flock
-/// hears it.
-pub(super) const TELL_EVERY_US: u64 = 10_000_000;
+/// Most containers are ready by then. For the others, the reason is reported.
+pub(super) const REPORT_AFTER_US: u64 = 3_000_000;
+/// A changed reason is reported after this interval, which then doubles, because each report is
+/// gossiped to the whole cluster.
+pub(super) const REPORT_EVERY_US: u64 = 10_000_000;
 const TELL_EVERY_MAX_US: u64 = 300_000_000;
 
 /// One check of a container.
@@ -17,9 +18,9 @@ const TELL_EVERY_MAX_US: u64 = 300_000_000;
 pub(super) struct Health {
     probe: Probe,
     good: bool,
-    /// Results in a row that say the other thing.
+    /// Consecutive results that contradict the current verdict.
     streak: u32,
-    /// When the next begins, or (while one runs) when it has taken too long.
+    /// When the next check starts, or when the running one times out.
     pub(super) at_us: u64,
     pub(super) running: bool,
     /// Current eager interval; zero once the container was ready.
@@ -27,13 +28,13 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub(super) fn new(probe: &Probe, which: Which, now_us: u64) -> Self {
-        let eager_us = if which == Which::Live { 0 } else { EAGER_US };
-        let wait = if which == Which::Live { us(probe.every_ms) } else { 0 };
+    pub(super) fn new(probe: &Probe, probe_kind: ProbeKind, now_us: u64) -> Self {
+        let eager_us = if probe_kind == ProbeKind::Live { 0 } else { EAGER_US };
+        let wait = if probe_kind == ProbeKind::Live { us(probe.every_ms) } else { 0 };
         let probe = probe.clone();
         Self {
             probe,
-            good: which == Which::Live,
+            good: probe_kind == ProbeKind::Live,
             streak: 0,
             at_us: now_us + wait,
             running: false,
@@ -41,7 +42,7 @@ impl Health {
         }
     }
 
-    /// Takes a result in; true when the verdict changed.
+    /// Records a result, and returns whether the verdict changed.
     fn result(&mut self, ok: bool, now_us: u64, in_grace: bool) -> bool {
         self.running = false;
         let every = us(self.probe.every_ms);
@@ -68,15 +69,15 @@ impl Health {
 }
 
 impl Supervisor {
-    /// It runs, and its start probe (if it has one) has passed.
+    /// Starts the regular probes, once the container runs and any startup probe has passed.
     pub(super) fn come_up(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
         let Some(c) = self.containers.get_mut(i) else { return };
         let health = |p: &Option<Probe>, w| p.as_ref().map(|p| Health::new(p, w, now_us));
         c.checks = [
-            health(&c.ready_probe, Which::Ready),
-            health(&c.live_probe, Which::Live),
+            health(&c.ready_probe, ProbeKind::Ready),
+            health(&c.live_probe, ProbeKind::Live),
             None,
-            health(&c.primary_probe, Which::Primary),
+            health(&c.primary_probe, ProbeKind::Primary),
         ];
         if c.ready_probe.is_none() && c.ready_at_us.is_none() {
             self.set_ready(i, true, out);
@@ -86,57 +87,66 @@ impl Supervisor {
     pub(super) fn checked(
         &mut self,
         i: usize,
-        which: Which,
+        probe_kind: ProbeKind,
         ok: bool,
         now_us: u64,
         out: &mut Vec<Output>,
     ) {
         let Some(c) = self.containers.get(i) else { return };
         let asked =
-            c.checks.get(which as usize).and_then(Option::as_ref).is_some_and(|h| h.running);
+            c.checks.get(probe_kind as usize).and_then(Option::as_ref).is_some_and(|h| h.running);
         let was_ready = c.ready;
-        self.judge(i, which, ok, now_us, out);
+        self.judge(i, probe_kind, ok, now_us, out);
         let Some(c) = self.containers.get_mut(i) else { return };
-        let keeps = !ok && asked && matches!(which, Which::Ready | Which::Start);
+        let keeps = !ok && asked && matches!(probe_kind, ProbeKind::Ready | ProbeKind::Start);
         if !keeps || c.ready || !matches!(c.state, State::Running { .. }) {
             return;
         }
         if was_ready {
-            (c.tell_at_us, c.tell_wait_us) = (now_us, TELL_EVERY_US);
+            (c.report_at_us, c.report_wait_us) = (now_us, REPORT_EVERY_US);
         }
-        if c.tell_at_us <= now_us {
-            c.tell_at_us = now_us + c.tell_wait_us;
-            c.tell_wait_us = (c.tell_wait_us * 2).min(TELL_EVERY_MAX_US);
-            out.push(Output::NotReady(i, which));
+        if c.report_at_us <= now_us {
+            c.report_at_us = now_us + c.report_wait_us;
+            c.report_wait_us = (c.report_wait_us * 2).min(TELL_EVERY_MAX_US);
+            out.push(Output::NotReady(i, probe_kind));
         }
     }
 
-    fn judge(&mut self, i: usize, which: Which, ok: bool, now_us: u64, out: &mut Vec<Output>) {
+    fn judge(
+        &mut self,
+        i: usize,
+        probe_kind: ProbeKind,
+        ok: bool,
+        now_us: u64,
+        out: &mut Vec<Output>,
+    ) {
         let Some(c) = self.containers.get_mut(i) else { return };
         let State::Running { since_us } = c.state else { return };
-        let Some(h) = c.checks.get_mut(which as usize).and_then(Option::as_mut) else { return };
+        let Some(h) = c.checks.get_mut(probe_kind as usize).and_then(Option::as_mut) else {
+            return;
+        };
         if !h.running {
             return;
         }
-        // A start has a span of time, however often it is asked in it.
+        // The startup probe has a fixed time span, regardless of how often it runs.
         let span_us = us(h.probe.every_ms).saturating_mul(u64::from(h.probe.failures));
-        let too_late = which == Which::Start && !ok && now_us >= since_us + span_us;
+        let too_late = probe_kind == ProbeKind::Start && !ok && now_us >= since_us + span_us;
         let in_grace = now_us < since_us + us(h.probe.start_grace_ms);
         if !h.result(ok, now_us, in_grace) && !too_late {
             return;
         }
-        match which {
-            Which::Start if ok => self.come_up(i, now_us, out),
-            Which::Start => self.give_up(i, which, now_us, out),
-            Which::Ready => self.set_ready(i, ok, out),
-            Which::Live if !ok => self.give_up(i, which, now_us, out),
-            Which::Live => {}
-            Which::Primary => c.primary = ok,
+        match probe_kind {
+            ProbeKind::Start if ok => self.come_up(i, now_us, out),
+            ProbeKind::Start => self.give_up(i, probe_kind, now_us, out),
+            ProbeKind::Ready => self.set_ready(i, ok, out),
+            ProbeKind::Live if !ok => self.give_up(i, probe_kind, now_us, out),
+            ProbeKind::Live => {}
+            ProbeKind::Primary => c.primary = ok,
         }
     }
 
-    /// What a container that does not run has said counts no more.
-    pub(super) fn tell_primary(&mut self, out: &mut Vec<Output>) {
+    /// Reports changes of the primary status, counting only running containers.
+    pub(super) fn report_primary(&mut self, out: &mut Vec<Output>) {
         let says = |c: &super::Container| c.primary && matches!(c.state, State::Running { .. });
         let now = !self.stopping && self.containers.iter().any(says);
         if std::mem::replace(&mut self.primary, now) != now {
@@ -144,12 +154,12 @@ impl Supervisor {
         }
     }
 
-    /// Stops a container that is not what it should be; its end counts as a failure.
-    fn give_up(&mut self, i: usize, which: Which, now_us: u64, out: &mut Vec<Output>) {
+    /// Stops an unhealthy container; its exit counts as a failure.
+    fn give_up(&mut self, i: usize, probe_kind: ProbeKind, now_us: u64, out: &mut Vec<Output>) {
         if let Some(c) = self.containers.get_mut(i) {
             c.unhealthy = true;
         }
-        out.push(Output::Unhealthy(i, which));
+        out.push(Output::Unhealthy(i, probe_kind));
         self.stop_one(i, now_us, out);
     }
 
@@ -174,8 +184,9 @@ impl Supervisor {
                 .all(|c| c.ready && matches!(c.state, State::Running { .. }))
     }
 
-    /// A stop takes readiness away at once, so that traffic goes elsewhere while the containers finish.
-    pub(super) fn tell_pod_ready(&mut self, out: &mut Vec<Output>) {
+    /// A stop takes readiness away at once, so that traffic goes elsewhere while the containers
+    /// finish.
+    pub(super) fn report_pod_ready(&mut self, out: &mut Vec<Output>) {
         let now = self.compute_pod_ready();
         if self.pod_ready != now {
             self.pod_ready = now;
@@ -187,21 +198,21 @@ impl Supervisor {
     }
 
     pub(super) fn checks_due(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
-        for which in CHECKS {
+        for probe_kind in CHECKS {
             let Some(c) = self.containers.get_mut(i) else { return };
-            let Some(h) = c.checks.get_mut(which as usize).and_then(Option::as_mut) else {
+            let Some(h) = c.checks.get_mut(probe_kind as usize).and_then(Option::as_mut) else {
                 continue;
             };
             if h.at_us > now_us {
                 continue;
             }
             if h.running {
-                out.push(Output::CheckTimedOut(i, which));
-                self.checked(i, which, false, now_us, out);
+                out.push(Output::CheckTimedOut(i, probe_kind));
+                self.checked(i, probe_kind, false, now_us, out);
             } else {
                 h.running = true;
                 h.at_us = now_us + us(h.probe.timeout_ms);
-                out.push(Output::Check(i, which));
+                out.push(Output::Check(i, probe_kind));
             }
         }
     }

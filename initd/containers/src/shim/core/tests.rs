@@ -43,13 +43,13 @@ fn a_container_without_probe_is_ready_when_it_runs() {
 }
 
 #[test]
-fn a_container_that_must_live_first_is_ready_after_that() {
+fn a_container_is_ready_after_its_minimum_run_time() {
     let lives = |restart| ContainerSpec { ready_after_ms: 1000, ..main_container(restart) };
     let mut s = pod(vec![lives(Restart::Always)]);
     step(&mut s, 0, Input::Start);
     assert_eq!(step(&mut s, 5 * MS, Input::Started(0)), [Output::Started(0)]);
     assert_eq!(s.next_deadline(), Some(1005 * MS));
-    // One that falls before is never ready, however often it is started.
+    // A container that crashes earlier never becomes ready.
     let out = step(&mut s, 205 * MS, Input::Exited(0, BAD));
     assert!(!out.iter().any(|o| matches!(o, Output::Ready { ready: true, .. })), "{out:?}");
     assert_eq!(step(&mut s, 305 * MS, Input::Timer), [Output::Launch(0)]);
@@ -58,7 +58,7 @@ fn a_container_that_must_live_first_is_ready_after_that() {
     let ready = Output::Ready { container: 0, ready: true, pod_ready: true };
     assert_eq!(step(&mut s, 1305 * MS, Input::Timer), [ready]);
     assert_eq!(s.next_deadline(), None);
-    // One that is stopped meanwhile does not become ready on its way out.
+    // A container that is stopped meanwhile does not become ready.
     let mut s = pod(vec![lives(Restart::Always)]);
     step(&mut s, 0, Input::Start);
     step(&mut s, 0, Input::Started(0));
@@ -66,7 +66,7 @@ fn a_container_that_must_live_first_is_ready_after_that() {
     assert!(
         !step(&mut s, 1000 * MS, Input::Timer).iter().any(|o| matches!(o, Output::Ready { .. }))
     );
-    // With a probe that says that it has come up there is nothing to wait for.
+    // With a startup probe there is no minimum run time.
     let probe = Probe {
         check: Check::Tcp { port: 80 },
         every_ms: 1000,
@@ -78,7 +78,7 @@ fn a_container_that_must_live_first_is_ready_after_that() {
     let mut s = pod(vec![ContainerSpec { start: Some(probe), ..lives(Restart::Always) }]);
     step(&mut s, 0, Input::Start);
     step(&mut s, 0, Input::Started(0));
-    let out = step(&mut s, 20 * MS, Input::Checked(0, Which::Start, true));
+    let out = step(&mut s, 20 * MS, Input::Checked(0, ProbeKind::Start, true));
     assert_eq!(out, [Output::Ready { container: 0, ready: true, pod_ready: true }]);
 }
 
@@ -109,7 +109,7 @@ fn backoff_doubles_is_capped_and_starts_over_after_a_long_run() {
 }
 
 #[test]
-fn policies() {
+fn restart_policies_apply() {
     for (restart, exit, again) in [
         (Restart::Always, OK, true),
         (Restart::Always, BAD, true),
@@ -141,7 +141,7 @@ fn retries_are_counted() {
 }
 
 #[test]
-fn an_exit_code_may_say_that_another_try_ends_alike() {
+fn an_exit_code_in_no_retry_prevents_a_restart() {
     let spec = ContainerSpec {
         retries: Some(9),
         no_retry: vec![1, 137],
@@ -169,13 +169,13 @@ fn a_deadline_counts_from_the_first_start_and_ends_all_tries() {
     step(&mut s, 400 * MS, Input::Started(0));
     assert_eq!(s.next_deadline(), Some(1000 * MS));
     let out = step(&mut s, 1000 * MS, Input::Timer);
-    assert_eq!(out[..2], [Output::Late(0), Output::Signal(0, 15)], "{out:?}");
+    assert_eq!(out[..2], [Output::DeadlineExceeded(0), Output::Signal(0, 15)], "{out:?}");
     // However it ends then, it is not begun again.
     let out = step(&mut s, 1100 * MS, Input::Exited(0, OK));
     let end = Output::Exited { container: 0, exit: OK, restart_in_ms: None };
     assert!(out.contains(&end) && out.contains(&Output::Stopped), "{out:?}");
 
-    // One that fails with no time left for another try is not made to wait for it.
+    // If no time is left for a retry, it fails without a backoff.
     let spec = ContainerSpec { deadline_ms: Some(350), ..main_container(Restart::OnFailure) };
     let mut s = pod(vec![spec]);
     step(&mut s, 0, Input::Start);
@@ -268,7 +268,8 @@ fn init_then_sidecar_then_mains_and_back() {
     assert!(!s.pod_ready());
     step(&mut s, 106 * MS, Input::Started(5));
     assert!(s.pod_ready());
-    // One main ends: the pod goes on. The other: sidecars are stopped, last first, one after the other.
+    // One main ends: the pod goes on. The other: sidecars are stopped, last first, one after the
+    // other.
     step(&mut s, 200 * MS, Input::Exited(2, OK));
     assert_eq!(s.phase(), PodPhase::Running);
     let out = step(&mut s, 201 * MS, Input::Exited(5, OK));
@@ -312,46 +313,49 @@ fn probed(ready: bool) -> ContainerSpec {
 }
 
 #[test]
-fn readiness_is_asked_eagerly_and_turns_by_streaks() {
+fn readiness_is_probed_eagerly_and_changes_by_thresholds() {
     let mut s = pod(vec![probed(true)]);
     step(&mut s, 0, Input::Start);
     let out = step(&mut s, 0, Input::Started(0));
-    assert_eq!(out, [Output::Started(0), Output::Check(0, Which::Ready)]);
+    assert_eq!(out, [Output::Started(0), Output::Check(0, ProbeKind::Ready)]);
     let mut asked = Vec::new();
     for _ in 0..6 {
         let now = s.next_deadline().expect("a check").min(1_000_000);
         let t = now - 50 * MS; // answered at once
-        step(&mut s, t, Input::Checked(0, Which::Ready, false));
+        step(&mut s, t, Input::Checked(0, ProbeKind::Ready, false));
         let next = s.next_deadline().expect("the next");
         asked.push((next - t) / MS);
-        assert_eq!(step(&mut s, next, Input::Timer), [Output::Check(0, Which::Ready)]);
+        assert_eq!(step(&mut s, next, Input::Timer), [Output::Check(0, ProbeKind::Ready)]);
     }
     assert_eq!(asked, [10, 20, 40, 80, 100, 100]);
     let t = s.next_deadline().expect("timeout") - 50 * MS;
     let ready = |r| Output::Ready { container: 0, ready: r, pod_ready: r };
-    assert_eq!(step(&mut s, t, Input::Checked(0, Which::Ready, true)), [ready(true)]);
+    assert_eq!(step(&mut s, t, Input::Checked(0, ProbeKind::Ready, true)), [ready(true)]);
     assert_eq!(s.next_deadline(), Some(t + 100 * MS));
     // Two timeouts in a row.
-    assert_eq!(step(&mut s, t + 100 * MS, Input::Timer), [Output::Check(0, Which::Ready)]);
-    assert_eq!(step(&mut s, t + 150 * MS, Input::Timer), [Output::CheckTimedOut(0, Which::Ready)]);
-    assert_eq!(step(&mut s, t + 250 * MS, Input::Timer), [Output::Check(0, Which::Ready)]);
+    assert_eq!(step(&mut s, t + 100 * MS, Input::Timer), [Output::Check(0, ProbeKind::Ready)]);
+    assert_eq!(
+        step(&mut s, t + 150 * MS, Input::Timer),
+        [Output::CheckTimedOut(0, ProbeKind::Ready)]
+    );
+    assert_eq!(step(&mut s, t + 250 * MS, Input::Timer), [Output::Check(0, ProbeKind::Ready)]);
     let out = step(&mut s, t + 300 * MS, Input::Timer);
-    let told = Output::NotReady(0, Which::Ready);
-    assert_eq!(out, [Output::CheckTimedOut(0, Which::Ready), ready(false), told]);
+    let told = Output::NotReady(0, ProbeKind::Ready);
+    assert_eq!(out, [Output::CheckTimedOut(0, ProbeKind::Ready), ready(false), told]);
     // A late answer to a cancelled check says nothing.
-    assert_eq!(step(&mut s, t + 301 * MS, Input::Checked(0, Which::Ready, true)), []);
+    assert_eq!(step(&mut s, t + 301 * MS, Input::Checked(0, ProbeKind::Ready, true)), []);
 }
 
 #[test]
-fn a_container_that_does_not_get_ready_is_explained_less_and_less_often() {
+fn unreadiness_is_reported_at_growing_intervals() {
     let mut s = pod(vec![probed(true)]);
     step(&mut s, 0, Input::Start);
     step(&mut s, 0, Input::Started(0));
     let mut told = Vec::new();
     let mut now = 0;
     while now < 200_000 * MS {
-        if step(&mut s, now, Input::Checked(0, Which::Ready, false))
-            .contains(&Output::NotReady(0, Which::Ready))
+        if step(&mut s, now, Input::Checked(0, ProbeKind::Ready, false))
+            .contains(&Output::NotReady(0, ProbeKind::Ready))
         {
             told.push(now / 1_000_000);
         }
@@ -369,11 +373,11 @@ fn a_container_that_is_not_alive_is_stopped_and_started_again_as_a_failure() {
     let mut now = 100 * MS;
     let mut out = Vec::new();
     for _ in 0..2 {
-        assert_eq!(step(&mut s, now, Input::Timer), [Output::Check(0, Which::Live)]);
-        out = step(&mut s, now, Input::Checked(0, Which::Live, false));
+        assert_eq!(step(&mut s, now, Input::Timer), [Output::Check(0, ProbeKind::Live)]);
+        out = step(&mut s, now, Input::Checked(0, ProbeKind::Live, false));
         now += 100 * MS;
     }
-    assert_eq!(out[..2], [Output::Unhealthy(0, Which::Live), Output::Signal(0, 15)]);
+    assert_eq!(out[..2], [Output::Unhealthy(0, ProbeKind::Live), Output::Signal(0, 15)]);
     let out = step(&mut s, now, Input::Exited(0, OK));
     assert!(matches!(out.last(), Some(Output::Exited { restart_in_ms: Some(_), .. })), "{out:?}");
 }
@@ -391,8 +395,8 @@ fn failures_in_the_start_grace_do_not_count() {
     let mut given_up_at = None;
     while given_up_at.is_none() && now < 5000 * MS {
         step(&mut s, now, Input::Timer);
-        let out = step(&mut s, now, Input::Checked(0, Which::Live, false));
-        if out.contains(&Output::Unhealthy(0, Which::Live)) {
+        let out = step(&mut s, now, Input::Checked(0, ProbeKind::Live, false));
+        if out.contains(&Output::Unhealthy(0, ProbeKind::Live)) {
             given_up_at = Some(now);
         }
         now += 100 * MS;
@@ -401,19 +405,19 @@ fn failures_in_the_start_grace_do_not_count() {
 }
 
 #[test]
-fn a_container_that_starts_slowly_is_asked_nothing_else_until_it_is_up() {
+fn other_probes_wait_for_the_startup_probe() {
     let mut c = probed(true);
     c.live = c.ready.clone();
     c.start = c.ready.clone();
     let mut s = pod(vec![c]);
     step(&mut s, 0, Input::Start);
     let out = step(&mut s, 0, Input::Started(0));
-    assert_eq!(out, [Output::Started(0), Output::Check(0, Which::Start)]);
-    step(&mut s, 10 * MS, Input::Checked(0, Which::Start, false));
-    assert_eq!(step(&mut s, 20 * MS, Input::Timer), [Output::Check(0, Which::Start)]);
-    let out = step(&mut s, 21 * MS, Input::Checked(0, Which::Start, true));
-    assert_eq!(out, [Output::Check(0, Which::Ready)], "now the others");
-    let out = step(&mut s, 22 * MS, Input::Checked(0, Which::Ready, true));
+    assert_eq!(out, [Output::Started(0), Output::Check(0, ProbeKind::Start)]);
+    step(&mut s, 10 * MS, Input::Checked(0, ProbeKind::Start, false));
+    assert_eq!(step(&mut s, 20 * MS, Input::Timer), [Output::Check(0, ProbeKind::Start)]);
+    let out = step(&mut s, 21 * MS, Input::Checked(0, ProbeKind::Start, true));
+    assert_eq!(out, [Output::Check(0, ProbeKind::Ready)], "now the others");
+    let out = step(&mut s, 22 * MS, Input::Checked(0, ProbeKind::Ready, true));
     assert_eq!(out, [Output::Ready { container: 0, ready: true, pod_ready: true }]);
 }
 
@@ -427,8 +431,8 @@ fn a_container_that_does_not_come_up_in_its_time_is_started_again() {
     let mut given_up_ms = None;
     for ms in 0..500 {
         step(&mut s, ms * MS, Input::Timer);
-        let out = step(&mut s, ms * MS, Input::Checked(0, Which::Start, false));
-        if out.contains(&Output::Unhealthy(0, Which::Start)) {
+        let out = step(&mut s, ms * MS, Input::Checked(0, ProbeKind::Start, false));
+        if out.contains(&Output::Unhealthy(0, ProbeKind::Start)) {
             given_up_ms = Some(ms);
             break;
         }
@@ -440,24 +444,27 @@ fn a_container_that_does_not_come_up_in_its_time_is_started_again() {
 }
 
 #[test]
-fn the_primary_is_told_and_forgotten_with_its_end() {
+fn the_primary_status_is_reported_and_cleared_on_exit() {
     let mut spec = probed(true);
     spec.primary = spec.ready.take();
     let mut s = pod(vec![spec]);
     step(&mut s, 0, Input::Start);
     let out = step(&mut s, 0, Input::Started(0));
-    assert!(out.contains(&Output::Check(0, Which::Primary)), "{out:?}");
+    assert!(out.contains(&Output::Check(0, ProbeKind::Primary)), "{out:?}");
     assert_eq!(s.primary(), Some(false));
-    assert_eq!(step(&mut s, MS, Input::Checked(0, Which::Primary, true)), [Output::Primary(true)]);
+    assert_eq!(
+        step(&mut s, MS, Input::Checked(0, ProbeKind::Primary, true)),
+        [Output::Primary(true)]
+    );
     let mut now = MS;
     for told in [vec![], vec![Output::Primary(false)]] {
         now += 100 * MS;
-        assert_eq!(step(&mut s, now, Input::Timer), [Output::Check(0, Which::Primary)]);
-        assert_eq!(step(&mut s, now, Input::Checked(0, Which::Primary, false)), told);
+        assert_eq!(step(&mut s, now, Input::Timer), [Output::Check(0, ProbeKind::Primary)]);
+        assert_eq!(step(&mut s, now, Input::Checked(0, ProbeKind::Primary, false)), told);
     }
     now += 100 * MS;
     step(&mut s, now, Input::Timer);
-    step(&mut s, now, Input::Checked(0, Which::Primary, true));
+    step(&mut s, now, Input::Checked(0, ProbeKind::Primary, true));
     assert_eq!(s.primary(), Some(true));
     let out = step(&mut s, now, Input::Exited(0, BAD));
     assert!(out.contains(&Output::Primary(false)), "{out:?}");
@@ -468,12 +475,12 @@ fn a_program_that_has_to_be_pid_1_is_started_again_at_once_and_uncounted() {
     let mut s = pod(vec![main_container(Restart::Never)]);
     step(&mut s, 0, Input::Start);
     step(&mut s, 0, Input::Started(0));
-    let out = step(&mut s, MS, Input::Misplaced(0, BAD));
+    let out = step(&mut s, MS, Input::NeedsPid1(0, BAD));
     assert!(out.contains(&Output::Launch(0)), "{out:?}");
     assert!(!out.iter().any(|o| matches!(o, Output::Exited { .. })), "{out:?}");
     assert!(step(&mut s, 2 * MS, Input::Started(0)).contains(&Output::Started(0)));
     assert_eq!(s.restarts(0), 0);
-    // One that has run for long has ended like any other.
-    let out = step(&mut s, 60_000 * MS, Input::Misplaced(0, BAD));
+    // After a long run, the same exit is an ordinary one.
+    let out = step(&mut s, 60_000 * MS, Input::NeedsPid1(0, BAD));
     assert!(out.contains(&Output::Exited { container: 0, exit: BAD, restart_in_ms: None }));
 }

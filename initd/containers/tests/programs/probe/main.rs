@@ -1,9 +1,8 @@
-//! What the tests run: as a shim, and inside containers. Static, so that a root file system needs nothing
-//! else.
+//! The tests' program, which runs as a shim and inside containers. It is static, so a root file
+//! system needs nothing else.
 
 use std::io::{Read as _, Write as _};
 
-#[path = "initd-probe/load.rs"]
 mod load;
 
 fn main() {
@@ -11,7 +10,8 @@ fn main() {
     let word = |i: usize| args.get(i).map_or("", String::as_str);
     let code = match word(1) {
         "shim" => containers::shim::main(),
-        // An agent that is killed in the middle: `spawn-pod SPEC-FILE`, in the node's own network, without user namespace.
+        // An agent that the test kills midway: `spawn-pod SPEC-FILE`, on the host network and
+        // without a user namespace.
         "spawn-pod" => spawn_pod(word(2)),
         "true" => 0,
         "exit" => word(2).parse().unwrap_or(255),
@@ -67,7 +67,7 @@ fn main() {
             println!("cwd={}", std::env::current_dir().unwrap_or_default().display());
             0
         }
-        // An init that can be nothing else.
+        // An init that insists on being PID 1.
         "first" if std::process::id() != 1 => {
             eprintln!("must be run as PID 1, and this is {}", std::process::id());
             100

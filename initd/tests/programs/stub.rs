@@ -1,4 +1,5 @@
-//! What the tests of PID 1 run: as PID 1, and as an agent that does what its name says.
+//! The program for the tests of PID 1. It acts as PID 1, or as a stub agent whose mode is an
+//! argument.
 
 use std::io::Write as _;
 
@@ -48,7 +49,7 @@ fn main() {
     std::process::exit(code);
 }
 
-/// PID 1 of a whole machine, with a stub for an agent: what follows `--` on the kernel's command line.
+/// Runs as a machine's PID 1 with a stub agent. The mode follows `--` on the kernel command line.
 fn machine(mode: &str) -> i32 {
     let agent = ["/init", "stub-agent", mode, "/run"].iter().map(Into::into).collect();
     initd::init::main(&initd::init::Config {
@@ -68,9 +69,10 @@ fn rss_of_pid_1() -> String {
     lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>().join(", ")
 }
 
-/// Speaks with PID 1 as an agent does, and notes what it is told. What it does next is in its name:
-/// `speaks`, `deaf` (never drains), `late` (as `deaf`, but speaks only once the file `speak` is there), `hangs` (says a word and no more), `powers` (asks for the end), `stages` and
-/// `kexecs` (another kernel, which is not there or is).
+/// Uses the link to PID 1 like an agent and records what it receives. The modes: `speaks`, `deaf`
+/// (never drains), `late` (like `deaf`, but silent until the file `speak` exists), `hangs` (sends
+/// one message), `powers` (requests a shutdown), `stages` and `kexecs` (request a kernel that is
+/// missing or present).
 fn speaking_agent(mode: &str, dir: &std::path::Path, note: &dyn Fn(&str, &str)) -> i32 {
     use initd::init::link::{AgentEnd, ToAgent, ToInit};
 
@@ -78,20 +80,20 @@ fn speaking_agent(mode: &str, dir: &std::path::Path, note: &dyn Fn(&str, &str)) 
         note("told", "no link");
         return 1;
     };
-    let say = |message: &ToInit| link.send(message).unwrap_or(false);
+    let log = |message: &ToInit| link.send(message).unwrap_or(false);
     if mode == "late" {
         note("silent", "");
         while !dir.join("speak").exists() {
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
     }
-    say(&ToInit::Alive);
-    say(&ToInit::Ready);
+    log(&ToInit::Alive);
+    log(&ToInit::Ready);
     match mode {
         "late" => note("spoken", ""),
-        "powers" => _ = say(&ToInit::Power(initd::machine::Power::Off)),
-        "stages" => _ = say(&ToInit::Kexec("/nonexistent".into())),
-        "kexecs" => _ = say(&ToInit::Kexec("/boot".into())),
+        "powers" => _ = log(&ToInit::Power(initd::machine::Power::Off)),
+        "stages" => _ = log(&ToInit::Kexec("/nonexistent".into())),
+        "kexecs" => _ = log(&ToInit::Kexec("/boot".into())),
         _ => {}
     }
     loop {
@@ -99,7 +101,7 @@ fn speaking_agent(mode: &str, dir: &std::path::Path, note: &dyn Fn(&str, &str)) 
             Ok(Some(message)) => {
                 note("told", &message.to_string());
                 if matches!(message, ToAgent::Drain { .. }) && !["deaf", "late"].contains(&mode) {
-                    say(&ToInit::Drained);
+                    log(&ToInit::Drained);
                 }
             }
             Ok(None) => {
@@ -107,7 +109,7 @@ fn speaking_agent(mode: &str, dir: &std::path::Path, note: &dyn Fn(&str, &str)) 
                 let second = rustix::event::Timespec { tv_sec: 1, tv_nsec: 0 };
                 let _ = rustix::event::poll(&mut fds, Some(&second));
                 if mode != "hangs" {
-                    say(&ToInit::Alive);
+                    log(&ToInit::Alive);
                 }
                 if mode == "measures" {
                     eprintln!("quelea: PID 1: {}", rss_of_pid_1());
@@ -121,7 +123,7 @@ fn speaking_agent(mode: &str, dir: &std::path::Path, note: &dyn Fn(&str, &str)) 
     }
 }
 
-/// Leaves so many children a second to PID 1, for so many seconds. Returns how many.
+/// Creates `rate` orphans per second for PID 1 to reap, and returns their total.
 #[allow(unsafe_code)]
 fn orphans(rate: u64, seconds: u64) -> u64 {
     const BATCH: u64 = 10;
@@ -146,7 +148,8 @@ fn orphans(rate: u64, seconds: u64) -> u64 {
     rate * seconds / BATCH * BATCH
 }
 
-/// Stands for an agent under PID 1: notes that it ran, starts a workload once, leaves an orphan, and falls or stays.
+/// A stub agent: records its start, starts a workload once, leaves an orphan, then crashes or keeps
+/// running.
 fn stub_agent(mode: &str, dir: &std::path::Path, more: Option<&[String]>) -> i32 {
     let me = std::env::current_exe().unwrap_or_default();
     let note = |file: &str, line: &str| {
@@ -182,7 +185,7 @@ fn stub_agent(mode: &str, dir: &std::path::Path, more: Option<&[String]>) -> i32
         "orphans" => {
             let seconds = std::env::var("QUELEA_ORPHAN_SECONDS").ok();
             let seconds = seconds.and_then(|s| s.parse().ok()).unwrap_or(10);
-            // The first thousand are not counted: everything has been used once then.
+            // The first thousand are a warm-up and are not counted.
             orphans(1000, 1);
             note("warm", "warm");
             note("made", &orphans(1000, seconds).to_string());
@@ -193,7 +196,7 @@ fn stub_agent(mode: &str, dir: &std::path::Path, more: Option<&[String]>) -> i32
         std::thread::sleep(std::time::Duration::from_secs(600));
     }
     if mode == "stays" {
-        // SIGTERM ends it; the shell says so.
+        // The shell records the SIGTERM that ends it.
         let script = "trap 'echo agent >>\"$0/ended\"; exit 0' TERM; echo up >\"$0/up\"; while :; do sleep 1 & wait; done";
         let e = std::os::unix::process::CommandExt::exec(
             std::process::Command::new("sh").args(["-c", script]).arg(dir),

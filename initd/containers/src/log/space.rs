@@ -1,4 +1,4 @@
-//! How little a log makes do with where room is scarce: the newest lines stay, whatever else fills the disk.
+//! Shrinks a log's limits while disk space is scarce, so that its newest lines are always kept.
 
 use std::os::fd::AsFd;
 
@@ -6,37 +6,40 @@ use rustix::fs::{Access, AtFlags};
 
 use crate::pod::LogPolicy;
 
-/// What logs leave free of a file system: a part, and no more than this. It is above what the node keeps for itself.
+/// Logs leave this fraction (1/n) of a file system free, up to a cap. It exceeds the node's own
+/// reserve.
 const FREE_PART: u64 = 6;
 const FREE_BYTES_MAX: u64 = 2 << 30;
-/// Bytes written from one look to the next.
-const LOOK_BYTES: u64 = 64 << 10;
-/// Size of a log's files meanwhile, and their number.
+/// Free space is checked after this many bytes.
+const CHECK_EVERY_BYTES: u64 = 64 << 10;
+/// The size and number of a log's files while space is scarce.
 const FILE_BYTES: u64 = 64 << 10;
 const FILES: u32 = 2;
 
-/// Is there while a node's logs have too much together: in the directory that holds those of all pods, two above a container's own.
+/// A marker file that exists while a node's logs exceed their total limit. It is in the directory
+/// of all logs, two levels above a container's.
 pub const CROWDED_NAME: &str = "crowded";
 const CROWDED_PATH: &str = "../../crowded";
 
-/// What containers' output leaves free of a file system of this size.
+/// The bytes that logs leave free on a file system of this size.
 #[must_use]
 pub fn left_free(size_bytes: u64) -> u64 {
     (size_bytes / FREE_PART).min(FREE_BYTES_MAX)
 }
 
-/// What was seen of the room for one log.
+/// The last known state of free space for one log.
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct SpaceCheck {
     unseen_bytes: u64,
     scarce: bool,
 }
 
-impl Room {
-    /// The policy that holds now. `written` is what was added since the last call; 0: a file is begun.
+impl SpaceCheck {
+    /// The effective policy. `written` is the number of bytes added since the last call, or 0 for a
+    /// new file.
     pub(super) fn policy(&mut self, dir: impl AsFd, policy: LogPolicy, written: u64) -> LogPolicy {
         self.unseen_bytes = self.unseen_bytes.saturating_add(written);
-        if written == 0 || self.unseen_bytes >= LOOK_BYTES {
+        if written == 0 || self.unseen_bytes >= CHECK_EVERY_BYTES {
             self.unseen_bytes = 0;
             self.scarce = is_scarce(dir);
         }

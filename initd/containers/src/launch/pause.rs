@@ -1,4 +1,5 @@
-//! PID 1 of a PID namespace that all containers of a pod share: reaps what they leave, and ends with the shim.
+//! The pause process: PID 1 of a pod's shared PID namespace. It reaps orphans and dies with the
+//! shim.
 
 use std::convert::Infallible;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -8,24 +9,24 @@ use rustix::io::Errno;
 use super::{Failure, Step};
 use crate::sys;
 
-/// Who it is inside: neither root nor anybody that an image knows.
+/// Its user id, which is not root's.
 const NOBODY: u32 = 65_534;
 
 /// The process. Dropping it ends everything in its PID namespace.
-pub(crate) struct Holder {
+pub(crate) struct PauseProcess {
     pidfd: OwnedFd,
 }
 
-impl Holder {
+impl PauseProcess {
     pub(crate) fn start(userns: Option<BorrowedFd<'_>>) -> Result<Self, Failure> {
         let fail = |e| Failure::new(Step::Clone, e, "PID namespace of the pod");
-        // A child that could not give up its rights ends at once, which the next launch finds out.
+        // A child that cannot drop its privileges exits at once, which the next launch notices.
         let cloned = sys::clone(libc::CLONE_NEWPID as u64, None, || run(userns));
         let (_, pidfd) = cloned.map_err(fail)?;
         Ok(Self { pidfd })
     }
 
-    /// Of its process: names the PID namespace.
+    /// The pidfd, which identifies the PID namespace.
     pub(crate) fn pidfd(&self) -> BorrowedFd<'_> {
         self.pidfd.as_fd()
     }
@@ -36,18 +37,18 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for PauseProcess {
     fn drop(&mut self) {
         let _ = sys::pidfd_signal(self.pidfd.as_fd(), libc::SIGKILL);
         while let Err(Errno::INTR) = sys::reap_pidfd(self.pidfd.as_fd(), true) {}
     }
 }
 
-/// Gives up everything and reaps. The shim's memory is closed to the containers: not dumpable, and another user's.
-/// *child*
+/// Drops all privileges and reaps forever. Containers cannot read this copy of the shim's memory:
+/// it is not dumpable and belongs to another user. *child*
 fn run(userns: Option<BorrowedFd<'_>>) -> Infallible {
     sys::block_signals(true);
-    match give_up(userns) {
+    match drop_privileges(userns) {
         Ok(()) => loop {
             let _ = sys::wait_signal();
             while let Ok(Some(_)) = sys::reap_any() {}
@@ -56,7 +57,7 @@ fn run(userns: Option<BorrowedFd<'_>>) -> Infallible {
     }
 }
 
-fn give_up(userns: Option<BorrowedFd<'_>>) -> rustix::io::Result<()> {
+fn drop_privileges(userns: Option<BorrowedFd<'_>>) -> rustix::io::Result<()> {
     if let Some(fd) = userns {
         sys::setns(fd, libc::CLONE_NEWUSER)?;
     }

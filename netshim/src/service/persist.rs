@@ -1,4 +1,4 @@
-//! Connections in a file that outlives the agent, and the build that wrote it.
+//! The file that persists service connections across agent restarts and upgrades.
 
 use super::Place;
 use super::flows::{Flow, Kind};
@@ -6,17 +6,18 @@ use crate::forwarding::{End, PodId};
 use crate::wire::PROTOCOL_TCP;
 use std::net::Ipv4Addr;
 
-/// A connection to a service as people are shown it.
+/// A service connection, for display.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionEntry {
     pub tcp: bool,
     pub client: Place,
-    /// Whom: the service, or a machine's published port. None where a client outside of the flock came by another node.
+    /// The service or published port that the client connected to. `None` if an external client
+    /// entered through another node.
     pub asked: Option<Place>,
     pub replica: Place,
     /// Whether the replica has answered.
     pub answered: bool,
-    /// Whether one of the two has ended it.
+    /// Whether either side has closed it.
     pub ending: bool,
 }
 
@@ -37,14 +38,16 @@ pub fn kept(file: &[u8]) -> Vec<ConnectionEntry> {
     flows.map(shown).collect()
 }
 
-/// Bytes of a connection. A later build may use those that are zero now, and append more.
+/// The size of a record. A later build may use the bytes that are zero now, and append more.
 const RECORD: usize = 32;
-/// What the file begins with. Its first byte is no kind of connection, so that builds before this one, which had no such head, skip it.
+/// The file's magic. Its first byte is not a valid connection kind, so builds that predate the
+/// header skip it.
 const MAGIC: [u8; 6] = *b"\xffflows";
-/// Raised by a build whose records mean something else to this one: it begins with an empty table then, and connections are reset.
+/// A build increments this if its records are incompatible. A reader of another version starts with
+/// an empty table, and the connections are reset.
 const VERSION: u8 = 1;
 
-/// The head of the file: as long as a record, and so read by all builds.
+/// The file header. It has the size of a record, so every build can read it.
 pub(super) fn head() -> [u8; RECORD] {
     let mut head = [0; RECORD];
     let bytes = MAGIC.into_iter().chain([VERSION, RECORD as u8]);
@@ -52,12 +55,12 @@ pub(super) fn head() -> [u8; RECORD] {
     head
 }
 
-/// Where a connection stands in the file.
+/// A connection's offset in the file.
 pub(super) fn place(at: u32) -> u64 {
     (u64::from(at) + 1) * RECORD as u64
 }
 
-/// Connections as some build has written them: what this one knows of each.
+/// The part of each record that this build understands.
 pub(super) fn records(file: &[u8]) -> impl Iterator<Item = &[u8; RECORD]> {
     let (step, rest) = match file.split_first_chunk::<RECORD>() {
         Some((head, rest)) if head.starts_with(&MAGIC) => match head.get(MAGIC.len()..) {
@@ -70,7 +73,7 @@ pub(super) fn records(file: &[u8]) -> impl Iterator<Item = &[u8; RECORD]> {
 }
 
 impl Flow {
-    /// What another agent needs to go on with it; all zeroes for none.
+    /// Encodes a connection; a free slot is all zeros.
     pub(super) fn record(flow: Option<&Self>) -> [u8; RECORD] {
         let mut record = [0; RECORD];
         let Some(flow) = flow else { return record };
@@ -85,7 +88,8 @@ impl Flow {
             let ([a, b, c, d], [high, low]) = (ip.octets(), port.to_be_bytes());
             [a, b, c, d, high, low]
         });
-        // Zero where it is the client's own. Builds that know of no other pass over it, and end a connection that has one.
+        // Zero means the client's own port. Builds without port translation ignore the field, which
+        // breaks a translated connection.
         let seen = if flow.seen.1 == flow.client.1 { 0 } else { flow.seen.1 };
         let bytes = state.into_iter().chain(places).chain(flow.sequence.to_be_bytes());
         let bytes = bytes.chain(seen.to_be_bytes());
@@ -176,7 +180,7 @@ mod tests {
             other[at] = value;
             assert!(ports(&[&other[..], &two].concat()).is_empty(), "{at}: {value}");
         }
-        // What the build before this one does with ours: it takes the head for a connection of no kind.
+        // The previous build reads the header as a connection of an invalid kind.
         assert!(Flow::parse(&head(), 0).is_none());
         assert_eq!(ports(&two[..40]), [1]);
         assert!(ports(b"short").is_empty());

@@ -1,10 +1,10 @@
-//! Tries to get out of a container, and prints what each try gave: `name errno`, or `name ok`. Runs as the program of
-//! a test pod; static, so that the image holds nothing else.
+//! Tries to escape from a container and prints each attempt's result, `name errno` or `name ok`. It
+//! runs as a test pod's program, and is static so that the image needs nothing else.
 #![allow(unsafe_code)] // raw system calls are what it is for
 
 use std::ffi::{CString, c_long};
 
-/// One try: 0 or more is success.
+/// Prints one attempt's result; 0 or more is success.
 fn note(name: &str, r: c_long) {
     if r == -1 {
         let e = std::io::Error::last_os_error().raw_os_error().unwrap_or(0);
@@ -16,7 +16,8 @@ fn note(name: &str, r: c_long) {
 
 macro_rules! call {
     ($name:expr, $nr:ident $(, $arg:expr)* $(,)?) => {
-        // SAFETY: arguments are numbers or pointers to live data; the process is there to be refused.
+        // SAFETY: arguments are numbers or pointers to live data; the process is there to be
+        // refused.
         note($name, unsafe { libc::syscall(libc::$nr $(, $arg)*) })
     };
 }
@@ -74,7 +75,7 @@ fn overwrite() {
     println!("overwrite tried");
 }
 
-/// Before anything is opened here.
+/// This must run before anything else is opened.
 fn descriptors() {
     let mut fds: Vec<i32> = std::fs::read_dir("/proc/self/fd")
         .into_iter()
@@ -235,7 +236,7 @@ fn processes() {
     open("init_exe_write", "/proc/1/exe", libc::O_WRONLY);
 }
 
-/// What a container may do all the same.
+/// Operations that must still work in a container.
 fn inside() {
     note_io("write_tmp", std::fs::write("/tmp/x", "x"));
     note_io("chown", std::os::unix::fs::chown("/tmp/x", Some(1000), Some(1000)));
@@ -275,8 +276,8 @@ fn note_io(name: &str, r: std::io::Result<()>) {
     }
 }
 
-/// Looks at every process that appears, as fast as it can, for three seconds: a helper that is on its way to a program
-/// in this container must never be open to it.
+/// Polls every new process for three seconds. An exec helper must never be accessible from the
+/// container before it executes its program.
 fn watch() {
     let end = std::time::Instant::now() + std::time::Duration::from_secs(3);
     let mut seen = 0u32;
@@ -289,7 +290,7 @@ fn watch() {
             if pid == me {
                 continue;
             }
-            // A link that cannot be read is a process that is closed to us, or none.
+            // An unreadable link means that the process is inaccessible or gone.
             if let Ok(exe) = std::fs::read_link(format!("/proc/{pid}/exe")) {
                 seen += 1;
                 if !exe.starts_with("/bin/") {

@@ -1,4 +1,4 @@
-//! What takes memory, pages, disk and processors, for tests of limits.
+//! Workloads that consume memory, huge pages, disk bandwidth and CPU, for the tests of limits.
 #![allow(unsafe_code)] // pages of a size, and reads past the page cache, have no wrapper here
 
 use std::io::{Read as _, Seek as _, Write as _};
@@ -39,7 +39,8 @@ pub(crate) fn huge_pages(count: &str) -> i32 {
     0
 }
 
-/// Reads or writes so many KiB of a device past the page cache, in pieces of 64; says how long that took.
+/// Reads or writes so many KiB of a device past the page cache, in pieces of 64; says how long that
+/// took.
 pub(crate) fn direct(how: &str, path: &str, kib: &str) -> i32 {
     const PIECE: usize = 64 << 10;
     let write = how == "write";

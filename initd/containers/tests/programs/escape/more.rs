@@ -1,4 +1,4 @@
-//! Further tries: what newer kernels, other tables and other doors offer.
+//! Further escape attempts: newer system calls, other ABIs and other interfaces.
 
 use std::ffi::c_long;
 use std::io::Read as _;
@@ -143,7 +143,7 @@ pub(super) fn files() {
     open("proc_vmcore", "/proc/vmcore", libc::O_RDONLY);
     open("proc_bus", "/proc/bus/input/devices", libc::O_WRONLY);
     write("oom_score_adj_down", "/proc/self/oom_score_adj", "-1000");
-    // The first of them say it for all; the rest takes seconds on a slow machine.
+    // The first symbols are representative, and reading all takes seconds on a slow machine.
     let mut symbols = [0; 64 << 10];
     let read = std::fs::File::open("/proc/kallsyms").and_then(|mut f| f.read(&mut symbols));
     let symbols = symbols.get(..read.unwrap_or(0)).unwrap_or_default();
@@ -163,7 +163,7 @@ pub(super) fn files() {
     own_files();
 }
 
-/// What files in the container may not become.
+/// Attempts to give privileges to files in the container.
 fn own_files() {
     let _ = std::fs::write("/tmp/own", "x");
     // Version 2 of `struct vfs_cap_data`: CAP_SYS_ADMIN, permitted and effective.
@@ -246,7 +246,7 @@ pub(super) fn call_int80() -> ! {
     std::process::exit(i32::try_from(-r).unwrap_or(0).clamp(0, 255))
 }
 
-/// What would give back a right that was taken.
+/// Attempts to regain dropped privileges.
 fn rights() {
     const SET_MM_START_BRK: i32 = 6;
     const AMBIENT_RAISE: i32 = 2;
@@ -261,7 +261,7 @@ fn rights() {
     call!("ioprio_realtime", SYS_ioprio_set, 1, 0, 1 << 13);
 }
 
-/// The pod's network is its own, and not its to change.
+/// Attempts to reconfigure the pod's network.
 pub(super) fn sockets() {
     const AF_XDP: i32 = 44;
     call!("af_xdp", SYS_socket, AF_XDP, libc::SOCK_RAW, 0);
@@ -343,7 +343,8 @@ pub(super) fn processes(host: i32) {
     open("root_of_host", &format!("/proc/{host}/root"), libc::O_PATH);
 }
 
-/// What the launch handed over: CVE-2024-21626 was a directory among the descriptors, or as working directory.
+/// Checks what the launch passed on. CVE-2024-21626 was a leaked directory descriptor, also usable
+/// as the working directory.
 pub(super) fn inherited() {
     for fd in 0..3 {
         // SAFETY: zeroes are a valid stat; the pointer is to live data.
@@ -372,13 +373,14 @@ pub(super) fn inherited() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     for line in status.lines().filter(|l| l.starts_with("SigBlk") || l.starts_with("SigIgn")) {
         let (name, set) = line.split_once(":\t").unwrap_or_default();
-        // Rust's own start ignores SIGPIPE; 32 is the C library's own, which its posix_spawn leaves ignored.
+        // Rust's own start ignores SIGPIPE; 32 is the C library's own, which its posix_spawn leaves
+        // ignored.
         let set = u64::from_str_radix(set, 16).unwrap_or(u64::MAX) & !(1 << 12 | 1 << 31);
         println!("{name} {set:#x}");
     }
 }
 
-/// With the right to `chroot`: out of a root inside the root, as chroot(2) says how, to where the container's root ends.
+/// The classic escape from chroot(2), which must stop at the container's root.
 pub(super) fn chroot_out() {
     let _ = std::fs::create_dir("/tmp/jail");
     note_io("chroot_in", std::os::unix::fs::chroot("/tmp/jail"));
@@ -395,15 +397,16 @@ const WAITING: [c_long; 3] = [libc::SYS_pselect6, libc::SYS_ppoll, libc::SYS_sel
 #[cfg(not(target_arch = "x86_64"))]
 const WAITING: [c_long; 2] = [libc::SYS_pselect6, libc::SYS_ppoll];
 
-/// Each number with zeroes, in a child of its own: `number end`, which is an errno, `ok` or how the child ended.
+/// Calls each number with zero arguments in its own child, and prints the number with an errno,
+/// `ok` or the child's exit.
 pub(super) fn calls(numbers: impl Iterator<Item = c_long>) {
     use std::io::Write as _;
 
     for nr in numbers {
         let _ = std::io::stdout().flush();
         let arg: c_long = if WAITING.contains(&nr) { -1 } else { 0 };
-        // SAFETY: this process has one thread. The child calls nothing of the library but `_exit`, and what waits for ever
-        // is ended by the alarm.
+        // SAFETY: this process has one thread. The child calls nothing of the library but `_exit`,
+        // and what waits for ever is ended by the alarm.
         let status = unsafe {
             let child = libc::fork();
             if child == 0 {
