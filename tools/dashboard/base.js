@@ -64,7 +64,7 @@ export function table(rows, empty, columns) {
   return [h('table', {}, head, rows.slice(0, ROWS_MAX).map(line)), note(more)];
 }
 
-/** A tone, and an app's state in words. */
+/** Returns an app's status colour and text. */
 export function appState(app) {
   if (app.fault || app.phase === 'failed') return ['bad', `${app.phase} ${app.fault}`];
   if (app.stopped || app.phase === 'completed') return ['muted', app.phase];

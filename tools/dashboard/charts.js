@@ -1,4 +1,4 @@
-// Curves of the nodes' history, summed over pods and nodes.
+// Charts of the nodes' history, summed over pods and nodes.
 
 import { bytes, clock, h, note } from './base.js';
 

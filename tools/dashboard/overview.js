@@ -5,13 +5,13 @@ import {
 } from './base.js';
 import { open, renderDetail } from './detail.js';
 
-/** More nodes are drawn as squares. */
+/** Above this count, nodes are drawn as squares. */
 const CARDS_MAX = 24;
 const TONES = ['bad', 'warn', 'good', 'muted'];
 const failures = new Map();
 let events = [];
 let routes = [];
-/** The nodes are one stop of the Tab key. */
+/** The node grid is a single tab stop. */
 let tabStop;
 
 const matches = (text) => text.toLowerCase().includes($('filter').value.trim().toLowerCase());
@@ -79,7 +79,7 @@ function renderHosts() {
   }));
 }
 
-/** Repeats a task for ever. While it fails the page says that it is stale. */
+/** Repeats a task forever. While it fails, the page is marked as stale. */
 async function repeat(pause, task) {
   const report = (error) => {
     failures.set(task, error?.message);
@@ -104,7 +104,7 @@ async function watchApps(connected) {
   const reader = (await call('/v1/watch')).body.pipeThrough(new TextDecoderStream()).getReader();
   let [apps, rest] = [flock.apps, ''];
   for (;;) {
-    // A node speaks every 15 s; one without power closes nothing.
+    // A node sends a heartbeat every 15 s; one without power never closes the stream.
     const silence = setTimeout(() => reader.cancel(), 25_000);
     const { value, done } = await reader.read().finally(() => clearTimeout(silence));
     if (done) throw new Error('The node does not answer.');
@@ -129,7 +129,7 @@ async function watchApps(connected) {
 }
 
 async function pollEvents() {
-  // After a failure the log is read anew.
+  // After a failure the log is reloaded.
   const before = events.splice(0);
   const news = await get(`/v1/events?wait=true&since=${(before[0]?.cursor ?? -1) + 1}`);
   events = [...news.reverse(), ...before].slice(0, 10);

@@ -1,4 +1,4 @@
-//! Writes down the `config.json` that podman makes of each case of `agent/tests/compat`, so that
+//! Records the `config.json` that podman generates for each case of `agent/tests/compat`, so that
 //! the comparison needs no podman.
 //!
 //! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a
@@ -47,7 +47,7 @@ fn main() -> Result<()> {
             if config.is_null() { Value::Null } else { difference(&base, &config) },
         );
     }
-    // A case a line, so that differences between two recordings can be read.
+    // One case per line keeps the diff between two recordings readable.
     let lines: Vec<String> =
         patches.iter().map(|(name, patch)| format!("{}:{patch}", json!(name))).collect();
     let lines = lines.join(",\n");
@@ -89,7 +89,7 @@ fn podman(dir: &Path, words: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// What podman would have a runtime do; null where it refuses the image itself.
+/// Returns the configuration that podman passes to its runtime; null if it refuses the image.
 fn record(dir: &Path, root: &Path, n: usize, case: &cases::Case) -> Result<Value> {
     let layout = dir.join("layout");
     let name = format!("c{n}:latest");
@@ -118,7 +118,7 @@ fn record(dir: &Path, root: &Path, n: usize, case: &cases::Case) -> Result<Value
     Ok(config)
 }
 
-/// Leaves out what is of this machine and this moment.
+/// Removes values that depend on this machine or this run.
 fn simplify(config: &mut Value, case: &cases::Case) {
     let hostname = config["hostname"].as_str().unwrap_or_default().to_owned();
     if let Some(all) = config.as_object_mut() {
@@ -143,7 +143,7 @@ fn simplify(config: &mut Value, case: &cases::Case) {
     if let Some(env) = config["process"]["env"].as_array_mut() {
         for pair in env.iter_mut() {
             let text = pair.as_str().unwrap_or_default().replace(&hostname, "compat");
-            // The image's own are in the case.
+            // The image's own variables are already part of the case.
             *pair = match case.env.iter().position(|own| *own == text) {
                 Some(at) => json!(at),
                 None => json!(text),

@@ -11,7 +11,7 @@ await Promise.all([
   quelea('run hello --name shop/api --replicas 2 -p shop.localhost/api:8080/https'),
   quelea('run hello --name shop/cache --port 8080'),
 ]);
-// Curves for the picture: 80 s of requests through the ingress.
+// Chart data for the screenshot: 80 s of requests through the ingress.
 for (let second = 0; process.env.SCREENSHOTS && second < 80; second++) {
   const url = `https://shop.localhost/kilobyte?[1-${Math.round(150 + 120 * Math.sin(second / 9))}]`;
   await promisify(execFile)('sh', ['-c', 'curl -sk "$0" >/dev/null; sleep 1', url]);

@@ -58,7 +58,7 @@ const median = async (measure) => {
 const first_view = await median(async () => {
   await page?.close();
   page = await newPage();
-  // The tab's own start is not the page's.
+  // Do not count the tab's own startup.
   await page.waitForTimeout(1000);
   await page.goto(link, { waitUntil: 'commit' });
   return painted('996 of 1000 nodes alive · 1000 of 1000 apps');

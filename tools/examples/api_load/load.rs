@@ -1,8 +1,7 @@
-//! Calls without end on one node of a dev flock, beside connections that say nothing: who waits,
-//! and for how long?
+//! Floods one node of a dev flock with API calls and idle connections, and measures the delays.
 //!
-//! The test of the flock and the bench both run this. Callers and silent connections come from
-//! different nodes' addresses.
+//! Both the flock test and the benchmark run this. The callers and the idle connections use the
+//! addresses of different nodes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,47 +17,47 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// A silent connection is renewed after this time, or when the node has closed it.
-const RENEWED: Duration = Duration::from_secs(5);
-/// Silent connections are open for this long before anybody calls.
+/// An idle connection is reopened after this time, or when the node closes it.
+const IDLE_LIFETIME: Duration = Duration::from_secs(5);
+/// The idle connections are open for this long before the calls start.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Pause between two calls of the operator whose waiting is measured.
+/// The interval between the calls of the operator whose latency is measured.
 const OPERATOR_EVERY: Duration = Duration::from_millis(10);
-/// What the callers ask, one after the other.
+/// The paths that the callers request in turn.
 const PATHS: [&str; 6] =
     ["/v1/status", "/v1/nodes", "/v1/apps", "/v1/pods", "/v1/images", "/v1/events"];
 
-/// How much is asked of `n1`.
+/// The load on `n1`.
 pub(crate) struct Load {
     /// The dev flock's directory below `/run/quelea-dev`; it needs three nodes.
     pub(crate) flock: PathBuf,
-    /// Calls in all.
+    /// The total number of calls.
     pub(crate) calls: usize,
-    /// Connections that they come through.
+    /// The number of connections that carry them.
     pub(crate) connections: usize,
-    /// Connections from one address that never say a word.
+    /// The number of idle connections, all from one address.
     pub(crate) silent: usize,
 }
 
-/// What came of it.
+/// The results of a run.
 #[derive(Debug)]
-pub(crate) struct Measured {
-    /// Calls answered in a second.
+pub(crate) struct LoadReport {
+    /// Calls answered per second.
     pub(crate) calls_per_s: f64,
-    /// Of an operator who connects anew for each call, as `quelea` does, in milliseconds: half of
-    /// the calls, 99 of a hundred, all.
+    /// The p50, p99 and maximum latency in milliseconds of an operator who opens a connection per
+    /// call, as `quelea` does.
     pub(crate) operator_ms: [f64; 3],
     /// CPU time of the longest turn of any node's core thread since its start, in milliseconds.
     pub(crate) longest_turn_ms: f64,
-    /// How often a node was suspected or declared dead meanwhile, by any other.
+    /// How often any node suspected another or declared it dead.
     pub(crate) suspected: usize,
-    /// Silent connections that were opened in all.
+    /// The total number of idle connections opened.
     pub(crate) opened: usize,
 }
 
 impl Load {
     /// Runs the load; an error is a call that failed.
-    pub(crate) fn run(&self) -> Result<Measured> {
+    pub(crate) fn run(&self) -> Result<LoadReport> {
         let before = self.cursors()?;
         let opened = AtomicUsize::new(0);
         let done = AtomicUsize::new(0);
@@ -68,7 +67,7 @@ impl Load {
             std::thread::sleep(SETTLE);
             let operator = scope.spawn(|| self.inside("n3", self.wait_as_operator(&ended)));
             let called = self.inside("n3", self.call(&done));
-            // Whatever failed, the others have to end.
+            // Stop the other threads, whatever failed.
             done.store(usize::MAX, Ordering::Relaxed);
             let waits = operator.join().expect("no panic");
             silent.join().expect("no panic")?;
@@ -77,7 +76,7 @@ impl Load {
         waits.sort_by(f64::total_cmp);
         let at = |part: f64| waits.get((waits.len() as f64 * part) as usize).or(waits.last());
         let [half, most, all] = [0.5, 0.99, 1.0].map(|part| at(part).copied().unwrap_or(f64::NAN));
-        Ok(Measured {
+        Ok(LoadReport {
             calls_per_s,
             operator_ms: [half, most, all],
             longest_turn_ms: self.longest_turn_ms()?,
@@ -86,7 +85,7 @@ impl Load {
         })
     }
 
-    /// Runs on this thread in a node's network namespace, which it leaves again.
+    /// Runs a future on this thread inside a node's network namespace.
     fn inside<T>(&self, node: &str, run: impl Future<Output = Result<T>>) -> Result<T> {
         let enter = |path: PathBuf| {
             let file = std::fs::File::open(&path).with_context(|| path.display().to_string())?;
@@ -114,7 +113,7 @@ impl Load {
         let mut connections = JoinSet::new();
         let open = || async {
             if let Ok(mut stream) = TcpStream::connect(Self::target()).await {
-                let _ = tokio::time::timeout(RENEWED, stream.read_u8()).await;
+                let _ = tokio::time::timeout(IDLE_LIFETIME, stream.read_u8()).await;
             }
         };
         while !ended() {
@@ -122,12 +121,12 @@ impl Load {
                 opened.fetch_add(1, Ordering::Relaxed);
                 connections.spawn(open());
             }
-            let _ = tokio::time::timeout(RENEWED / 50, connections.join_next()).await;
+            let _ = tokio::time::timeout(IDLE_LIFETIME / 50, connections.join_next()).await;
         }
         Ok(())
     }
 
-    /// Calls over connections that are kept, and returns how many were answered in a second.
+    /// Makes the calls over persistent connections and returns the rate per second.
     async fn call(&self, done: &AtomicUsize) -> Result<f64> {
         let began = Instant::now();
         let mut callers = JoinSet::new();
@@ -150,7 +149,7 @@ impl Load {
         Ok(calls as f64 / began.elapsed().as_secs_f64())
     }
 
-    /// How long each call took, in milliseconds.
+    /// Returns the latency of each operator call in milliseconds.
     async fn wait_as_operator(&self, ended: &impl Fn() -> bool) -> Result<Vec<f64>> {
         let operator = self.operator()?;
         let mut waits = Vec::new();
@@ -160,11 +159,11 @@ impl Load {
             waits.push(began.elapsed().as_secs_f64() * 1e3);
             tokio::time::sleep(OPERATOR_EVERY).await;
         }
-        ensure!(!waits.is_empty(), "the load was over before an operator asked anything");
+        ensure!(!waits.is_empty(), "the load ended before the operator's first call");
         Ok(waits)
     }
 
-    /// Asks each node of the flock through its socket.
+    /// Queries every node through its socket.
     fn each<T>(&self, path: impl Fn(usize) -> String) -> Result<Vec<T>>
     where
         T: serde::de::DeserializeOwned,
@@ -177,7 +176,7 @@ impl Load {
         (0..3).map(ask).collect()
     }
 
-    /// Where each node's events end.
+    /// Returns each node's current event cursor.
     fn cursors(&self) -> Result<Vec<u64>> {
         let events: Vec<Vec<Event>> = self.each(|_| "/v1/events".into())?;
         Ok(events.iter().map(|events| events.last().map_or(0, |e| e.cursor + 1)).collect())

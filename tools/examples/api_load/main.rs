@@ -4,14 +4,14 @@
 mod load;
 
 use anyhow::{Context as _, Result};
-use load::{Load, Measured};
+use load::{Load, LoadReport};
 
 fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
-    let flock = args.next().context("which flock? give its directory below /run/quelea-dev")?;
+    let flock = args.next().context("usage: api_load /run/quelea-dev/NAME [CALLS]")?;
     let calls = args.next().map_or(Ok(10_000), |calls| calls.parse()).context("CALLS")?;
     let load = Load { flock: flock.into(), calls, connections: 50, silent: 1_000 };
-    let Measured {
+    let LoadReport {
         calls_per_s,
         operator_ms: [half, most, all],
         longest_turn_ms,

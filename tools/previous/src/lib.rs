@@ -1,14 +1,14 @@
-//! The build before this one, to run both in one flock: what they store and say to each other has to fit.
+//! Builds the previous version of Quelea, for tests that mix both versions in one flock.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The commit whose build counts as the one before: the last whose formats flocks in use may have.
+/// The commit of the previous build: the last one whose formats may be in use.
 const COMMIT: &str = include_str!("../commit");
 
-/// Builds the node binary of that commit, once a clone.
+/// Builds the node binary of that commit, once per clone.
 ///
 /// # Errors
 /// The clone lacks the commit, or it does not build.
@@ -37,7 +37,7 @@ pub fn quelead() -> Result<PathBuf> {
     run(build.current_dir(&tree).env("CARGO_TARGET_DIR", &target))?;
     let triple = target.join(format!("{}-unknown-linux-gnu", std::env::consts::ARCH));
     std::fs::rename(triple.join("fast/quelead"), &built).context("cargo left no quelead")?;
-    // Its objects are as large as those of this clone.
+    // Its build directory is as large as this clone's.
     std::fs::remove_dir_all(&target).context("remove what is not needed any more")?;
     Ok(built)
 }

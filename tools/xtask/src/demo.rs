@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: the main job, shown on a flock of three nodes on this machine. Each step checks what it shows; the
-//! first one that is not so ends the demo with an error.
+//! `cargo xtask demo`: shows the main features on a flock of three nodes on this machine. Each step
+//! checks its result, and the first failure ends the demo.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -11,13 +11,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 
 use crate::flock::{self, Flock};
-use crate::run::{self, Built};
+use crate::run::{self, Binaries};
 
-/// What is checked next fails then.
+/// How long the replicas may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 /// With one node killed the replacements must be ready by then.
 const REPLACED_WITHIN: Duration = Duration::from_secs(10);
-/// The agent's resident memory at most.
+/// The limit for the agent's resident memory.
 const AGENT_BYTES_MAX: u64 = 6 << 20;
 
 #[derive(Deserialize)]
@@ -50,7 +50,7 @@ struct Status {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct PeerCall {
     answer: Option<Answer>,
     error: Option<String>,
     ms: f64,
@@ -91,7 +91,7 @@ impl Steps {
     }
 }
 
-/// Shows it.
+/// Runs the demo.
 pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     let mut figures = Vec::new();
     ensure!(
@@ -107,9 +107,9 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     let mut steps = Steps::new();
     steps.next("build");
     let built = run::build_plain()?;
-    // A former run may have been killed.
+    // An earlier run may have been killed.
     run::output(flock::named(&mut Command::new(built.quelea())).args(["dev", "stop"]))?;
-    let before = Remains::look()?;
+    let before = Resources::snapshot()?;
 
     steps.next("three nodes in three racks");
     let start = Instant::now();
@@ -122,7 +122,7 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
         .map(|node| flock.json::<Status>(&["--node", node, "status"]).map(|s| s.map_root));
     println!("map roots: {}", roots.into_iter().collect::<Result<Vec<_>>>()?.join(" "));
 
-    steps.next("an image: packed, imported on n1 alone");
+    steps.next("an image: packed, imported on n1 only");
     let layout = pack(&flock, &built)?;
     flock.show(&["--node", "n1", "image", "import", &layout.display().to_string()])?;
 
@@ -139,29 +139,29 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     check_spread(&pods)?;
     flock.show(&["image", "ls"])?;
 
-    steps.next("a pod on one node asks a pod on another");
+    steps.next("a pod calls a pod on another node");
     cross_request(&flock, &pods)?;
-    everyone_asks_everyone(&flock, &pods)?;
+    all_to_all(&flock, &pods)?;
     flock.show(&["logs", "hello.0", "--tail", "3"])?;
 
-    steps.next("a web app that finds its database by name, asked from outside of the flock");
+    steps.next("a web app that finds its database by name, called from outside the flock");
     visits(&flock, &built)?;
 
     steps.next("memory of the agents");
     for node in ["n1", "n2", "n3"] {
         let status: Status = flock.json(&["--node", node, "status"])?;
         println!(
-            "{} agent: {:.1} MiB resident, {:.1} MiB of it its own",
+            "{} agent: {:.1} MiB resident, {:.1} MiB of it private",
             status.name,
             mib(status.rss_bytes),
             mib(status.own_bytes)
         );
-        // The program is not optimised here, and much larger than what is shipped.
+        // The binary is not optimised here, and much larger than the shipped one.
         figures.push(Figure::new("agent_own", mib(status.own_bytes), "MiB", mib(AGENT_BYTES_MAX)));
         ensure!(status.own_bytes <= AGENT_BYTES_MAX, "more than {:.0} MiB", mib(AGENT_BYTES_MAX));
     }
 
-    steps.next("the power of n3 is cut");
+    steps.next("n3 loses power");
     let lost: Vec<&Pod> = pods.iter().filter(|pod| pod.node == "n3").collect();
     println!("lost: {}", lost.iter().map(|p| p.name.as_str()).collect::<Vec<_>>().join(" "));
     let took = kill_and_wait(&flock, pods.len())?;
@@ -175,22 +175,22 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     flock.show(&["--node", "n1", "nodes"])?;
     flock.show(&["--node", "n1", "ps"])?;
     let pods = ready_pods(&flock, "n1")?;
-    everyone_asks_everyone(&flock, &pods)?;
+    all_to_all(&flock, &pods)?;
 
     if keep {
         steps.done();
         summary(&steps.times, &figures, json);
-        keep_words(&built);
+        print_next_steps(&built);
         return Ok(());
     }
-    steps.next("stop the app, stop the flock, look what remains");
+    steps.next("stop the app, stop the flock, check for leftovers");
     for app in ["hello", "visits", "db"] {
         flock.show(&["--node", "n2", "stop", app])?;
     }
     no_zombies()?;
     flock.stop()?;
-    before.compare(&Remains::look()?)?;
-    println!("nothing of ours remains: no process, namespace, mount, link, cgroup or file");
+    before.compare(&Resources::snapshot()?)?;
+    println!("nothing is left behind: no process, namespace, mount, link, cgroup or file");
     steps.done();
     summary(&steps.times, &figures, json);
     Ok(())
@@ -200,7 +200,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// A figure as all our measurements print it; the lower the better.
+/// A figure in the format of the benchmarks; lower is better.
 struct Figure {
     metric: &'static str,
     value: f64,
@@ -234,7 +234,7 @@ fn summary(times: &[(String, Duration)], figures: &[Figure], json: bool) {
     }
 }
 
-fn keep_words(built: &Built) {
+fn print_next_steps(built: &Binaries) {
     let quelea = built.quelea();
     let quelea = quelea.display();
     println!(
@@ -242,7 +242,7 @@ fn keep_words(built: &Built) {
     );
 }
 
-fn pack(flock: &Flock, built: &Built) -> Result<PathBuf> {
+fn pack(flock: &Flock, built: &Binaries) -> Result<PathBuf> {
     let dir = run::root().join("target/demo");
     let _ = std::fs::remove_dir_all(&dir);
     let rootfs = dir.join("root");
@@ -277,7 +277,7 @@ fn check_spread(pods: &[Pod]) -> Result<()> {
     for pod in pods {
         *by_node.entry(&pod.node).or_default() += 1;
     }
-    // Each node is a rack of its own.
+    // Each node is in its own rack.
     println!("replicas by rack: {by_node:?}");
     ensure!(by_node.values().all(|n| *n == 2) && by_node.len() == 3, "not spread evenly");
     let addresses: BTreeSet<&str> = pods.iter().map(|pod| pod.ip.as_str()).collect();
@@ -295,17 +295,17 @@ fn cross_request(flock: &Flock, pods: &[Pod]) -> Result<()> {
     let answer = run::output(&mut flock.quelea(&args))?;
     print!("{answer}");
     let expected = format!("hello from {} on {}", to.name, to.node);
-    ensure!(answer.starts_with(&expected), "that is not {expected:?}");
+    ensure!(answer.starts_with(&expected), "expected {expected:?}");
     Ok(())
 }
 
 /// Each node's port 80 leads to the web app, which counts in its database.
-fn visits(flock: &Flock, built: &Built) -> Result<()> {
+fn visits(flock: &Flock, built: &Binaries) -> Result<()> {
     for spec in ["db.toml", "visits.toml"] {
         let path = run::root().join("images/examples").join(spec);
         flock.show(&["--node", "n1", "run", &path.display().to_string()])?;
     }
-    // The network that the nodes are on is where the supervisor is: no node, and no part of the flock.
+    // The supervisor's namespace is on the nodes' network, but outside the flock.
     let pid = std::fs::read_to_string("/run/quelea-dev/demo/supervisor.pid")?;
     for node in 1..=3 {
         let url = format!("http://10.77.0.{node}/visits");
@@ -322,15 +322,15 @@ fn visits(flock: &Flock, built: &Built) -> Result<()> {
         };
         print!("{answer}");
         let expected = format!("visit {node}, by 10.77.0.254");
-        ensure!(answer.trim() == expected, "that is not {expected:?}");
+        ensure!(answer.trim() == expected, "expected {expected:?}");
     }
     Ok(())
 }
 
-/// What a change is given to come to every pod: it is told of in batches, 150 ms apart.
+/// How long a change may take to reach every pod; updates go out in batches 150 ms apart.
 const PEERS_KNOWN: Duration = Duration::from_secs(2);
 
-fn everyone_asks_everyone(flock: &Flock, pods: &[Pod]) -> Result<()> {
+fn all_to_all(flock: &Flock, pods: &[Pod]) -> Result<()> {
     let start = Instant::now();
     let mut answers = 0;
     let mut slowest: f64 = 0.0;
@@ -338,7 +338,7 @@ fn everyone_asks_everyone(flock: &Flock, pods: &[Pod]) -> Result<()> {
         let others: BTreeSet<&str> =
             pods.iter().map(|p| p.name.as_str()).filter(|name| *name != pod.name).collect();
         loop {
-            let asked = ask_peers(flock, pod)?;
+            let asked = call_peers(flock, pod)?;
             let mut answered = BTreeSet::new();
             for one in &asked {
                 if let Some(answer) = &one.answer {
@@ -354,22 +354,22 @@ fn everyone_asks_everyone(flock: &Flock, pods: &[Pod]) -> Result<()> {
             }
             let errors: Vec<&String> = asked.iter().filter_map(|a| a.error.as_ref()).collect();
             let late = start.elapsed() > PEERS_KNOWN;
-            ensure!(!late, "{} heard {answered:?} of {others:?}: {errors:?}", pod.name);
+            ensure!(!late, "{} reached {answered:?} of {others:?}: {errors:?}", pod.name);
             std::thread::sleep(Duration::from_millis(20));
         }
     }
     println!(
-        "every replica asked every other: {answers} answers, the slowest in {slowest:.1} ms ({:.2} s in all)",
+        "every replica called every other: {answers} answers, the slowest in {slowest:.1} ms ({:.2} s in all)",
         start.elapsed().as_secs_f64()
     );
     Ok(())
 }
 
-/// Has a replica ask all others that it knows of.
-fn ask_peers(flock: &Flock, pod: &Pod) -> Result<Vec<Asked>> {
+/// Makes a replica call all peers that it knows.
+fn call_peers(flock: &Flock, pod: &Pod) -> Result<Vec<PeerCall>> {
     let url = "http://127.0.0.1:8080/peers";
     let text = run::output(&mut flock.quelea(&["exec", &pod.name, "--", "/hello", "get", url]))?;
-    serde_json::from_str(&text).context("odd answer from hello")
+    serde_json::from_str(&text).context("unexpected response from hello")
 }
 
 fn kill_and_wait(flock: &Flock, wanted: usize) -> Result<Duration> {
@@ -390,8 +390,8 @@ fn kill_and_wait(flock: &Flock, wanted: usize) -> Result<Duration> {
     }
 }
 
-/// What a flock could leave behind.
-struct Remains {
+/// A snapshot of the resources that a flock could leak.
+struct Resources {
     processes: BTreeSet<String>,
     namespaces: BTreeSet<String>,
     mounts: BTreeSet<String>,
@@ -400,8 +400,8 @@ struct Remains {
     files: BTreeSet<String>,
 }
 
-impl Remains {
-    fn look() -> Result<Self> {
+impl Resources {
+    fn snapshot() -> Result<Self> {
         let links = run::output(
             Command::new("ip").args(["-o", "link"]).env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin"),
         )?;
@@ -440,7 +440,7 @@ impl Remains {
     }
 }
 
-/// Agents collect their dead children, within the time that one of their turns may take.
+/// Checks that the agents reap their dead children within one turn's time.
 fn no_zombies() -> Result<()> {
     let start = Instant::now();
     loop {
@@ -453,7 +453,7 @@ fn no_zombies() -> Result<()> {
     }
 }
 
-/// PIDs of dead children of this flock's agents that nobody has collected.
+/// Returns the PIDs of zombie children of this flock's agents.
 fn zombies() -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")?.flatten() {

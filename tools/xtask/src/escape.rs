@@ -1,11 +1,13 @@
-//! `cargo xtask escape`: every way out of a container (docs/escapes.md), here in namespaces and on a machine with real cgroups.
+//! `cargo xtask escape`: attempts every container escape of docs/escapes.md, in namespaces here and
+//! on a machine with real cgroups.
 
 use anyhow::Result;
 use clap::Args;
 
 use crate::{qemu, run};
 
-/// What the tries are compared with, and what they call. (A path stands for itself.)
+/// The peers to compare with and the programs that the tests call. An absolute path is checked as a
+/// file.
 const PACKAGES: &[(&str, &str)] = &[
     ("ip", "iproute2"),
     ("crun", "crun"),
@@ -14,40 +16,41 @@ const PACKAGES: &[(&str, &str)] = &[
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
-/// Test programs of `containers`: the ways out, the peers, the filter's oracle, limits, leaks, bad programs.
+/// The test binaries of `containers`: escapes, peers, the seccomp oracle, limits, leaks and broken
+/// programs.
 const TESTS: &[&str] =
     &["items", "escape", "hostile", "isolation", "seccomp", "limits", "leaks", "bad"];
 
-/// What is asked for.
+/// The options of `cargo xtask escape`.
 #[derive(Args)]
-pub(crate) struct Asked {
-    /// Only in namespaces on this machine
+pub(crate) struct Options {
+    /// Run only in namespaces on this machine
     #[arg(long)]
     here: bool,
-    /// Also start and stop ten thousand pods and count what is left; takes minutes
+    /// Also start and stop ten thousand pods and check for leaks; takes minutes
     #[arg(long)]
     ten_thousand: bool,
-    /// Cargo profile of what the machine runs: `fast` builds in a tenth of the time
+    /// Cargo profile for the QEMU machine; `fast` builds in a tenth of the time
     #[arg(long, default_value = "release")]
     profile: String,
 }
 
 /// Runs the tests, then the scenario.
-pub(crate) fn escape(asked: &Asked) -> Result<()> {
+pub(crate) fn escape(options: &Options) -> Result<()> {
     run::install(PACKAGES)?;
     let mut here = run::cargo(&["test", "--locked", "-p", "containers"]);
     for test in TESTS {
         here.args(["--test", test]);
     }
-    // One after the other: they count what is left in this process and on this machine.
+    // One at a time, because they count leaks in this process and on this machine.
     here.args(["--", "--test-threads=1"]).env("QUELEA_NO_SKIP", "1");
     run::check(&mut here)?;
-    if asked.ten_thousand {
+    if options.ten_thousand {
         let args = ["test", "--locked", "-p", "containers", "--test", "leaks", "--", "--ignored"];
         run::check(run::cargo(&args).arg("--nocapture"))?;
     }
-    if asked.here {
+    if options.here {
         return Ok(());
     }
-    qemu::scenario("escape_suite_real_cgroups", &asked.profile)
+    qemu::scenario("escape_suite_real_cgroups", &options.profile)
 }

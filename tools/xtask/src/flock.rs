@@ -1,4 +1,4 @@
-//! A dev flock as the demo uses it: through `quelea`, as a user would.
+//! The demo's dev flock, driven through `quelea` as a user would.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::run;
 
-/// The flock must be up, and gone, by then.
+/// The limit for starting and for stopping the flock.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A flock that ends with this process, unless it is kept.
@@ -18,15 +18,15 @@ pub(crate) struct Flock {
     supervisor: Option<Child>,
 }
 
-/// Means the demo's flock, whatever else runs on this machine.
+/// Points a command at the demo's flock, whatever else runs on this machine.
 pub(crate) fn named(command: &mut Command) -> &mut Command {
-    // Errors must be told, not abort, where people ask for backtraces.
+    // Checks that errors are printed, not aborts, when a user enables backtraces.
     command.env("RUST_BACKTRACE", "1");
     command.env("QUELEA_DEV", "demo").env_remove("QUELEA_NODE").env_remove("QUELEA_FLOCK")
 }
 
 impl Flock {
-    /// Starts `quelea dev` with three nodes and returns when it says that they are up.
+    /// Starts `quelea dev` with three nodes and waits until they are up.
     pub(crate) fn start(quelea: PathBuf, keep: bool) -> Result<Self> {
         if keep {
             let mut dev = Command::new(&quelea);
@@ -39,7 +39,7 @@ impl Flock {
             .spawn()
             .with_context(|| format!("cannot start {}", quelea.display()))?;
         let start = Instant::now();
-        // Made last, once every node is up.
+        // The control socket is created last, once every node is up.
         while !std::path::Path::new("/run/quelea-dev/demo/control.sock").exists() {
             if let Some(status) = child.try_wait()? {
                 bail!("`quelea dev` ended: {status}");
@@ -65,14 +65,14 @@ impl Flock {
         run::check(&mut self.quelea(args))
     }
 
-    /// What a command prints, as JSON.
+    /// Runs a command and parses its JSON output.
     pub(crate) fn json<T: DeserializeOwned>(&self, args: &[&str]) -> Result<T> {
         let text = run::output(self.quelea(args).args(["-o", "json"]))?;
         serde_json::from_str(&text)
-            .with_context(|| format!("`quelea {}` printed odd JSON", args.join(" ")))
+            .with_context(|| format!("`quelea {}` printed unexpected JSON", args.join(" ")))
     }
 
-    /// Ends the flock; returns when everything of it should be gone.
+    /// Stops the flock and waits until it has cleaned up.
     pub(crate) fn stop(mut self) -> Result<()> {
         run::output(&mut self.quelea(&["dev", "stop"]))?;
         if let Some(mut child) = self.supervisor.take() {
@@ -88,7 +88,7 @@ impl Flock {
 impl Drop for Flock {
     fn drop(&mut self) {
         if let Some(mut child) = self.supervisor.take() {
-            // A step failed: the flock goes, as it would on Ctrl-C.
+            // A step failed: remove the flock, as Ctrl-C would.
             if run::output(&mut self.quelea(&["dev", "stop"])).is_err() {
                 let _ = child.kill();
             }

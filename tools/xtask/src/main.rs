@@ -1,4 +1,4 @@
-//! `cargo xtask`: what is done from a clone. Nothing here that a user could not type.
+//! `cargo xtask`: the tasks of a developer's clone. It runs only commands that a user could type.
 
 mod bench;
 mod demo;
@@ -17,7 +17,7 @@ mod test;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-/// Builds, shows, tests and measures Quelea from a clone.
+/// Build, demonstrate, test and benchmark Quelea
 #[derive(Parser)]
 #[command(name = "cargo xtask", max_term_width = 100)]
 struct Cli {
@@ -27,22 +27,22 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Build the binaries that a machine and an operator run
+    /// Build the release binaries
     Build,
-    /// Start a flock of three nodes on this machine and show what it does, step by step
+    /// Start three nodes on this machine and demonstrate the main features
     Demo {
         /// Leave the flock up at the end
         #[arg(long)]
         keep: bool,
-        /// Print the figures as JSON lines at the end, too
+        /// Also print the figures as JSON lines at the end
         #[arg(long)]
         json: bool,
     },
-    /// Everything that CI runs
+    /// Run all CI stages
     Test {
-        /// Only these stages; `--list` names them
+        /// Run only these stages; see --list
         stages: Vec<String>,
-        /// Name the stages
+        /// List the stages
         #[arg(long)]
         list: bool,
     },
@@ -53,26 +53,27 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Measure one part against its goals and its peers
+    /// Run a benchmark against its goals and peers
     Bench {
-        /// Which: gossip, container, dashboard, exec, image, ingress, map, net or volume
+        /// One of gossip, container, dashboard, exec, image, ingress, map, net, volume
         name: String,
         #[command(flatten)]
         options: bench::Options,
     },
-    /// Make what machines boot, in target/image/SET: kernel, initramfs, iPXE script, unified kernel image
+    /// Build a boot image in target/image/SET: kernel, initramfs, iPXE script and unified kernel
+    /// image
     Image {
-        /// Which modules it has: `qemu`, or `rack` for server NICs and disks
+        /// Kernel modules to include: `qemu`, or `rack` for server NICs and disks
         #[arg(long, default_value = "rack", value_parser = ["qemu", "rack"])]
         set: String,
     },
-    /// Make a Debian package and a tarball of the binaries, in target/package
+    /// Build a Debian package and a tarball in target/package
     Package(package::Options),
-    /// Try every way out of a container, in namespaces here and on a machine with real cgroups
-    Escape(escape::Asked),
-    /// Compare how containers behave here with how crun and runc run them as podman asks
+    /// Attempt every known container escape, in namespaces and on a QEMU machine
+    Escape(escape::Options),
+    /// Compare container behaviour with crun and runc, configured as by podman
     Compat {
-        /// Only behaviours whose names begin so: `users`, `mounts/link`
+        /// Run only behaviours with this prefix (users, mounts/link)
         #[arg(default_value = "")]
         only: String,
     },
@@ -94,7 +95,7 @@ fn main() -> Result<()> {
         Task::Bench { name, options } => bench::bench(&name, &options),
         Task::Image { set } => run::image(&set),
         Task::Package(options) => package::package(&options),
-        Task::Escape(asked) => escape::escape(&asked),
+        Task::Escape(options) => escape::escape(&options),
         Task::Compat { only } => run::compat(&only),
         Task::Qemu(asked) => qemu::qemu(&asked),
     }

@@ -1,4 +1,5 @@
-//! What users of a release have stored, and what their programs rely on, held against this build: `tools/released/COMMIT`.
+//! Checks this build against each release's stored data and scripted interface, in
+//! `tools/released/COMMIT`.
 
 use std::process::Command;
 
@@ -6,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::run;
 
-/// Each ends well if nothing is lost, and names on its output what is.
+/// Each script succeeds if nothing is broken, and otherwise prints what is.
 const SCRIPTS: [&str; 2] = ["open.sh", "program.sh"];
 
 pub(crate) fn stage() -> Result<()> {
@@ -21,6 +22,6 @@ pub(crate) fn stage() -> Result<()> {
             }
         }
     }
-    ensure!(lost.is_empty(), "what is released does not go on working: {}", lost.join(", "));
+    ensure!(lost.is_empty(), "this build is incompatible with a release: {}", lost.join(", "));
     Ok(())
 }

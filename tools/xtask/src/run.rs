@@ -11,17 +11,17 @@ mod images;
 
 /// The root of the clone.
 pub(crate) fn root() -> PathBuf {
-    // tools/xtask lies two below.
+    // The manifest is in tools/xtask, two levels down.
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest.ancestors().nth(2).unwrap_or(manifest).to_owned()
 }
 
-/// `cargo`, as this process was started by.
+/// Returns a command for the `cargo` that started this process.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(args).current_dir(root());
-    // What `cargo run` told this process about its package would make build scripts run again in the cargo below.
+    // The package variables set by `cargo run` would make the nested cargo rerun build scripts.
     let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_", "CARGO_PRIMARY_"];
     for (name, _) in std::env::vars_os() {
         if ours.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
@@ -31,7 +31,7 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a program whose output people see.
+/// Runs a program with its output visible.
 pub(crate) fn check(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {command:?}"))?;
     if !status.success() {
@@ -40,7 +40,7 @@ pub(crate) fn check(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a program and returns its output; its errors are part of ours.
+/// Runs a program and returns its output; on failure the error includes it.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output =
         command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {command:?}"))?;
@@ -55,14 +55,13 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     String::from_utf8(output.stdout).context("the output is not UTF-8")
 }
 
-/// Where built binaries are.
-pub(crate) struct Built {
-    /// The directory.
+/// The directory of the built binaries.
+pub(crate) struct Binaries {
     pub(crate) dir: PathBuf,
 }
 
-impl Built {
-    /// `quelea`.
+impl Binaries {
+    /// Returns the path of `quelea`.
     pub(crate) fn quelea(&self) -> PathBuf {
         self.dir.join("quelea")
     }
@@ -73,12 +72,13 @@ struct Message {
     executable: Option<PathBuf>,
 }
 
-/// Added to the flags of `.cargo/config.toml` for what machines run: 0.8 MB less. Tables to unwind a stack that aborts are left
-/// out (only here: tests do unwind), and relocations are packed, which glibc reads from 2.36 on. Symbols go by a flag: cargo keeps those
-/// of a package with a level of optimisation of its own.
+/// Flags added to those of `.cargo/config.toml` for release builds, which save 0.8 MB. Unwind
+/// tables are dropped, because these builds abort on panic (tests do unwind). Relocations are
+/// packed, which needs glibc 2.36. Symbols are stripped by a flag, because cargo keeps those of a
+/// package with its own optimisation level.
 fn small() -> String {
     let script = root().join("tools/xtask/src/no-unwind.ld");
-    // Panic messages name their files: without the builder's directories they are 40 kB less.
+    // Panic messages contain source paths; removing the builder's directories saves 40 kB.
     let sources = std::fs::read_dir(
         Path::new(option_env!("CARGO_HOME").unwrap_or_default()).join("registry/src"),
     )
@@ -94,14 +94,14 @@ fn small() -> String {
     )
 }
 
-/// Builds the release binaries, says how large they are, and returns where.
-pub(crate) fn build() -> Result<Built> {
+/// Builds the release binaries, prints their sizes and returns their directory.
+pub(crate) fn build() -> Result<Binaries> {
     let start = Instant::now();
     let small = small();
     let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
     let args = [&["--config", &small, "build", "--release", "--locked"], &packages[..]].concat();
     check(&mut cargo(&args))?;
-    // A second call only names what the first has built.
+    // The second call only reports the paths of what the first built.
     let built = built(cargo(&args).arg("--quiet"))?;
     let dir = &built.dir;
     for name in ["quelead", "quelea", "hello"] {
@@ -113,36 +113,36 @@ pub(crate) fn build() -> Result<Built> {
 }
 
 /// The release binaries, or those of the directory `$QUELEA_BUILT`.
-pub(crate) fn build_release() -> Result<Built> {
-    std::env::var_os("QUELEA_BUILT").map_or_else(build, |dir| Ok(Built { dir: dir.into() }))
+pub(crate) fn build_release() -> Result<Binaries> {
+    std::env::var_os("QUELEA_BUILT").map_or_else(build, |dir| Ok(Binaries { dir: dir.into() }))
 }
 
-/// Builds the same binaries larger, in a tenth of the time; or takes those of the directory `$QUELEA_BUILT`.
-pub(crate) fn build_quick() -> Result<Built> {
+/// Builds larger binaries in a tenth of the time, or uses those in `$QUELEA_BUILT`.
+pub(crate) fn build_quick() -> Result<Binaries> {
     build_as("fast")
 }
 
-/// Builds them as tests have them: nothing is built twice in a new clone.
-pub(crate) fn build_plain() -> Result<Built> {
+/// Builds the binaries with the tests' profile, so that a new clone builds nothing twice.
+pub(crate) fn build_plain() -> Result<Binaries> {
     build_as("dev")
 }
 
-fn build_as(profile: &str) -> Result<Built> {
+fn build_as(profile: &str) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("QUELEA_BUILT") {
-        return Ok(Built { dir: dir.into() });
+        return Ok(Binaries { dir: dir.into() });
     }
     let start = Instant::now();
     let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
     let args = [&["build", "--profile", profile, "--locked"], &packages[..]].concat();
     check(&mut cargo(&args))?;
-    // A second call only names what the first has built.
+    // The second call only reports the paths of what the first built.
     let built = built(cargo(&args).arg("--quiet"))?;
     println!("  built in {:.1} s", start.elapsed().as_secs_f64());
     Ok(built)
 }
 
-/// Where a build that builds `quelead` puts its binaries.
-pub(crate) fn built(build: &mut Command) -> Result<Built> {
+/// Runs a build that includes `quelead` and returns the directory of its binaries.
+pub(crate) fn built(build: &mut Command) -> Result<Binaries> {
     let text = output(build.args(["--message-format", "json"]))?;
     let executables: Vec<PathBuf> = text
         .lines()
@@ -150,10 +150,11 @@ pub(crate) fn built(build: &mut Command) -> Result<Built> {
         .collect();
     let quelead = executables.iter().find(|path| path.ends_with("quelead"));
     let dir = quelead.and_then(|path| path.parent()).context("cargo built no quelead")?;
-    Ok(Built { dir: dir.to_owned() })
+    Ok(Binaries { dir: dir.to_owned() })
 }
 
-/// Makes a boot directory with the release `quelead`, as `quelea boot build` does, and prints its figures.
+/// Builds a boot directory with the release `quelead`, as `quelea boot build` does, and prints its
+/// figures.
 pub(crate) fn image(set: &str) -> Result<()> {
     #[derive(Deserialize)]
     struct Report {
@@ -195,7 +196,7 @@ pub(crate) fn sim(args: &[&str]) -> Result<()> {
     check(simulator().args(args))
 }
 
-/// Installs Debian packages whose programs are missing, after saying so.
+/// Installs the Debian packages of missing programs, after announcing it.
 pub(crate) fn install(wanted: &[(&str, &str)]) -> Result<()> {
     let missing: Vec<&str> = wanted
         .iter()
@@ -212,14 +213,14 @@ pub(crate) fn install(wanted: &[(&str, &str)]) -> Result<()> {
     check(install.env("DEBIAN_FRONTEND", "noninteractive").stdout(Stdio::null()))
 }
 
-/// Whether a program is in `PATH` or where root's programs are.
+/// Whether a program is in `PATH` or the sbin directories.
 pub(crate) fn is_there(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     dirs.into_iter().any(|dir| dir.join(program).exists())
 }
 
-/// Runs the same containers here, by crun and by runc, and prints each behaviour; or common images, where their names are asked for.
+/// Compares container behaviour with crun and runc, or runs the common images if `only` names them.
 pub(crate) fn compat(only: &str) -> Result<()> {
     if let Some(name) = only.strip_prefix("images") {
         return images::images(name.trim_start_matches('/'));

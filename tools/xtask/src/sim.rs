@@ -1,4 +1,4 @@
-//! The simulator's part of CI: which seeds, and how much they have to come to.
+//! The simulator's CI stage: the seed sets and their minimum coverage.
 
 use std::process::Stdio;
 
@@ -8,14 +8,14 @@ use serde::Deserialize;
 use crate::bench::{Better, Figure};
 use crate::run;
 
-/// Faults close upon each other, for a minute and a half: where most bugs were found.
+/// Ninety seconds of dense faults, where most bugs were found.
 const DENSE: &[&str] = &["--start", "5000", "--seeds", "200"];
-/// An hour of flocks that have time to come to rest between faults.
+/// An hour per flock, with time to settle between faults.
 const LONG: &[&str] = &["--start", "5000", "--seeds", "204", "--seconds", "3600", "--pace", "5"];
-/// Equal seeds, equal traces.
+/// Checks that equal seeds give equal traces.
 const TWICE: &[&str] = &["--start", "700", "--seeds", "10", "--twice"];
 
-/// Gossip without what it carries, in larger flocks and under more faults: enough of them that each kind is required.
+/// Gossip alone, in larger flocks and with enough faults that every kind is required to occur.
 const ALONE: &[&str] = &[
     "--gossip",
     "--nodes",
@@ -30,14 +30,14 @@ const ALONE: &[&str] = &[
     "--json",
 ];
 
-/// What the long set has to be.
+/// The minimum size of the long set.
 const SEEDS_MIN: f64 = 200.0;
 const NODE_HOURS_MIN: f64 = 2_000.0;
 const FAULTS_MIN: f64 = 20_000.0;
-/// What it may take of one processor. Another machine is another figure: told, and no failure.
+/// The CPU time goal. It depends on the machine, so a miss is reported but does not fail.
 const CPU_MAX_S: f64 = 300.0;
 
-/// What the simulator prints of a set.
+/// The simulator's summary of a set.
 #[derive(Deserialize)]
 struct Summary {
     seeds: f64,
@@ -46,7 +46,7 @@ struct Summary {
     cpu_s: f64,
 }
 
-/// Runs all of it. A violation, a mark that was never met and a set that is too small fail.
+/// Runs all sets. Fails on a violation, an unreached coverage mark or a set that is too small.
 pub(crate) fn stage() -> Result<()> {
     run::sim(&["--regressions", "--json"])?;
     run::sim(&[DENSE, &["--json"]].concat())?;
@@ -59,7 +59,7 @@ pub(crate) fn stage() -> Result<()> {
     Ok(())
 }
 
-/// Runs a set; what it printed is printed again.
+/// Runs a set and passes its output on.
 fn summary(set: &[&str]) -> Result<Summary> {
     let mut command = run::simulator();
     let output = command.args(set).arg("--json").stderr(Stdio::inherit()).output()?;
@@ -72,7 +72,7 @@ fn summary(set: &[&str]) -> Result<Summary> {
     serde_json::from_str(line).with_context(|| format!("sim printed no summary: {line:?}"))
 }
 
-/// Prints the figures; those that make the set too small.
+/// Prints the figures and returns those that are below their minimum.
 fn figures(set: &Summary) -> Result<Vec<String>> {
     let rate = set.node_hours / set.cpu_s.max(0.01);
     let (more, less) = (Better::Higher, Better::Lower);

@@ -1,4 +1,4 @@
-//! `cargo xtask test`: everything that CI runs, stage by stage, and one summary line at the end.
+//! `cargo xtask test`: runs the CI stages and prints a summary.
 
 use std::time::Instant;
 
@@ -14,14 +14,14 @@ struct Stage {
 
 const STAGES: &[Stage] = &[
     Stage { name: "fmt", what: "the code is formatted", run: fmt },
-    Stage { name: "clippy", what: "no lint, anywhere", run: clippy },
+    Stage { name: "clippy", what: "no lint warnings", run: clippy },
     Stage {
         name: "deps",
         what: "the folders form layers; licences and sources of shipped crates",
         run: crate::deps::check,
     },
-    Stage { name: "doc", what: "the documentation builds, its links lead somewhere", run: doc },
-    Stage { name: "unit", what: "all tests, those that need root too", run: unit },
+    Stage { name: "doc", what: "the documentation builds without broken links", run: doc },
+    Stage { name: "unit", what: "all tests, including those that need root", run: unit },
     Stage {
         name: "sim",
         what: "whole clusters on virtual time, from fixed seeds",
@@ -31,13 +31,13 @@ const STAGES: &[Stage] = &[
     Stage { name: "dashboard", what: "the page in a browser", run: crate::bench::dashboard::stage },
     Stage {
         name: "released",
-        what: "what a release has stored opens whole, and programs that rely on it go on",
+        what: "a release's stored data and scripts still work",
         run: crate::released::stage,
     },
-    Stage { name: "qemu", what: "the smoke set on machines of their own kernel", run: qemu::smoke },
+    Stage { name: "qemu", what: "the smoke tests on QEMU machines", run: qemu::smoke },
 ];
 
-/// Names the stages.
+/// Lists the stages.
 pub(crate) fn list() {
     for stage in STAGES {
         println!("{:8} {}", stage.name, stage.what);
@@ -46,43 +46,44 @@ pub(crate) fn list() {
 
 /// Runs the stages named, or all.
 pub(crate) fn test(wanted: &[String]) -> Result<()> {
-    if let Some(odd) = wanted.iter().find(|name| !STAGES.iter().any(|s| s.name == *name)) {
-        bail!("no stage {odd:?}; `cargo xtask test --list` names them");
+    if let Some(unknown) = wanted.iter().find(|name| !STAGES.iter().any(|s| s.name == *name)) {
+        bail!("no stage {unknown:?}; see `cargo xtask test --list`");
     }
     run::install(&[
         ("ip", "iproute2"),
         ("nft", "nftables"),
-        // An ACME server, and certificates of users.
+        // An ACME server, and users' own certificates.
         ("pebble", "pebble"),
         ("openssl", "openssl"),
-        // What `initd`'s tests of state disks make, to be known or refused.
+        // File systems that `initd`'s state disk tests must recognise or refuse.
         ("mkfs.ext4", "e2fsprogs"),
         ("mkfs.vfat", "dosfstools"),
         ("mkfs.xfs", "xfsprogs"),
         ("parted", "parted"),
         ("losetup", "mount"),
-        // Namespaces of users and mounts, made and entered from outside.
+        // Create and enter user and mount namespaces from outside.
         ("unshare", "util-linux"),
         ("nsenter", "util-linux"),
-        // What `imagefs` compares its readers with.
+        // Oracles for the readers of `imagefs`.
         ("tar", "tar"),
         ("python3", "python3"),
         ("zstd", "zstd"),
         // Writes the package database that `sbom` reads.
         ("rpmbuild", "rpm"),
-        // What `containers` compares its isolation and its filters with. (A path stands for itself.)
+        // Oracles for the isolation and filters of `containers`. An absolute path is checked as a
+        // file.
         ("crun", "crun"),
         ("runc", "runc"),
         ("cc", "gcc"),
         // Checks and scrapes the metrics.
         ("promtool", "prometheus"),
-        // What programs of users call, and how they read the answers.
+        // Used by the scripts that test the released interface.
         ("curl", "curl"),
         ("jq", "jq"),
         ("pgrep", "procps"),
-        // What the containers run that are compared with podman's.
+        // The workload of the comparison with podman.
         ("busybox", "busybox-static"),
-        // Machines that `quelea up` makes nodes of. (This SSH server comes without a service that would start here.)
+        // Machines for `quelea up`. This SSH server's package starts no service.
         ("/lib/systemd/systemd", "systemd"),
         ("dropbear", "dropbear-bin"),
         ("sudo", "sudo"),
@@ -136,7 +137,7 @@ fn unit() -> Result<()> {
         run::check(&mut run::cargo(&["install", "cargo-nextest", "--locked", "--quiet"]))?;
     }
     let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
-    // What is skipped has failed, but for what `initd/skip` lists.
+    // A skipped test fails, except for the reasons that `initd/skip` lists.
     run::check(run::cargo(&args).env("QUELEA_NO_SKIP", "1"))
 }
 

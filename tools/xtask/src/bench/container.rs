@@ -1,4 +1,5 @@
-//! Containers next to Debian's crun and runc, and next to the least that the same isolation costs; all in turn.
+//! Container startup, interleaved with Debian's crun and runc and with a minimal program that sets
+//! up the same isolation (the floor).
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use super::{Better, Figure, Options, Report, idle, known};
 use crate::run;
 
-/// Ratios: of which metric, by whose, and what it has to stay below. CPU time says on a busy machine what the clock says
+/// Ratio goals, as (metric, peer, upper bound). CPU time on a busy machine approximates wall time
 /// on a quiet one.
 const RATIOS: &[(&str, &str, f64)] = &[
     ("run_true", "crun", 0.45),
@@ -24,13 +25,13 @@ const RATIOS: &[(&str, &str, f64)] = &[
 ];
 /// Private memory of a shim.
 const SHIM_KB: f64 = 250.0;
-/// How the names of all figures begin.
+/// The prefixes of the metric names.
 pub(crate) const NAMES: &[&str] =
     &["run_true", "exec_true", "hundred_pods", "shim_private", idle::PREFIX];
 const ROUNDS: &str = "60";
 const ROUNDS_QUICK: &str = "10";
 
-/// A line of the example.
+/// An output line of the example.
 #[derive(Deserialize)]
 struct Line {
     metric: String,
@@ -39,7 +40,7 @@ struct Line {
     unit: String,
 }
 
-/// Builds, runs and compares; then what idles.
+/// Runs the comparison, then the idle benchmark.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let only = options.only.as_deref().unwrap_or_default();
     known(only, NAMES)?;
@@ -95,7 +96,7 @@ fn compare(options: &Options, report: &mut Report) -> Result<()> {
         report.add(figure)?;
     }
     for (metric, peer, goal) in RATIOS {
-        // A peer that is not there has no ratio.
+        // A peer that is not installed has no ratio.
         let Some(ratio) = ratios.get(&(metric.to_string(), peer.to_string())) else { continue };
         let name = format!("{metric}_vs_{peer}");
         let figure = Figure::new("container", name, Some(*ratio), "ratio", Better::Lower);

@@ -11,7 +11,7 @@ use crate::run;
 
 const PACKAGES: [&str; 2] = ["playwright-core@1.56.1", "axe-core@4.10.3"];
 
-/// The tests alone: speed depends on the machine.
+/// Runs only the tests, because speed depends on the machine.
 pub(crate) fn stage() -> Result<()> {
     scripts(&run::build_plain()?.dir, "").map(|times| print!("{times}"))
 }

@@ -1,4 +1,4 @@
-//! A dev flock of a bench's own, removed whatever happens.
+//! A dev flock for one benchmark, removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::run;
 
-/// A flock, and a directory for what is made for it.
+/// A flock and its scratch directory.
 pub(crate) struct Flock {
     quelea: PathBuf,
     name: String,
@@ -44,12 +44,12 @@ impl Flock {
         self.quelea(&["--node", "n1", "image", "import", &layout]).map(drop)
     }
 
-    /// A file or directory of the bench.
+    /// Returns a path in the scratch directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()
     }
 
-    /// Where the flock keeps its nodes' files and its operator's keys.
+    /// Returns the directory with the nodes' files and the operator's keys.
     pub(crate) fn run_dir(&self) -> PathBuf {
         Path::new("/run/quelea-dev").join(&self.name)
     }
@@ -59,7 +59,7 @@ impl Flock {
         run::output(&mut self.command(args))
     }
 
-    /// Gives each node's cable this bandwidth, in either direction.
+    /// Limits each node's link to this bandwidth in both directions.
     pub(crate) fn slow(&self, rate: &str) -> Result<()> {
         let shape = |pid: &str, device: &str| {
             let tc = ["tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate];
@@ -79,7 +79,7 @@ impl Flock {
         Ok(())
     }
 
-    /// PIDs of its agents.
+    /// Returns the PIDs of the flock's agents.
     pub(crate) fn agents(&self) -> Result<Vec<String>> {
         let nodes = self.run_dir().join("nodes").display().to_string();
         let mut pids = Vec::new();
@@ -93,19 +93,19 @@ impl Flock {
         Ok(pids)
     }
 
-    /// `quelea` on this flock.
+    /// Returns a `quelea` command for this flock.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.quelea);
         self.of(command.args(args));
         command
     }
 
-    /// `quelea` itself.
+    /// Returns the path of `quelea`.
     pub(crate) fn program(&self) -> &Path {
         &self.quelea
     }
 
-    /// Has a command mean this flock.
+    /// Points a command at this flock.
     pub(crate) fn of<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         command.env("QUELEA_DEV", &self.name).env_remove("QUELEA_NODE").env_remove("QUELEA_FLOCK")
     }
@@ -113,7 +113,7 @@ impl Flock {
 
 impl Drop for Flock {
     fn drop(&mut self) {
-        // Nothing to be done about one that does not stop.
+        // A failure to stop cannot be handled here.
         let _ = self.quelea(&["dev", "stop"]);
         let _ = std::fs::remove_dir_all(&self.dir);
     }

@@ -1,5 +1,5 @@
-//! `cargo xtask bench exec`: what is lost of the output of short programs on terminals, and of a log that is written as fast as can be
-//! while somebody follows it. The goal is nothing, or nothing without a word.
+//! `cargo xtask bench exec`: output lost from short commands on a terminal, and from a log that is
+//! written at full speed while it is followed. The goal is no loss, or at least none unreported.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -12,16 +12,16 @@ use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
-/// How the figures' names begin.
+/// The prefixes of the metric names.
 pub(super) const NAMES: [&str; 2] = ["exec_", "log_"];
 
-/// Programs started, and at once.
+/// The number of commands run, in total and concurrently.
 const EXECS: u64 = 10_000;
 const AT_ONCE: usize = 8;
-/// Bytes of a log, and of one of its lines.
+/// The size of the log and of one line.
 const LOG_BYTES: u64 = 1_000_000_000;
 const LINE_BYTES: u64 = 100;
-/// What stands before each line in a log's files: time, stream, tag.
+/// The size of each line's prefix in the log files: time, stream and tag.
 const PREFIX_BYTES: u64 = 40;
 
 pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
@@ -134,7 +134,7 @@ fn log(flock: &Flock, bytes: u64, report: &mut Report) -> Result<()> {
             told += gap.parse::<u64>().with_context(|| text.to_string())?;
             continue;
         }
-        let Ok(n) = first.parse::<u64>() else { bail!("an odd line: {text}") };
+        let Ok(n) = first.parse::<u64>() else { bail!("unexpected line: {text}") };
         if n != expected {
             let missing = n.saturating_sub(expected) * (LINE_BYTES + PREFIX_BYTES);
             silent += missing.saturating_sub(told);

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::{Better, Figure, Options, Report, Spread, known, meant};
 use crate::run;
 
-/// What each figure has to be: by the beginning of its name, up to a whole word.
+/// The goals, by metric name prefix; a prefix matches whole words.
 const GOALS: &[(&str, f64)] = &[
     ("crash_known_by_all_200", 3.0),
     ("crash_known_by_all_1000", 4.0),
@@ -22,7 +22,8 @@ const GOALS: &[(&str, f64)] = &[
     ("stall_8s_healthy_deaths", 0.0),
     ("stall_16s_healthy_deaths", 0.0),
     ("stall_16s_declared", 8.0),
-    // Missed: each of 8 stalled nodes is declared dead once and everybody else hears of it, 8 x 127. See ADR 001.
+    // Missed: each of the 8 stalled nodes is declared dead once and all others learn of it, 8 x
+    // 127. See ADR 001.
     ("stall_16s_notices", 200.0),
     ("join_all_at_once_50", 2.0),
     ("join_all_at_once_200", 2.0),
@@ -52,7 +53,7 @@ const GOALS: &[(&str, f64)] = &[
     ("hostile_replies", 0.0),
 ];
 
-/// How the names of all figures begin. Those of the example `figures` are the names of its benches.
+/// The prefixes of the metric names. For the example `figures` they are its benchmark names.
 pub(crate) const NAMES: &[&str] = &[
     "crash",
     "false_deaths",
@@ -76,23 +77,23 @@ pub(crate) const NAMES: &[&str] = &[
     MEMORY,
     SOCKETS,
 ];
-/// Figures of examples of their own.
+/// Metrics that have their own examples.
 const MEMORY: &str = "memory";
 const SOCKETS: &str = "sockets";
 
-/// By how many percent processes on real sockets may differ from the simulator.
+/// The allowed difference in percent between real sockets and the simulator.
 const SOCKETS_GOAL: f64 = 25.0;
 const REAL: &str = "sockets_real_";
 const SIMULATED: &str = "sockets_sim_";
 
-/// A line of `figures`.
+/// An output line of `figures`.
 #[derive(Deserialize)]
 struct Line {
     metric: String,
     who: String,
     value: Option<f64>,
     unit: String,
-    /// Of a median alone.
+    /// Set only for a median.
     #[serde(flatten)]
     spread: Option<Spread>,
 }
@@ -106,7 +107,7 @@ struct Values {
     spread: Option<Spread>,
 }
 
-/// Runs the figures and the memory example. Of several seeds the worst counts, ours and the peers'.
+/// Runs the examples. With several seeds the worst counts, for us and for the peers.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let only = options.only.as_deref().unwrap_or_default();
     known(only, NAMES)?;
@@ -122,7 +123,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     for example in ["figures", MEMORY, SOCKETS] {
         let wanted = match example {
             MEMORY => meant(only, MEMORY),
-            // Real seconds on every CPU there is: not in CI.
+            // It takes real time on all CPUs, so CI skips it.
             SOCKETS => meant(only, SOCKETS) && !options.quick,
             _ => NAMES.iter().any(|name| ![MEMORY, SOCKETS].contains(name) && meant(only, name)),
         };
@@ -157,7 +158,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         let better = if rate { Better::Higher } else { Better::Lower };
         let ours = worst(&values.ours, better);
         let mut figure = Figure::new("gossip", &metric, ours, &values.unit, better);
-        // A size at which only a peer was run has no goal for us to miss.
+        // A size that only a peer ran has no goal.
         if let Some(goal) = goal_of(&metric).filter(|_| !values.ours.is_empty()) {
             figure = figure.goal(goal);
         }
@@ -170,7 +171,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// `idle_50` is meant by `idle_50` and `idle_50_quiet`, and `idle_500` is another size.
+/// The goal `idle_50` applies to `idle_50` and `idle_50_quiet`, but not to `idle_500`.
 fn goal_of(metric: &str) -> Option<f64> {
     let meant = |name: &str| {
         metric.strip_prefix(name).is_some_and(|rest| !rest.starts_with(|c: char| c != '_'))
@@ -178,7 +179,8 @@ fn goal_of(metric: &str) -> Option<f64> {
     GOALS.iter().find(|(name, _)| meant(name)).map(|(_, goal)| *goal)
 }
 
-/// How far processes on real sockets and the simulator are apart, in percent of the latter, with both medians as peers.
+/// Returns the difference between real sockets and the simulator in percent of the latter, with
+/// both medians as peers.
 fn agreement(what: &str, real: &Values, simulated: &Values) -> Figure {
     let median = |side: &Values| worst(&side.ours, Better::Lower);
     let (sockets, sim) = (median(real), median(simulated));
@@ -191,7 +193,7 @@ fn agreement(what: &str, real: &Values, simulated: &Values) -> Figure {
         .spread("sim", simulated.spread)
 }
 
-/// The worst; what never came is worse than all.
+/// Returns the worst value; a run that never finished is the worst of all.
 fn worst(values: &[Option<f64>], better: Better) -> Option<f64> {
     let all: Option<Vec<f64>> = values.iter().copied().collect();
     all?.into_iter().reduce(if better == Better::Lower { f64::max } else { f64::min })
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_is_of_whole_words() {
+    fn goal_prefix_matches_whole_words() {
         assert_eq!(goal_of("idle_50"), Some(500.0));
         assert_eq!(goal_of("idle_500"), None);
         assert_eq!(goal_of("crash_known_by_all_200"), Some(3.0));
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_seed_counts_and_never_is_worse_than_all() {
+    fn worst_seed_counts_and_unfinished_is_worst() {
         let values = [Some(1.0), Some(3.0), Some(2.0)];
         assert_eq!(worst(&values, Better::Lower), Some(3.0));
         assert_eq!(worst(&values, Better::Higher), Some(1.0));

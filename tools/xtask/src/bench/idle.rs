@@ -1,4 +1,4 @@
-//! What a node costs while nothing happens: a hundred pods that idle on a dev node of their own.
+//! The cost of an idle node: a hundred idle pods on one dev node.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,17 +10,16 @@ use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
-/// Pods of the one node.
 const PODS: u32 = 100;
 /// The agent's CPU time, in percent of one CPU.
 const AGENT_PERCENT: f64 = 0.5;
 /// Private memory of a shim, in kB.
 const SHIM_KB: f64 = 250.0;
-/// After the last pod is ready, until it counts.
+/// The delay between the last pod becoming ready and the measurement.
 const SETTLE: Duration = Duration::from_secs(10);
 const MEASURED: Duration = Duration::from_secs(30);
 const MEASURED_QUICK: Duration = Duration::from_secs(10);
-/// All of its figures begin so.
+/// The prefix of the metric names.
 pub(crate) const PREFIX: &str = "idle_";
 
 /// A dev flock of one node.
@@ -33,7 +32,7 @@ impl Node {
         Ok(Self(node))
     }
 
-    /// Runs the pods; their probes are the shims' affair.
+    /// Starts the pods; the shims run their probes.
     fn fill(&self) -> Result<()> {
         let spec = format!(
             "app = \"idle\"\nreplicas = {PODS}\n[[container]]\nname = \"c\"\nimage = \"hello\"\ncpu = 0.01\nmemory = \"16Mi\"\nready = {{ http = \":8080/healthz\", every = \"10s\" }}\n"
@@ -42,7 +41,7 @@ impl Node {
         self.0.quelea(&["run", "--timeout", "300", &self.0.path("idle.toml")]).map(drop)
     }
 
-    /// The node's PID 1, and its children: the agent, and shims whose agent is gone.
+    /// Returns the children of the node's PID 1: the agent and orphaned shims.
     fn children(&self) -> Result<Vec<u32>> {
         let file = self.0.run_dir().join("nodes/n1/pid");
         let init = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
@@ -68,7 +67,8 @@ fn children(pid: u32) -> Vec<u32> {
     all.iter().flat_map(|l| l.split_ascii_whitespace()).filter_map(|w| w.parse().ok()).collect()
 }
 
-/// CPU time of all threads of a process: what `utime` and `stime` are scaled from, but to the nanosecond (sched-stats.rst).
+/// Returns the CPU time of all threads in nanoseconds, which is finer than `utime` and `stime`
+/// (sched-stats.rst).
 fn cpu_ns(pid: u32) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let texts = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("schedstat")).ok());
@@ -81,7 +81,7 @@ fn field_kb(text: &str, name: &str) -> f64 {
     number.unwrap_or(0.0)
 }
 
-/// Memory that nobody else has a part in.
+/// Returns the memory that a process shares with no other.
 fn private_kb(pid: u32) -> Option<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     Some(field_kb(&text, "Private_Clean:") + field_kb(&text, "Private_Dirty:"))
@@ -127,7 +127,8 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     report.add(figure("history_file", Some(bytes.parse::<f64>()? / 1_048_576.0), "MiB").goal(8.0))
 }
 
-/// The agent's CPU for a scrape every 15 s. Scrapes are apart, so that caches are cold.
+/// Returns the agent's CPU share for a scrape every 15 s. Scrapes are spaced out, so that caches
+/// are cold.
 fn metrics_percent(node: &Node, agent: u32) -> Result<f64> {
     const SCRAPES: u32 = 10;
     let mut curl = Command::new("curl");

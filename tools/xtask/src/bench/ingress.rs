@@ -1,4 +1,5 @@
-//! The ingress: its cost beside nginx, Caddy and Traefik, and what clients notice of changes.
+//! The ingress: its cost compared with nginx, Caddy and Traefik, and the effect of changes on
+//! clients.
 
 mod changes;
 mod cost;
@@ -11,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
-/// What figures' names begin with.
+/// The prefixes of the metric names.
 pub(crate) const NAMES: [&str; 7] = ["binary", "first", "lost", "cpu", "p99", "memory", "orders"];
 const HOST: &str = "shop.example.com";
 

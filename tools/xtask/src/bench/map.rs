@@ -1,4 +1,4 @@
-//! What every node knows, and who may ask it: one section for each row of figures.
+//! Benchmarks of the replicated map and the API, one section per row of figures.
 
 mod api;
 mod history;
@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use super::{Options, Report, known, meant};
 
-/// A part of the bench, by how the names of its figures begin.
+/// A section's metric name prefix and its function.
 type Section = (&'static str, fn(&Options, &mut Report) -> Result<()>);
 
 const SECTIONS: &[Section] = &[
@@ -19,12 +19,12 @@ const SECTIONS: &[Section] = &[
     ("replay_", history::replay),
 ];
 
-/// How the names of all figures begin.
+/// Returns the prefixes of the metric names.
 pub(crate) fn names() -> Vec<&'static str> {
     SECTIONS.iter().map(|(name, _)| *name).collect()
 }
 
-/// Runs the sections that are meant.
+/// Runs the selected sections.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let only = options.only.as_deref().unwrap_or_default();
     known(only, &names())?;

@@ -1,9 +1,10 @@
-//! `cargo xtask bench NAME`: figures against their goals, and against peers measured in the same run.
+//! `cargo xtask bench NAME`: measures figures against their goals and against peers in the same
+//! run.
 //!
-//! Each figure is one JSON line: `bench`, `metric`, `value` (null: it never came to an end), `unit`, `goal` (null: none),
-//! `better` (`lower` or `higher`), `peer` (name to value) and `pass` (null without a goal). A figure that is the median of
-//! samples has `spread`, too: who to `low` and `high` (between them lie eight of ten) and how many `samples`. On a terminal,
-//! a table.
+//! Each figure is one JSON line: `bench`, `metric`, `value` (null if the run never finished),
+//! `unit`, `goal` (null if none), `better` (`lower` or `higher`), `peer` (name to value) and `pass`
+//! (null without a goal). A median also has `spread`, which maps each contender to `low` and `high`
+//! (the 10th and 90th percentiles) and the number of `samples`. A terminal gets a table.
 
 mod container;
 pub(crate) mod dashboard;
@@ -23,23 +24,23 @@ use std::io::IsTerminal as _;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-/// How a bench is to be run.
+/// The options of a benchmark.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Small sizes, as in CI
+    /// Use small sizes, as CI does
     #[arg(long)]
     quick: bool,
-    /// JSON lines on a terminal, too
+    /// Print JSON lines even on a terminal
     #[arg(long)]
     json: bool,
-    /// Only figures whose name begins so
+    /// Run only metrics whose name starts with this
     #[arg(long, value_name = "NAME", long_help = only_help())]
     only: Option<String>,
 }
 
 fn only_help() -> String {
     format!(
-        "Only figures whose name begins so. Names of gossip's begin with: {}. Of container's: {}. Of exec's: {}. Of image's: {}. Of ingress's: {}. Of map's: {}. Of net's: {}. Of volume's: {}",
+        "Run only metrics whose name starts with this. Prefixes of gossip: {}; container: {}; exec: {}; image: {}; ingress: {}; map: {}; net: {}; volume: {}",
         gossip::NAMES.join(", "),
         container::NAMES.join(", "),
         exec::NAMES.join(", "),
@@ -51,7 +52,7 @@ fn only_help() -> String {
     )
 }
 
-/// Runs one bench; fails when a goal is missed.
+/// Runs one benchmark and fails if a goal is missed.
 pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
     let mut report = Report::new(options);
     match name {
@@ -73,7 +74,7 @@ pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
     report.finish()
 }
 
-/// Whether some of a bench's figures can be meant by `only`: one begins with the other.
+/// Fails unless `only` can select one of the prefixes: one must start with the other.
 fn known(only: &str, names: &[&str]) -> Result<()> {
     if names.iter().any(|name| meant(only, name)) {
         return Ok(());
@@ -93,7 +94,7 @@ pub(crate) enum Better {
     Higher,
 }
 
-/// How far samples lie apart: the first and the last tenth of them.
+/// The 10th and 90th percentiles of the samples.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Spread {
     pub(crate) low: f64,
@@ -106,7 +107,7 @@ pub(crate) struct Spread {
 pub(crate) struct Figure {
     pub(crate) bench: &'static str,
     pub(crate) metric: String,
-    /// `None`: what was waited for never came.
+    /// `None` if the awaited event never happened.
     pub(crate) value: Option<f64>,
     pub(crate) unit: String,
     pub(crate) goal: Option<f64>,
@@ -118,7 +119,7 @@ pub(crate) struct Figure {
 }
 
 impl Figure {
-    /// A figure with nothing to compare it with.
+    /// Creates a figure without a goal or peers.
     pub(crate) fn new(
         bench: &'static str,
         metric: impl Into<String>,
@@ -132,7 +133,7 @@ impl Figure {
         Figure { bench, metric, value, unit, goal, better, peer, spread: BTreeMap::new(), pass }
     }
 
-    /// Judged by a goal: a value that never came misses it.
+    /// Sets the goal. A missing value fails it.
     pub(crate) fn goal(mut self, goal: f64) -> Figure {
         let met = |value: f64| match self.better {
             Better::Lower => value <= goal,
@@ -143,7 +144,7 @@ impl Figure {
         self
     }
 
-    /// What a peer needed for the same.
+    /// Adds a peer's value for the same metric.
     pub(crate) fn peer(mut self, name: &str, value: Option<f64>) -> Figure {
         self.peer.insert(name.to_owned(), value.filter(|v| v.is_finite()));
         self
@@ -151,19 +152,19 @@ impl Figure {
 }
 
 impl Figure {
-    /// How the samples of somebody lie.
+    /// Adds the spread of one contender's samples.
     pub(crate) fn spread(mut self, who: &str, spread: Option<Spread>) -> Figure {
         self.spread.extend(spread.map(|spread| (who.to_owned(), spread)));
         self
     }
 }
 
-/// Figures as they come.
+/// Collects the figures of a run.
 pub(crate) struct Report {
     figures: Vec<Figure>,
     json: bool,
     only: Option<String>,
-    /// What was measured and not asked for.
+    /// The metrics that were measured but not selected.
     others: Vec<String>,
 }
 
@@ -173,7 +174,7 @@ impl Report {
         Report { figures: Vec::new(), json, only: options.only.clone(), others: Vec::new() }
     }
 
-    /// Takes a figure and, as JSON, prints it at once.
+    /// Adds a figure; in JSON mode it is printed at once.
     pub(crate) fn add(&mut self, figure: Figure) -> Result<()> {
         if self.only.as_ref().is_some_and(|only| !figure.metric.starts_with(only.as_str())) {
             self.others.push(figure.metric);
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_figure_has_is_an_error_that_names_those_there_are() {
+    fn unknown_metric_lists_the_known_ones() {
         let mut wrong = report(Some("crash_unknown"));
         wrong.add(figure(Some(1.0), Better::Lower)).unwrap();
         let error = wrong.finish().unwrap_err().to_string();
@@ -271,7 +272,7 @@ mod tests {
         }
         for only in ["crush", "idle", "Crash", " crash"] {
             let result = known(only, &names);
-            // A beginning of a name is enough.
+            // A prefix of a name is enough.
             assert_eq!(result.is_ok(), only == "idle", "{only}");
             if let Err(error) = result {
                 assert!(error.to_string().ends_with("crash, idle_"), "{error}");
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_is_met_at_its_value_and_missed_by_what_never_came() {
+    fn goal_is_inclusive_and_a_missing_value_fails() {
         assert_eq!(figure(Some(3.0), Better::Lower).goal(3.0).pass, Some(true));
         assert_eq!(figure(Some(3.1), Better::Lower).goal(3.0).pass, Some(false));
         assert_eq!(figure(Some(3.1), Better::Higher).goal(3.0).pass, Some(true));

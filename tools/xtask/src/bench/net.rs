@@ -1,4 +1,5 @@
-//! What clients of a service notice while its replicas change: on a dev flock, a new connection for each request. And what packets and names cost.
+//! The effect of replica changes on a service's clients, on a dev flock with a new connection per
+//! request; and the cost of packets and DNS queries.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,12 +17,12 @@ use crate::run;
 mod nodes;
 mod programs;
 
-/// What figures' names begin with.
+/// The prefixes of the metric names.
 pub(crate) const NAMES: [&str; 12] = [
     "update", "scale", "drain", "agent", "name", "power", "upgrade", "nginx", "postgres", "packet",
     "answer", "nodes",
 ];
-/// Ratios of CPU time: the example's name of it, ours, and what it has to stay below.
+/// CPU time ratios, as (the example's name, our name, upper bound).
 const COSTS: [(&str, &str, f64); 4] = [
     ("gb_service_of_floor", "packet_gb_vs_floor", 1.2),
     ("gb_service_of_wireguard-go", "packet_gb_vs_wireguard", 0.3),
@@ -31,15 +32,15 @@ const COSTS: [(&str, &str, f64); 4] = [
 /// Connections during each change.
 const CONNECTIONS: u32 = 10_000;
 const CONNECTIONS_QUICK: u32 = 2_000;
-/// Requests that `hello load` has under way at a time.
+/// The number of concurrent requests of `hello load`.
 const AT_ONCE: u32 = 4;
 
-/// What `hello load` and `hello hold` print.
+/// The output of `hello load` and `hello hold`.
 #[derive(Deserialize)]
 struct Load {
     answered: u32,
     failed: u32,
-    /// Of these, those that never had a connection, and those without an answer or an error.
+    /// The failures that never connected, and those that hung without a response or error.
     unconnected: u32,
     hung: u32,
     longest_ms: f64,
@@ -64,7 +65,7 @@ struct Net {
     count: u32,
 }
 
-/// Six replicas; `mark` makes another template of it.
+/// Returns the spec of the web app; a different `mark` changes its pod template.
 fn web(replicas: u32, mark: &str) -> String {
     format!(
         "app = \"web\"\nreplicas = {replicas}\n[[container]]\nname = \"c\"\nimage = \"hello\"\ncpu = 0.02\nmemory = \"16Mi\"\nenv = {{ MARK = \"{mark}\" }}\nready = {{ http = \":8080/healthz\", every = \"200ms\" }}\n"
@@ -77,7 +78,7 @@ impl Net {
         flock.import_hello()?;
         let net = Self { flock, count };
         net.submit(&web(6, "1"), false)?;
-        // A client on each node: there is one wherever nothing happens.
+        // A client on every node, so that one is always on a node that is left alone.
         net.submit(
             &web(0, "").replace("web", "client").replace("replicas = 0", "kind = \"daemon\""),
             false,
@@ -97,7 +98,7 @@ impl Net {
         Ok(serde_json::from_str::<Ps>(&text)?.pods)
     }
 
-    /// `hello WHAT` in the client on n1.
+    /// Runs `hello WHAT` in the client on n1.
     fn client(&self, what: &[&str]) -> Result<Child> {
         let args = [&["--node", "n1", "exec", "client.n1", "--", "/hello"], what].concat();
         let mut command = self.flock.command(&args);
@@ -112,10 +113,11 @@ impl Net {
 fn result(child: Child) -> Result<Load> {
     let output = child.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    serde_json::from_str(&text).with_context(|| format!("the client said {text:?}"))
+    serde_json::from_str(&text)
+        .with_context(|| format!("unexpected output from the client: {text:?}"))
 }
 
-/// Repeats a change until the client is done, so that all its connections meet it.
+/// Repeats a change until the client is done, so that all its connections are exposed to it.
 fn during(mut load: Child, mut change: impl FnMut(u32) -> Result<()>) -> Result<Load> {
     for round in 0.. {
         if load.try_wait()?.is_some() {
@@ -126,7 +128,7 @@ fn during(mut load: Child, mut change: impl FnMut(u32) -> Result<()>) -> Result<
     result(load)
 }
 
-/// Builds and measures all of it, or some.
+/// Runs the selected benchmarks.
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     if let Some(only) = &options.only {
         super::known(only, &NAMES)?;
@@ -150,14 +152,14 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     if NAMES[..6].iter().any(|name| wanted(name)) { changes(options, report) } else { Ok(()) }
 }
 
-/// A line of the examples.
+/// An output line of the examples.
 #[derive(Deserialize)]
 struct Line {
     metric: String,
     value: f64,
 }
 
-/// What an example of `netshim` prints, with the time that a build for measurements needs.
+/// Builds an example of `netshim` for measuring, runs it and returns its output.
 fn example(name: &str, args: &[&str]) -> Result<Vec<Line>> {
     let build = ["run", "--release", "--quiet", "--locked", "-p", "netshim", "--example"];
     let text = run::output(run::cargo(&build).args([name, "--"]).args(args))?;
@@ -165,7 +167,8 @@ fn example(name: &str, args: &[&str]) -> Result<Vec<Line>> {
     lines.map(|line| serde_json::from_str(line).with_context(|| line.to_owned())).collect()
 }
 
-/// CPU time of encrypted packets to a service's address, against that of a pod's own and of others in the same run.
+/// The CPU time of encrypted packets to a service address, relative to a pod's own address and to
+/// peers in the same run.
 fn packets(options: &Options, report: &mut Report) -> Result<()> {
     let peers = [("iperf3", "iperf3"), ("wg", "wireguard-tools"), ("wireguard-go", "wireguard-go")];
     run::install(&peers)?;
@@ -173,7 +176,7 @@ fn packets(options: &Options, report: &mut Report) -> Result<()> {
     let of = |name: &str| lines.iter().find(|line| line.metric == name).map(|line| line.value);
     let figure = Figure::new("net", "packet_gb", of("gb_service_cpu"), "s/GB", Better::Lower);
     let peers = ["pod", "floor", "wireguard-go"].map(|who| (who, of(&format!("gb_{who}_cpu"))));
-    // The least there is, is measured only where `$OVERLAY_FLOOR` names it.
+    // The floor is measured only if `$OVERLAY_FLOOR` names it.
     let there = peers.into_iter().filter(|(_, value)| value.is_some());
     report.add(there.fold(figure, |figure, (who, value)| figure.peer(who, value)))?;
     for (theirs, metric, goal) in COSTS {
@@ -185,7 +188,7 @@ fn packets(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// CPU time of an answer of the name server against Debian's dnsmasq.
+/// The CPU time of a DNS answer, relative to Debian's dnsmasq.
 fn answers(report: &mut Report) -> Result<()> {
     run::install(&[("dnsmasq", "dnsmasq-base")])?;
     let lines = example("names_bench", &[])?;
@@ -193,20 +196,22 @@ fn answers(report: &mut Report) -> Result<()> {
     report.add(Figure::new("net", "answer_vs_dnsmasq", ratio, "ratio", Better::Lower).goal(1.5))
 }
 
-/// Starts the build before this one: it refuses a configuration with keys that it does not know, and this build's `quelea dev` writes some.
+/// Starts the previous build, which would refuse the new configuration keys that this build's
+/// `quelea dev` writes.
 const START_BEFORE: &str = r#"#!/bin/sh
 for config; do :; done
 sed -i '/^second_copies/d; /^dev /d; /^no_proxy/d' "$config"
 exec "$(dirname "$0")/agent" "$@"
 "#;
 
-/// Connections through a service's address while nodes' agents become those of this build: the flock starts with the build before it.
+/// Measures connections through a service address while the agents are upgraded from the previous
+/// build to this one.
 fn upgrade(report: &mut Report) -> Result<()> {
     let before = previous::quelead()?;
     let built = run::build_quick()?.dir;
     let dir = std::env::temp_dir().join(format!("bench-upgrade-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
-    // As a package manager does it: what runs keeps its file.
+    // Replace by rename, as a package manager does, so that running programs keep their file.
     let place = |from: &Path, name: &str| {
         let new = dir.join("new");
         std::fs::copy(from, &new).with_context(|| from.display().to_string())?;
@@ -235,7 +240,7 @@ fn upgrade(report: &mut Report) -> Result<()> {
     report.add(failed("upgrade", &load?))
 }
 
-/// How many requests failed.
+/// Returns the number of failed requests as a figure.
 fn failed(name: &str, load: &Load) -> Figure {
     if load.failed > 0 {
         eprintln!("{name}: {} failed, {} answered: {}", load.failed, load.answered, load.error);
@@ -292,7 +297,7 @@ fn changes(options: &Options, report: &mut Report) -> Result<()> {
         }
         let figure = Figure::new("net", "power_failed", Some(beyond), "requests", Better::Lower);
         report.add(figure.goal(0.0))?;
-        // One that was under way had its connection: its replica may have done what it was asked, so that nobody else can be asked for it.
+        // A request in flight may already have had its effect, so it cannot be retried elsewhere.
         let unconnected = Some(f64::from(load.unconnected));
         let figure =
             Figure::new("net", "power_unconnected", unconnected, "requests", Better::Lower);
@@ -301,14 +306,14 @@ fn changes(options: &Options, report: &mut Report) -> Result<()> {
         let figure = Figure::new("net", "power_longest", longest, "s", Better::Lower);
         report.add(figure.goal(1.5))?;
         if load.from.len() < 2 {
-            bail!("one replica alone has answered: {:?}", load.from);
+            bail!("only one replica answered: {:?}", load.from);
         }
     }
     Ok(())
 }
 
-/// Requests on connections that stay open while all agents are killed, one after the other, after `first`. An app of its own: `exec` ends with its
-/// agent.
+/// Sends requests on open connections while `first` runs and then all agents are killed in turn.
+/// The client is an app, because `exec` ends with its agent.
 fn held(net: &Net, first: impl FnOnce() -> Result<()>) -> Result<Load> {
     let client = r#"args = ["hold", "http://web:8080/", "15"]
 restart = "never"
@@ -330,7 +335,7 @@ require = ["rack == r1"]
             return Ok(load);
         }
         if Instant::now() > patience {
-            bail!("the client that holds connections said {text:?}");
+            bail!("unexpected output from the client that holds connections: {text:?}");
         }
         std::thread::sleep(Duration::from_millis(300));
     }
@@ -351,7 +356,7 @@ fn kill_agent(flock: &Flock, node: &str) -> Result<()> {
     bail!("{node} has no agent")
 }
 
-/// From a replica's being ready on one node to its name's being known on another.
+/// Returns the time from a replica becoming ready on one node until its name resolves on another.
 fn known_after(net: &Net) -> Result<f64> {
     net.submit(&web(7, "s"), true)?;
     let patience = Instant::now() + Duration::from_secs(20);
@@ -370,7 +375,7 @@ fn known_after(net: &Net) -> Result<f64> {
             return Ok(ready.elapsed().as_secs_f64());
         }
         if Instant::now() > patience {
-            bail!("nobody knows 6.web");
+            bail!("6.web does not resolve");
         }
     }
 }

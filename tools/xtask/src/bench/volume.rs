@@ -1,5 +1,5 @@
-//! What a database notices while its node is drained: Debian's PostgreSQL with a volume, a password from a secret and a file from a config
-//! object, under pgbench, which connects again whenever it has lost its connections.
+//! The effect of a drain on a database: Debian's PostgreSQL with a volume, a secret and a config,
+//! under pgbench, which reconnects whenever it loses its connections.
 
 use std::fs::File;
 use std::process::{Child, Command};
@@ -11,12 +11,12 @@ use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
-/// What figures' names begin with.
+/// The prefixes of the metric names.
 pub(crate) const NAMES: [&str; 1] = ["drain"];
-/// Of pgbench's tables: 15 MB each.
+/// The pgbench scale factor; each unit is 15 MB.
 const SCALE: u32 = 66;
 const SCALE_QUICK: u32 = 7;
-/// How long transactions go on before and after the drain.
+/// How long the load runs before and after the drain.
 const LOAD: Duration = Duration::from_secs(8);
 
 /// Packs Debian's PostgreSQL, its programs' libraries and a shell.
@@ -64,7 +64,7 @@ require = ["node == n1"]
 watch = "0s"
 "#;
 
-/// Writes one line for each transaction that was committed, whatever becomes of connections.
+/// Logs one line per committed transaction, across reconnects.
 const TRANSACTIONS: &str = "cd /tmp; i=0; while test ! -f stop; do i=$((i+1)); \
      /pg/pgbench -n -h pg -U postgres -c 4 -T 600 -l --log-prefix=log$i postgres >/dev/null 2>&1; done; cat log*";
 const END: &str = "echo > /tmp/stop; for p in /proc/[0-9]*; do read -r name < $p/comm; test \"$name\" = pgbench && kill -INT ${p#/proc/}; done; :";
@@ -103,12 +103,12 @@ impl Database {
         run::output(&mut self.command(script))
     }
 
-    fn ask(&self, sql: &str) -> Result<String> {
+    fn query(&self, sql: &str) -> Result<String> {
         let answer = self.client(&format!("/pg/psql -h pg -U postgres -Atc '{sql}' postgres"))?;
         Ok(answer.trim().to_owned())
     }
 
-    /// The node that it is ready on.
+    /// Returns the node on which the database is ready.
     fn node(&self) -> Result<String> {
         let ps = self.flock.quelea(&["--node", "n1", "ps", "pg", "-o", "json"])?;
         let ps: serde_json::Value = serde_json::from_str(&ps)?;
@@ -117,17 +117,20 @@ impl Database {
         Ok(ready["node"].as_str().unwrap_or_default().to_owned())
     }
 
-    fn wait(&self, what: &str, so: impl Fn(&Self) -> bool) -> Result<()> {
+    fn wait(&self, what: &str, condition: impl Fn(&Self) -> bool) -> Result<()> {
         let start = Instant::now();
-        while !so(self) {
-            ensure!(start.elapsed() < Duration::from_secs(120), "not so after 2 minutes: {what}");
+        while !condition(self) {
+            ensure!(
+                start.elapsed() < Duration::from_secs(120),
+                "timed out after 2 minutes waiting until {what}"
+            );
             std::thread::sleep(Duration::from_millis(200));
         }
         Ok(())
     }
 }
 
-/// When transactions were committed, in seconds since 1970, in order.
+/// Returns the commit times in Unix seconds, sorted.
 fn committed(log: &str) -> Vec<f64> {
     let time = |line: &str| {
         let mut words = line.split(' ').skip(4);
@@ -158,7 +161,8 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     }
     run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
     let database = Database::start(if options.quick { SCALE_QUICK } else { SCALE })?;
-    let bytes: f64 = database.ask("select sum(pg_database_size(oid)) from pg_database")?.parse()?;
+    let bytes: f64 =
+        database.query("select sum(pg_database_size(oid)) from pg_database")?.parse()?;
     let log = database.flock.dir.join("log");
     let load = database.command(TRANSACTIONS).stdout(File::create(&log)?).spawn()?;
     std::thread::sleep(LOAD);
@@ -171,7 +175,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     database.client(END)?;
     finish(load)?;
     let times = committed(&std::fs::read_to_string(&log)?);
-    let rows: usize = database.ask("select count(*) from pgbench_history")?.parse()?;
+    let rows: usize = database.query("select count(*) from pgbench_history")?.parse()?;
     ensure!(times.len() > 100, "pgbench committed {} transactions only", times.len());
     let pause = times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
     let lower = |name: &str, value: f64, unit: &str| {

@@ -1,4 +1,5 @@
-//! Common images by `quelea run IMAGE` alone. No registry is asked: [`stand_ins`] are made here.
+//! Starts common images with a plain `quelea run IMAGE`. No registry is used: [`stand_ins`] are
+//! built here.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -17,14 +18,14 @@ mod stand_ins;
 
 use stand_ins::{ALL, PACKAGES, StandIn};
 
-/// Apps that start at a time: each waits more than it computes.
+/// The number of apps started concurrently; each mostly waits.
 const AT_ONCE: usize = 4;
-/// One may take so long to be ready, seconds, and as long again to serve.
+/// The seconds that an app may take to become ready, and then the time it may take to serve.
 const READY_S: &str = "240";
 const SERVES: Duration = Duration::from_secs(120);
 const DEV: &str = "stand-ins";
 
-/// A dev flock of one node; it ends with this.
+/// A dev flock of one node, removed on drop.
 struct Flock(PathBuf);
 
 impl Flock {
@@ -50,10 +51,10 @@ impl Drop for Flock {
     }
 }
 
-/// Runs those whose names begin so, and prints a line of JSON for each.
+/// Runs the images with this prefix and prints a line of JSON for each.
 ///
 /// # Errors
-/// One does not run, or cannot be made.
+/// An image cannot be built or does not run.
 pub(super) fn images(only: &str) -> Result<()> {
     let wanted: Vec<&StandIn> = ALL.iter().filter(|image| image.name.starts_with(only)).collect();
     if wanted.is_empty() {
@@ -66,7 +67,7 @@ pub(super) fn images(only: &str) -> Result<()> {
     let layer = layer(&dir)?;
     let flock = Flock::start(built.quelea())?;
     for (at, image) in wanted.iter().enumerate() {
-        // The node has the layer from the first one on.
+        // The node has the shared layer after the first image.
         let file = pack(&dir, image, &layer, at == 0)?;
         run::output(flock.quelea(&["image", "import"]).arg(&file))?;
         fs::remove_file(file)?;
@@ -76,7 +77,7 @@ pub(super) fn images(only: &str) -> Result<()> {
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
-                // The lock goes before the image runs.
+                // The lock is released before the image runs.
                 while let Some(image) = { queue.lock().ok().and_then(|mut queue| queue.next()) } {
                     let begun = Instant::now();
                     let result = try_one(&flock, image);
@@ -132,7 +133,8 @@ fn try_one(flock: &Flock, image: &StandIn) -> Result<()> {
     run::output(&mut flock.quelea(&["rm", name])).map(drop)
 }
 
-/// The layer that all of them share: Debian with all the programs, and what the images' `RUN` lines make. Its digest.
+/// Builds the shared layer: Debian with all programs and the results of the images' `RUN` lines.
+/// Returns its digest.
 fn layer(dir: &Path) -> Result<String> {
     let (root, tar, made) = (dir.join("root"), dir.join("layer.tar"), dir.join("made"));
     let mut recipe = format!("{PACKAGES:?}\n");
@@ -153,7 +155,7 @@ fn layer(dir: &Path) -> Result<String> {
         let docs = ["doc", "locale", "info"];
         let docs = docs.map(|part| format!("--dpkgopt=path-exclude=/usr/share/{part}/*"));
         let include = format!("--include={}", PACKAGES.join(","));
-        // What it mounts there goes with it, also if it is interrupted.
+        // A private mount namespace removes its mounts, even after an interruption.
         let mut make = Command::new("unshare");
         make.args([
             "--mount",
@@ -190,7 +192,7 @@ fn layer(dir: &Path) -> Result<String> {
     Ok(digest)
 }
 
-/// An image as `docker save` writes it; a node that has its layer needs it no second time.
+/// Writes an image in `docker save` format; the layer is included only if `whole` is set.
 fn pack(dir: &Path, image: &StandIn, layer: &str, whole: bool) -> Result<PathBuf> {
     let set = |list: &[&str]| -> serde_json::Map<_, _> {
         list.iter().map(|name| ((*name).to_owned(), json!({}))).collect()

@@ -21,7 +21,7 @@ const REQUESTS: usize = 20;
 pub(super) fn run(built: &Path, changes: bool, report: &mut Report) -> Result<()> {
     let dir = run::root().join("target/bench-ingress");
     std::fs::create_dir_all(&dir)?;
-    // As a package manager does it: running programs keep their file.
+    // Replace by rename, as a package manager does, so that running programs keep their file.
     let install = |name: &str| {
         std::fs::copy(built.join(name), dir.join("new"))?;
         std::fs::rename(dir.join("new"), dir.join(name))

@@ -16,7 +16,8 @@ use crate::run;
 
 const CLIENTS: u32 = 32;
 const REQUESTS: u32 = 30_000;
-/// Handshakes at once, and how often. The pools of four proxies share the backend's 1,000 connections.
+/// Concurrent handshakes, and repetitions. The pools of four proxies share the backend's 1,000
+/// connections.
 const HANDSHAKES: (u32, u32) = (100, 20);
 /// `USER_HZ`.
 const TICKS_PER_S: f64 = 100.0;

@@ -73,7 +73,7 @@ pub(super) fn node(flock: &Flock) -> PathBuf {
     flock.run_dir().join("nodes/n1/pid")
 }
 
-/// Those of n1.
+/// Returns the PIDs of the ingress processes of n1.
 pub(super) fn ingress_processes(flock: &Flock) -> Result<Vec<String>> {
     let init = read_to_string(node(flock))?;
     let args = ["--ns", init.trim(), "--nslist", "net", "-f", "^quelea-ingress"];

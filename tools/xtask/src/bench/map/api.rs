@@ -1,4 +1,4 @@
-//! 10,000 calls over 50 connections, beside 1,000 that say nothing, on one node of a dev flock of three.
+//! 10,000 calls over 50 connections, next to 1,000 idle ones, on one node of a dev flock of three.
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
@@ -7,13 +7,13 @@ use crate::bench::dev::Flock;
 use crate::bench::{Better, Figure, Options, Report};
 use crate::run;
 
-/// What each figure has to be.
+/// The goal of each metric.
 const GOALS: &[(&str, f64)] =
     &[("longest_turn", 20.0), ("operator_p99", 1000.0), ("nodes_suspected", 0.0)];
 const CALLS: &str = "10000";
 const CALLS_QUICK: &str = "2000";
 
-/// A line of the example `api_load`.
+/// An output line of the example `api_load`.
 #[derive(Deserialize)]
 struct Line {
     metric: String,

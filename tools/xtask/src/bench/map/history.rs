@@ -1,4 +1,4 @@
-//! What years leave in the records, by the simulator: nothing that a living flock has to carry.
+//! Simulates long periods to check that records do not grow with a flock's history.
 
 use anyhow::{Context as _, Result, bail};
 use serde::de::DeserializeOwned;
@@ -7,10 +7,10 @@ use serde_json::Value;
 use crate::bench::{Better, Figure, Options, Report};
 use crate::run;
 
-/// Records by which two looks may differ: pods that are just being replaced.
+/// The allowed difference in record count between two samples, for pods that are being replaced.
 const SLACK: f64 = 64.0;
 
-/// A virtual year through keys, maps and schedulers of three nodes.
+/// One virtual year of keys, maps and schedulers on three nodes.
 pub(super) fn year(options: &Options, report: &mut Report) -> Result<()> {
     let days = if options.quick { "10" } else { "365" };
     let year: Value = simulated(&["--year", days])?.remove(0);
@@ -36,7 +36,8 @@ pub(super) fn churn(options: &Options, report: &mut Report) -> Result<()> {
     row(report, "churn_cpu", number("cpu_s"), "s", None)
 }
 
-/// Forty days away, then everything old again: flocks that did not agree on the newest.
+/// Forty days of absence, then a replay of all old records. Counts the flocks that disagree on the
+/// newest.
 pub(super) fn replay(options: &Options, report: &mut Report) -> Result<()> {
     let seeds = if options.quick { "5" } else { "50" };
     let flocks: Vec<Value> = simulated(&["--replay", "--seeds", seeds])?;
@@ -59,7 +60,8 @@ fn row(
     })
 }
 
-/// The simulator's lines. That a goal is missed is said by the row, not by its exit code.
+/// Returns the simulator's output lines. The row reports a missed goal, so the exit code is
+/// ignored.
 fn simulated<T: DeserializeOwned>(args: &[&str]) -> Result<Vec<T>> {
     let output = run::simulator().args(args).output().context("cannot run the simulator")?;
     let text = String::from_utf8_lossy(&output.stdout);

@@ -1,4 +1,5 @@
-//! Thousands of published ports on each node of a dev flock: one by one for many apps, and a range for one.
+//! Thousands of published ports on each node of a dev flock: single ports for many apps, and a
+//! range for one.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -11,12 +12,12 @@ use crate::bench::{Better, Figure, Options, Report};
 use crate::run;
 
 const NODES: u8 = 3;
-/// Each with as many entries as a spec may have.
+/// Each app has the maximum number of entries.
 const APPS: u16 = 63;
 const ENTRIES: u16 = 16;
 const RANGE: &str = "{ port = 30000, end_port = 30999 }";
-/// How long nodes may take to open them.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the nodes may take to open the ports.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 struct Status {
@@ -24,7 +25,7 @@ struct Status {
     published: Vec<serde_json::Value>,
 }
 
-/// An address for nobody: nothing runs, and the ports are opened all the same.
+/// A service without backends: nothing runs, but its ports are opened.
 fn spec(app: &str, ports: &str) -> String {
     format!("app = \"{app}\"\npublish = [{ports}]\n[service]\napps = [\"app == nobody\"]\n")
 }
@@ -55,7 +56,7 @@ pub(super) fn run(_: &Options, report: &mut Report) -> Result<()> {
                 longest_us = longest_us.max(status.longest_turn_us);
                 break;
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > OPEN_TIMEOUT {
                 bail!("{node} has opened {} entries", status.published.len());
             }
             std::thread::sleep(Duration::from_millis(20));

@@ -1,5 +1,6 @@
-//! Programs that people run, of Debian's packages, in one flock: an etcd cluster whose members are replicas of one app and find each other by their slots'
-//! names, nginx behind its address, PostgreSQL whose clients follow the one that writes, dig.
+//! Real programs from Debian's packages in one flock: an etcd cluster whose members find each other
+//! by slot name, nginx behind its service address, PostgreSQL whose clients follow the primary, and
+//! dig.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -11,8 +12,8 @@ use super::super::{Better, Figure, Report};
 use super::Load;
 use crate::run;
 
-/// How long each program may take to come up, and PostgreSQL to change its roles.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long each program may take to start, and PostgreSQL to fail over.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const REQUESTS: u32 = 3_000;
 
 const ETCD: &str = r#"app = "etcd"
@@ -44,7 +45,8 @@ exec nginx -c /tmp/conf -g 'daemon off;'"""]
 ready = { http = ":80/", every = "200ms" }
 "#;
 
-/// The first replica begins as the primary, the other one as its standby. Each starts again as what its files say.
+/// The first replica starts as the primary and the other as its standby. After a restart, each
+/// takes the role that its files say.
 const POSTGRES: &str = r#"app = "pg"
 replicas = 2
 [service]
@@ -77,7 +79,8 @@ name = "hello"
 image = "hello"
 "#;
 
-/// Turns the first replica into a standby of the other one. Its server is started again as it ends: `pg_ctl` would wait for that one to end as well.
+/// Turns the first replica into a standby of the other. Its server restarts as soon as it exits, so
+/// `pg_ctl` must not wait for it to stay down.
 const STEP_DOWN: &str = r#"touch $PGDATA/standby.signal
 echo "primary_conninfo = 'host=1.pg'" >>$PGDATA/postgresql.auto.conf
 pg_ctl stop -m fast -W
@@ -125,20 +128,20 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     ensure!(load.answered + load.failed >= REQUESTS, "{} answers of nginx", load.answered);
     report.add(super::failed("nginx", &load))?;
 
-    let ask = |query: &str| here(&["psql", "-h", "pg", "-Atc", query]);
-    ask("create table birds (name text)")?;
-    ask("insert into birds values ('before')")?;
+    let query = |query: &str| here(&["psql", "-h", "pg", "-Atc", query]);
+    query("create table birds (name text)")?;
+    query("insert into birds values ('before')")?;
     let on = |pod: &str, command: &str| {
         flock.quelea(&["--node", "n1", "exec", pod, "--", "sh", "-c", command])
     };
     on("pg.0", STEP_DOWN)?;
     on("pg.1", "pg_ctl promote")?;
     let promoted = Instant::now();
-    while ask("insert into birds values ('after')").is_err() {
-        ensure!(promoted.elapsed() < PATIENCE, "nobody writes: {:?}", ask("select 1"));
+    while query("insert into birds values ('after')").is_err() {
+        ensure!(promoted.elapsed() < TIMEOUT, "no primary accepts writes: {:?}", query("select 1"));
     }
     let writes_after = promoted.elapsed().as_secs_f64();
-    let birds = ask("select string_agg(name, ' ') from birds")?;
+    let birds = query("select string_agg(name, ' ') from birds")?;
     ensure!(birds.trim() == "before after", "PostgreSQL has {birds:?}");
     let figure =
         Figure::new("net", "postgres_followed", Some(writes_after), "s", Better::Lower).goal(3.0);

@@ -1,13 +1,15 @@
-//! Stand-ins of common images: Debian's programs, started as the official images start them. They chown and change their user, initialise
-//! themselves at their first run, insist on being process 1, log to `/dev/stdout`, and say of themselves what those images say.
+//! Stand-ins for common images: Debian's programs, started as the official images start them. They
+//! chown files, switch users, initialise on first run, insist on being PID 1, log to `/dev/stdout`
+//! and have the same metadata as those images.
 
-/// An image, in the words of a Dockerfile.
+/// An image, described in Dockerfile terms.
 #[derive(Clone, Copy)]
 pub(super) struct StandIn {
     pub(super) name: &'static str,
-    /// `RUN`: what is made when the image is built.
+    /// `RUN`: the script that runs at build time.
     pub(super) run: &'static str,
-    /// A script at `/images/NAME/entrypoint`, which gets `cmd`; where it is empty, `cmd` is the program itself.
+    /// A script at `/images/NAME/entrypoint` that gets `cmd`. If empty, `cmd` is the program
+    /// itself.
     pub(super) entrypoint: &'static str,
     pub(super) cmd: &'static [&'static str],
     pub(super) env: &'static [&'static str],
@@ -17,7 +19,8 @@ pub(super) struct StandIn {
     pub(super) ports: &'static [&'static str],
     pub(super) stop_signal: &'static str,
     pub(super) healthcheck: &'static str,
-    /// Succeeds in its container once the program serves. Empty: the program ends by itself, with 0.
+    /// A command that succeeds in the container once the program serves. If empty, the program
+    /// exits with 0 by itself.
     pub(super) serves: &'static str,
 }
 
@@ -36,7 +39,7 @@ const NONE: StandIn = StandIn {
     serves: "",
 };
 
-/// Packages of Debian that the programs are from.
+/// The Debian packages that provide the programs.
 pub(super) const PACKAGES: &[&str] = &[
     "apache2",
     "busybox-static",
@@ -69,7 +72,7 @@ pub(super) const ALL: &[StandIn] = &[
     StandIn { name: "busybox", cmd: &["/bin/busybox", "sh"], ..NONE },
     StandIn {
         name: "nginx",
-        // Its own resolver asks where Docker has its name server, whatever /etc/resolv.conf says.
+        // Its resolver uses Docker's name server address, ignoring /etc/resolv.conf.
         run: r#"
             ln -sf /dev/stdout /var/log/nginx/access.log
             ln -sf /dev/stderr /var/log/nginx/error.log
@@ -201,7 +204,7 @@ exec /usr/lib/rabbitmq/bin/"$@""#,
         name: "tomcat",
         run: "mkdir -p /srv/tomcat/logs /srv/tomcat/temp /srv/tomcat/work /srv/tomcat/webapps/ROOT; cp -rL /etc/tomcat10 /srv/tomcat/conf; echo welcome >/srv/tomcat/webapps/ROOT/index.html",
         cmd: &["/usr/share/tomcat10/bin/catalina.sh", "run"],
-        // All of its heap is used from the start.
+        // It touches its whole heap at startup.
         env: &[
             "JAVA_HOME=/usr/lib/jvm/java-17-openjdk-amd64",
             "CATALINA_HOME=/usr/share/tomcat10",
@@ -313,7 +316,7 @@ exec busybox httpd -f -p 9000 -h "$1""#,
     },
     StandIn {
         name: "caddy",
-        // The official image gives its program the right to listen on low ports.
+        // The official image gives its binary the capability to bind low ports.
         run: r#"python3 - <<'EOF'
 import os
 os.setxattr('/usr/bin/caddy', 'security.capability', bytes([1, 0, 0, 2, 0, 4] + [0] * 14))
