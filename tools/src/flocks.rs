@@ -82,10 +82,8 @@ impl Hosts {
     /// # Errors
     /// It cannot be written.
     pub fn write(&self, bundle: &Path) -> Result<()> {
-        let (path, new) = (bundle.join(FILE), bundle.join("hosts.json.new"));
-        let written = std::fs::write(&new, serde_json::to_vec_pretty(self)?);
-        written
-            .and_then(|()| std::fs::rename(new, &path))
+        let path = bundle.join(FILE);
+        abi::file::replace(&path, &serde_json::to_vec_pretty(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

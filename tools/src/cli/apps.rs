@@ -253,7 +253,7 @@ pub struct Rm {
     /// App to delete, as [NAMESPACE/]APP, or a Compose or Kubernetes file
     #[arg(required_unless_present = "namespace", conflicts_with = "namespace")]
     pub app: Option<String>,
-    /// Delete all apps, secrets and configs of this namespace
+    /// Delete all apps and secrets of this namespace; configs and volumes are kept
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
     /// Do not ask for confirmation before deleting a namespace

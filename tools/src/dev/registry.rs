@@ -60,10 +60,7 @@ impl DevFlock {
 
     /// Writes `flock.json` atomically.
     pub fn write(&self) -> std::io::Result<()> {
-        let path = run_dir().join("flock.json");
-        let new = run_dir().join("flock.json.new");
-        std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
-        std::fs::rename(new, path)
+        abi::file::replace(&run_dir().join("flock.json"), &serde_json::to_vec_pretty(self)?)
     }
 }
 

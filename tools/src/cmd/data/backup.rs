@@ -237,14 +237,8 @@ fn remove_others<'a>(dir: &Path, images: impl Iterator<Item = &'a ImageRecord>) 
 }
 
 fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
-    let new = path.with_extension("new");
-    let write = || {
-        let mut file = File::create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    abi::file::replace_synced(path, bytes)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// The nodes that hold images.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{IsTerminal as _, Write as _};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
@@ -44,7 +44,8 @@ fn one_each(pods: &mut Vec<Pod>) {
 
 /// Prints logs as their nodes send them.
 pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
-    let since = args.since.as_deref().map(|text| moment(text, now_ms())).transpose()?;
+    let since =
+        args.since.as_deref().map(|text| moment(text, setup::host::wall_ms())).transpose()?;
     let mut pods = context.find_pods(&args.pod).await?;
     if !args.follow || args.pod.contains('.') {
         one_each(&mut pods);
@@ -384,11 +385,6 @@ fn payload(line: &[u8], timestamps: bool) -> Vec<u8> {
     };
     let text = if tag == b"P" { text.strip_suffix(b"\n").unwrap_or(text) } else { text };
     if timestamps { [time, b" ", text].concat() } else { text.to_vec() }
-}
-
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

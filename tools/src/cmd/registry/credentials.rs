@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use fetch::registry::IDENTITY;
 use serde::Deserialize;
 use zeroize::Zeroizing;
@@ -148,28 +149,9 @@ fn run_helper(helper: &str, name: &str) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(format!("{}:{}", answer.username, answer.secret)))
 }
 
-/// Base64, RFC 4648 section 4.
+/// Decodes base64, with or without padding.
 fn decode(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    let (mut bits, mut have) = (0u32, 0);
-    for c in text.trim_end_matches('=').bytes() {
-        let digit = match c {
-            b'A'..=b'Z' => c - b'A',
-            b'a'..=b'z' => c - b'a' + 26,
-            b'0'..=b'9' => c - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(digit);
-        have += 6;
-        if have >= 8 {
-            have -= 8;
-            out.push((bits >> have) as u8);
-            bits &= (1 << have) - 1;
-        }
-    }
-    Some(out)
+    BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
 #[cfg(test)]
