@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::API_PORT;
+use client::routes;
 use client::types::{Nodes, Pod};
 use client::{Endpoint, only};
 use gossip::Trust as _;
@@ -151,7 +152,7 @@ impl Context {
     /// # Errors
     /// The node is unknown or cannot be reached from here.
     pub async fn reach(&self, name: &str) -> Result<Endpoint> {
-        let nodes: Nodes = self.endpoint.get("/v1/nodes").await?;
+        let nodes: Nodes = self.endpoint.get(&routes::nodes()).await?;
         if !nodes.nodes.iter().any(|node| node.name == name) {
             return Err(missing(format!("no node {name} in this flock; see `quelea nodes`")));
         }
@@ -183,7 +184,7 @@ impl Context {
         let (namespace, name) = split_namespace(pod);
         // App names contain no dot, so the part after one is a slot or a node.
         let app = name.split('.').next().unwrap_or(name);
-        let mut pods: Vec<Pod> = self.endpoint.get(&only("/v1/pods", namespace, app)).await?;
+        let mut pods: Vec<Pod> = self.endpoint.get(&only(&routes::pods(), namespace, app)).await?;
         pods.retain(|p| {
             p.namespace == namespace && p.node_alive && (p.name == name || p.app == name)
         });

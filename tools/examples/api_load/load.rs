@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use client::Endpoint;
+use client::routes::{self, Route};
 use client::types::{Event, Status};
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
@@ -23,9 +24,9 @@ const IDLE_LIFETIME: Duration = Duration::from_secs(5);
 const SETTLE: Duration = Duration::from_secs(1);
 /// The interval between the calls of the operator whose latency is measured.
 const OPERATOR_EVERY: Duration = Duration::from_millis(10);
-/// The paths that the callers request in turn.
-const PATHS: [&str; 6] =
-    ["/v1/status", "/v1/nodes", "/v1/apps", "/v1/pods", "/v1/images", "/v1/events"];
+/// The routes that the callers request in turn.
+const ROUTES: [Route; 6] =
+    [Route::Status, Route::Nodes, Route::Apps, Route::Pods, Route::Images, Route::Events];
 
 /// The load on `n1`.
 pub(crate) struct Load {
@@ -135,7 +136,7 @@ impl Load {
             let calls = self.calls / self.connections;
             callers.spawn(async move {
                 for call in 0..calls {
-                    let path = PATHS[(caller + call) % PATHS.len()];
+                    let path = ROUTES[(caller + call) % ROUTES.len()].pattern();
                     node.get::<Value>(path).await?;
                 }
                 anyhow::Ok(())
@@ -155,7 +156,7 @@ impl Load {
         let mut waits = Vec::new();
         while !ended() {
             let began = Instant::now();
-            operator.get::<Value>("/v1/nodes").await?;
+            operator.get::<Value>(&routes::nodes()).await?;
             waits.push(began.elapsed().as_secs_f64() * 1e3);
             tokio::time::sleep(OPERATOR_EVERY).await;
         }
@@ -178,12 +179,13 @@ impl Load {
 
     /// Returns each node's current event cursor.
     fn cursors(&self) -> Result<Vec<u64>> {
-        let events: Vec<Vec<Event>> = self.each(|_| "/v1/events".into())?;
+        let events: Vec<Vec<Event>> = self.each(|_| routes::events())?;
         Ok(events.iter().map(|events| events.last().map_or(0, |e| e.cursor + 1)).collect())
     }
 
     fn suspected(&self, since: &[u64]) -> Result<usize> {
-        let events: Vec<Vec<Event>> = self.each(|n| format!("/v1/events?since={}", since[n]))?;
+        let events: Vec<Vec<Event>> =
+            self.each(|n| format!("{}?since={}", routes::events(), since[n]))?;
         let bad = |e: &&Event| {
             e.about.starts_with("node/") && ["suspect", "dead"].contains(&e.message.as_str())
         };
@@ -191,7 +193,7 @@ impl Load {
     }
 
     fn longest_turn_ms(&self) -> Result<f64> {
-        let all: Vec<Status> = self.each(|_| "/v1/status".into())?;
+        let all: Vec<Status> = self.each(|_| routes::status())?;
         Ok(all.iter().map(|s| s.longest_turn_us).max().unwrap_or(0) as f64 / 1e3)
     }
 }

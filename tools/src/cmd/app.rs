@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use client::routes;
 use client::types::AppDetail;
 use gossip::Record;
 use records::{Key, Submission};
@@ -344,7 +345,7 @@ pub(super) async fn spec(context: &Context, format: Format, args: &cli::Spec) ->
         }
         // Without a bundle nothing can be verified; root on a node trusts its own agent.
         None => {
-            let path = format!("/v1/apps/{namespace}/{app}");
+            let path = routes::app(namespace, app);
             let AppDetail { summary, document, images } = context.endpoint.get(&path).await?;
             SpecView {
                 namespace: summary.namespace,

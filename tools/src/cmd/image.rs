@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
+use client::routes;
 use client::types::{GONE, Image};
 use client::{Body, escape};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -106,7 +107,7 @@ const COLUMNS: &[Column<Image>] = &[
 
 /// `quelea image ls`.
 pub(super) async fn ls(context: &Context, format: Format) -> Result<()> {
-    let images: Vec<Image> = context.endpoint.get("/v1/images").await?;
+    let images: Vec<Image> = context.endpoint.get(&routes::images()).await?;
     output::list(format, &images, COLUMNS, |i| i.reference.clone())
 }
 
@@ -146,7 +147,7 @@ pub(super) async fn remove(
 
 /// Removes one name, or for a digest all names of the image.
 async fn remove_one(context: &Context, name: &str) -> Result<Image> {
-    let all: Vec<Image> = context.endpoint.get("/v1/images").await?;
+    let all: Vec<Image> = context.endpoint.get(&routes::images()).await?;
     let reference = imagefs::reference(name).unwrap_or_else(|_| name.to_owned());
     let by_digest = name.starts_with("sha256:");
     let chosen = |image: &&Image| {
@@ -183,7 +184,7 @@ pub(super) async fn import(
     let layout_name = path.canonicalize().ok();
     let layout_name =
         layout_name.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
-    let mut target = format!("/v1/images?file={}", escape(&layout_name));
+    let mut target = format!("{}?file={}", routes::import_image(), escape(&layout_name));
     if let Some(tag) = tag {
         target.push_str(&format!("&reference={}", escape(tag)));
     }
@@ -247,7 +248,7 @@ pub(super) fn name_record(image: &ImageRecord) -> Vec<u8> {
 /// Deletes the names of images whose last copy was evicted. CI builds would leave tens of
 /// thousands.
 pub(super) async fn remove_evicted_names(context: &Context) -> Result<()> {
-    let images: Vec<Image> = context.endpoint.get("/v1/images").await?;
+    let images: Vec<Image> = context.endpoint.get(&routes::images()).await?;
     for image in images.iter().filter(|image| image.goes == GONE) {
         let key = records::Key::ImageName(&image.reference).to_string();
         let last = context.record(&key).await?;
@@ -258,7 +259,7 @@ pub(super) async fn remove_evicted_names(context: &Context) -> Result<()> {
 
 /// `quelea image inspect`.
 pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Result<()> {
-    let path = format!("/v1/images/resolve?reference={}", escape(name));
+    let path = format!("{}?reference={}", routes::resolve_image(), escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);
     let record =

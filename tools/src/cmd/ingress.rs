@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use client::routes;
 use client::types::{HttpTraffic, IngressRoute, Nodes};
 use records::{IngressSettings, Key};
 use sched::spec::units;
@@ -17,7 +18,6 @@ use crate::context::{Context, split_namespace};
 use crate::exit::missing;
 use crate::output::{self, Column, column, wide};
 
-const ROUTES: &str = "/v1/net/ingress";
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 /// The number of nodes queried in parallel.
 const PARALLEL_MAX: usize = 8;
@@ -70,7 +70,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
             Ok(())
         }
         Ingress::Ca => {
-            let certificate: String = context.endpoint.get(&format!("{ROUTES}/authority")).await?;
+            let certificate: String = context.endpoint.get(&routes::ingress_authority()).await?;
             if format == Format::Json {
                 return output::json(&certificate);
             }
@@ -97,8 +97,8 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
 
 /// All routes, with the state of every node that serves them.
 pub(super) async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
-    let mut routes: Vec<IngressRoute> = context.endpoint.get(ROUTES).await?;
-    let asked = context.endpoint.get::<Nodes>("/v1/nodes").await?.answered_by;
+    let mut routes: Vec<IngressRoute> = context.endpoint.get(&routes::ingress()).await?;
+    let asked = context.endpoint.get::<Nodes>(&routes::nodes()).await?.answered_by;
     let mut nodes: BTreeSet<String> = routes.iter().flat_map(|route| route.nodes.clone()).collect();
     nodes.remove(&asked);
     let mut answers = BTreeMap::from([(asked.clone(), routes.clone())]);
@@ -108,7 +108,7 @@ pub(super) async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
             // Root on a node has no credentials for other nodes.
             let Ok(endpoint) = context.way_to(&asked, &node) else { continue };
             calls.spawn(async move {
-                (node, tokio::time::timeout(NODE_TIMEOUT, endpoint.get(ROUTES)).await)
+                (node, tokio::time::timeout(NODE_TIMEOUT, endpoint.get(&routes::ingress())).await)
             });
         }
         for (node, answer) in calls.join_all().await {
@@ -183,7 +183,7 @@ pub(super) async fn report(context: &Context, app: &str) {
 }
 
 async fn renew(context: &Context, format: Format, host: &str) -> Result<()> {
-    let routes: Vec<IngressRoute> = context.endpoint.get(ROUTES).await?;
+    let routes: Vec<IngressRoute> = context.endpoint.get(&routes::ingress()).await?;
     if !routes.iter().any(|route| route.host == host && route.tls == "acme") {
         return Err(missing(format!("no app publishes {host} with ACME; see `quelea ingress ls`")));
     }

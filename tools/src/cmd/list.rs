@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use client::only;
+use client::routes;
 use client::types::{App, Event, Node, Nodes, Pod, PublishedPort, Status, Why};
 use serde::Serialize;
 
@@ -58,7 +59,7 @@ const NODE_COLUMNS: &[Column<Node>] = &[
 
 /// `quelea nodes`.
 pub(super) async fn nodes(context: &Context, format: Format) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     if format == Format::Json {
         return output::json(&nodes);
     }
@@ -116,8 +117,8 @@ pub(super) async fn ps(
         Some((namespace, name)) => only(path, namespace, name),
         None => path.to_owned(),
     };
-    let mut apps: Vec<App> = context.endpoint.get(&path("/v1/apps")).await?;
-    let mut pods: Vec<Pod> = context.endpoint.get(&path("/v1/pods")).await?;
+    let mut apps: Vec<App> = context.endpoint.get(&path(&routes::apps())).await?;
+    let mut pods: Vec<Pod> = context.endpoint.get(&path(&routes::pods())).await?;
     if let Some(wanted) = app {
         let (namespace, name) = split_namespace(wanted);
         apps.retain(|a| a.namespace == namespace && a.app == name);
@@ -181,7 +182,7 @@ fn show(format: Format, apps: Vec<App>, pods: Vec<Pod>) -> Result<()> {
 /// `quelea why`.
 pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<()> {
     let (namespace, name) = split_namespace(app);
-    let path = format!("/v1/apps/{namespace}/{name}/why");
+    let path = routes::why(namespace, name);
     let mut why: Why = context.endpoint.get(&path).await?;
     // Only the coordinator knows what it tried; other nodes know only what it published.
     if let Ok(endpoint) = context.reach(&why.coordinator).await
@@ -210,7 +211,7 @@ pub(super) async fn events(context: &Context, format: Format, follow: bool) -> R
     let mut since = 0;
     loop {
         let requested = std::time::Instant::now();
-        let path = format!("/v1/events?since={since}&wait={follow}");
+        let path = format!("{}?since={since}&wait={follow}", routes::events());
         let events: Vec<Event> = context.endpoint.get(&path).await?;
         if follow || format == Format::Json {
             for event in &events {
@@ -241,7 +242,7 @@ pub(super) async fn events(context: &Context, format: Format, follow: bool) -> R
 
 /// `quelea status`.
 pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
-    let status: Status = context.endpoint.get("/v1/status").await?;
+    let status: Status = context.endpoint.get(&routes::status()).await?;
     match format {
         Format::Json => return output::json(&status),
         Format::Name => {

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use client::escape;
+use client::routes;
 use client::types::{Flow, Lookup, NetPeer, Trace};
 
 use crate::cli::{Format, Net};
@@ -31,20 +32,19 @@ const FLOWS: &[Column<Flow>] = &[
 pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Result<()> {
     match action {
         Net::Peers => {
-            let peers: Vec<NetPeer> = context.endpoint.get("/v1/net/peers").await?;
+            let peers: Vec<NetPeer> = context.endpoint.get(&routes::net_peers()).await?;
             output::list(format, &peers, PEERS, |peer| peer.node.clone())
         }
         Net::Flows => {
-            let flows: Vec<Flow> = context.endpoint.get("/v1/net/flows").await?;
+            let flows: Vec<Flow> = context.endpoint.get(&routes::net_flows()).await?;
             output::list(format, &flows, FLOWS, |flow| flow.client.clone())
         }
         Net::Lookup { pod, name } => {
             let (endpoint, pod) = context.find_pod(pod).await?;
             let found: Lookup = endpoint
                 .get(&format!(
-                    "/v1/pods/{}/{}/lookup?name={}",
-                    pod.namespace,
-                    pod.name,
+                    "{}?name={}",
+                    routes::lookup(&pod.namespace, &pod.name),
                     escape(name)
                 ))
                 .await?;
@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Resu
             Ok(())
         }
         Net::Trace { from, to } => {
-            let path = format!("/v1/net/trace?from={}&to={}", escape(from), escape(to));
+            let path = format!("{}?from={}&to={}", routes::net_trace(), escape(from), escape(to));
             let trace: Trace = context.endpoint.get(&path).await?;
             if format == Format::Json {
                 return output::json(&trace);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::full;
+use client::routes;
 use client::types::{Adopt, AdoptAnswer, Console, Node, Nodes, Pod, PowerOrder, Why, Wish};
 use hyper::Method;
 use identity::handed::files_of;
@@ -45,7 +46,7 @@ fn in_maintenance(node: &Node) -> bool {
 
 /// Returns a node as the connected node sees it.
 pub(super) async fn look(context: &Context, name: &str) -> Result<Node> {
-    Ok(context.endpoint.get(&format!("/v1/nodes/{name}")).await?)
+    Ok(context.endpoint.get(&routes::node(name)).await?)
 }
 
 /// Waits until `condition` holds for a node. Returns `None` on timeout.
@@ -138,7 +139,7 @@ pub(super) fn print_result(
 
 async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Wish> {
     let wish = Wish { wish: wish.into() };
-    call(context, name, Method::PUT, "/v1/node/wish", &wish).await
+    call(context, name, Method::PUT, &routes::availability(), &wish).await
 }
 
 /// `quelea cordon`, `quelea uncordon`.
@@ -179,7 +180,7 @@ pub(super) async fn drained(context: &Context, target: &str, timeout_s: u64) -> 
             reported_why = true;
             let apps: BTreeSet<_> = left.iter().map(|p| (&p.namespace, &p.app)).collect();
             for (namespace, app) in apps {
-                let path = format!("/v1/apps/{namespace}/{app}/why");
+                let path = routes::why(namespace, app);
                 let why: Why = context.endpoint.get(&path).await?;
                 eprintln!("{}", why.text.trim_end());
             }
@@ -198,7 +199,7 @@ pub(super) async fn drained(context: &Context, target: &str, timeout_s: u64) -> 
 
 /// Returns the pods on a node that a drain must move: all except daemons.
 async fn left_on(context: &Context, name: &str) -> Result<Vec<Pod>> {
-    let pods: Vec<Pod> = context.endpoint.get("/v1/pods").await?;
+    let pods: Vec<Pod> = context.endpoint.get(&routes::pods()).await?;
     let daemon = |p: &Pod| p.name == format!("{}.{}", p.app, p.node);
     let stays = |p: &Pod| daemon(p) || p.over || p.state == "failed";
     Ok(pods.into_iter().filter(|p| p.node == name && !stays(p)).collect())
@@ -214,7 +215,7 @@ pub(super) async fn end(
     let before = look(context, &args.target).await?;
     let order = PowerOrder { power: power.into() };
     let answer: PowerOrder =
-        call(context, &args.target, Method::POST, "/v1/node/power", &order).await?;
+        call(context, &args.target, Method::POST, &routes::power(), &order).await?;
     let reboot = power == "reboot";
     if !args.wait {
         let message = if reboot { "will drain and reboot" } else { "will drain and power off" };
@@ -244,7 +245,7 @@ pub(super) async fn end(
 /// `quelea console`.
 pub(super) async fn console(context: &Context, format: Format, name: &str) -> Result<()> {
     let endpoint = context.reach(name).await?;
-    let console: Console = endpoint.get("/v1/node/console").await?;
+    let console: Console = endpoint.get(&routes::console()).await?;
     if format == Format::Json {
         return output::json(&console);
     }
@@ -255,7 +256,7 @@ pub(super) async fn console(context: &Context, format: Format, name: &str) -> Re
 /// `quelea retry`.
 pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Result<()> {
     let nothing = BTreeMap::<String, String>::new();
-    let answer: Wish = call(context, name, Method::POST, "/v1/node/retry", &nothing).await?;
+    let answer: Wish = call(context, name, Method::POST, &routes::retry(), &nothing).await?;
     print_result(format, name, "is restarting its agent", &answer)
 }
 
@@ -264,7 +265,7 @@ pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Res
     if !identity::name_is_valid(name) {
         bail!("no node is named {name:?}: names consist of a-z, 0-9 and `-`; see `quelea nodes`");
     }
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let Some(node) = nodes.nodes.iter().find(|node| node.name == name) else {
         if context.bundle()?.nodes()?.iter().any(|issued| issued == name) {
             revoke(context, name).await?;
@@ -364,14 +365,14 @@ pub(super) fn is_free(nodes: &Nodes, name: &str) -> Result<()> {
 /// `quelea adopt NODE`.
 pub(super) async fn adopt(context: &Context, format: Format, args: &cli::Adopt) -> Result<()> {
     let labels = labels(&args.labels)?;
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     if args.name != args.target {
         is_free(&nodes, &args.name)?;
     }
     let files = issue(&context.bundle()?, &args.name)?;
     let given = Adopt { name: args.name.clone(), labels, join: Vec::new(), files };
     let answer: AdoptAnswer =
-        call(context, &args.target, Method::POST, "/v1/node/adopt", &given).await?;
+        call(context, &args.target, Method::POST, &routes::adopt(), &given).await?;
     let timeout = Duration::from_secs(args.timeout);
     // A node's record arrives shortly after its membership.
     let up = |n: &Node| n.state == "alive" && !n.version.is_empty() && !in_maintenance(n);

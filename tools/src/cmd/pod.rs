@@ -6,6 +6,7 @@ pub(super) mod logs;
 
 use anyhow::{Result, bail};
 use client::only;
+use client::routes;
 use client::types::{Container, Pod, PodDetail};
 use serde::Serialize;
 
@@ -32,7 +33,7 @@ struct Replica {
 pub(super) async fn show(context: &Context, format: Format, target: &str) -> Result<()> {
     let (namespace, name) = split_namespace(target);
     let app = name.split('.').next().unwrap_or(name);
-    let mut pods: Vec<Pod> = context.endpoint.get(&only("/v1/pods", namespace, app)).await?;
+    let mut pods: Vec<Pod> = context.endpoint.get(&only(&routes::pods(), namespace, app)).await?;
     pods.retain(|p| p.namespace == namespace && p.name == name);
     pods.sort_by_cached_key(staying_first);
     let Some(pod) = pods.into_iter().next() else {
@@ -47,7 +48,7 @@ pub(super) async fn show(context: &Context, format: Format, target: &str) -> Res
             pod.app
         );
     }
-    let path = format!("/v1/pods/{namespace}/{name}");
+    let path = routes::pod(namespace, name);
     let detail: PodDetail = context.reach(&pod.node).await?.get(&path).await?;
     let replica = Replica { pod, containers: detail.containers };
     match format {

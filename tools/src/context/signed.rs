@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Endpoint;
+use client::routes;
 use client::types::{Nodes, Records, SubmitResponse};
 use gossip::{Record, Trust as _};
 use hyper::Method;
@@ -84,7 +85,8 @@ impl Context {
         let (mut records, mut partial) = (Vec::<Record>::new(), false);
         loop {
             let after = records.last().map(|last| last.key.to_string()).unwrap_or_default();
-            let path = format!("/v1/records?prefix={}&after={}", escape(prefix), escape(&after));
+            let path =
+                format!("{}?prefix={}&after={}", routes::records(), escape(prefix), escape(&after));
             let answer: Records = self.endpoint.get(&path).await?;
             partial |= answer.partial;
             let more = self.decode(&answer)?;
@@ -143,7 +145,7 @@ impl Context {
     /// Submits a value to a second node too. The flock may hold the only copy, and the first node
     /// could be lost before it has gossiped it.
     async fn copy(&self, records: &[Record]) {
-        let Ok(nodes) = self.endpoint.get::<Nodes>("/v1/nodes").await else { return };
+        let Ok(nodes) = self.endpoint.get::<Nodes>(&routes::nodes()).await else { return };
         let live =
             |node: &&client::types::Node| node.state == "alive" && node.name != nodes.answered_by;
         let others: Vec<_> = nodes.nodes.iter().filter(live).take(COPIES_TRIED_MAX).collect();
@@ -167,7 +169,7 @@ impl Context {
 async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse> {
     let (mut node, mut accepted) = (endpoint.kept(), None);
     for record in records {
-        accepted = Some(node.json(Method::POST, "/v1/records", record.encode().into()).await?);
+        accepted = Some(node.json(Method::POST, &routes::submit(), record.encode().into()).await?);
     }
     accepted.context("there is nothing to submit")
 }

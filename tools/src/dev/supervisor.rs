@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::Endpoint;
+use client::routes;
 use client::types::{Nodes, Status};
 use identity::FlockInfo;
 use nix::fcntl::{Flock, FlockArg};
@@ -482,14 +483,14 @@ fn log_tail(name: &str) -> String {
 async fn is_up(node: &DevNode, expected: usize) -> Result<(), String> {
     let endpoint = Endpoint::Unix(node.socket());
     let status: Status =
-        endpoint.get("/v1/status").await.map_err(|_| "its API is not up yet".to_owned())?;
+        endpoint.get(&routes::status()).await.map_err(|_| "its API is not up yet".to_owned())?;
     if usize::try_from(status.alive).unwrap_or(0) < expected {
         return Err(format!("sees {} of {expected} nodes", status.alive));
     }
     if !status.network_ready {
         return Err("has no pod addresses yet".into());
     }
-    let nodes: Nodes = endpoint.get("/v1/nodes").await.map_err(|error| error.to_string())?;
+    let nodes: Nodes = endpoint.get(&routes::nodes()).await.map_err(|error| error.to_string())?;
     match nodes.nodes.iter().find(|node| node.prefix.is_empty()) {
         Some(node) => Err(format!("does not know the addresses of {} yet", node.name)),
         None => Ok(()),

@@ -1,6 +1,7 @@
 //! `quelea history`: the changes to an app and the result of each.
 
 use anyhow::{Result, bail};
+use client::routes;
 use client::types::{App, Records};
 use gossip::{Record, Trust};
 use records::Submission;
@@ -45,7 +46,7 @@ fn read(record: &Record) -> Option<Submission> {
 
 /// Returns the versions in the connected node's history, oldest first.
 async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
-    let path = format!("/v1/apps/{namespace}/{app}/history");
+    let path = routes::app_history(namespace, app);
     context.decode(&context.endpoint.get::<Records>(&path).await?)
 }
 

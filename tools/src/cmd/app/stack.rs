@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use client::routes;
 use client::types::App;
 use gossip::Record;
 use records::Key;
@@ -42,7 +43,7 @@ const COLUMNS: &[Column<Stack>] = &[
 
 pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
     let mut stacks: BTreeMap<String, Stack> = BTreeMap::new();
-    for app in context.endpoint.get::<Vec<App>>("/v1/apps").await? {
+    for app in context.endpoint.get::<Vec<App>>(&routes::apps()).await? {
         let stack = stacks.entry(app.namespace.clone()).or_default();
         if matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed" {
             stack.ready += app.ready;
@@ -56,7 +57,7 @@ pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
 }
 
 pub(crate) async fn exists(context: &Context, name: &str) -> bool {
-    let apps = context.endpoint.get::<Vec<App>>("/v1/apps").await;
+    let apps = context.endpoint.get::<Vec<App>>(&routes::apps()).await;
     apps.is_ok_and(|apps| apps.iter().any(|app| app.namespace == name))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use client::routes;
 use client::types::{App, News, Pod};
 use client::{Endpoint, Watch, escape};
 use identity::Error;
@@ -98,8 +99,8 @@ impl AppWatcher {
     async fn poll(&mut self) -> Result<()> {
         tokio::time::sleep(RETRY_INTERVAL).await;
         let mut node = self.endpoint.kept();
-        let apps: Vec<App> = node.get(&format!("/v1/apps{}", self.query)).await?;
-        let pods: Vec<Pod> = node.get(&format!("/v1/pods{}", self.query)).await?;
+        let apps: Vec<App> = node.get(&(routes::apps() + &self.query)).await?;
+        let pods: Vec<Pod> = node.get(&(routes::pods() + &self.query)).await?;
         self.apps.clear();
         for app in apps {
             let key = (app.namespace.clone(), app.app.clone());

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use client::paths;
+use client::routes;
 use client::types::{App, Image, Nodes};
 use client::{Endpoint, empty};
 use gossip::{Record, Trust as _};
@@ -195,7 +196,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
 
 /// The lines of [`COMPLETED`].
 async fn completed(context: &Context) -> Result<String> {
-    let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
+    let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
     let completed = apps.iter().filter(|app| app.phase == "completed" && !app.stopped);
     let line = |app: &App| format!("{} {}\n", Key::App(&app.namespace, &app.app), app.rev);
     Ok(completed.map(line).collect())
@@ -251,11 +252,11 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     async fn new(context: &'a Context) -> Result<Self> {
-        let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
         let live =
             nodes.nodes.into_iter().filter(|n| matches!(n.state.as_str(), "alive" | "suspect"));
         let live = live.map(|node| node.name).collect();
-        let images = context.endpoint.get("/v1/images").await?;
+        let images = context.endpoint.get(&routes::images()).await?;
         Ok(Self { context, asked: nodes.answered_by, live, images })
     }
 

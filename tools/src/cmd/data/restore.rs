@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::full;
+use client::routes;
 use client::types::{App, RestoreResponse};
 use gossip::Record;
 use hyper::Method;
@@ -199,8 +200,8 @@ pub(crate) async fn send_missing(
     let mut sent = 0;
     for _ in 0..ROUNDS_MAX {
         let record = full(image.encode());
-        let path = "/v1/images/restore";
-        let answer: RestoreResponse = context.endpoint.json(Method::POST, path, record).await?;
+        let path = routes::restore_image();
+        let answer: RestoreResponse = context.endpoint.json(Method::POST, &path, record).await?;
         if answer.missing.is_empty() {
             return Ok(sent);
         }
@@ -235,7 +236,7 @@ fn is_up(app: &App, late: bool) -> bool {
 async fn all_ready(context: &Context, timeout: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
-        let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
+        let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
         let late = start.elapsed() > COUNTED_AFTER;
         let name = |app: &App| format!("{}/{}", app.namespace, app.app);
         let waiting: Vec<String> = apps

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, bail};
+use client::routes;
 use client::types::{CopyFiles, FilesOf, MoveFiles, Nodes, Pod, RestoreFiles, Volume};
 use client::{escape, only};
 use hyper::Method;
@@ -80,8 +81,9 @@ impl<'a> Slot<'a> {
         Ok(Self { namespace, app, slot })
     }
 
-    fn path(&self) -> String {
-        format!("/v1/volumes/{}/{}/{}", escape(self.namespace), escape(self.app), self.slot)
+    /// Returns the path of one of the volume routes for this replica.
+    fn path(&self, route: fn(String, String, u32) -> String) -> String {
+        route(escape(self.namespace), escape(self.app), self.slot)
     }
 
     fn owns(&self, volume: &Volume) -> bool {
@@ -97,7 +99,7 @@ impl<'a> Slot<'a> {
     ) -> Result<RestoreFiles> {
         let endpoint = context.reach(from).await?;
         let answer: RestoreFiles =
-            endpoint.post(&format!("{}/restore", self.path()), wanted).await?;
+            endpoint.post(&self.path(routes::restore_volume), wanted).await?;
         self.choose(context, answer.epoch, from).await?;
         Ok(answer)
     }
@@ -147,7 +149,7 @@ pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction
         }
         VolumeAction::Abandon { name } => {
             let slot = Slot::parse(name)?;
-            let files: FilesOf = context.endpoint.get(&slot.path()).await?;
+            let files: FilesOf = context.endpoint.get(&slot.path(routes::volume)).await?;
             if newest(context, slot.namespace, slot.app).await?.is_none() {
                 return Err(missing(format!(
                     "no app {}/{} in this flock: no replica waits for these volumes",
@@ -198,7 +200,7 @@ pub(crate) async fn copies_for(context: &Context, why: &str) -> Vec<String> {
         return Vec::new();
     }
     // An operator who may not list volumes still gets the rest of the explanation.
-    let Ok(mut nodes) = context.endpoint.get::<Nodes>("/v1/nodes").await else {
+    let Ok(mut nodes) = context.endpoint.get::<Nodes>(&routes::nodes()).await else {
         return Vec::new();
     };
     // Each dead node would take seconds.
@@ -219,7 +221,7 @@ fn restore_hints(why: &str, found: &[Volume]) -> Vec<String> {
 
 /// Returns the volumes of all nodes, and the nodes that did not answer.
 async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     Ok(volumes_on(context, &nodes).await)
 }
 
@@ -228,7 +230,7 @@ async fn volumes_on(context: &Context, nodes: &Nodes) -> (Vec<Volume>, Vec<Strin
     for node in &nodes.nodes {
         let response = async {
             let endpoint = context.way_to(&nodes.answered_by, &node.name)?;
-            anyhow::Ok(endpoint.get::<Vec<Volume>>("/v1/volumes").await?)
+            anyhow::Ok(endpoint.get::<Vec<Volume>>(&routes::volumes()).await?)
         };
         match response.await {
             Ok(volumes) => found.extend(volumes),
@@ -261,7 +263,7 @@ async fn move_files(
     let from = live.max_by_key(|v| v.epoch).map(|v| v.node.clone());
     let from = from.ok_or_else(|| no_files(target, &unreachable))?;
     let endpoint = context.reach(&from).await?;
-    let path = format!("{}/move", slot.path());
+    let path = slot.path(routes::move_volume);
     let answer: MoveFiles = endpoint.post(&path, &MoveFiles { to }).await?;
     let to = answer.to.clone().unwrap_or_default();
     if detach {
@@ -269,7 +271,7 @@ async fn move_files(
     }
     let mut note = String::new();
     loop {
-        let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+        let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
         let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
         match own {
             Some(own) if !own.fault.is_empty() => {
@@ -287,7 +289,7 @@ async fn move_files(
     }
     let mut node = context.endpoint.kept();
     loop {
-        let pods: Vec<Pod> = node.get(&only("/v1/pods", slot.namespace, slot.app)).await?;
+        let pods: Vec<Pod> = node.get(&only(&routes::pods(), slot.namespace, slot.app)).await?;
         let name = format!("{}.{}", slot.app, slot.slot);
         if pods.iter().any(|pod| pod.name == name && pod.node == to && pod.ready) {
             return print_result(format, target, &format!("is on {to}"), &answer);
@@ -329,9 +331,9 @@ async fn copy(
         )));
     }
     let endpoint = context.reach(&from.node).await?;
-    endpoint.post::<()>(&format!("{}/copy", slot.path()), wanted).await?;
+    endpoint.post::<()>(&slot.path(routes::copy_volume), wanted).await?;
     loop {
-        let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+        let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
         let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
         match own {
             Some(own) if !own.fault.is_empty() => bail!("{target} was not copied: {}", own.fault),
@@ -358,7 +360,7 @@ async fn restore(
 ) -> Result<()> {
     let slot = Slot::parse(target)?;
     let endpoint = context.reach(from).await?;
-    let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await?;
+    let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
     let mut own: Vec<Volume> = volumes.into_iter().filter(|v| slot.owns(v)).collect();
     own.retain(|v| kept.is_none() || v.kept == kept);
     own.sort_by_key(|v| v.written_ms);
@@ -401,7 +403,7 @@ async fn remove(context: &Context, format: Format, target: &str, now: bool) -> R
     for volume in &targets {
         let endpoint = context.reach(&volume.node).await?;
         let slot = Slot { namespace, app, slot: volume.slot };
-        let path = format!("{}?now={now}", slot.path());
+        let path = format!("{}?now={now}", slot.path(routes::delete_volume));
         endpoint.json::<()>(Method::DELETE, &path, client::empty()).await?;
         let message = match now {
             true => format!("has no volumes on {} any more", volume.node),
@@ -424,7 +426,7 @@ fn one_per_node<'a>(found: impl Iterator<Item = &'a Volume>) -> Vec<&'a Volume> 
 /// Makes the slots whose only volumes are on a revoked node wait for an operator's decision,
 /// instead of starting empty.
 pub(crate) async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
-    let response = context.endpoint.get(&format!("/v1/nodes/{}/files", escape(node))).await;
+    let response = context.endpoint.get(&routes::node_volumes(escape(node))).await;
     let only: Vec<FilesOf> = match response {
         // An older node lacks this route.
         Err(identity::Error::Refused { status: 404, .. }) => return Ok(()),

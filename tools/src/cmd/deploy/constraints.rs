@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use client::routes;
 use client::types::{Node, Nodes};
 use sched::Spec;
 use sched::spec::expr::Op;
@@ -51,7 +52,7 @@ pub(crate) async fn warn_unmet(context: &Context, specs: &[&Spec]) -> Result<()>
     }
     if specs.iter().any(|spec| node_constraints(spec).next().is_some() || !levels(spec).is_empty())
     {
-        let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
         warnings.extend(specs.iter().flat_map(|spec| unmet_by_nodes(spec, &nodes.nodes)));
     }
     warnings.iter().for_each(|unmet| eprintln!("{unmet}"));

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use client::full;
+use client::routes;
 use hyper::Method;
 use records::Submission;
 use sched::Plan;
@@ -83,7 +84,7 @@ async fn of(context: &Context, args: &Apps, source: Source) -> Result<View> {
     let submission = resolve(context, args, document, &spec).await?;
     let now = newest(context, &spec.namespace, &spec.app).await?;
     let plan: Plan =
-        context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await?;
+        context.endpoint.json(Method::POST, &routes::plan(), full(submission.to_body()?)).await?;
     let same = |now: &Submission| {
         now.document == submission.document && now.digests() == submission.digests()
     };

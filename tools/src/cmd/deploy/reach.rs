@@ -1,6 +1,7 @@
 //! The last lines of `quelea run`: how to reach the app.
 
 use client::Endpoint;
+use client::routes;
 use client::types::{Node, Nodes, Why};
 use sched::Spec;
 use sched::spec::{Check, Publish};
@@ -16,8 +17,8 @@ const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 /// Prints the addresses of a running app; nothing if the node does not answer.
 pub(super) async fn print(context: &Context, spec: &Spec) {
     let name = format!("{}/{}", spec.namespace, spec.app);
-    let nodes = context.endpoint.get::<Nodes>("/v1/nodes").await;
-    let why = context.endpoint.get::<Why>(&format!("/v1/apps/{name}/why")).await;
+    let nodes = context.endpoint.get::<Nodes>(&routes::nodes()).await;
+    let why = context.endpoint.get::<Why>(&routes::why(&spec.namespace, &spec.app)).await;
     let (Ok(nodes), Ok(why)) = (nodes, why) else { return };
     let of_dev = || registry::read().is_some_and(|dev| dev.node(&nodes.answered_by).is_some());
     let dev = matches!(context.endpoint, Endpoint::Unix(_)) && of_dev();

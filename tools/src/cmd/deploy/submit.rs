@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use client::routes;
 use client::types::App;
 use client::{PersistentClient, only};
 use gossip::Record;
@@ -121,7 +122,7 @@ pub(crate) async fn current(
     namespace: &str,
     app: &str,
 ) -> Result<Option<App>> {
-    let apps: Vec<App> = node.get(&only("/v1/apps", namespace, app)).await?;
+    let apps: Vec<App> = node.get(&only(&routes::apps(), namespace, app)).await?;
     Ok(apps.into_iter().find(|a| a.namespace == namespace && a.app == app))
 }
 
@@ -221,10 +222,10 @@ pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<
 /// Picks a service address that no other app has, as far as the connected node knows.
 async fn address(context: &Context, namespace: &str, app: &str) -> Result<String> {
     let range = context.bundle()?.info.pods()?;
-    let taken: Vec<String> = match context.endpoint.get("/v1/addresses").await {
+    let taken: Vec<String> = match context.endpoint.get(&routes::addresses()).await {
         // An older node lacks this route, but lists all apps.
         Err(identity::Error::Refused { status: 404, .. }) => {
-            let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
+            let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
             apps.into_iter().map(|app| app.address).collect()
         }
         taken => taken?,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use client::full;
+use client::routes;
 use gossip::Record;
 use hyper::Method;
 use identity::Error;
@@ -145,7 +146,7 @@ async fn check(
     let Source { document, spec, is_stale, .. } = source;
     let submission = resolve(context, &args.apps, document, &spec).await?;
     let planned =
-        context.endpoint.json(Method::POST, "/v1/plan", full(submission.to_body()?)).await;
+        context.endpoint.json(Method::POST, &routes::plan(), full(submission.to_body()?)).await;
     match planned {
         Ok(sched::Plan { conflicts, .. }) => {
             if let Some((_, reason)) = conflicts.iter().find(|(app, _)| !apps.contains(app)) {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client::printable::printable;
+use client::routes;
 use client::types::{App, Container, Pod, PodDetail, Why};
 use gossip::Record;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -126,7 +127,8 @@ impl Wait<'_> {
         if !late && !is_stuck {
             return Ok(None);
         }
-        let path = format!("/v1/apps/{}/why", self.name);
+        let (namespace, app) = split_namespace(&self.name);
+        let path = routes::why(namespace, app);
         let why: Why = self.context.endpoint.get(&path).await.unwrap_or_default();
         let why = why.text.trim_end();
         if late {
@@ -270,7 +272,7 @@ async fn ended(context: &Context, pods: &[Pod]) -> BTreeMap<String, Container> {
     let mut ended = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.state == "exited") {
         let Ok(endpoint) = context.reach(&pod.node).await else { continue };
-        let path = format!("/v1/pods/{}/{}", pod.namespace, pod.name);
+        let path = routes::pod(&pod.namespace, &pod.name);
         let Ok(detail) = endpoint.get::<PodDetail>(&path).await else { continue };
         if let ([container], true) = (detail.containers.as_slice(), detail.claim == pod.claim) {
             ended.insert(pod.claim.clone(), container.clone());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use client::routes;
 use client::types::{Change, Nodes};
 
 use crate::cli::Format;
@@ -70,11 +71,11 @@ async fn new_lines(
     seen: &mut BTreeMap<String, u64>,
     warn: bool,
 ) -> Result<Vec<Change>> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let mut all = Vec::new();
     for node in &nodes.nodes {
         let after = seen.get(&node.name).copied().unwrap_or(0);
-        let path = format!("/v1/audit?after={after}");
+        let path = format!("{}?after={after}", routes::audit_log());
         let changes = match context.way_to(&nodes.answered_by, &node.name) {
             Ok(endpoint) if matches!(node.state.as_str(), "alive" | "suspect") => {
                 endpoint.get::<Vec<Change>>(&path).await.map_err(anyhow::Error::from)

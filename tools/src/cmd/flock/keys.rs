@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use client::routes;
 use client::types::Nodes;
 use identity::rotation::{FILE, NEXT_FILE, Ring, Rotation, Stand};
 
@@ -32,7 +33,7 @@ const COLUMNS: &[Column<Stand>] = &[
 pub(crate) async fn list(context: &Context, format: Format) -> Result<()> {
     let mut stands = Vec::new();
     for node in flock(context).await?.live {
-        stands.push(context.reach(&node).await?.get::<Stand>("/v1/keys").await?);
+        stands.push(context.reach(&node).await?.get::<Stand>(&routes::keys()).await?);
     }
     output::list(format, &stands, COLUMNS, |s| s.node.clone())
 }
@@ -73,7 +74,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     // In a resumed rotation, some nodes may have finished already.
     let last = unfinished.as_ref().map_or(keys.stand("").epoch, |next| next.stand("").epoch - 1);
     for node in recipients(context, &out, &issued()?).await? {
-        let stand: Stand = context.reach(&node).await?.get("/v1/keys").await?;
+        let stand: Stand = context.reach(&node).await?.get(&routes::keys()).await?;
         if stand.epoch != last && (unfinished.is_none() || stand.epoch != last + 1) {
             bail!(
                 "{node} has finished {} rotations and {} {last}: {node} missed one, or this is not the flock's newest bundle",
@@ -115,7 +116,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         }
         for (name, step) in due {
             let endpoint = context.reach(&name).await?;
-            endpoint.post::<Stand>("/v1/keys", &step).await.with_context(|| {
+            endpoint.post::<Stand>(&routes::rotate_keys(), &step).await.with_context(|| {
                 format!("{name} did not accept the rotation step; run `quelea keys rotate` again to continue")
             })?;
             rotation.told(&name);
@@ -156,7 +157,7 @@ struct Members {
 }
 
 async fn flock(context: &Context) -> Result<Members> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let is_live = |state: &str| matches!(state, "alive" | "suspect");
     let (live, gone) = nodes.nodes.into_iter().partition::<Vec<_>, _>(|n| is_live(&n.state));
     let names = |nodes: Vec<client::types::Node>| nodes.into_iter().map(|n| n.name).collect();

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::paths;
+use client::routes;
 use client::types::{Image, VerifyResponse};
 use client::{Endpoint, empty, escape};
 use http_body_util::BodyExt as _;
@@ -26,7 +27,7 @@ const BLOCK: usize = 512;
 
 /// Returns an image's record and the nodes that store it.
 pub(crate) async fn find(context: &Context, name: &str) -> Result<(ImageRecord, Vec<String>)> {
-    let path = format!("/v1/images/resolve?reference={}", escape(name));
+    let path = format!("{}?reference={}", routes::resolve_image(), escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);
     let record =
@@ -39,7 +40,7 @@ pub(crate) async fn find(context: &Context, name: &str) -> Result<(ImageRecord, 
 /// `quelea image verify`.
 pub(crate) async fn verify(context: &Context, format: Format, name: &str) -> Result<ExitCode> {
     let (record, nodes) = find(context, name).await?;
-    let path = format!("/v1/images/verify?reference={}", escape(name));
+    let path = format!("{}?reference={}", routes::verify_image(), escape(name));
     let (mut all, mut code) = (Vec::new(), ExitCode::SUCCESS);
     for node in &nodes {
         let endpoint = context.reach(node).await?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
 use client::escape;
+use client::routes;
 use client::types::{Image, Nodes};
 use fetch::registry::Client;
 use imagefs::ImageRecord;
@@ -92,7 +93,7 @@ impl<'a> Resolver<'a> {
 /// Returns the architectures of the nodes that match `require`. Falls back to all nodes, and then
 /// to this machine.
 pub(crate) async fn architectures(context: &Context, require: &[Expr]) -> BTreeSet<String> {
-    let nodes = context.endpoint.get::<Nodes>("/v1/nodes").await;
+    let nodes = context.endpoint.get::<Nodes>(&routes::nodes()).await;
     let nodes = nodes.map(|known| known.nodes).unwrap_or_default();
     let of = |require: &[Expr]| -> BTreeSet<String> {
         let fitting = nodes.iter().filter(|node| require.iter().all(|r| r.holds(&node.labels)));
@@ -111,7 +112,7 @@ pub(crate) async fn architectures(context: &Context, require: &[Expr]) -> BTreeS
 /// Looks an image up on the connected node. Only a reference by digest is accepted, because every
 /// fetch verifies that.
 async fn from_node(context: &Context, reference: &str, name: &str) -> Result<Vec<u8>> {
-    let path = format!("/v1/images/resolve?reference={}", escape(reference));
+    let path = format!("{}?reference={}", routes::resolve_image(), escape(reference));
     let image: Image = context.endpoint.get(&path).await?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
     let digest = imagefs::ImageRecord::decode(&bytes)?.manifest_digest.to_string();

@@ -15,6 +15,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use clap::Args;
 use client::history::{Range, Series};
+use client::routes::{self, Route};
 use imagefs::Digest;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -88,7 +89,7 @@ fn token(role: &str) -> Result<String> {
 }
 
 pub(crate) async fn run(context: Context, global: Global, args: &Dashboard) -> Result<()> {
-    context.endpoint.get::<Value>("/v1/status").await?;
+    context.endpoint.get::<Value>(&routes::status()).await?;
     let listener = tokio::net::TcpListener::bind(args.listen).await.with_context(|| {
         format!("cannot listen on {}; choose another address with --listen", args.listen)
     })?;
@@ -114,10 +115,8 @@ pub(crate) async fn run(context: Context, global: Global, args: &Dashboard) -> R
         .route("/history", get(history))
         .route("/ingress", get(ingress))
         .route("/command", post(command));
-    for path in
-        ["/v1/status", "/v1/nodes", "/v1/watch", "/v1/events", "/v1/apps/{namespace}/{app}/why"]
-    {
-        router = router.route(path, get(proxy));
+    for route in [Route::Status, Route::Nodes, Route::Watch, Route::Events, Route::Why] {
+        router = router.route(route.pattern(), get(proxy));
     }
     router = router.layer(middleware::from_fn_with_state(server.clone(), authorize));
     for (path, kind, text) in ASSETS {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use client::Endpoint;
 use client::printable::printable;
+use client::routes;
 use client::types::{NodeUsage, Nodes, PodUsage, Stall, Traffic, Usage};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -188,7 +189,7 @@ async fn readings(
     context: &Context,
     args: &cli::Top,
 ) -> Result<(Readings, BTreeMap<String, String>)> {
-    let flock: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let flock: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let mut names: Vec<String> = Vec::new();
     for node in flock.nodes {
         let wanted = args.on.is_empty() || args.on.contains(&node.name);
@@ -224,7 +225,8 @@ async fn readings(
 }
 
 async fn read(endpoint: Endpoint, name: String) -> (String, Result<Usage, String>) {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, endpoint.get::<Usage>("/v1/usage")).await;
+    let answer =
+        tokio::time::timeout(ANSWER_TIMEOUT, endpoint.get::<Usage>(&routes::usage())).await;
     let usage = match answer {
         Ok(Ok(usage)) => Ok(usage),
         Ok(Err(error)) => Err(error.to_string()),

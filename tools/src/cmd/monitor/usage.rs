@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::history::{INGRESS, Point, Range, Series};
+use client::routes;
 use client::types::{Event, Nodes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -60,7 +61,7 @@ pub(crate) async fn gather<T: DeserializeOwned + Send + 'static>(
     only: &[String],
     path: &str,
 ) -> Result<(Vec<T>, Vec<String>)> {
-    let Nodes { answered_by, mut nodes } = context.endpoint.get("/v1/nodes").await?;
+    let Nodes { answered_by, mut nodes } = context.endpoint.get(&routes::nodes()).await?;
     nodes.retain(|node| only.is_empty() || only.contains(&node.name));
     ensure!(!nodes.is_empty(), "no node {}; see `quelea nodes`", only.join(", "));
     let (alive, gone): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.state == "alive");
@@ -215,8 +216,7 @@ pub(crate) async fn why(context: &Context, format: Format, app: &str, at: &str) 
         .await?,
     );
     let (mut events, _) =
-        gather::<Event>(context, &[], &format!("/v1/history/events/{}", client::escape(namespace)))
-            .await?;
+        gather::<Event>(context, &[], &routes::namespace_events(client::escape(namespace))).await?;
     events.retain(|event| {
         let is_near = (event.at_ms / 1000).abs_diff(since) <= NEAR_S;
         let is_own = event.about == format!("app/{namespace}/{name}")

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::Endpoint;
 use client::paths::STRANGERS;
+use client::routes;
 use client::strangers::{self, Card};
 use client::strangers::{ADOPT_PATH, CARD_PATH};
 use client::types::{Adopt, AdoptAnswer, Node, Nodes};
@@ -74,7 +75,7 @@ pub(crate) async fn adopt(global: &Global, args: &cli::Adopt, fingerprint: &str)
     };
     let mut join = args.join.iter().map(|text| gossip(text)).collect::<Result<Vec<_>>>()?;
     if let Some(context) = &context {
-        let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
         node::is_free(&nodes, &args.name)?;
         let alive = nodes.nodes.iter().filter(|n| n.state == "alive");
         join.extend(alive.filter_map(|n| n.address.parse::<SocketAddr>().ok()));

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail};
 use client::exec::{self, Kind};
 use client::exec::{NO_INPUT_HEADER, TERMINAL_HEADER};
+use client::routes;
 use client::types::Exec;
 use client::{Endpoint, empty, escape, full};
 use hyper::Response;
@@ -47,7 +48,7 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
         workdir: args.workdir.clone(),
     };
     let raw = args.tty.then(Raw::enter).transpose()?;
-    let path = format!("/v1/pods/{}/{}/exec", pod.namespace, pod.name);
+    let path = routes::exec(&pod.namespace, &pod.name);
     let body = full(serde_json::to_vec(&request)?);
     let response = endpoint.upgrade(&path, body, exec::PROTOCOL).await?;
     let ended = relay(response, &endpoint, args.tty, args.stdin).await;
@@ -73,7 +74,7 @@ fn variable(pair: &str, own: impl Fn(&str) -> Option<String>) -> Option<(String,
 /// Attaches to a running container, passing input on if it accepts any.
 pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
-    let mut path = format!("/v1/pods/{}/{}/attach", pod.namespace, pod.name);
+    let mut path = routes::attach(&pod.namespace, &pod.name);
     if let Some(container) = &args.container {
         path.push_str(&format!("?container={}", escape(container)));
     }

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, bail};
 use client::exec::FORWARD;
+use client::routes;
 use client::{Endpoint, empty};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,7 +30,7 @@ pub(crate) async fn forward(context: &Context, args: &cli::PortForward) -> Resul
                 )
             })?;
         println!("{} -> {} port {remote}", listener.local_addr()?, pod.name);
-        let path = format!("/v1/pods/{}/{}/forward/{remote}", pod.namespace, pod.name);
+        let path = routes::forward(&pod.namespace, &pod.name, remote);
         tasks.push(tokio::spawn(listen(listener, endpoint.clone(), path, remote)));
     }
     for task in tasks {

@@ -8,6 +8,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use client::routes;
 use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
 use client::{Endpoint, empty, escape};
 use http_body_util::BodyExt as _;
@@ -81,12 +82,12 @@ async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<S
     if !name.contains('.') {
         return Ok(Vec::new());
     }
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let mut last: Option<(TerminatedPod, String, Endpoint)> = None;
     for node in nodes.nodes.iter().filter(|node| node.state == "alive") {
         let Ok(endpoint) = context.way_to(&nodes.answered_by, &node.name) else { continue };
         // Unreachable nodes, and those too old for this route, are skipped.
-        let path = format!("/v1/ended/{namespace}/{name}");
+        let path = routes::ended_pods(namespace, name);
         let found: Vec<TerminatedPod> = endpoint.get(&path).await.unwrap_or_default();
         let found = found.into_iter().find(|ended| !running.contains(&ended.claim));
         if let Some(ended) = found
@@ -165,13 +166,13 @@ async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<
         Some(name) => vec![name.to_owned()],
         // The pod is gone, but its logs are retained.
         None if pod.over || pod.state == "failed" => {
-            let path = format!("/v1/ended/{}/{}", pod.namespace, pod.name);
+            let path = routes::ended_pods(&pod.namespace, &pod.name);
             let left: Vec<TerminatedPod> = endpoint.get(&path).await?;
             let own = left.into_iter().find(|ended| ended.claim == pod.claim);
             own.map(|ended| ended.containers).unwrap_or_default()
         }
         None => {
-            let path = format!("/v1/pods/{}/{}", pod.namespace, pod.name);
+            let path = routes::pod(&pod.namespace, &pod.name);
             let detail: PodDetail = endpoint.get(&path).await?;
             detail.containers.into_iter().map(|c| c.name).collect()
         }
@@ -199,9 +200,8 @@ impl Lines {
     ) -> Result<Self> {
         let Source { endpoint, pod, container } = source;
         let mut path = format!(
-            "/v1/pods/{}/{}/logs?follow={}&container={}&claim={}",
-            pod.namespace,
-            pod.name,
+            "{}?follow={}&container={}&claim={}",
+            routes::logs(&pod.namespace, &pod.name),
             follow,
             escape(container),
             escape(&pod.claim)

@@ -1,6 +1,7 @@
 //! Chooses the level of spec defaults that the flock applies to a submission.
 
 use anyhow::Result;
+use client::routes;
 use client::types::{Node, Nodes};
 use sched::Spec;
 use sched::spec::defaults::{LEVEL, OLD, level_of};
@@ -16,7 +17,7 @@ pub(super) async fn level(context: &Context, spec: &Spec, document: &str) -> Res
     let (level, why) = match now.filter(|now| now.document == document) {
         Some(now) => (now.level.min(LEVEL), format!("the spec of {name} is unchanged")),
         None => {
-            let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+            let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
             let (level, oldest) = common(&nodes.nodes);
             (level, format!("{} runs an older build of quelead", oldest.join(", ")))
         }
