@@ -31,7 +31,7 @@ const IRREGULAR_PARTICIPLES: &str = "Begun Bound Broken Built Chosen Done Drawn 
     Taken Told Torn Unwritten Written";
 /// Nouns that end in -ed or -ing.
 const NOUNS: &str = "Bed Binding Ceiling Encoding Feed Finding Heading Keyring Listing Mapping \
-    Padding Ping Reading Ring Seed Setting Sibling Speed String Timing Warning";
+    Padding Ping Reading Ring Sched Seed Setting Sibling Speed String Timing Warning";
 
 #[derive(Default, Serialize)]
 struct Report {
