@@ -1,8 +1,11 @@
-//! The monitor thread: it records the history, sends alerts and forwards logs.
+//! The monitor thread: history, alerts, log forwarding, and the scheduler's measurements.
 
 mod alerts;
+mod devices;
 mod history;
+mod load;
 mod logs;
+mod tiebreaker;
 
 use std::io;
 use std::time::Duration;
@@ -25,6 +28,9 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
     let run = move || {
         drop(runtime.block_on(async {
             tokio::try_join!(
+                devices::run(&shared),
+                load::run(&shared),
+                tiebreaker::run(&shared),
                 history::run(&shared),
                 alerts::run(&shared, &wire),
                 logs::run(&shared, &wire)

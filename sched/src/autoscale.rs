@@ -35,8 +35,8 @@ pub struct Load {
     pub requests_milli: u64,
     /// Their mean duration, microseconds.
     pub latency_us: u64,
-    /// Requests that have no response yet.
-    pub in_flight: u32,
+    /// The ingress carried bytes for the app, or holds a request until it has a replica.
+    pub is_active: bool,
 }
 
 /// The app as its coordinator sees it.
@@ -153,7 +153,7 @@ impl Autoscaler {
             (latency, "latency"),
         ];
         let most = targets.into_iter().filter_map(|(count, name)| Some((count?, name))).max();
-        let idle = requests == 0 && self.sum(|l| l.in_flight.into()) == 0;
+        let idle = requests == 0 && self.sum(|l| l.is_active.into()) == 0;
         match most.unwrap_or((0, "")) {
             (..=1, _) if idle && scale.min == 0 => (0, "no requests"),
             _ if current == 0 => (1, "a request"),
@@ -236,10 +236,7 @@ mod tests {
 
     #[test]
     fn scales_to_zero_only_without_requests_and_wakes_at_once() {
-        let load = |second, pods| Load {
-            in_flight: u32::from(!(30..150).contains(&second)),
-            ..cpu(pods, 5)
-        };
+        let load = |second, pods| Load { is_active: !(30..150).contains(&second), ..cpu(pods, 5) };
         assert_eq!(run("min = 0", 1, 300, load), [(90, 0), (150, 1)]);
     }
 }

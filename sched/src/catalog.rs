@@ -22,6 +22,7 @@ pub(crate) struct Catalog {
     /// Apps below the default priority.
     preemptible: BTreeSet<AppKey>,
     daemons: BTreeSet<AppKey>,
+    autoscaled: BTreeSet<AppKey>,
     /// By namespace, with the revision of its record.
     pub(crate) quotas: BTreeMap<String, (u64, Quota)>,
 }
@@ -39,6 +40,7 @@ impl Catalog {
         index(&mut self.with_affinity, |s| !s.place.with.is_empty() || !s.place.apart.is_empty());
         index(&mut self.preemptible, |s| s.place.priority < 0);
         index(&mut self.daemons, |s| s.kind == crate::spec::Kind::Daemon);
+        index(&mut self.autoscaled, |s| s.scale.is_some());
         match spec {
             Some(spec) => self.apps.insert(key.clone(), Entry { spec: spec.clone(), generation }),
             None => self.apps.remove(key),
@@ -59,6 +61,10 @@ impl Catalog {
 
     pub(crate) fn has_affinity(&self, key: &AppKey) -> bool {
         self.with_affinity.contains(key)
+    }
+
+    pub(crate) fn autoscaled(&self) -> impl Iterator<Item = &Spec> {
+        self.autoscaled.iter().filter_map(|key| Some(&*self.apps.get(key)?.spec))
     }
 
     pub(crate) fn daemons(&self) -> &BTreeSet<AppKey> {

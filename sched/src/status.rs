@@ -289,6 +289,11 @@ impl Sched {
         self.status_of(&key, self.apps.get(&key)?)
     }
 
+    /// The running apps that have `[scale]`, with their present `replicas`.
+    pub fn autoscaled(&self) -> impl Iterator<Item = &Spec> {
+        self.view.catalog.autoscaled()
+    }
+
     /// The spec of an app.
     #[must_use]
     pub fn spec_of(&self, namespace: &str, app: &str) -> Option<&Spec> {

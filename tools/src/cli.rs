@@ -234,6 +234,18 @@ pub enum Command {
         #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
         labels: Vec<String>,
     },
+    /// Reserve a node for apps that tolerate a taint
+    ///
+    /// New pods are placed there only if their spec has the taint in `[place] tolerate`. Running
+    /// pods stay. A taint is the label taint/KEY.
+    Taint {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// KEY or KEY=VALUE sets a taint, KEY- removes it
+        #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
+        taints: Vec<String>,
+    },
     /// Mark a node as unschedulable; its pods keep running
     Cordon {
         /// Node name
@@ -250,6 +262,11 @@ pub enum Command {
     ///
     /// Each app's disruption budget is respected. Daemons keep running.
     Drain(Drain),
+    /// Move a few replicas to spread apps and even out the load
+    ///
+    /// Shows the moves and asks first. Each replacement is ready before its pod stops, as far as
+    /// the app's `[update]` allows. Replicas with local volumes stay: see `quelea volume move`.
+    Rebalance(crate::cmd::node::rebalance::Rebalance),
     /// Drain a node and reboot it
     Reboot(Power),
     /// Drain a node and power it off
@@ -313,6 +330,9 @@ pub enum Command {
     /// Manage operators and their permissions
     #[command(subcommand)]
     Operator(Operator),
+    /// Limit what a namespace may reserve
+    #[command(subcommand)]
+    Quota(crate::cmd::flock::quota::QuotaAction),
     /// Show the audit log of all nodes
     ///
     /// Lists who changed what, when and from where.

@@ -69,3 +69,14 @@ pub fn size() -> (u16, u16) {
         _ => (80, 24),
     }
 }
+
+/// Asks a yes-or-no question on the terminal. Without one the answer is no.
+pub(crate) fn confirm(question: &str) -> std::io::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}

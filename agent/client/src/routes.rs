@@ -203,6 +203,17 @@ routes! {
         NodeVolumes, node_volumes(name): GET "/v1/nodes/{name}/files",
             Read, Never, "" => "[FilesOf]";
     }
+    "Scheduling" {
+        /// Lists namespaces with their quotas and reservations.
+        Namespaces, namespaces(): GET "/v1/namespaces", Operator, Never, "" => "the namespaces";
+        /// Forecasts what each node's death would do to its pods.
+        Failover, failover(): GET "/v1/failover", Read, Never, "" => "the forecast";
+        /// Lists the moves that would balance the flock.
+        Rebalance, rebalance(): GET "/v1/rebalance", Read, Never, "" => "the moves";
+        /// Has a pod of this node replaced on another node.
+        MovePod, move_pod(): POST "/v1/node/move",
+            Grant(Verb::Node), Entry("rebalance", "node/{self}"), "a move" => "the move";
+    }
     "Nodes" {
         /// Lists nodes.
         Nodes, nodes(): GET "/v1/nodes", Operator, Never, "" => "Nodes";

@@ -51,6 +51,7 @@ impl TrafficFile {
             latency_bounds_ms: LATENCY_BOUNDS_MS.to_vec(),
             latency_counts: slot.latency.iter().map(|count| count.load(Relaxed)).collect(),
             latency_sum_us: slot.latency_sum_us.load(Relaxed),
+            waits: slot.waits.load(Relaxed),
         })
     }
 }

@@ -54,6 +54,9 @@ pub struct NodeFile {
     /// A node of `quelea dev`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dev: bool,
+    /// What one half of an evenly split flock pings; the default gateway where absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiebreakers: Option<Vec<Tiebreaker>>,
     /// Failure domains and other labels for placement.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -80,6 +83,7 @@ impl Default for NodeFile {
             address: None,
             join: Vec::new(),
             discover: None,
+            tiebreakers: None,
             credentials: default_credentials(),
             state: default_state(),
             run: default_run(),
@@ -109,6 +113,7 @@ pub struct NodeConfig {
     /// Gossip addresses of any running nodes.
     pub join: Vec<SocketAddr>,
     pub discover: Discover,
+    pub tiebreakers: Vec<Tiebreaker>,
     /// The directory with this node's credentials.
     pub credentials: PathBuf,
     /// Persistent state.
@@ -144,6 +149,35 @@ impl Discover {
             "on" => Some(Self::On),
             "off" => Some(Self::Off),
             _ => None,
+        }
+    }
+}
+
+/// An address outside of the flock: `"gateway"` or an IP address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Tiebreaker {
+    Gateway,
+    Address(IpAddr),
+}
+
+impl TryFrom<String> for Tiebreaker {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.parse::<IpAddr>() {
+            _ if text == "gateway" => Ok(Self::Gateway),
+            Ok(ip) if !ip.is_loopback() && !ip.is_unspecified() => Ok(Self::Address(ip)),
+            _ => Err(format!("`{text}` is neither \"gateway\" nor the address of another machine")),
+        }
+    }
+}
+
+impl From<Tiebreaker> for String {
+    fn from(tiebreaker: Tiebreaker) -> Self {
+        match tiebreaker {
+            Tiebreaker::Gateway => "gateway".into(),
+            Tiebreaker::Address(ip) => ip.to_string(),
         }
     }
 }
@@ -336,6 +370,7 @@ impl NodeFile {
             address_from,
             join,
             discover: self.discover.or(boot.discover).unwrap_or_default(),
+            tiebreakers: self.tiebreakers.clone().unwrap_or_else(|| vec![Tiebreaker::Gateway]),
             credentials: self.credentials.clone(),
             state: self.state.clone(),
             run: self.run.clone(),

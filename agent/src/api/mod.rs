@@ -25,6 +25,7 @@ mod records;
 pub mod relay;
 mod restore;
 pub(crate) mod router;
+mod scheduling;
 pub mod server;
 mod shares;
 #[cfg(test)]

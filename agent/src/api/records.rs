@@ -116,9 +116,12 @@ pub(super) async fn list(
 fn shows(grants: &Grants, key: &str) -> bool {
     match Key::parse(chunks::parse(key).map_or(key, |(of, ..)| of)) {
         Some(Key::Sealed("default", name)) if name.starts_with(LOGIN) => true,
-        Some(Key::App(namespace, _) | Key::Config(namespace, _) | Key::Sealed(namespace, _)) => {
-            grants.reads(Some(namespace))
-        }
+        Some(
+            Key::App(namespace, _)
+            | Key::Config(namespace, _)
+            | Key::Sealed(namespace, _)
+            | Key::Quota(namespace),
+        ) => grants.reads(Some(namespace)),
         Some(
             Key::NodeKey(_)
             | Key::OperatorKey(_)

@@ -22,7 +22,7 @@ use sched::spec::defaults;
 use sched::{NodeRecord, Sched};
 use setup::config::NodeConfig;
 use setup::host::{self, Clock};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 pub(crate) use wiring::addresses::AppKey;
 
 use super::outbox::Output;
@@ -78,6 +78,8 @@ pub(crate) struct Cluster {
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, NodeRecord>,
     pub(crate) apps: BTreeMap<AppKey, AppRecord>,
+    /// Wakes the task that pings the tiebreaker addresses.
+    pub(crate) tiebreaker_probes: Arc<Notify>,
     driver: Driver,
     keys: identity::rotation::Ring,
     rng: StdRng,
@@ -117,6 +119,7 @@ impl Cluster {
             sched,
             nodes: BTreeMap::new(),
             apps: BTreeMap::new(),
+            tiebreaker_probes: Arc::default(),
             driver,
             keys,
             rng,
@@ -361,6 +364,7 @@ impl Cluster {
             label_from,
             api: self.config.api_addr().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
+            tiebreaker: self.config.capacity.pods == Some(0),
             ..NodeRecord::default()
         }
     }
@@ -378,6 +382,23 @@ impl Cluster {
         let spec = wiring::read(&submission.namespace, &submission.app, body)?.spec;
         let conflicts = super::services::conflicts::with_other_apps(&spec, self);
         Ok(sched::Plan { conflicts, ..self.sched.plan(&spec) })
+    }
+
+    /// Has a pod of this node replaced on another one.
+    pub(super) fn move_pod(
+        &mut self,
+        claim: &str,
+        to: &str,
+        out: &mut Outbox,
+    ) -> Result<(), String> {
+        if !self.is_live(to) {
+            return Err(format!("{to} is not a live node; see `quelea nodes`"));
+        }
+        self.step_sched(sched::Input::Move { claim, to }, out);
+        match self.sched.claim(claim) {
+            Some(pod) if pod.moving && pod.node == self.name() => Ok(()),
+            _ => Err(format!("{} has no movable pod {claim}; make a new plan", self.name())),
+        }
     }
 
     /// Starts tracking changes. Returns the prefix of this agent's cursors and a change signal.

@@ -15,12 +15,17 @@ use containers::shim::ExecId;
 use fetch::registry::known::RegistryAccess;
 use identity::rotation::{Ring, Stand};
 use imagefs::ImageRecord;
+use pods::cdi::Inventory;
+use sched::Input;
+use sched::autoscale::Load;
+use sched::rebalance::Move;
 use setup::upgrade::Order;
 use storage::volumes::Owner;
 use storage::volumes::mark::{Mark, Places};
 use storage::volumes::retention::LastCopy;
 use tokio::sync::{oneshot, watch};
 
+use super::cluster::AppKey;
 use super::pods::sessions::Answer;
 use super::{AttachSession, ExecRequest, ExecSession, MoveTarget, Node, Refusal, admission};
 use crate::api::access::AuditAction;
@@ -76,6 +81,16 @@ commands! { n:
         = admission::admit(&ticket, &mut n.cluster, &n.images, &n.network, &mut n.out);
     /// Reports what a submission would change.
     Plan { body: Vec<u8> } -> Result<sched::Plan, String> = n.cluster.plan(&body);
+    ForecastFailover {} -> Vec<sched::Failover> = n.cluster.sched.failover_forecast();
+    PlanRebalance {} -> Vec<Move> = n.cluster.sched.rebalance_plan();
+    MovePod { claim: String, to: String } -> Result<(), String>
+        = n.cluster.move_pod(&claim, &to, &mut n.out);
+    /// Passes a measurement on to the app's autoscaler.
+    ReportLoad { app: AppKey, load: Load } -> ()
+        = n.cluster.step_sched(Input::Load { namespace: &app.0, app: &app.1, load }, &mut n.out);
+    TiebreakerReplied {} -> () = n.cluster.step_sched(Input::TiebreakerReplied, &mut n.out);
+    /// The CDI specs have changed.
+    SetDevices { inventory: Inventory } -> () = n.pods.set_devices(inventory, &mut n.out);
     /// Starts using gossip keys that are already on disk.
     InstallKeys { ring: Ring } -> Result<Stand, Refusal>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());

@@ -40,6 +40,7 @@ impl Node {
                     cluster.step_sched(sched::Input::Leave { claim: &claim }, out)
                 }
                 Effect::Drain(drain) => cluster.step_sched(sched::Input::Drain(drain), out),
+                Effect::Devices(names) => cluster.step_sched(sched::Input::Devices(names), out),
                 Effect::Write { key, body } => cluster.write(&key, body, out),
                 Effect::Pod(input) => pods.step(input, out),
                 Effect::Note { claim, topic, text } => pods.note(&claim, topic, text, out),
@@ -260,6 +261,10 @@ impl Shell for Node {
     fn over(&mut self, purpose: Purpose) {
         self.cluster.flush();
         self.machine.shutdown_done(purpose);
+    }
+
+    fn probe_tiebreaker(&mut self) {
+        self.cluster.tiebreaker_probes.notify_one();
     }
 
     fn serves(&self) -> bool {

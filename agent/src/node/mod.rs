@@ -39,6 +39,7 @@ mod volumes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::pods::cdi::{self, Inventory};
 use ::pods::worker::{Job, JobResult};
 use containers::cgroup::{Cgroups, NodeCgroup};
 use crossbeam_channel::Sender;
@@ -205,6 +206,7 @@ impl Node {
             out,
         };
         node.services.begin(&node.cluster, &node.network, &mut node.out);
+        node.pods.set_devices(Inventory::load(&cdi::DIRECTORIES), &mut node.out);
         node.recover(resources.adopted, resources.remains)?;
         Ok(node)
     }

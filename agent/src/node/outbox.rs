@@ -31,6 +31,8 @@ pub(super) enum Effect {
         claim: String,
     },
     Drain(bool),
+    /// The counted devices of this machine: names by kind.
+    Devices(BTreeMap<String, Vec<String>>),
     /// Writes a record of this node to the map; `None` deletes it.
     Write {
         key: String,
@@ -68,6 +70,7 @@ pub(super) enum Output {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alert {
     BootFault(usize),
+    Devices,
     Discovery,
     DiskFull,
     GossipLog,

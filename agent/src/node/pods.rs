@@ -1,6 +1,7 @@
 //! This node's pods. The reconciler ([`pods::Pods`]) decides; this part turns its actions into jobs
 //! and shim requests, and feeds the results back.
 
+mod devices;
 mod exit_messages;
 mod peers;
 pub(super) mod recovery;
@@ -84,6 +85,7 @@ pub(crate) struct LocalPods {
     cgroup: Option<NodeCgroup>,
     grants: Arc<Grants>,
     features: Features,
+    devices: pods::cdi::Inventory,
     /// How writable layers are limited, for `quelea status`.
     pub(super) layering: String,
 }
@@ -98,6 +100,7 @@ impl LocalPods {
     ) -> Self {
         let class = cluster.config.capacity.disk_class.clone().map(Demand::DiskClass);
         features.extend(class.map(|class| (class.feature(), 1)));
+        features.extend(sched::spec::built_in_features());
         Self {
             node: cluster.config.name.clone(),
             clock: cluster.clock,
@@ -109,6 +112,7 @@ impl LocalPods {
             cgroup,
             grants: Arc::new(grants),
             features,
+            devices: pods::cdi::Inventory::default(),
             layering,
         }
     }
@@ -240,7 +244,11 @@ impl LocalPods {
         network: &Network,
         out: &mut Outbox,
     ) {
-        let Some(plan) = self.pods.get_mut(&claim).and_then(|pod| pod.plan.take()) else { return };
+        let Some(mut plan) = self.pods.get_mut(&claim).and_then(|pod| pod.plan.take()) else {
+            return;
+        };
+        let assigned = devices::by_container(&plan.claim);
+        let denial = denial.or_else(|| plan.assign_devices(&self.devices, &assigned).err());
         let peers = peers::initial(&mut self.peer_files, &plan.claim, cluster, network);
         let job = Job::Prepare { plan, overlay: network.overlay().clone(), peers };
         if let Err(reason) = denial.map_or_else(|| out.submit_job(job), Err) {

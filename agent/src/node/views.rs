@@ -65,6 +65,9 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         phase: record.phase.clone(),
         image: record.image.clone(),
         kept: record.kernel_confirmed,
+        devices: record.devices.clone(),
+        devices_used: cluster.sched.devices_used(name),
+        tiebreaker: record.tiebreaker,
     })
 }
 
@@ -300,6 +303,7 @@ fn claims_page(
         generation: sched.version_of(record),
         started_ms: record.started_ms,
         claim: claim.to_owned(),
+        devices: record.devices.clone(),
     };
     if let (Some(namespace), Some(app)) = (&only.namespace, &only.app) {
         let claims = sched.claims_of(namespace, app, after);

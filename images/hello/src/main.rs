@@ -7,6 +7,7 @@
 //! | `/peers`   | JSON: every other replica, what it answered to `/info`, and in how long |
 //! | `/visits`  | a counter, synced to a file in `$DATA` or kept by the server `$DATABASE` |
 //! | `/kilobyte` | 1,024 bytes, not logged: for benchmarks                                |
+//! | `/metrics` | `hello_up 1`, in the text format of Prometheus                          |
 //! | `/healthz` | `ok`                                                                    |
 //!
 //! `hello get URL` makes one request and prints the body. `hello flood BYTES` writes numbered
@@ -171,6 +172,7 @@ async fn answer(
         (&Method::GET, "/kilobyte") => (StatusCode::OK, "text/plain", "x".repeat(1024)),
         (&Method::GET | &Method::POST, "/") => (StatusCode::OK, "text/plain", info.line()),
         (&Method::GET, "/healthz") => (StatusCode::OK, "text/plain", "ok\n".into()),
+        (&Method::GET, "/metrics") => (StatusCode::OK, "text/plain", "hello_up 1\n".into()),
         (&Method::GET, "/info") => (StatusCode::OK, "application/json", json(info)),
         (&Method::GET, "/visits") => match visits(from).await {
             Ok(line) => (StatusCode::OK, "text/plain", line),

@@ -30,7 +30,9 @@ pub struct Slot {
     /// Time to the response head.
     pub latency: [AtomicU64; LATENCY_BOUNDS_MS.len() + 1],
     pub latency_sum_us: AtomicU64,
-    _spare: [AtomicU64; 10],
+    /// Rises while requests wait for a first replica; the agent wakes the app by it.
+    pub waits: AtomicU64,
+    _spare: [AtomicU64; 9],
 }
 
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl Counters {
         owners().take_while(|other| *other != 0).position(|other| other == owner).or_else(|| {
             let index = owners().position(|other| !in_use(other))?;
             let slot = self.slot(index)?;
-            let sums = [&slot.received_bytes, &slot.sent_bytes, &slot.latency_sum_us];
+            let sums = [&slot.received_bytes, &slot.sent_bytes, &slot.latency_sum_us, &slot.waits];
             let all = slot.responses.iter().chain(&slot.latency).chain(sums);
             all.for_each(|counter| counter.store(0, Relaxed));
             slot.owner.store(owner, Relaxed);
@@ -90,6 +92,10 @@ impl Meter {
 
     pub(crate) fn sent(&self, bytes: u64) {
         self.add(bytes, |slot| Some(&slot.sent_bytes));
+    }
+
+    pub(crate) fn waiting(&self) {
+        self.add(1, |slot| Some(&slot.waits));
     }
 
     pub(crate) fn response(&self, status: u16, latency: Duration) {

@@ -69,6 +69,9 @@ async fn proxy(
     if request.body().size_hint().lower() > limit {
         return Err(Page::TooLarge);
     }
+    if route.scales_to_zero {
+        Box::pin(client.server.pool.await_replica(route.to, meter)).await?;
+    }
     let upgrade = headers::upgrade(request.version(), request.headers());
     let upgraded = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
     let grpc = headers::is_grpc(request.headers());

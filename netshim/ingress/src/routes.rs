@@ -35,6 +35,9 @@ pub struct Route {
     /// The app's slot in [`crate::counters`].
     #[serde(default)]
     pub slot: Option<usize>,
+    /// Requests are held while the app has no replica.
+    #[serde(default)]
+    pub scales_to_zero: bool,
 }
 
 impl Route {
@@ -42,7 +45,20 @@ impl Route {
     #[must_use]
     pub fn new(hosts: Vec<String>, path: String, app: String, to: SocketAddrV4) -> Self {
         let (redirect, from, acme, client_ca, body_bytes_max, slot) = Default::default();
-        Self { hosts, path, app, to, redirect, from, acme, client_ca, body_bytes_max, slot }
+        let scales_to_zero = false;
+        Self {
+            hosts,
+            path,
+            app,
+            to,
+            redirect,
+            from,
+            acme,
+            client_ca,
+            body_bytes_max,
+            slot,
+            scales_to_zero,
+        }
     }
 
     /// Whether a client's address is allowed.

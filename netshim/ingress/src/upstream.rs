@@ -17,6 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
 use crate::body::Upload;
+use crate::counters::Meter;
 use crate::pages::Page;
 
 /// Shorter than a spec's `drain`, which defaults to 5 s.
@@ -31,6 +32,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retries of a safe request whose connection broke before a response.
 const RETRIES_MAX: u32 = 2;
+
+/// How long a request is held while its app starts from zero replicas.
+const COLD_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
@@ -83,6 +87,27 @@ impl Pool {
         });
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.retain(|_, (since, _)| since.elapsed() < REUSE);
+    }
+
+    /// Waits until an app accepts a connection, which is kept for the request.
+    pub(crate) async fn await_replica(&self, to: SocketAddrV4, meter: &Meter) -> Result<(), Page> {
+        let began = Instant::now();
+        let (since, sender) = loop {
+            if let Some(idle) = self.take(to) {
+                break idle;
+            }
+            meter.waiting();
+            match connect_http1(to).await {
+                Ok((since, mut sender)) => {
+                    sender.ready().await.map_err(|_| Page::BadGateway)?;
+                    break (since, sender);
+                }
+                Err(page) if began.elapsed() > COLD_START_TIMEOUT => return Err(page),
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        };
+        self.put(to, since, sender);
+        Ok(())
     }
 
     /// Sends a request over HTTP/1.1, retrying if that is safe.

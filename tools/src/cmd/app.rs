@@ -269,11 +269,7 @@ async fn namespace_records(context: &Context, namespace: &str, yes: bool) -> Res
         if !std::io::stdin().is_terminal() {
             bail!("{what} would be deleted: confirm with --yes");
         }
-        eprint!("delete {what}? [y/N] ");
-        std::io::stderr().flush()?;
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer)?;
-        if !matches!(answer.trim(), "y" | "Y" | "yes") {
+        if !crate::terminal::confirm(&format!("delete {what}?"))? {
             bail!("nothing was deleted");
         }
     }

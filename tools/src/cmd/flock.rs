@@ -4,3 +4,4 @@ pub(super) mod audit;
 pub(super) mod init;
 pub(super) mod keys;
 pub(super) mod operator;
+pub mod quota;

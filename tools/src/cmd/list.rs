@@ -4,6 +4,7 @@ use anyhow::Result;
 use client::only;
 use client::routes;
 use client::types::{App, Event, Node, Nodes, Pod, PublishedPort, Status, Why};
+use sched::Failover;
 use serde::Serialize;
 
 use super::app::watch::AppWatcher;
@@ -44,6 +45,7 @@ const NODE_COLUMNS: &[Column<Node>] = &[
         format!("{}/{}", output::bytes(n.memory_free_bytes), output::bytes(n.memory_bytes))
     }),
     column("PREFIX", |n| n.prefix.clone()),
+    wide("DEVICES", super::node::devices),
     wide("RTT", |n| match n.rtt_us {
         0 => "-".into(),
         us => format!("{:.2} ms", us as f64 / 1000.0),
@@ -94,6 +96,7 @@ const POD_COLUMNS: &[Column<Pod>] = &[
     column("RESTARTS", |p| p.restarts.to_string()),
     column("AGE", |p| output::age(p.started_ms)),
     wide("CLAIM", |p| p.claim.clone()),
+    wide("DEVICES", |p| or_dash(&p.devices.join(", "))),
     column("REASON", |p| p.reason.clone()),
 ];
 
@@ -240,11 +243,38 @@ pub(super) async fn events(context: &Context, format: Format, follow: bool) -> R
     }
 }
 
+#[derive(Serialize)]
+struct StatusView {
+    #[serde(flatten)]
+    status: Status,
+    failover: Vec<Failover>,
+}
+
+/// What a node's death would do, one sentence a line.
+fn describe_failover(Failover { node, replaced, waiting }: &Failover) -> String {
+    const NAMED_MAX: usize = 4;
+    let mut text = match replaced {
+        0 if waiting.is_empty() => format!("if {node} dies: it runs nothing to replace"),
+        1 => format!("if {node} dies: 1 replica starts elsewhere"),
+        _ => format!("if {node} dies: {replaced} replicas start elsewhere"),
+    };
+    for (reason, pods) in waiting {
+        let named = pods.get(..NAMED_MAX).unwrap_or(pods).join(", ");
+        let more = pods.len().checked_sub(NAMED_MAX).filter(|more| *more > 0);
+        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
+        text.push_str(&format!("\n  not replaced: {named}{more} ({reason})"));
+    }
+    text
+}
+
 /// `quelea status`.
 pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     let status: Status = context.endpoint.get(&routes::status()).await?;
+    // An older node has no forecast, and an operator bound to namespaces may not read it.
+    let failover: Vec<Failover> =
+        context.endpoint.get(&routes::failover()).await.unwrap_or_default();
     match format {
-        Format::Json => return output::json(&status),
+        Format::Json => return output::json(&StatusView { status, failover }),
         Format::Name => {
             println!("{}", status.name);
             return Ok(());
@@ -264,6 +294,9 @@ pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     for PublishedPort { port, address, app, to } in &status.published {
         let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
         println!("published   {port}{at}: {app}, port {to}");
+    }
+    for node in &failover {
+        println!("failover    {}", output::hanging(&describe_failover(node), 12));
     }
     for condition in &status.conditions {
         println!("condition   {}", output::hanging(condition, 12));

@@ -5,14 +5,14 @@ pub mod boot;
 mod data;
 mod deploy;
 pub mod doctor;
-mod flock;
+pub mod flock;
 mod image;
 mod ingress;
 pub mod invite;
 mod list;
 pub mod monitor;
 mod net;
-mod node;
+pub mod node;
 mod pod;
 mod registry;
 pub mod remove;
@@ -117,6 +117,11 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             Command::Label { target, labels } => {
                 node::label(&context, format, &target, &labels).await?
             }
+            Command::Taint { target, taints } => {
+                node::taint(&context, format, &target, &taints).await?
+            }
+            Command::Rebalance(args) => node::rebalance::run(&context, format, &args).await?,
+            Command::Quota(action) => flock::quota::run(&context, format, &action).await?,
             Command::Cordon { target } => node::wish(&context, format, &target, CORDON).await?,
             Command::Uncordon { target } => node::wish(&context, format, &target, "").await?,
             Command::Drain(args) => node::drain(&context, format, &args).await?,

@@ -1,6 +1,7 @@
 //! Commands for one node: `node`, `label`, `cordon`, `uncordon`, `drain`, `reboot`, `poweroff`,
 //! `console`, `adopt`, `retry` and `forget`.
 
+pub mod rebalance;
 pub(super) mod stranger;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use hyper::Method;
 use identity::handed::files_of;
 use records::{Key, NodeLabels, parse_label};
 use sched::record::{CORDON, DRAIN};
-use sched::spec::defaults;
+use sched::spec::{TAINT_PREFIX, defaults};
 use serde::Serialize;
 
 use crate::cli::{self, Format};
@@ -34,10 +35,24 @@ pub(super) fn states(node: &Node) -> String {
     } else if node.wish == CORDON {
         text.push_str(", cordoned");
     }
+    if node.tiebreaker {
+        text.push_str(", tiebreaker");
+    }
+    if node.labels.keys().any(|key| key.starts_with(TAINT_PREFIX)) {
+        text.push_str(", tainted");
+    }
     if in_maintenance(node) {
         text.push_str(", maintenance");
     }
     text
+}
+
+/// Formats a node's counted devices as `nvidia.com/gpu 3/8`, in use and in all.
+pub(crate) fn devices(node: &Node) -> String {
+    let used = |kind: &String| node.devices_used.get(kind).copied().unwrap_or(0);
+    let kinds = node.devices.iter().map(|(kind, all)| format!("{kind} {}/{all}", used(kind)));
+    let text = Vec::from_iter(kinds).join(", ");
+    if text.is_empty() { "-".into() } else { text }
 }
 
 fn in_maintenance(node: &Node) -> bool {
@@ -282,6 +297,29 @@ pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Res
     }
     revoke(context, name).await?;
     print_result(format, name, "is forgotten; it needs new credentials to rejoin", &node)
+}
+
+/// `quelea taint`. It takes kubectl's spelling too.
+pub(super) async fn taint(
+    context: &Context,
+    format: Format,
+    name: &str,
+    changes: &[String],
+) -> Result<()> {
+    let as_label = |change: &String| {
+        let (taint, removes) = change.strip_suffix('-').map_or((&**change, false), |t| (t, true));
+        let (taint, effect) = taint.split_once(':').unwrap_or((taint, "NoSchedule"));
+        if effect != "NoSchedule" {
+            bail!(
+                "{change}: the only effect is NoSchedule; `quelea drain` moves running pods away"
+            );
+        }
+        let (key, value) = taint.split_once('=').unwrap_or((taint, "true"));
+        let suffix = if removes { "-".to_owned() } else { format!("={value}") };
+        Ok(format!("{TAINT_PREFIX}{key}{suffix}"))
+    };
+    let changes: Vec<String> = changes.iter().map(as_label).collect::<Result<_>>()?;
+    label(context, format, name, &changes).await
 }
 
 /// `quelea label`.

@@ -27,6 +27,7 @@ mod network;
 mod operators;
 mod parity;
 mod registry;
+mod scheduling;
 mod sessions;
 mod several;
 mod support;

@@ -55,7 +55,7 @@ enum Task {
     },
     /// Run a benchmark against its goals and peers
     Bench {
-        /// One of gossip, container, dashboard, exec, image, ingress, map, net, volume
+        /// One of gossip, container, dashboard, exec, image, ingress, map, net, sched, volume
         name: String,
         #[command(flatten)]
         options: bench::Options,

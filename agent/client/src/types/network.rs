@@ -96,6 +96,8 @@ pub struct HttpTraffic {
     pub latency_bounds_ms: Vec<u64>,
     pub latency_counts: Vec<u64>,
     pub latency_sum_us: u64,
+    /// Rises while requests are held for an app that has scaled to zero.
+    pub waits: u64,
 }
 
 /// The IPv4 addresses that a pod gets for a name.

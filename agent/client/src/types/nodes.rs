@@ -64,6 +64,12 @@ pub struct Node {
     pub image: String,
     /// The running kernel is confirmed: the node has been healthy for long enough.
     pub kept: bool,
+    /// Counted devices by kind.
+    pub devices: BTreeMap<String, u32>,
+    /// How many of them pods hold.
+    pub devices_used: BTreeMap<String, u32>,
+    /// It runs no pods: `[capacity] pods = 0`.
+    pub tiebreaker: bool,
 }
 
 /// The requested availability of a node.

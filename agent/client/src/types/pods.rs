@@ -32,6 +32,8 @@ pub struct Pod {
     pub started_ms: u64,
     /// The id of its claim, unique in the flock.
     pub claim: String,
+    /// Its counted devices, such as `nvidia.com/gpu=0`.
+    pub devices: Vec<String>,
 }
 
 /// An entry of a pod's `/run/quelea/peers.json`: a replica of the same app, or the pod itself.

@@ -65,6 +65,15 @@ pub(in crate::node) fn report_sched(event: &sched::Event, cluster: &Cluster, out
         Event::Moving { app, slot, node, reason } => {
             (format!("app/{app}"), format!("slot {slot} moves off {node}: {reason}"))
         }
+        Event::Preempted { app, slot, by } => {
+            (format!("app/{app}"), format!("slot {slot} is preempted by {by}"))
+        }
+        Event::OverQuota { app, slot } => {
+            (format!("app/{app}"), format!("slot {slot} is stopped: it exceeds the quota"))
+        }
+        Event::Scaled { app, from, to, reason } => {
+            (format!("app/{app}"), format!("scaled from {from} to {to} replicas: {reason}"))
+        }
         Event::Undone { app, reason } => {
             (format!("app/{app}"), format!("its update failed and is undone: {reason}"))
         }

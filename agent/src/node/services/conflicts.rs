@@ -51,6 +51,9 @@ pub(crate) fn check(
 /// By `NAMESPACE/APP`, a port or host name of `spec` that this other app publishes.
 pub(crate) fn with_other_apps(spec: &sched::Spec, cluster: &Cluster) -> BTreeMap<String, String> {
     let mut conflicts = BTreeMap::new();
+    if spec.publish.is_empty() {
+        return conflicts;
+    }
     for (namespace, app) in
         cluster.apps.keys().filter(|(n, a)| (n, a) != (&spec.namespace, &spec.app))
     {

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use client::opener::Opener;
+use client::types::HttpTraffic;
 use identity::tls;
 use ingress::routes::Route;
 use keeper::{Config, Issuer, Keeper, Plan, Secret, State};
@@ -133,6 +134,14 @@ impl Ingress {
     }
 }
 
+impl super::Services {
+    /// An app's counters at this node's ingress.
+    pub(crate) fn ingress_traffic(&self, (namespace, app): &AppKey) -> Option<HttpTraffic> {
+        let Ingress { keeper, state, .. } = &self.ingress;
+        keeper.as_ref()?.traffic(state, &format!("{namespace}/{app}"))
+    }
+}
+
 /// The ingress settings and their revision.
 fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
     let record = cluster.gossip().record(&Key::Ingress.to_string());
@@ -166,6 +175,7 @@ fn route(
         _ => None,
     };
     let (name, to) = (format!("{}/{}", app.0, app.1), SocketAddrV4::new(ip, publish.to));
+    let spec = cluster.sched.spec_of(&app.0, &app.1);
     Route {
         redirect: web.redirect,
         from: policy::effective(app, cluster)
@@ -173,6 +183,7 @@ fn route(
             .from
             .map(|from| from.iter().filter_map(range).collect()),
         client_ca: web.client_ca.as_ref().map(|name| client_ca(&app.0, name, cluster)),
+        scales_to_zero: spec.and_then(|spec| spec.scale.as_ref()).is_some_and(|s| s.min == 0),
         body_bytes_max: web.body_bytes_max,
         ..Route::new(Vec::new(), web.path.clone(), name, to)
     }

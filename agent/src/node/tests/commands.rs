@@ -203,6 +203,15 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 result: Ok("copied".into()),
             });
         }
+        "ForecastFailover" => drop(rig.command(ForecastFailover {})),
+        "PlanRebalance" => drop(rig.command(PlanRebalance {})),
+        "MovePod" => drop(rig.command(MovePod { claim, to })),
+        "ReportLoad" => {
+            let load = sched::autoscale::Load { cpu_milli: rng.random(), ..Default::default() };
+            rig.command(ReportLoad { app: (namespace, app.into()), load });
+        }
+        "TiebreakerReplied" => rig.command(TiebreakerReplied {}),
+        "SetDevices" => rig.command(SetDevices { inventory: Default::default() }),
         // It needs Quelea's PID 1 and a signed boot image.
         "StartUpgrade" => {}
         other => panic!("{other} is not tried here"),

@@ -52,6 +52,7 @@ fn instead_of_replicas(spec: &Spec) -> Option<&'static str> {
         _ if spec.containers.is_empty() => {
             Some("is only a service address and has no pods; `[service]` selects its backends")
         }
+        _ if spec.scale.is_some() => Some("is autoscaled between `min` and `max` of `[scale]`"),
         Kind::Service => None,
         Kind::Daemon => Some("is a daemon, with one pod on each node that matches `[place]`"),
         Kind::Job | Kind::Cron => Some(

@@ -72,7 +72,9 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
     let is_planned = |app: &str| views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app));
     let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
     let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
-    let errors: Vec<String> = unplaced.chain(conflicts).collect();
+    let over_quota = views.iter().filter(|view| !view.plan.quota.is_empty());
+    let over_quota = over_quota.map(|v| format!("{}/{}: {}", v.namespace, v.app, v.plan.quota));
+    let errors: Vec<String> = unplaced.chain(over_quota).chain(conflicts).collect();
     if !errors.is_empty() {
         bail!("{}", errors.join("\n"));
     }

@@ -10,10 +10,13 @@ use client::Endpoint;
 use client::printable::printable;
 use client::routes;
 use client::types::{NodeUsage, Nodes, PodUsage, Stall, Traffic, Usage};
+use sched::NamespaceStatus;
+use sched::spec::units;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::{self, Format, SortBy};
+use crate::cmd::flock::quota::{self, limit, share};
 use crate::context::{Context, split_namespace};
 use crate::exit;
 use crate::output::{self, Column, column, wide};
@@ -40,6 +43,8 @@ struct NodeLine {
     pods: usize,
     agent_cpu_milli: f64,
     agent_rss_bytes: u64,
+    /// Counted devices, in use and in all.
+    devices: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -62,8 +67,18 @@ struct PodLine {
 }
 
 #[derive(Debug, Serialize)]
+struct NamespaceLine {
+    #[serde(flatten)]
+    status: NamespaceStatus,
+    /// Measured, over the pods that the table lists.
+    cpu_milli: f64,
+    memory_bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
 struct Table {
     nodes: Vec<NodeLine>,
+    namespaces: Vec<NamespaceLine>,
     pods: Vec<PodLine>,
     /// The nodes that did not answer, each with the error.
     missing: BTreeMap<String, String>,
@@ -104,8 +119,25 @@ const NODES: &[Column<NodeLine>] = &[
     column("WAITS CPU MEM IO", |n| stall(&n.pressure)),
     column("NET IN OUT", |n| rates(n.received_bytes_per_s, n.sent_bytes_per_s)),
     column("PODS", |n| n.pods.to_string()),
+    column("DEVICES", |n| n.devices.clone()),
     wide("AGENT CPU", |n| cpu(n.agent_cpu_milli)),
     wide("AGENT MEMORY", |n| output::bytes(n.agent_rss_bytes)),
+];
+
+const NAMESPACES: &[Column<NamespaceLine>] = &[
+    column("NAMESPACE", |n| n.status.namespace.clone()),
+    column("CPU USED", |n| cpu(n.cpu_milli)),
+    column("CPU RESERVED", |NamespaceLine { status, .. }| {
+        share(status.reserved.cpu_milli, limit(status, |q| q.cpu_milli), units::show_cpu)
+    }),
+    column("MEMORY USED", |n| output::bytes(n.memory_bytes)),
+    column("MEMORY RESERVED", |NamespaceLine { status, .. }| {
+        share(status.reserved.memory_bytes, limit(status, |q| q.memory_bytes), output::bytes)
+    }),
+    column("PODS", |NamespaceLine { status, .. }| {
+        share(status.reserved.pods, limit(status, |q| q.pods), |n| n.to_string())
+    }),
+    column("DEVICES", |n| quota::devices(&n.status)),
 ];
 
 const PODS: &[Column<PodLine>] = &[
@@ -136,7 +168,8 @@ pub(crate) async fn top(context: &Context, format: Format, args: &cli::Top) -> R
     loop {
         tokio::time::sleep(if refresh { every } else { SAMPLE_INTERVAL }).await;
         let (now, missing) = readings(context, args).await?;
-        let table = compare(&before, &now, missing, args)?;
+        let mut table = compare(&before, &now, missing, args)?;
+        add_reservations(context, args, &mut table).await?;
         match format {
             Format::Json => return output::json(&table),
             Format::Name => {
@@ -172,6 +205,10 @@ fn screen(text: &str, (columns, rows): (u16, u16)) -> String {
 
 fn render(table: &Table, all: bool) -> String {
     let mut text = output::table(&table.nodes, NODES, all);
+    if !table.namespaces.is_empty() {
+        text.push_str("\n\n");
+        text.push_str(&output::table(&table.namespaces, NAMESPACES, all));
+    }
     if !table.pods.is_empty() {
         text.push_str("\n\n");
         text.push_str(&output::table(&table.pods, PODS, all));
@@ -180,6 +217,26 @@ fn render(table: &Table, all: bool) -> String {
         text.push_str(&format!("\n{node}: {why}"));
     }
     text
+}
+
+/// Adds the nodes' devices and, to a table of the whole flock, the namespaces.
+async fn add_reservations(context: &Context, args: &cli::Top, table: &mut Table) -> Result<()> {
+    let flock: Nodes = context.endpoint.get(&client::routes::nodes()).await?;
+    for line in &mut table.nodes {
+        let node = flock.nodes.iter().find(|node| node.name == line.name);
+        line.devices = node.map(crate::cmd::node::devices).unwrap_or_default();
+    }
+    if args.app.is_some() || !args.on.is_empty() {
+        return Ok(());
+    }
+    // An older node does not know the route.
+    for status in quota::namespaces(context).await.unwrap_or_default() {
+        let pods = || table.pods.iter().filter(|pod| pod.namespace == status.namespace);
+        let cpu_milli = pods().filter_map(|pod| pod.cpu_milli).fold(0.0, |sum, pod| sum + pod);
+        let memory_bytes = pods().filter_map(|pod| pod.memory_bytes).sum();
+        table.namespaces.push(NamespaceLine { status, cpu_milli, memory_bytes });
+    }
+    Ok(())
 }
 
 type Readings = BTreeMap<String, Usage>;
@@ -241,7 +298,7 @@ fn compare(
     missing: BTreeMap<String, String>,
     args: &cli::Top,
 ) -> Result<Table> {
-    let mut table = Table { nodes: Vec::new(), pods: Vec::new(), missing };
+    let mut table = Table { nodes: Vec::new(), namespaces: Vec::new(), pods: Vec::new(), missing };
     let wanted = args.app.as_deref().map(split_namespace);
     for (name, now) in now {
         // A new node, or one whose agent restarted, has no rate yet.
@@ -313,6 +370,7 @@ fn node_line(name: &str, old: &NodeUsage, usage: &Usage, seconds: f64) -> NodeLi
         pods: usage.pods.len(),
         agent_cpu_milli: per_second(old.agent_cpu_us, now.agent_cpu_us, seconds) / 1e3,
         agent_rss_bytes: now.agent_rss_bytes,
+        devices: String::new(),
     }
 }
 

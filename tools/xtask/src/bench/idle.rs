@@ -69,7 +69,7 @@ fn children(pid: u32) -> Vec<u32> {
 
 /// Returns the CPU time of all threads in nanoseconds, which is finer than `utime` and `stime`
 /// (sched-stats.rst).
-fn cpu_ns(pid: u32) -> u64 {
+pub(super) fn cpu_ns(pid: u32) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let texts = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("schedstat")).ok());
     texts.filter_map(|text| text.split(' ').next()?.parse::<u64>().ok()).sum()

@@ -16,6 +16,7 @@ mod image;
 mod ingress;
 mod map;
 mod net;
+mod sched;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ pub(crate) struct Options {
 
 fn only_help() -> String {
     format!(
-        "Run only metrics whose name starts with this. Prefixes of gossip: {}; container: {}; exec: {}; image: {}; ingress: {}; map: {}; net: {}; volume: {}",
+        "Run only metrics whose name starts with this. Prefixes of gossip: {}; container: {}; exec: {}; image: {}; ingress: {}; map: {}; net: {}; sched: {}; volume: {}",
         gossip::NAMES.join(", "),
         container::NAMES.join(", "),
         exec::NAMES.join(", "),
@@ -48,6 +49,7 @@ fn only_help() -> String {
         ingress::NAMES.join(", "),
         map::names().join(", "),
         net::NAMES.join(", "),
+        sched::NAMES.join(", "),
         volume::NAMES.join(", ")
     )
 }
@@ -64,10 +66,11 @@ pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
         "ingress" => ingress::run(options, &mut report)?,
         "map" => map::run(options, &mut report)?,
         "net" => net::run(options, &mut report)?,
+        "sched" => sched::run(options, &mut report)?,
         "volume" => volume::run(options, &mut report)?,
         _ => {
             bail!(
-                "no bench {name:?}; there are: gossip, container, dashboard, exec, image, ingress, map, net, volume"
+                "no bench {name:?}; there are: gossip, container, dashboard, exec, image, ingress, map, net, sched, volume"
             )
         }
     }

@@ -1,0 +1,22 @@
+//! Reads the CDI specs again and again: vendors' tools write them after the agent has started.
+
+use std::time::Duration;
+
+use pods::cdi::{DIRECTORIES, Inventory};
+
+use crate::api::server::{Refused, ServerState};
+use crate::node::command::SetDevices;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
+    let mut last = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let inventory = Inventory::load(&DIRECTORIES);
+        if last.as_ref() != Some(&inventory) {
+            last = Some(inventory.clone());
+            shared.core.command(SetDevices { inventory }).await?;
+        }
+    }
+}
