@@ -138,6 +138,8 @@ impl Swim {
         match self.join.tries {
             0 => self.timing.join_us / 5,
             1 => self.timing.join_us / 2,
+            // The other half of a pair may be running its replicas twice until it is found again.
+            more if self.join.joined => self.timing.join_us * u64::from(more - 1).min(4),
             more => self.timing.join_us * u64::from(more - 1).min(9),
         }
     }
