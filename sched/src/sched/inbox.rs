@@ -11,6 +11,8 @@ use crate::view::{AppKey, Node};
 
 /// A pod that has to stay is told to stop again after this, microseconds.
 const KEPT_US: u64 = 500_000;
+/// After a duplicate has refused to stop for this long, its twin is asked instead, microseconds.
+const TWIN_RETRY_US: u64 = 2_000_000;
 
 impl Sched {
     pub(super) fn message(
@@ -183,7 +185,18 @@ impl Sched {
             && coordination.stops.remove(claim).is_some()
         {
             coordination.kept.insert(claim.to_owned(), now_us + KEPT_US);
-            coordination.stayed.entry(claim.to_owned()).or_insert(now_us);
+            let since_us = *coordination.stayed.entry(claim.to_owned()).or_insert(now_us);
+            if now_us > since_us + TWIN_RETRY_US {
+                // Both pods of a slot have refused. The other one's reason may have passed.
+                let place = |r: &ClaimRecord| (r.slot, r.template);
+                let is_twin = |id: &str| {
+                    let other = self.view.claim(id).filter(|_| id != claim);
+                    other.is_some_and(|other| place(&other.record) == place(&c.record))
+                };
+                if coordination.stayed.extract_if(.., |id, _| is_twin(id)).count() > 0 {
+                    coordination.stayed.insert(claim.to_owned(), now_us);
+                }
+            }
             self.mark(&key, now_us + KEPT_US);
         }
     }
