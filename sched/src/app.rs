@@ -248,6 +248,8 @@ pub(crate) struct CoordinatorState {
     pub(crate) last_failure: String,
     /// The dependency (`before`) that the newest revision waits for; empty if none.
     pub(crate) waits: String,
+    /// A slot has found no node since the app last had none pending.
+    pub(crate) is_unplaceable: bool,
     /// How the namespace's quota holds it back.
     pub(crate) restriction: Option<Restriction>,
     /// Since when it has had slots to fill.

@@ -63,17 +63,22 @@ pub(crate) enum Misfit {
 
 /// Whether a node may run an app, whatever else it runs.
 pub(crate) fn fits(spec: &Spec, node: &NodeRecord) -> Result<(), Misfit> {
-    fits_with(spec, &spec.demands(), node)
+    fits_with(spec, &spec.demands(), node, true)
 }
 
-fn fits_with(spec: &Spec, demands: &[Demand], node: &NodeRecord) -> Result<(), Misfit> {
+fn fits_with(
+    spec: &Spec,
+    demands: &[Demand],
+    node: &NodeRecord,
+    may_be_tainted: bool,
+) -> Result<(), Misfit> {
     if node.tiebreaker {
         return Err(Misfit::Tiebreaker);
     }
     if let Some(at) = spec.place.require.iter().position(|e| !e.holds(&node.labels)) {
         return Err(Misfit::Require(at));
     }
-    if spec.place.untolerated(&node.labels).is_some() {
+    if may_be_tainted && spec.place.untolerated(&node.labels).is_some() {
         return Err(Misfit::Taint);
     }
     demands.iter().position(|d| !d.met(&node.features)).map_or(Ok(()), |at| Err(Misfit::Lacks(at)))
@@ -127,7 +132,7 @@ impl Constraints<'_> {
         if record.cordoned() && !self.is_home(name) {
             return Err(if record.drain { Reject::Draining } else { Reject::Cordoned });
         }
-        match fits_with(self.placement.spec, &self.demands, record) {
+        match fits_with(self.placement.spec, &self.demands, record, node.is_tainted) {
             Err(Misfit::Tiebreaker) => Err(Reject::Tiebreaker),
             Err(Misfit::Require(at)) => Err(Reject::Require(at)),
             Err(Misfit::Taint) => Err(Reject::Taint),

@@ -112,6 +112,7 @@ impl Turn<'_> {
         let slots = slots.unwrap_or_else(|| gather(self, key, app, coordination));
         coordination.unanswered_stops.retain(|id| coordination.stops.contains_key(id));
         let record = self.rollout(key, app, coordination, held, &slots);
+        coordination.is_unplaceable &= record.pending > 0;
         let me = self.me().to_owned();
         let map_key = rollout_key(&key.namespace, &key.app, &me);
         if app.spec.is_none() && self.view.claims_of(key).next().is_none() {
@@ -229,6 +230,7 @@ impl Turn<'_> {
         };
         let unoffered = |n: &u32| slots.get(n).is_some_and(|s| s.live.is_empty() && !s.offered);
         if phase == "placing"
+            && coordination.is_unplaceable
             && let Some(spec) = app.wanted()
             && let Some(slot) = slots.keys().copied().find(unoffered)
         {

@@ -8,7 +8,7 @@ use crate::api::MemberState;
 use crate::catalog::Catalog;
 use crate::changes::Changes;
 use crate::record::{ClaimRecord, NodeRecord};
-use crate::spec::Spec;
+use crate::spec::{Spec, TAINT_PREFIX};
 
 /// Nodes remembered. Beyond it new names are ignored: gossip has refused them before.
 pub(crate) const NODES_MAX: usize = 20_000;
@@ -95,6 +95,8 @@ pub(crate) struct Node {
     /// Since when it is live, or (no member) since when there are records of it, as seen here.
     pub(crate) since_us: u64,
     pub(crate) record: Option<NodeRecord>,
+    /// Its labels include a taint. Few nodes have one, and placement asks each.
+    pub(crate) is_tainted: bool,
     /// Held by its claims.
     pub(crate) used: Amounts,
     pub(crate) devices_used: BTreeMap<String, u32>,
@@ -191,7 +193,7 @@ pub(crate) struct View {
     pub(crate) now_us: u64,
     pub(crate) nodes: BTreeMap<String, Node>,
     /// By the [`number`] of their ids, as all that follow.
-    claims: BTreeMap<u128, ClaimView>,
+    claims: BTreeMap<u128, Box<ClaimView>>,
     by_app: BTreeMap<AppKey, BTreeSet<u128>>,
     /// Claims that the map does not have (yet).
     unconfirmed: BTreeSet<u128>,
@@ -307,6 +309,8 @@ impl View {
             let new = || Node { since_us: now_us, ..Node::default() };
             let node = self.nodes.entry(name.to_owned()).or_insert_with(new);
             let was = node.in_maintenance();
+            let mut labels = record.iter().flat_map(|record| record.labels.keys());
+            node.is_tainted = labels.any(|label| label.starts_with(TAINT_PREFIX));
             node.record = record;
             if node.in_maintenance() != was {
                 // Its pods are not ready any more, or again.
@@ -327,7 +331,7 @@ impl View {
     }
 
     pub(crate) fn claim(&self, id: &str) -> Option<&ClaimView> {
-        self.claims.get(&number(id)?)
+        self.claims.get(&number(id)?).map(Box::as_ref)
     }
 
     /// Whether there is such a claim, or was among the last that ended.
@@ -374,7 +378,7 @@ impl View {
     ) -> impl Iterator<Item = (&'a str, &'a ClaimView)> + use<'a> {
         let ids = self.by_app.get(key).map(|ids| ids.range(later_than(after)));
         let claims = ids.into_iter().flatten().filter_map(|id| self.claims.get(id));
-        claims.map(|claim| (claim.record.id.as_str(), claim))
+        claims.map(|claim| (claim.record.id.as_str(), &**claim))
     }
 
     /// Whether the claim's node is alive or suspect.
@@ -426,9 +430,9 @@ impl View {
 
     /// Claims known only from messages and not confirmed since `before_us`.
     pub(crate) fn stale_unconfirmed(&self, before_us: u64) -> Vec<String> {
-        let stale = |c: &&ClaimView| c.acked_us.is_none_or(|at| at < before_us);
+        let stale = |c: &ClaimView| c.acked_us.is_none_or(|at| at < before_us);
         let claims = self.unconfirmed.iter().filter_map(|id| self.claims.get(id));
-        claims.filter(stale).map(|c| c.record.id.clone()).collect()
+        claims.filter(|c| stale(c)).map(|c| c.record.id.clone()).collect()
     }
 
     pub(crate) fn has_unconfirmed(&self) -> bool {
@@ -487,7 +491,8 @@ impl View {
         if !in_map {
             self.unconfirmed.insert(id);
         }
-        self.claims.insert(id, ClaimView { record, acked_us, seen_us: self.now_us, in_map });
+        let claim = ClaimView { record, acked_us, seen_us: self.now_us, in_map };
+        self.claims.insert(id, Box::new(claim));
         true
     }
 

@@ -113,6 +113,7 @@ impl Turn<'_> {
             if preempts {
                 nodes.extend(self.pick_by_preemption(key, spec, coordination, tally, batch[0]));
             }
+            coordination.is_unplaceable |= preempts;
             if nodes.is_empty() && !spec.has_data() {
                 return offered;
             }

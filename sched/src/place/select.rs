@@ -45,6 +45,18 @@ struct Level<'a> {
     domains: Vec<Domain>,
     /// The domain of each eligible node.
     domain_of: Vec<usize>,
+    /// The last node's domain: nodes of one rack are usually named alike.
+    last: Option<(&'a str, usize)>,
+}
+
+impl<'a> Level<'a> {
+    fn push(&mut self, domain: &'a str) {
+        let next = self.ids.len();
+        let same = self.last.filter(|(last, _)| *last == domain);
+        let id = same.map_or_else(|| *self.ids.entry(domain).or_insert(next), |(_, id)| id);
+        self.last = Some((domain, id));
+        self.domain_of.push(id);
+    }
 }
 
 impl Placement<'_> {
@@ -67,7 +79,9 @@ impl Placement<'_> {
             for level in &mut levels {
                 level.domains[level.domain_of[chosen.row]].pods += 1;
             }
-            candidates.retain(|candidate| candidate.room > 0);
+            if chosen.room == 0 {
+                candidates.swap_remove(best);
+            }
             for rule in self.tally.rules.iter().filter(|rule| rule.repels_own) {
                 let domain = |node| affinity::domain(self.view, rule.by.as_deref(), node);
                 candidates.retain(|candidate| domain(candidate.name) != domain(name));
@@ -81,7 +95,8 @@ impl Placement<'_> {
     fn candidates(&self) -> (Vec<Candidate<'_>>, Vec<Level<'_>>) {
         let (filter, spread) = (self.constraints(), &self.spec.place.spread);
         let mut levels: Vec<Level<'_>> = spread.iter().map(|_| Level::default()).collect();
-        let (mut candidates, mut rows) = (Vec::new(), 0);
+        let (mut candidates, mut rows) = (Vec::with_capacity(self.view.nodes.len()), 0);
+        let mut own = self.tally.nodes().map(|node| (node, self.tally.on(node))).peekable();
         for (name, node) in &self.view.nodes {
             // A suspect node's domain still counts: it is most likely alive.
             let eligible = filter.eligible(name, node);
@@ -89,14 +104,16 @@ impl Placement<'_> {
                 continue;
             }
             for (level, spread) in levels.iter_mut().zip(spread) {
-                let next = level.ids.len();
-                level.domain_of.push(*level.ids.entry(node.label(&spread.by)).or_insert(next));
+                level.push(node.label(&spread.by));
             }
             let room = eligible.and_then(|()| filter.permits(name, node));
             if let Ok(room) = room.and_then(|()| filter.room(name, node))
                 && !(self.avoid)(name)
             {
-                let (pods, taken) = (self.tally.on(name), Amounts::default());
+                // Both are sorted by name.
+                while own.next_if(|(other, _)| *other < name.as_str()).is_some() {}
+                let pods = own.next_if(|(other, _)| other == name).map_or(0, |(_, pods)| pods);
+                let taken = Amounts::default();
                 let room = if self.spec.place.unique_host { 1 } else { room };
                 candidates.push(Candidate { name, node, row: rows, pods, taken, room });
             }
@@ -119,8 +136,10 @@ impl Placement<'_> {
         }
         if let Some(next) = levels.get(at + 1) {
             let mut pairs = BTreeSet::new();
-            for (outer, inner) in level.domain_of.iter().zip(&next.domain_of) {
-                domains[*outer].weight += u64::from(pairs.insert((outer, inner)));
+            let mut last = None;
+            for pair in level.domain_of.iter().zip(&next.domain_of) {
+                let is_new = last.replace(pair) != Some(pair) && pairs.insert(pair);
+                domains[*pair.0].weight += u64::from(is_new);
             }
         }
         domains

@@ -90,7 +90,7 @@ impl Coordinator {
             seats: BTreeMap::new(),
             placed: 0,
         };
-        this.step(Input::SelfRecord(NodeRecord::default()));
+        this.step(Input::SelfRecord(NodeRecord { tiebreaker: true, ..NodeRecord::default() }));
         this.step(Input::Recovered);
         for number in 0..NODES {
             let (name, body) = (&node_name(number), node_record(number).encode());
