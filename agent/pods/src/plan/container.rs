@@ -48,9 +48,8 @@ pub(super) fn fill(
     let limits = from.rlimits.iter().map(|(name, limit)| rlimit(name, *limit));
     container.rlimits = limits.collect::<Result<_, _>>()?;
     container.resources = resources(from, disk);
-    if from.memory_bytes.is_none() {
-        container.oom_score_adj = OOM_SCORE_UNLIMITED;
-    }
+    let default_oom_score = if from.memory_bytes.is_none() { OOM_SCORE_UNLIMITED } else { 0 };
+    container.oom_score_adj = from.oom_score_adj.unwrap_or(default_oom_score);
     container.restart = match from.restart {
         spec::Restart::Always => Restart::Always,
         spec::Restart::OnFailure => Restart::OnFailure,
@@ -249,6 +248,7 @@ mod tests {
             (built.resources.memory_max_bytes, built.oom_score_adj)
         };
         assert_eq!(built(""), (Some(UNLIMITED), 1000));
+        assert_eq!(built("oom_score_adj = 200"), (Some(UNLIMITED), 200));
         assert_eq!(built("memory = \"1Gi\""), (Some(1 << 30), 0));
     }
 
