@@ -209,7 +209,7 @@ fn init(config: PathBuf, namespace: bool) -> ExitCode {
         grace_ms: 5_000,
         // Development flocks should stop quickly.
         drain_ms: if namespace { 5_000 } else { 30_000 },
-        first_word_ms: (!namespace).then_some(120_000),
+        first_message_ms: (!namespace).then_some(120_000),
     }))
 }
 

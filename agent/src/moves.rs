@@ -34,7 +34,7 @@ use crate::node::command::{
 };
 use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTarget, Volumes};
 
-pub use storage::volumes::slots::{Copy, MOVES_MAX, Order, What};
+pub use storage::volumes::slots::{Action, Copy, MOVES_MAX, Order};
 
 /// Concurrent moves.
 pub const MOVERS: usize = 2;
@@ -77,11 +77,11 @@ impl Mover {
         };
         let Order { owner, what } = order;
         match what {
-            What::Move { to } => {
+            Action::Move { to } => {
                 let result = runtime.block_on(self.move_to(&owner, to));
                 let _ = runtime.block_on(self.core.command(EndMove { owner, result }));
             }
-            What::Tell { to, epoch } => {
+            Action::Tell { to, epoch } => {
                 match runtime.block_on(self.notify_owner(&owner, &to, epoch)) {
                     Ok(true) => {}
                     Ok(false) => {
@@ -92,7 +92,7 @@ impl Mover {
                     }
                 }
             }
-            What::Copy(copy) => {
+            Action::Copy(copy) => {
                 let result = runtime.block_on(self.copy(&owner, &copy));
                 let volume = copy.volume.unwrap_or_default();
                 let copied = result.clone().and_then(|_| {
@@ -106,25 +106,25 @@ impl Mover {
                 let ended = EndCopy { owner, volume, copied, result };
                 let _ = runtime.block_on(self.core.command(ended));
             }
-            What::PutBy { reason } => {
+            Action::Supersede { reason } => {
                 let state = State::Superseded { reason: reason.to_owned() };
                 let places = owner.places(&self.state);
-                if let Err(error) = mark::put_by(&Real, &places, state, host::wall_ms()) {
+                if let Err(error) = mark::set_aside(&Real, &places, state, host::wall_ms()) {
                     tracing::warn!(%owner, %error, "files of a double remain");
                 }
             }
-            What::Sweep => {
-                if let Err(error) = volumes::forget_deleted(&self.state, host::wall_ms()) {
+            Action::Sweep => {
+                if let Err(error) = volumes::purge_deleted(&self.state, host::wall_ms()) {
                     tracing::warn!(%error, "deleted files remain");
                 }
-                let mut kept = volumes::list_kept(&self.state);
+                let mut kept = volumes::list_retained(&self.state);
                 kept.retain(|data| matches!(data.mark.state, State::MovedOn { .. }));
                 if !kept.is_empty() {
                     let owners = kept.into_iter().map(|data| data.owner).collect();
                     let _ = runtime.block_on(self.core.command(OldCopiesFound { owners }));
                 }
             }
-            What::Discard => {
+            Action::Discard => {
                 let gone = mark::discard_old(&Real, &owner.places(&self.state));
                 if let Err(error) = gone.and_then(|()| volumes::sweep(&self.state)) {
                     tracing::warn!(%owner, %error, "an old copy of files remains");

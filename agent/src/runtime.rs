@@ -183,7 +183,7 @@ fn start(
     let idle = machine.in_maintenance();
     // In maintenance the node's own store may be what is broken.
     let images = if idle { config.run.join("maintenance") } else { config.state.join("images") };
-    let store = Arc::new(Store::open(images)?.with_decompressor(crate::decompressor::command));
+    let store = Arc::new(Store::open(images)?.with_sandbox(crate::decompressor::command));
     let root = Cgroups::probe();
     let cgroups = root.as_ref().map(|root| delegated(root).unwrap_or_else(|| root.clone()));
     let mut conditions = cgroup_conditions(cgroups.as_ref());
@@ -235,7 +235,7 @@ fn start(
         let tls = tls::client(&config.credentials, "node")?;
         let fetcher = Fetcher::new(store.clone(), tls, puller.clone(), config.api_addr());
         // A big layer takes seconds to walk; pods do not wait for that.
-        let mut looks = disk::Looks::default();
+        let mut looks = disk::UsageMonitor::default();
         spawn("layers", waker.clone(), layers, done_sender.clone(), move |layers| {
             Some(JobResult::Measured(looks.look(&layers)))
         })?;

@@ -39,7 +39,7 @@ pub enum Input<'a> {
     /// Merges a record that an operator signed and submitted through this node. Fails with
     /// [`Error::Stale`] if the map has a newer version, and with [`Error::Untrusted`] if the writer
     /// may not write the key.
-    HandIn(Record),
+    PutSigned(Record),
     /// Deletes a record, leaving a tombstone. Does nothing if the key is absent.
     Delete { key: &'a str },
     /// Sends a small, unreliable message to one member, unless that member has left.
@@ -177,7 +177,7 @@ pub enum Event {
     LogRestored,
     /// A live member declared this node dead, so it was unresponsive without noticing (a paused
     /// machine, a long stall). It is refuting, but others may have taken over its work.
-    HeldDead,
+    DeclaredDead,
     /// The leave has been broadcast; the node may stop.
     Left,
 }

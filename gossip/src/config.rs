@@ -123,13 +123,13 @@ pub struct Limits {
     pub tombstone_ms: u64,
     /// Key prefixes whose tombstones never expire and count against no quota, so that an old copy
     /// can never resurrect a record that an operator deleted.
-    pub lasting: &'static [&'static str],
+    pub permanent_tombstones: &'static [&'static str],
 }
 
 impl Limits {
     /// Whether tombstones of this key never expire.
     pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
-        self.lasting.iter().any(|prefix| key.starts_with(prefix))
+        self.permanent_tombstones.iter().any(|prefix| key.starts_with(prefix))
     }
 }
 
@@ -142,7 +142,7 @@ impl Default for Limits {
             writer_bytes: 16 << 20,
             writer_tombstones: 8_192,
             tombstone_ms: 30 * 24 * 3600 * 1000,
-            lasting: &[],
+            permanent_tombstones: &[],
         }
     }
 }

@@ -135,7 +135,7 @@ impl Gossip {
                 let result = self.with_map(&mut step, |map, ctx| map.put(key, body, expect, ctx));
                 refuse(result, &mut step);
             }
-            Input::HandIn(record) => {
+            Input::PutSigned(record) => {
                 let result = self.with_map(&mut step, |map, ctx| map.submit(record, ctx));
                 refuse(result, &mut step);
             }

@@ -17,9 +17,9 @@ fn flock(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);
     world.trust =
         Some(Box::new(|name| Arc::new(Signer::new(name, if name == COMPROMISED { 2 } else { 1 }))));
-    world.spawn_with(count, |cfg| cfg.limits.lasting = &["k/"]);
+    world.spawn_with(count, |cfg| cfg.limits.permanent_tombstones = &["k/"]);
     for node in (0..count).map(name).chain([COMPROMISED.to_owned()]) {
-        world.input(0, Input::HandIn(Signer::issue(&node, Some(1), 1)));
+        world.input(0, Input::PutSigned(Signer::issue(&node, Some(1), 1)));
     }
     let took = world.until(20 * S, World::agreed).expect("they meet as soon as they have the keys");
     assert!(took <= 3 * S, "{} ms", took / MS);
@@ -123,8 +123,8 @@ fn forged_updates_cannot_block_a_join() {
     forge_to_all(&mut world, &mut impostor, &newcomer, Forgery::Alive(LAST_GENERATION, 0));
     world.run(S);
     assert!((0..4).all(|n| world.nodes[n].gossip.member(&newcomer).is_none()));
-    world.input(2, Input::HandIn(Signer::issue(&newcomer, Some(1), 1)));
-    world.spawn_with(1, |cfg| cfg.limits.lasting = &["k/"]);
+    world.input(2, Input::PutSigned(Signer::issue(&newcomer, Some(1), 1)));
+    world.spawn_with(1, |cfg| cfg.limits.permanent_tombstones = &["k/"]);
     let told =
         compromised.forge(&me(&world, 4), &newcomer, addr(900), Forgery::Outdated(LAST_GENERATION));
     deliver(&mut world, 4, &told);
@@ -155,7 +155,7 @@ fn revoking_a_key_voids_all_that_it_signed() {
         world.restart_with(node, kept);
     }
     assert!(world.until(10 * S, |w| (0..4).all(|n| w.live(n) >= 4)).is_some());
-    world.input(2, Input::HandIn(Signer::issue(COMPROMISED, None, 2)));
+    world.input(2, Input::PutSigned(Signer::issue(COMPROMISED, None, 2)));
     let gone = |w: &World| (0..4).all(|n| w.nodes[n].gossip.member(COMPROMISED).is_none());
     assert!(world.until(3 * S, gone).is_some(), "each node drops it by itself");
     let forgotten =
@@ -170,7 +170,7 @@ fn revoking_a_key_voids_all_that_it_signed() {
     world.run(5 * S);
     assert!(gone(&world), "its statements are void");
     // New credentials for a machine of that name.
-    world.input(1, Input::HandIn(Signer::issue(COMPROMISED, Some(2), 3)));
+    world.input(1, Input::PutSigned(Signer::issue(COMPROMISED, Some(2), 3)));
     world.spawn_as(COMPROMISED.to_owned());
     assert!(world.until(10 * S, World::agreed).is_some(), "it is in");
     forge_to_all(
@@ -307,7 +307,7 @@ fn impersonated_member_recovers_its_replay_window() {
 #[test]
 fn forged_acks_keep_no_dead_member_alive() {
     let mut world = flock(7, 4);
-    world.input(0, Input::HandIn(Signer::issue(COMPROMISED, Some(2), 2)));
+    world.input(0, Input::PutSigned(Signer::issue(COMPROMISED, Some(2), 2)));
     world.spawn_as(COMPROMISED.to_owned());
     assert!(world.until(10 * S, World::agreed).is_some());
     world.recording = Some(Vec::new());

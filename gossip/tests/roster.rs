@@ -85,7 +85,7 @@ fn a_restart_accuses_nobody() {
             world.until(20 * S, World::agreed).expect("they are back");
             world.run(S);
         }
-        let accused = |e: &(u64, Event)| matches!(e.1, Event::HeldDead);
+        let accused = |e: &(u64, Event)| matches!(e.1, Event::DeclaredDead);
         for node in 0..12 {
             accusations += usize::from(world.nodes[node].events.iter().any(accused));
         }
@@ -136,5 +136,5 @@ fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
     world.restart_with(2, kept);
     world.run(5 * S);
     assert!(world.agreed());
-    assert!(!world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::HeldDead)));
+    assert!(!world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::DeclaredDead)));
 }

@@ -26,7 +26,7 @@ fn main() {
     let path = |i: usize| Path::new(&args[i]);
     match args[0].to_str().unwrap() {
         "import" => {
-            let store = Store::open(path(2)).unwrap().with_decompressor(|| {
+            let store = Store::open(path(2)).unwrap().with_sandbox(|| {
                 let mut command = std::process::Command::new("/proc/self/exe");
                 command.arg("decompress");
                 command

@@ -16,7 +16,7 @@ use crate::oci::{
     self, CONFIG_BYTES_MAX, Config, Descriptor, Document, INDEX_DEPTH_MAX, MANIFEST_BYTES_MAX,
     Manifest, media,
 };
-use crate::record::{BlobKind, ImageRecord, LayerRecord, Says};
+use crate::record::{BlobKind, ImageHints, ImageRecord, LayerRecord};
 use crate::store::{LayerWriter, Store};
 use source::{Blob, Source};
 
@@ -77,7 +77,7 @@ impl Store {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<ImageRecord> {
         let file_name = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        self.import_called(source, file_name, name, progress)
+        self.import_upload(source, file_name, name, progress)
     }
 
     /// Like [`import`](Store::import), but selects the image for the given architecture.
@@ -97,7 +97,7 @@ impl Store {
 
     /// Like [`import`](Store::import), for an upload whose original file name was `file_name`. An
     /// image that has only a tag is named after that file.
-    pub fn import_called(
+    pub fn import_upload(
         &self,
         source: &Path,
         file_name: &str,
@@ -144,7 +144,7 @@ impl Store {
         }
         let record = self.finish_import(found, records)?;
         drop(source);
-        crate::sys::give_memory_back();
+        crate::sys::trim_heap();
         Ok(record)
     }
 
@@ -163,7 +163,7 @@ impl Store {
             platform: found.config.platform().text(),
             layers,
             origin: String::new(),
-            says: Says::of(&found.config.config),
+            says: ImageHints::of(&found.config.config),
         };
         let _pin = self.pin(&record);
         self.put_blob(BlobKind::Config, &config_digest, &found.config_bytes)?;

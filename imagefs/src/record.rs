@@ -94,13 +94,13 @@ pub struct ImageRecord {
     #[serde(default)]
     pub origin: String,
     #[serde(default)]
-    pub says: Says,
+    pub says: ImageHints,
 }
 
 /// Hints from the image's config that a spec may have overlooked, and the record's extension
 /// fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Says {
+pub struct ImageHints {
     /// Paths whose files are meant to outlive a container (VOLUME).
     pub volumes: Vec<String>,
     /// `8080/tcp` (EXPOSE).
@@ -126,9 +126,9 @@ const MEANING: u32 = 1;
 const VARIANT: u32 = 2;
 const OTHER: u32 = 3;
 
-impl Says {
+impl ImageHints {
     /// Extracts the hints. Overlong lists are truncated, because records have a size limit.
-    pub(crate) fn of(config: &RunConfig) -> Says {
+    pub(crate) fn of(config: &RunConfig) -> ImageHints {
         let cut = |words: &mut dyn Iterator<Item = &String>| -> Vec<String> {
             let mut left = LIST_BYTES_MAX;
             let fits = |word: &&String| {
@@ -147,11 +147,11 @@ impl Says {
             let whole = word.get(..end).unwrap_or_default();
             if end < word.len() { format!("{whole}…") } else { whole.to_owned() }
         };
-        Says {
+        ImageHints {
             volumes: cut(&mut config.volumes.keys()),
             ports: cut(&mut config.exposed_ports.keys()),
             healthcheck: test.unwrap_or_default().iter().take(WORDS_MAX).map(shorten).collect(),
-            ..Says::default()
+            ..ImageHints::default()
         }
     }
 
@@ -231,7 +231,7 @@ impl From<RecordV1> for ImageRecord {
             platform: old.platform,
             layers: layers.map(|(diff_id, size, _)| LayerRecord::unpacked(diff_id, size)).collect(),
             origin: String::new(),
-            says: Says::default(),
+            says: ImageHints::default(),
         }
     }
 }
@@ -249,7 +249,7 @@ impl ImageRecord {
             platform: "linux/amd64".into(),
             layers: Vec::new(),
             origin: String::new(),
-            says: Says::default(),
+            says: ImageHints::default(),
         }
     }
 
@@ -412,7 +412,7 @@ impl ImageRecord {
             return Err(Error::MediaType { found: "an index in place of a manifest".into() });
         };
         let found = Config::parse_for(&manifest_digest, config, m.layers.len(), architectures)?;
-        let (says, platform) = (Says::of(&found.config), found.platform());
+        let (says, platform) = (ImageHints::of(&found.config), found.platform());
         let layers = found.rootfs.diff_ids.iter().zip(&m.layers);
         Ok(ImageRecord {
             reference: reference(name)?,
@@ -458,13 +458,13 @@ mod tests {
             platform: "linux/amd64/v8".into(),
             layers: vec![layer; LAYERS_MAX],
             origin: "a".repeat(ORIGIN_BYTES_MAX),
-            says: Says {
+            says: ImageHints {
                 volumes: vec!["v".repeat(LIST_BYTES_MAX)],
                 ports: vec!["p".repeat(LIST_BYTES_MAX)],
                 healthcheck: vec!["h".repeat(LIST_BYTES_MAX)],
                 variant: "v3".into(),
                 meaning: d,
-                ..Says::default()
+                ..ImageHints::default()
             },
         };
         let bytes = record.encode();
@@ -476,7 +476,7 @@ mod tests {
         assert_eq!((&read.layers, read.encode()), (&record.layers, later));
         assert!(ImageRecord::decode(&bytes[..bytes.len() / 2]).is_err());
         // One that was written before images said anything.
-        let quiet = ImageRecord { says: Says::default(), ..record.clone() };
+        let quiet = ImageRecord { says: ImageHints::default(), ..record.clone() };
         let before = quiet.encode();
         assert_eq!(ImageRecord::decode(&before[..before.len() - 3]).unwrap(), quiet);
         assert!(ImageRecord::decode(&[]).is_err());
@@ -491,7 +491,7 @@ mod tests {
         ImageRecord {
             platform: platform.into(),
             origin: "r.example/web".into(),
-            says: Says { variant: variant.into(), ..Says::default() },
+            says: ImageHints { variant: variant.into(), ..ImageHints::default() },
             ..ImageRecord::sample("web:1", digest)
         }
     }
@@ -533,7 +533,7 @@ mod tests {
         let check = |line: &str| {
             let test = vec!["CMD-SHELL".to_owned(), line.to_owned()];
             let healthcheck = Some(crate::oci::Healthcheck { test });
-            Says::of(&RunConfig { healthcheck, ..RunConfig::default() }).healthcheck
+            ImageHints::of(&RunConfig { healthcheck, ..RunConfig::default() }).healthcheck
         };
         let line = format!("curl --fail http://127.0.0.1/{} || exit 1", "x".repeat(300));
         assert_eq!(check(&line), ["CMD-SHELL", &line]);

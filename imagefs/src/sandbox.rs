@@ -37,7 +37,7 @@ const MESSAGE_BYTES_MAX: u64 = 300;
 const SHARED_MEMORY: &str = "--shared-memory";
 
 /// The body of a sandbox process. `args` are the arguments that the store appended to the command
-/// of [`Store::with_decompressor`](crate::Store::with_decompressor); without any, it decompresses
+/// of [`Store::with_sandbox`](crate::Store::with_sandbox); without any, it decompresses
 /// standard input to standard output.
 ///
 /// `confine` runs before the first byte is read. Afterwards the process only maps memory and calls

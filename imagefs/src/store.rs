@@ -44,7 +44,7 @@ use crate::disk;
 use crate::error::{Error, Result};
 use crate::name::reference;
 use crate::oci::{CONFIG_BYTES_MAX, Config, Document, MANIFEST_BYTES_MAX, Manifest, Platform};
-use crate::record::{BlobKind, BlobRef, Image, ImageRecord, LayerRecord, Says};
+use crate::record::{BlobKind, BlobRef, Image, ImageHints, ImageRecord, LayerRecord};
 use crate::sandbox::SandboxCommand;
 
 /// Largest reference file read.
@@ -183,7 +183,7 @@ impl Store {
 
     /// Decompresses and parses layers and archives in children that run [`crate::sandbox_main`].
     #[must_use]
-    pub fn with_decompressor(self, command: fn() -> Command) -> Store {
+    pub fn with_sandbox(self, command: fn() -> Command) -> Store {
         Store { sandbox: Some(command), shared: self.shared.clone() }
     }
 
@@ -313,7 +313,7 @@ impl Store {
             platform: platform(&config).text(),
             layers,
             origin: String::new(),
-            says: Says::of(&config.config),
+            says: ImageHints::of(&config.config),
         };
         Ok(Some(Image { record, config: config.config }))
     }

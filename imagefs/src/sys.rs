@@ -291,7 +291,7 @@ impl Drop for SharedMemory {
 }
 
 /// Returns free heap memory to the kernel; glibc would keep it.
-pub fn give_memory_back() {
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim takes no pointer and leaves allocated memory alone.
     unsafe {

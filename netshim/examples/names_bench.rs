@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use netshim::names::{Directory, Server, Shelf, directory};
+use netshim::names::{Directory, Server, SharedDirectory, directory};
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -58,7 +58,7 @@ fn main() {
     let mut made = Directory::default();
     let web = directory::App { address: Some([10, 0, 0, 1].into()), ..Default::default() };
     made.apps.insert(("default".into(), "web".into()), web);
-    let shelf = Arc::new(Shelf::default());
+    let shelf = Arc::new(SharedDirectory::default());
     shelf.put(made.into());
     let node = &net.nodes[0];
     let (gateway, ip6) = (node.prefix4.gateway(), node.prefix6.gateway());

@@ -35,9 +35,9 @@ pub use server::{Server, Stats};
 
 /// The latest directory, written by the agent and read by the DNS server.
 #[derive(Debug, Default)]
-pub struct Shelf(Mutex<Arc<Directory>>);
+pub struct SharedDirectory(Mutex<Arc<Directory>>);
 
-impl Shelf {
+impl SharedDirectory {
     pub fn put(&self, directory: Arc<Directory>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = directory;
     }

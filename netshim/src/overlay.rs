@@ -315,7 +315,7 @@ impl Overlay {
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
-    pub fn keep_flows(&self, file: File) -> Result<(), Error> {
+    pub fn persist_flows(&self, file: File) -> Result<(), Error> {
         self.send(Command::Flows(file))
     }
 

@@ -603,13 +603,13 @@ fn pods_go_out_through_their_host_and_reach_nothing_of_any_host() {
 
 #[test]
 fn pods_resolve_names_at_their_gateway() {
-    use netshim::names::{Directory, Server, Shelf, directory};
+    use netshim::names::{Directory, Server, SharedDirectory, directory};
     if skip("pods_resolve_names_at_their_gateway") {
         return;
     }
     let mut net = Net::new(&[Options::default()]);
     let pod = net.nodes[0].pod();
-    let shelf = std::sync::Arc::new(Shelf::default());
+    let shelf = std::sync::Arc::new(SharedDirectory::default());
     let mut made = Directory::default();
     let replica = |n: u8| directory::Pod {
         slot: n.to_string(),

@@ -233,7 +233,7 @@ impl NodeRecord {
 pub const MAINTENANCE: &str = "maintenance: ";
 
 /// The status of a running, unready pod without a more specific reason.
-pub const UNREADY_WORDS: &str = "its probes have not passed";
+pub const UNREADY_TEXT: &str = "its probes have not passed";
 /// The status of a pod that is being stopped.
 const STOPPING_WORDS: &str =
     "it was told to end; it is killed if it still runs after its grace period (`stop`)";
@@ -253,7 +253,7 @@ impl ClaimRecord {
     #[must_use]
     pub fn said(&self) -> String {
         let now = match self.state {
-            ClaimState::Running if !self.ready => UNREADY_WORDS,
+            ClaimState::Running if !self.ready => UNREADY_TEXT,
             ClaimState::Stopping => STOPPING_WORDS,
             _ => "",
         };

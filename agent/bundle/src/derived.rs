@@ -56,7 +56,7 @@ impl Bundle {
     ///
     /// # Errors
     /// [`Error::NoAuthority`]; or a file cannot be read or written.
-    pub fn keep_in(&self, dir: &Path) -> Result<(), Error> {
+    pub fn copy_for_backup(&self, dir: &Path) -> Result<(), Error> {
         self.authority()?;
         make_private_dir(dir)?;
         self.copy(dir)?;
@@ -70,7 +70,7 @@ impl Bundle {
     ///
     /// # Errors
     /// [`Error::FlockExists`], [`Error::NoAuthority`]; or a file cannot be read or written.
-    pub fn succeed(&self, known: &[Record], dir: &Path) -> Result<Self, Error> {
+    pub fn create_successor(&self, known: &[Record], dir: &Path) -> Result<Self, Error> {
         refuse_existing(dir)?;
         self.authority()?;
         make_private_dir(dir)?;
@@ -165,10 +165,10 @@ mod tests {
         let old = Bundle::create(&dir.join("old"), "b", "alice").unwrap();
         old.issue_node("n1", &dir.join("n1")).unwrap();
         old.issue_node("n2", &dir.join("n2")).unwrap();
-        old.keep_in(&dir.join("backup")).unwrap();
+        old.copy_for_backup(&dir.join("backup")).unwrap();
         assert!(!dir.join("backup/gossip.key").exists());
         let backup = Bundle::open(&dir.join("backup")).unwrap();
-        let new = backup.succeed(&[], &dir.join("new")).unwrap();
+        let new = backup.create_successor(&[], &dir.join("new")).unwrap();
         new.issue_node("n1", &dir.join("new-n1")).unwrap();
         let (before, after) = (
             Credentials::open(&dir.join("n1")).unwrap(),

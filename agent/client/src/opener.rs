@@ -60,7 +60,7 @@ impl Opener {
         let bind = Sealing { namespace, name, generation: record.rev };
         let mut pages = wrapped(pages);
         let opened = match sealed.open(&pages, &self.secret, &bind) {
-            Err(SealError::NotForMe { .. }) if !holders.is_empty() => {
+            Err(SealError::NotAReader { .. }) if !holders.is_empty() => {
                 pages.push(self.request_key(holders, namespace, name)?);
                 sealed.open(&pages, &self.secret, &bind)
             }

@@ -17,7 +17,7 @@ use client::types::Link;
 use imagefs::Digest;
 
 /// Smaller layers are served directly, since a redirect would take longer.
-pub const WORTH_BYTES: u64 = 4 << 20;
+pub const CHAIN_BYTES_MIN: u64 = 4 << 20;
 /// After this many nodes a new chain starts, which limits the effect of one slow link.
 const LENGTH_MAX: usize = 16;
 /// A node that joined longer ago may have deleted the layer again.

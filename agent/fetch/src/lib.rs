@@ -105,7 +105,7 @@ impl Fetcher {
         let received = AtomicU64::new(0);
         let result = self.fetch(order, &received);
         // Release the memory of connections and TLS sessions until the next fetch.
-        imagefs::give_memory_back();
+        imagefs::trim_heap();
         FetchResult { digest, received_bytes: received.into_inner(), lacks_bytes: 0, result }
     }
 

@@ -18,7 +18,7 @@
 pub mod base64;
 mod error;
 mod files;
-pub mod handed;
+pub mod transfer;
 
 pub mod invite;
 mod operator;

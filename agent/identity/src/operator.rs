@@ -101,7 +101,7 @@ impl OperatorKey {
 
     /// Splits an oversized record into signed chunks followed by a signed index. A small record is
     /// returned as it is.
-    pub fn in_chunks(&self, record: Record) -> Vec<Record> {
+    pub fn split_into_chunks(&self, record: Record) -> Vec<Record> {
         let long = record.body.as_deref().filter(|body| body.len() > gossip::BODY_MAX_BYTES);
         let Some((index, chunks)) = long.map(|body| chunks::split(&record.key, body)) else {
             return vec![record];

@@ -37,7 +37,7 @@ pub fn parse(text: &str) -> Result<Range4, Error> {
 /// # Errors
 /// All candidates are in use.
 pub fn choose() -> Result<Range4, Error> {
-    choose_beside("")
+    choose_avoiding("")
 }
 
 /// As [`choose`], also avoiding the routes in `others`, the text of other machines'
@@ -45,7 +45,7 @@ pub fn choose() -> Result<Range4, Error> {
 ///
 /// # Errors
 /// All candidates are in use.
-pub fn choose_beside(others: &str) -> Result<Range4, Error> {
+pub fn choose_avoiding(others: &str) -> Result<Range4, Error> {
     // A machine without /proc/net/route has no IPv4 routes.
     let own = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     let routes = [routes(&own), routes(others)].concat();
@@ -59,7 +59,7 @@ pub fn choose_beside(others: &str) -> Result<Range4, Error> {
 
 /// This machine's routes that conflict with the range, except the overlay's own.
 #[must_use]
-pub fn in_the_way(range: Range4) -> Vec<String> {
+pub fn conflicting_routes(range: Range4) -> Vec<String> {
     let text = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     let lines = text.lines().filter(|line| !line.starts_with(netshim::podnet::HOST_INTERFACE));
     let routes = lines.filter_map(route).filter(|route| route.overlaps(range.prefix()));
@@ -111,7 +111,7 @@ mod tests {
         let routes = routes(text);
         assert_eq!(routes, ["10.128.0.0/16".parse().unwrap()]);
         assert!(routes[0].overlaps(parse("10.128.0.0/10").unwrap().prefix()));
-        let chosen = choose_beside(text).unwrap();
+        let chosen = choose_avoiding(text).unwrap();
         assert!(!chosen.prefix().overlaps(routes[0]), "another machine's route");
         for text in CANDIDATES {
             assert!(!parse(text).unwrap().prefix().overlaps("100.64.0.0/10".parse().unwrap()));

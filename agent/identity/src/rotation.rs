@@ -87,7 +87,7 @@ pub enum Step {
 /// A node's rotation status, as returned by `GET` and `POST /v1/keys`. It has no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stand {
+pub struct KeyStatus {
     pub node: String,
     /// Rotations it has finished.
     pub epoch: u64,
@@ -235,8 +235,8 @@ impl Ring {
     }
 
     /// The rotation status of a node with this ring.
-    pub fn stand(&self, node: &str) -> Stand {
-        Stand {
+    pub fn stand(&self, node: &str) -> KeyStatus {
+        KeyStatus {
             node: node.to_owned(),
             epoch: self.epoch,
             accepts: self.keys.iter().map(|key| key.id).collect(),

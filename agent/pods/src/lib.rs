@@ -32,11 +32,11 @@ use sched::PodObservation;
 pub const STOP_LATE_US: u64 = 5_000_000;
 /// How long it takes until every node knows that a pod accepts no new connections. Measured: 0.45 s
 /// with 1,000 nodes.
-pub const HEARD_US: u64 = 700_000;
+pub const DRAIN_PROPAGATION_US: u64 = 700_000;
 /// The interval for checking a draining pod's connections.
-pub const LOOK_EVERY_US: u64 = 100_000;
+pub const DRAIN_POLL_US: u64 = 100_000;
 /// The retry delay for a teardown that did not fit the worker's queue.
-pub const TEAR_AGAIN_US: u64 = 250_000;
+pub const TEARDOWN_RETRY_US: u64 = 250_000;
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -121,7 +121,7 @@ pub enum Input {
         claim: String,
     },
     /// The teardown did not fit the worker's queue.
-    NoRoom {
+    QueueFull {
         claim: String,
     },
     Timer,
@@ -158,7 +158,7 @@ pub enum Action {
         grace_ms: u64,
     },
     /// Remove everything of the pod, by force where needed; answer with [`Input::Torn`], or with
-    /// [`Input::NoRoom`].
+    /// [`Input::QueueFull`].
     Teardown {
         claim: String,
     },
@@ -221,12 +221,12 @@ impl Pods {
     }
 
     /// Records that an image is present locally.
-    pub fn image_is_here(&mut self, digest: &str) {
+    pub fn image_present(&mut self, digest: &str) {
         self.here.insert(digest.to_owned());
     }
 
     /// Records that an image was removed, so that the next pod fetches it again.
-    pub fn image_is_gone(&mut self, digest: &str) {
+    pub fn image_removed(&mut self, digest: &str) {
         self.here.remove(digest);
     }
 
@@ -299,11 +299,11 @@ impl Pods {
             }
             Input::ShimGone { claim } => self.shim_gone(&claim, out),
             Input::Torn { claim } => self.torn(claim, out),
-            Input::NoRoom { claim } => {
+            Input::QueueFull { claim } => {
                 if let Some(Pod { phase: Phase::TearingDown { again_us }, .. }) =
                     self.pods.get_mut(&claim)
                 {
-                    *again_us = Some(now_us.saturating_add(TEAR_AGAIN_US));
+                    *again_us = Some(now_us.saturating_add(TEARDOWN_RETRY_US));
                 }
             }
             Input::Timer => self.timer(now_us, out),
@@ -432,7 +432,7 @@ impl Pods {
             Phase::Preparing => pod.stop = Some(grace_ms),
             Phase::Up if drain_ms > 0 => {
                 pod.stop = Some(grace_ms);
-                let look_us = now_us.saturating_add(HEARD_US);
+                let look_us = now_us.saturating_add(DRAIN_PROPAGATION_US);
                 let until_us = look_us.saturating_add(drain_ms.saturating_mul(1000));
                 pod.phase = Phase::Draining { look_us, until_us };
             }
@@ -491,7 +491,7 @@ impl Pods {
                     let grace_ms = pod.stop.unwrap_or(0);
                     pod.halt(now_us, claim.clone(), grace_ms, out);
                 } else if *look_us <= now_us {
-                    *look_us = now_us.saturating_add(LOOK_EVERY_US);
+                    *look_us = now_us.saturating_add(DRAIN_POLL_US);
                     out.push(Action::Look { claim: claim.clone() });
                 }
                 continue;

@@ -244,7 +244,7 @@ impl Plan {
             mode: 0o1777,
             owner: (0, 0),
         };
-        let fresh = |v: &&spec::Volume| !volumes::is_kept(&self.claim.spec, &v.name);
+        let fresh = |v: &&spec::Volume| !volumes::is_persistent(&self.claim.spec, &v.name);
         pod.volumes = self.claim.spec.volumes.iter().filter(fresh).map(volume).collect();
         for (container, root) in self.claim.spec.containers.iter().zip(roots) {
             let spec_of_container = self.container(container, root.as_ref());
@@ -288,7 +288,7 @@ impl Plan {
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
         container.env = self.env(from, image)?;
-        container.volumes.retain(|v| !volumes::is_kept(&self.claim.spec, &v.volume));
+        container.volumes.retain(|v| !volumes::is_persistent(&self.claim.spec, &v.volume));
         container.binds.extend(volumes::binds(&self.data_dir(), &self.claim.spec, from));
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.binds());

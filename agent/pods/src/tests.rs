@@ -124,7 +124,11 @@ fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
         step(&mut pods, prepared());
         let stop = Input::Stop { claim: CLAIM.into(), grace_ms: 100, drain_ms: 3_000 };
         assert_eq!(step(&mut pods, stop.clone()), []);
-        assert_eq!(pods.next_deadline(), Some(1 + HEARD_US), "first the flock has to hear it");
+        assert_eq!(
+            pods.next_deadline(),
+            Some(1 + DRAIN_PROPAGATION_US),
+            "first the flock has to hear it"
+        );
         assert_eq!(step(&mut pods, stop), [], "told once more");
         pods
     };
@@ -139,7 +143,7 @@ fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
         assert_eq!(out, [Action::Look { claim: CLAIM.into() }]);
         looks += 1;
     };
-    assert_eq!((ended_us, looks), (1 + HEARD_US + 3_000_000, 30));
+    assert_eq!((ended_us, looks), (1 + DRAIN_PROPAGATION_US + 3_000_000, 30));
     assert_eq!(step(&mut leaving(), Input::Idle { claim: CLAIM.into() }), stopped);
     assert_eq!(step(&mut leaving(), stop()), stopped, "nobody would take over any more");
 }
@@ -186,9 +190,9 @@ fn a_teardown_is_retried_while_the_queue_is_full() {
     step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
     for _ in 0..3 {
         assert_eq!(pods.next_deadline(), None, "one is under way");
-        assert_eq!(step(&mut pods, Input::NoRoom { claim: CLAIM.into() }), []);
+        assert_eq!(step(&mut pods, Input::QueueFull { claim: CLAIM.into() }), []);
         let again = pods.next_deadline().unwrap();
-        assert_eq!(again, 1 + TEAR_AGAIN_US);
+        assert_eq!(again, 1 + TEARDOWN_RETRY_US);
         assert_eq!(step(&mut pods, Input::Timer), [], "not yet");
         let mut out = Vec::new();
         pods.step(again, Input::Timer, &mut out);
@@ -220,7 +224,7 @@ fn inputs() -> impl Strategy<Value = Input> {
         Just(Input::Broken { claim: claim(), failure }),
         Just(Input::ShimGone { claim: claim() }),
         Just(Input::Torn { claim: claim() }),
-        Just(Input::NoRoom { claim: claim() }),
+        Just(Input::QueueFull { claim: claim() }),
         Just(Input::Timer),
     ]
 }
@@ -236,12 +240,12 @@ proptest! {
             // The agent answers only actions that were requested.
             match &input {
                 Input::Prepared { .. } if !preparing => continue,
-                Input::Torn { .. } | Input::NoRoom { .. } if !tearing => continue,
+                Input::Torn { .. } | Input::QueueFull { .. } if !tearing => continue,
                 Input::Prepared { .. } => preparing = false,
-                Input::Torn { .. } | Input::NoRoom { .. } => tearing = false,
+                Input::Torn { .. } | Input::QueueFull { .. } => tearing = false,
                 _ => {}
             }
-            now_us += TEAR_AGAIN_US;
+            now_us += TEARDOWN_RETRY_US;
             let mut actions = Vec::new();
             pods.step(now_us, input, &mut actions);
             for action in actions {

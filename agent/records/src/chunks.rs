@@ -168,7 +168,7 @@ pub fn whole<'a>(
 
 /// Whether two records have the same body, chunked or not.
 #[must_use]
-pub fn are_same(one: &Record, other: &Record) -> bool {
+pub fn have_same_body(one: &Record, other: &Record) -> bool {
     let index = |record: &Record| record.body.as_deref().and_then(Index::of);
     match (index(one), index(other)) {
         (Some(one), Some(other)) => !one.digest.is_empty() && one.digest == other.digest,

@@ -13,7 +13,7 @@ const RESERVED: &[u8] = b"\0quelea ";
 /// Whether a body is a chunk index or a tagged config object, which versions without levels would
 /// misread.
 #[must_use]
-pub fn is_marked(body: &[u8]) -> bool {
+pub fn is_self_describing(body: &[u8]) -> bool {
     body.starts_with(RESERVED)
 }
 
@@ -28,7 +28,7 @@ impl ConfigObject {
     /// Encodes the body, as raw bytes whenever possible.
     #[must_use]
     pub fn to_body(&self) -> Vec<u8> {
-        if is_marked(&self.bytes) {
+        if is_self_describing(&self.bytes) {
             return [MAGIC, &self.encode()].concat();
         }
         self.bytes.clone()

@@ -38,7 +38,7 @@ pub const AUTHORITY: &str = "ca";
 pub const SEATS_MAX: u32 = 1024;
 /// Key prefixes whose tombstones never expire, so that no old disk can resurrect a deletion by an
 /// operator or the CA.
-pub const LASTING: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
+pub const PERMANENT_TOMBSTONES: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -218,7 +218,7 @@ impl Key<'_> {
 
     /// The audit log's verb and object for writing or deleting this key; `None` for nodes' records.
     #[must_use]
-    pub fn deed(&self, deleted: bool) -> Option<(&'static str, String)> {
+    pub fn audit_entry(&self, deleted: bool) -> Option<(&'static str, String)> {
         let ((written, gone), what) = match self {
             Key::App(namespace, app) => (("run", "delete"), format!("app/{namespace}/{app}")),
             Key::ImageName(name) => (("name", "remove"), format!("image/{name}")),

@@ -27,7 +27,7 @@ pub fn check_named(key: &str, value: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// The label looks like a misplaced setting.
-pub fn check_not_swallowed(key: &str, value: &str) -> Result<(), String> {
+pub fn check_not_misplaced_setting(key: &str, value: &str) -> Result<(), String> {
     let is_setting = match key {
         "state" if value.starts_with("format:") => true,
         "state" => value.starts_with('/') || ["auto", "memory", "disk"].contains(&value),
@@ -81,11 +81,11 @@ mod tests {
             ("address", "10.0.0.11"),
             ("discover", "off"),
         ] {
-            let told = check_not_swallowed(key, value).unwrap_err();
+            let told = check_not_misplaced_setting(key, value).unwrap_err();
             assert!(told.contains("move the line above it"), "{told}");
         }
         for (key, value) in [("state", "bavaria"), ("address", "street 7"), ("rack", "off")] {
-            assert_eq!(check_not_swallowed(key, value), Ok(()));
+            assert_eq!(check_not_misplaced_setting(key, value), Ok(()));
         }
     }
 

@@ -32,15 +32,15 @@ pub mod registry;
 pub mod sealed;
 
 pub use app::{DOCUMENT_BYTES_MAX, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError};
-pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_marked};
+pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
 pub use key::{
-    AUTHORITY, Key, LABEL_BYTES_MAX, LABELS_MAX, LASTING, NodeLabels, SEATS_MAX, Writer,
-    check_labels,
+    AUTHORITY, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, PERMANENT_TOMBSTONES, SEATS_MAX,
+    Writer, check_labels,
 };
 pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
-pub use label::{check_named, check_not_swallowed, parse_label, trimmed};
+pub use label::{check_named, check_not_misplaced_setting, parse_label, trimmed};
 pub use monitor::MonitorSettings;
 
 /// Bounds of the map for a flock of 1,000 nodes with 250 pods each.
@@ -49,7 +49,7 @@ pub fn limits() -> gossip::Limits {
     gossip::Limits {
         records: 400_000,
         bytes: 256 << 20,
-        lasting: LASTING,
+        permanent_tombstones: PERMANENT_TOMBSTONES,
         ..gossip::Limits::default()
     }
 }

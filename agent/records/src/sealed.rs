@@ -418,7 +418,7 @@ impl SealedValue {
     /// Decrypts the value. `pages` are needed only by readers whose key did not fit in the record.
     ///
     /// # Errors
-    /// [`SealError::NotForMe`], [`SealError::Altered`].
+    /// [`SealError::NotAReader`], [`SealError::Altered`].
     pub fn open(
         &self,
         pages: &[WrappedKeys],
@@ -431,7 +431,7 @@ impl SealedValue {
     /// Unwraps the data key, for decrypting or for rewrapping for a new node.
     ///
     /// # Errors
-    /// [`SealError::NotForMe`].
+    /// [`SealError::NotAReader`].
     pub fn data_key(
         &self,
         pages: &[WrappedKeys],
@@ -440,7 +440,7 @@ impl SealedValue {
     ) -> Result<DataKey, SealError> {
         let here = self.wrapped();
         let found = std::iter::once(&here).chain(pages).find_map(|k| k.unwrap_for(me, bind));
-        found.ok_or_else(|| SealError::NotForMe {
+        found.ok_or_else(|| SealError::NotAReader {
             what: bind.to_string(),
             circle: self.circle().to_string(),
         })

@@ -105,7 +105,7 @@ pub fn install(file: &NodeFile, file_path: &Path) -> Result<bool, Error> {
     }
     let text = identity::read_text(&node_toml)?;
     NodeFile::parse(&text).map_err(|reason| Error::Config { path: node_toml.clone(), reason })?;
-    write_to(&file.credentials, file_path, &identity::handed::files_of(&stored)?, &text)?;
+    write_to(&file.credentials, file_path, &identity::transfer::files_of(&stored)?, &text)?;
     Ok(true)
 }
 
@@ -120,14 +120,14 @@ fn write_to(
     files: &BTreeMap<String, String>,
     text: &str,
 ) -> Result<(), Error> {
-    identity::handed::write(dir, files)?;
+    identity::transfer::write(dir, files)?;
     write_public(file_path, text.as_bytes())
 }
 
 /// Deletes state stored under the previous name, which the agent would report as corrupt.
 fn forget_former(state: &Path) -> Result<(), Error> {
     for name in ["gossip", "network.json"] {
-        identity::handed::remove(&state.join(name))?;
+        identity::transfer::remove(&state.join(name))?;
     }
     Ok(())
 }
@@ -159,7 +159,7 @@ mod tests {
             name: "n7".into(),
             join: Vec::new(),
             labels: [("rack".to_owned(), "r1".to_owned())].into(),
-            files: identity::handed::files_of(&dir.join("n7")).unwrap(),
+            files: identity::transfer::files_of(&dir.join("n7")).unwrap(),
         };
         let id = bundle.info.id.as_str();
 
@@ -187,7 +187,7 @@ mod tests {
         let ring = bundle.keys().unwrap().next([]).unwrap();
         ring.write(&dir.join("n7").join(identity::rotation::FILE)).unwrap();
         let request =
-            Adopt { files: identity::handed::files_of(&dir.join("n7")).unwrap(), ..request };
+            Adopt { files: identity::transfer::files_of(&dir.join("n7")).unwrap(), ..request };
         let written = adopt(&request, &file, &path, Some(id), true).unwrap();
         assert_eq!(written.disk, Some(file.state.join("adopted")));
         let now = NodeFile::open(&path).unwrap();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use fetch::registry::Proxy;
 use identity::Error;
 use identity::name_is_valid;
-use records::{LABELS_MAX, check_labels, check_named, check_not_swallowed, trimmed};
+use records::{LABELS_MAX, check_labels, check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::{Deserialize, Serialize};
 
@@ -392,7 +392,7 @@ impl NodeConfig {
     #[must_use]
     pub fn unnamed(&self) -> Vec<String> {
         let label = |(key, value): (&String, &String)| {
-            check_named(key, value).and_then(|()| check_not_swallowed(key, value)).err()
+            check_named(key, value).and_then(|()| check_not_misplaced_setting(key, value)).err()
         };
         let labels = self.labels.iter().filter_map(label);
         let class = self.capacity.disk_class.as_deref();

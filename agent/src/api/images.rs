@@ -9,7 +9,7 @@ use axum::extract::{Extension, Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Json, Response};
 use client::types::{BlobProgress, Link};
-use fetch::chain::WORTH_BYTES;
+use fetch::chain::CHAIN_BYTES_MIN;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use identity::tls::Caller;
@@ -163,7 +163,7 @@ pub(super) async fn import(
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let from = std::path::Path::new(&path);
         let result =
-            store.import_called(from, &query.file, query.reference.as_deref(), &mut |_| {});
+            store.import_upload(from, &query.file, query.reference.as_deref(), &mut |_| {});
         // The path of the descriptor would mean nothing to the user.
         let _ = sender.send(result.map_err(|error| error.to_string().replace(&path, "the upload")));
     });
@@ -265,7 +265,7 @@ pub(super) async fn hand_on(
 ) -> Result<Response, Refused> {
     if let (BlobKind::Layer, Caller::Node(peer), Some(addr)) = (blob.kind, caller, next.next) {
         let worth = match shared.store.open_blob(blob) {
-            Ok((_, length)) => length >= WORTH_BYTES,
+            Ok((_, length)) => length >= CHAIN_BYTES_MIN,
             Err(_) => shared.store.arriving(&blob.digest).is_some(),
         };
         if worth {

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::{Json, body::Body};
-use identity::rotation::{Stand, Step};
+use identity::rotation::{KeyStatus, Step};
 
 use super::server::{Answer, Refused, ServerState, small_body};
 use crate::node::Cluster;
@@ -12,11 +12,11 @@ use crate::node::command::InstallKeys;
 /// thread.
 static STEP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-pub(super) async fn stand(State(shared): State<ServerState>) -> Answer<Stand> {
+pub(super) async fn stand(State(shared): State<ServerState>) -> Answer<KeyStatus> {
     shared.core.read(|cluster: &Cluster| cluster.key_status()).await.map(Json)
 }
 
-pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answer<Stand> {
+pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answer<KeyStatus> {
     let bytes = small_body(body).await?;
     // The error would show what was sent, and that holds a key.
     let step: Step = serde_json::from_slice(&bytes)

@@ -87,8 +87,8 @@ pub(super) async fn list(
     Extension(grants): Extension<Grants>,
     Query(Prefix { prefix, after }): Query<Prefix>,
 ) -> Answer<Records> {
-    if !records::LASTING.iter().any(|kind| prefix.starts_with(kind)) {
-        let kinds = records::LASTING.join(", ");
+    if !records::PERMANENT_TOMBSTONES.iter().any(|kind| prefix.starts_with(kind)) {
+        let kinds = records::PERMANENT_TOMBSTONES.join(", ");
         return Err(Refused(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
     }
     let read = move |cluster: &Cluster| {

@@ -90,7 +90,7 @@ pub(super) async fn list(
             }
         };
         let own = volumes::list(&state).into_iter().map(|data| volume(data, false));
-        let kept = volumes::list_kept(&state).into_iter().map(|data| volume(data, true));
+        let kept = volumes::list_retained(&state).into_iter().map(|data| volume(data, true));
         own.chain(kept).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
     });
     let found = found.await.map_err(|error| Refused(500, format!("the reader ended: {error}")))?;
@@ -195,9 +195,9 @@ pub(super) async fn remove(
     let removed = tokio::task::spawn_blocking(move || {
         let disk = &mark::Real;
         let mut there = mark::Disk::is_dir(disk, &places.home());
-        mark::put_by(disk, &places, mark::State::Deleted, host::wall_ms())?;
+        mark::set_aside(disk, &places, mark::State::Deleted, host::wall_ms())?;
         if now {
-            there |= mark::discard_kept(disk, &places)?;
+            there |= mark::discard_retained(disk, &places)?;
             volumes::sweep(&state)?;
         }
         Ok::<_, std::io::Error>(there)

@@ -114,20 +114,20 @@ fn superseded_volumes_are_set_aside_and_old_copies_removed() {
         let mover = Mover { core: rig.shared.core.patient(), tls, state: state.clone() };
         mover.run(Order { owner: owner(), what });
     };
-    send(&rig, What::PutBy { reason: "another node began the slot at the same time" });
+    send(&rig, What::Supersede { reason: "another node began the slot at the same time" });
     let home = owner().places(&state).home();
     assert!(!home.exists());
-    let kept = volumes::list_kept(&state);
+    let kept = volumes::list_retained(&state);
     assert_eq!(std::fs::read_to_string(kept[0].dir.join("data/file")).unwrap(), "dear");
     // The sweep removes only volumes that an operator has deleted.
     send(&rig, What::Sweep);
-    assert_eq!(volumes::list_kept(&state).len(), 1);
+    assert_eq!(volumes::list_retained(&state).len(), 1);
     std::fs::create_dir_all(home.join("data")).unwrap();
     send(&rig, What::Discard);
     assert!(home.exists(), "files that came back before the order's turn are the slot's own");
     mark::hand_over(&Real, &owner().places(&state), "n2", 2, 1).unwrap();
     send(&rig, What::Discard);
-    assert!(!home.exists() && volumes::list_kept(&state).len() == 1);
+    assert!(!home.exists() && volumes::list_retained(&state).len() == 1);
     rig.settle();
 }
 

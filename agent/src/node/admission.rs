@@ -5,7 +5,7 @@ use client::invited::Admission;
 use client::types::{Adopt, SubmitResponse};
 use identity::hex;
 use imagefs::ImageRecord;
-use records::{Key, KeyRecord, Submission, Writer, chunks, is_marked};
+use records::{Key, KeyRecord, Submission, Writer, chunks, is_self_describing};
 use sched::Spec;
 use sched::spec::Allow;
 use tokio::sync::oneshot;
@@ -53,13 +53,13 @@ fn check(
     network: &Network,
 ) -> Result<(), Refusal> {
     let is_chunk = chunks::parse(key).is_some();
-    if record.body.as_deref().is_some_and(|body| is_chunk || is_marked(body)) {
+    if record.body.as_deref().is_some_and(|body| is_chunk || is_self_describing(body)) {
         check_chunk_support(key, cluster)?;
     }
     if is_chunk {
         return Ok(());
     }
-    let same = cluster.signed_record(key).is_some_and(|held| chunks::are_same(&held, record));
+    let same = cluster.signed_record(key).is_some_and(|held| chunks::have_same_body(&held, record));
     let record = cluster.assemble(record).ok_or_else(|| {
         (409, format!("{key} lacks some of its chunks here: hand them in before it"))
     })?;
@@ -153,7 +153,7 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
         return None;
     }
     let signed_anew = match &old {
-        Some(old) => chunks::are_same(old, record),
+        Some(old) => chunks::have_same_body(old, record),
         None => record.is_tombstone(),
     };
     let read = |record: &gossip::Record| {
@@ -161,7 +161,7 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
     };
     let (mut before, mut after) = (0, 0);
     let key = Key::parse(&record.key)?;
-    let (mut verb, what) = key.deed(record.body.is_none())?;
+    let (mut verb, what) = key.audit_entry(record.body.is_none())?;
     if matches!(key, Key::App(..)) {
         let (old, new) = (old.as_ref().and_then(read), read(record));
         before = old.as_ref().map_or(0, |old| old.generation);

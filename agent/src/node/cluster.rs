@@ -217,7 +217,7 @@ impl Cluster {
     fn merge(&mut self, record: gossip::Record, out: &mut Outbox) -> Result<(), Refusal> {
         let (key, writer) = (record.key.to_string(), record.writer.to_string());
         let mut events = Vec::new();
-        let input = gossip::Input::HandIn(record);
+        let input = gossip::Input::PutSigned(record);
         let result = self.driver.input(self.clock.now_us(), input, &mut events);
         let refused = events.iter().find_map(|event| match event {
             gossip::Event::Refused(error) => Some(error.clone()),

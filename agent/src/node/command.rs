@@ -13,7 +13,7 @@ use client::invited::Admission;
 use client::types::{Adopt, Image, SubmitResponse};
 use containers::shim::ExecId;
 use fetch::registry::known::RegistryAccess;
-use identity::rotation::{Ring, Stand};
+use identity::rotation::{KeyStatus, Ring};
 use imagefs::ImageRecord;
 use pods::cdi::Inventory;
 use sched::Input;
@@ -92,7 +92,7 @@ commands! { n:
     /// The CDI specs have changed.
     SetDevices { inventory: Inventory } -> () = n.pods.set_devices(inventory, &mut n.out);
     /// Starts using gossip keys that are already on disk.
-    InstallKeys { ring: Ring } -> Result<Stand, Refusal>
+    InstallKeys { ring: Ring } -> Result<KeyStatus, Refusal>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());
     /// Starts tracking changes of apps for a watch request.
     Watch {} -> (String, watch::Receiver<u64>) = n.cluster.watch();

@@ -155,15 +155,15 @@ impl Shell for Node {
         self.cluster.gossip()
     }
 
-    fn tell_gossip(&mut self, input: gossip::Input<'_>) {
+    fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         self.cluster.step_gossip(input, &mut self.out);
     }
 
-    fn tell_sched(&mut self, input: sched::Input<'_>) {
+    fn feed_sched(&mut self, input: sched::Input<'_>) {
         self.cluster.step_sched(input, &mut self.out);
     }
 
-    fn tell_ipam(&mut self, input: netshim::ipam::Input<'_>) {
+    fn feed_ipam(&mut self, input: netshim::ipam::Input<'_>) {
         self.network.step_ipam(input, &self.cluster, &mut self.out);
     }
 
@@ -181,7 +181,7 @@ impl Shell for Node {
                 services.ingress_changed();
             }
             Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
-            Event::HeldDead => machine.report_absence("the flock took this node for dead", out),
+            Event::DeclaredDead => machine.report_absence("the flock took this node for dead", out),
             Event::Stalled { stall_us } if *stall_us >= AWAY_US => {
                 machine.report_absence("it stood still", out);
             }

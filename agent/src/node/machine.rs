@@ -299,7 +299,7 @@ impl Machine {
     /// about which it is is under way.
     fn query_systemd(&mut self, registry: &mio::Registry) -> bool {
         let Some(service) = &mut self.supervisor.service else { return false };
-        if service.is_asked() {
+        if service.is_querying() {
             return true;
         }
         let asked = service

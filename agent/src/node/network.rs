@@ -199,7 +199,7 @@ impl Network {
             out.condition(format!("pods have no network: {error}"));
             return;
         }
-        for route in identity::range::in_the_way(self.ipam.range()) {
+        for route in identity::range::conflicting_routes(self.ipam.range()) {
             out.condition(format!(
                 "this machine routes {route}, which is in the pods' range {}: nobody here reaches pods there",
                 self.ipam.range()
@@ -273,7 +273,7 @@ fn open_overlay(
     // The run directory lives as long as pods do, so their connections survive the agent.
     let path = config.run.join("flows");
     let file = fs::File::options().create(true).read(true).write(true).truncate(false).open(&path);
-    overlay.keep_flows(file.with_context(|| format!("cannot open {}", path.display()))?)?;
+    overlay.persist_flows(file.with_context(|| format!("cannot open {}", path.display()))?)?;
     Ok(overlay)
 }
 

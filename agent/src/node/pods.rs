@@ -176,11 +176,11 @@ impl LocalPods {
     }
 
     pub(super) fn image_added(&mut self, digest: &str) {
-        self.reconciler.image_is_here(digest);
+        self.reconciler.image_present(digest);
     }
 
     pub(super) fn image_removed(&mut self, digest: &str) {
-        self.reconciler.image_is_gone(digest);
+        self.reconciler.image_removed(digest);
     }
 
     /// Starts a pod. `epoch` is that of its volumes.
@@ -302,7 +302,7 @@ impl LocalPods {
             self.get(&claim).map(|pod| (network.overlay().clone(), pod.checkpoint.addr.ip4));
         let dir = self.pod_dir(&claim);
         if out.submit_job(Job::Teardown { claim: claim.clone(), dir, network }).is_err() {
-            self.step(Input::NoRoom { claim }, out);
+            self.step(Input::QueueFull { claim }, out);
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use netshim::addr::{Prefix4, Prefix6};
-use netshim::names::{Directory, Server, Shelf};
+use netshim::names::{Directory, Server, SharedDirectory};
 use netshim::policy::Rules;
 use netshim::service::Table;
 use pods::worker::POD_MTU;
@@ -39,7 +39,7 @@ const WARM_UP_US: u64 = 10_000_000;
 #[derive(Default)]
 pub(crate) struct Services {
     /// The directory that the DNS server answers from.
-    shelf: Arc<Shelf>,
+    shelf: Arc<SharedDirectory>,
     dns: Option<Server>,
     stale: bool,
     /// No update runs before this time.

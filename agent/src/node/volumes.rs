@@ -265,7 +265,7 @@ impl Volumes {
         out: &mut Outbox,
     ) {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
-        if let Some(order) = slots.ended_as_double(record, &view) {
+        if let Some(order) = slots.ended_as_duplicate(record, &view) {
             out.republish();
             // If the queue is full, an operator has to choose between the two copies.
             let _ = self.orders.try_send(order);
@@ -418,7 +418,7 @@ impl Volumes {
                 Due::Order(order) => drop(self.orders.try_send(order)),
                 Due::Move(owner) => {
                     if let Err(reason) = self.order_move(&owner, None, cluster, pods) {
-                        self.slots().put_off(&owner, reason.clone(), now_us);
+                        self.slots().defer_move(&owner, reason.clone(), now_us);
                         out.event(format!("volume/{owner}"), format!("it cannot leave: {reason}"));
                     }
                 }
@@ -446,7 +446,7 @@ impl Volumes {
         out: &mut Outbox,
     ) {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
-        if let Some(order) = slots.not_taken(owner, to, &view) {
+        if let Some(order) = slots.handover_rejected(owner, to, &view) {
             out.republish();
             // If the queue is full, the next agent repeats the order.
             let _ = self.orders.try_send(order);
@@ -454,7 +454,7 @@ impl Volumes {
     }
 
     pub(super) fn old_copies_found(&mut self, owners: Vec<Owner>) {
-        self.slots().remember_old(owners);
+        self.slots().register_old_copies(owners);
     }
 
     /// The directories and epoch for restoring a slot from a copy on this node.

@@ -21,7 +21,7 @@ use http_body_util::BodyExt as _;
 use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller, Peer};
 use identity::{Credentials, OperatorKey};
-use imagefs::{Digest, ImageRecord, Says, Store};
+use imagefs::{Digest, ImageHints, ImageRecord, Store};
 use initd::init::link::InitEnd;
 use pods::worker::Job;
 use records::{Key, Submission};
@@ -89,7 +89,7 @@ pub(crate) fn image(reference: &str) -> ImageRecord {
         platform: "linux/amd64".into(),
         layers: Vec::new(),
         origin: String::new(),
-        says: Says::default(),
+        says: ImageHints::default(),
     }
 }
 
@@ -382,7 +382,7 @@ impl Rig {
     pub(crate) fn put(&mut self, key: &str, body: Option<Vec<u8>>) -> Result<(), (u16, String)> {
         let last = self.cluster().signed_record(key);
         let record = self.operator.record(key, last.as_ref(), body);
-        for record in self.operator.in_chunks(record) {
+        for record in self.operator.split_into_chunks(record) {
             self.submit(record)?;
         }
         self.settle();

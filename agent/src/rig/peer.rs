@@ -79,7 +79,7 @@ impl FakePeer {
         let (key, body) = (ipam::key(name), ipam::Claim { index }.encode());
         peer.says(gossip::Input::Put { key: &key, body, expect: gossip::Expect::Any });
         peer.publish();
-        peer.tell_sched(sched::Input::Recovered);
+        peer.feed_sched(sched::Input::Recovered);
         peer
     }
 
@@ -89,7 +89,7 @@ impl FakePeer {
         self.driver.timer(now_us, &mut events).unwrap();
         self.todo.extend(events.into_iter().map(Todo::Gossip));
         if self.sched.next_deadline().is_some_and(|at| at <= now_us) {
-            self.tell_sched(sched::Input::Timer);
+            self.feed_sched(sched::Input::Timer);
         }
         while let Some(todo) = self.todo.pop_front() {
             match todo {
@@ -101,7 +101,7 @@ impl FakePeer {
 
     /// Steps its gossip, for example to write a record.
     pub(crate) fn says(&mut self, input: gossip::Input<'_>) {
-        self.tell_gossip(input);
+        self.feed_gossip(input);
     }
 }
 
@@ -110,13 +110,13 @@ impl Shell for FakePeer {
         self.driver.gossip()
     }
 
-    fn tell_gossip(&mut self, input: gossip::Input<'_>) {
+    fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         let mut events = Vec::new();
         self.driver.input(self.clock.now_us(), input, &mut events).unwrap();
         self.todo.extend(events.into_iter().map(Todo::Gossip));
     }
 
-    fn tell_sched(&mut self, input: sched::Input<'_>) {
+    fn feed_sched(&mut self, input: sched::Input<'_>) {
         let (now_us, wall_ms, mut out) = (self.clock.now_us(), self.clock.wall_ms(), Vec::new());
         self.sched.step(now_us, wall_ms, input, &mut self.rng, &mut out);
         self.todo.extend(out.into_iter().map(Todo::Sched));
@@ -133,16 +133,16 @@ impl Shell for FakePeer {
         let ip = self.last_ip.to_string();
         self.pods.insert(id.clone(), claim);
         let observed = PodObservation::Running { ip, ready: true };
-        self.tell_sched(sched::Input::Pod { claim: &id, observed });
+        self.feed_sched(sched::Input::Pod { claim: &id, observed });
     }
 
     fn stop(&mut self, claim: String, _: u64) {
         self.pods.remove(&claim);
-        self.tell_sched(sched::Input::Pod { claim: &claim, observed: PodObservation::Gone });
+        self.feed_sched(sched::Input::Pod { claim: &claim, observed: PodObservation::Gone });
     }
 
     fn decided(&mut self, _: sched::Event) {}
-    fn tell_ipam(&mut self, _: netshim::ipam::Input<'_>) {}
+    fn feed_ipam(&mut self, _: netshim::ipam::Input<'_>) {}
     fn addresses(&mut self, _: netshim::ipam::Output) {}
 
     fn now_us(&self) -> u64 {
@@ -162,7 +162,7 @@ impl Shell for FakePeer {
     }
 
     fn publish(&mut self) {
-        self.tell_sched(sched::Input::SelfRecord(self.record.clone()));
+        self.feed_sched(sched::Input::SelfRecord(self.record.clone()));
     }
 
     fn over(&mut self, _: Purpose) {}

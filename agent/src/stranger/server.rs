@@ -181,7 +181,7 @@ mod tests {
             name: "n7".into(),
             join: vec!["10.0.0.2:7400".parse().unwrap()],
             labels: [("rack".to_owned(), "r1".to_owned())].into(),
-            files: identity::handed::files_of(&dir.join("n7")).unwrap(),
+            files: identity::transfer::files_of(&dir.join("n7")).unwrap(),
         };
         let identity = Identity::fresh().unwrap();
         let fingerprint = identity.fingerprint;

@@ -264,7 +264,7 @@ impl UsageScan {
 /// the fullest layer had left. Deletions elsewhere can mask such growth, so layers are walked every
 /// 30 s regardless.
 #[derive(Debug, Default)]
-pub struct Looks(Option<LastWalk>);
+pub struct UsageMonitor(Option<LastWalk>);
 
 #[derive(Debug)]
 struct LastWalk {
@@ -280,7 +280,7 @@ struct LastWalk {
     open: Vec<(String, u64)>,
 }
 
-impl Looks {
+impl UsageMonitor {
     /// Measures the layers. A missing layer, or one in memory, counts as empty.
     pub fn look(&mut self, layers: &[Layer]) -> UsageScan {
         let started = Instant::now();
@@ -566,7 +566,7 @@ mod tests {
             std::fs::create_dir_all(&layer.dir).unwrap();
             std::fs::write(layer.dir.join("f"), vec![1; 2 << 20]).unwrap();
         }
-        let mut looks = Looks::default();
+        let mut looks = UsageMonitor::default();
         let seen = looks.look(&layers);
         assert_eq!(seen.over.len(), 1, "{seen:?}");
         let (claim, container, over) = &seen.over[0];

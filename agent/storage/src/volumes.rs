@@ -105,10 +105,10 @@ pub fn list(state: &Path) -> Vec<Data> {
 
 /// The superseded files and backup copies on this node.
 #[must_use]
-pub fn list_kept(state: &Path) -> Vec<Data> {
+pub fn list_retained(state: &Path) -> Vec<Data> {
     let all = below(&state.join(DIR).join(mark::KEPT));
     let kept = all.into_iter().flat_map(|(owner, _)| {
-        let kept = owner.places(state).all_kept(&Real);
+        let kept = owner.places(state).all_retained(&Real);
         kept.into_iter().map(move |(dir, _)| data(owner.clone(), dir)).collect::<Vec<_>>()
     });
     kept.collect()
@@ -163,12 +163,12 @@ pub fn recover(state: &Path) -> Vec<String> {
 const RETAIN_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Removes deleted volumes whose retention has ended.
-pub fn forget_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
+pub fn purge_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
     let old = |data: &Data| {
         let retain_ms = data.mark.retain_ms.unwrap_or(RETAIN_MS);
         data.mark.state == State::Deleted && now_ms.saturating_sub(data.mark.since_ms) >= retain_ms
     };
-    for data in list_kept(state).into_iter().filter(old) {
+    for data in list_retained(state).into_iter().filter(old) {
         mark::discard(&Real, &state.join(DIR), &data.dir)?;
     }
     sweep(state)
@@ -279,7 +279,7 @@ pub fn binds(dir: &Path, spec: &Spec, container: &spec::Container) -> Vec<Bind> 
 
 /// Whether a volume persists across pods.
 #[must_use]
-pub fn is_kept(spec: &Spec, volume: &str) -> bool {
+pub fn is_persistent(spec: &Spec, volume: &str) -> bool {
     spec.volumes.iter().any(|v| v.name == volume && v.kind != VolumeKind::Empty)
 }
 
@@ -303,7 +303,7 @@ pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), String> {
         format!("files in {}: {e}{hint}", dir.display())
     };
     match mark::begin(&Real, places, Mark { epoch, ..promised(spec) }, now_ms).map_err(error)? {
-        Some(to) => Err(slots::moved_words(&to)),
+        Some(to) => Err(slots::moved_message(&to)),
         None => Ok(()),
     }
 }

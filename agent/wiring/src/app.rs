@@ -86,7 +86,7 @@ fn decode(
 
 #[cfg(test)]
 mod tests {
-    use imagefs::{Digest, Says};
+    use imagefs::{Digest, ImageHints};
 
     use super::*;
 
@@ -101,7 +101,7 @@ mod tests {
             platform: "linux/amd64".into(),
             layers: Vec::new(),
             origin: String::new(),
-            says: Says::default(),
+            says: ImageHints::default(),
         };
         record.encode()
     }

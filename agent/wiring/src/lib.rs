@@ -35,9 +35,9 @@ pub trait Shell {
     fn gossip(&self) -> &Gossip;
     /// Steps the gossip core. Its events go to [`gossip_event`] in order, after this call has
     /// returned.
-    fn tell_gossip(&mut self, input: gossip::Input<'_>);
+    fn feed_gossip(&mut self, input: gossip::Input<'_>);
     /// Steps the scheduler. Its outputs come to [`sched_output`] in the same way.
-    fn tell_sched(&mut self, input: sched::Input<'_>);
+    fn feed_sched(&mut self, input: sched::Input<'_>);
     /// Observes a gossip event before the scheduler gets it.
     fn heard(&mut self, event: &Event);
     /// A record other than an app has changed or was deleted.
@@ -53,7 +53,7 @@ pub trait Shell {
     /// A scheduler event for operators.
     fn decided(&mut self, event: sched::Event);
     /// Steps address management. Its outputs go to [`ipam_output`] in the same way.
-    fn tell_ipam(&mut self, input: ipam::Input<'_>);
+    fn feed_ipam(&mut self, input: ipam::Input<'_>);
     /// This node's pod addresses were assigned or have changed.
     fn addresses(&mut self, output: ipam::Output);
     fn now_us(&self) -> u64;
@@ -80,28 +80,28 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
     shell.heard(&event);
     match event {
         // A peer has sent the existing prefix claims.
-        Event::Joined { .. } if shell.serves() => shell.tell_ipam(ipam::Input::Synced),
+        Event::Joined { .. } if shell.serves() => shell.feed_ipam(ipam::Input::Synced),
         Event::Member(member) => {
             let state = member_state(member.state);
-            shell.tell_sched(sched::Input::Member { name: &member.name, state });
+            shell.feed_sched(sched::Input::Member { name: &member.name, state });
         }
         Event::Forgotten { name } => {
             let state = MemberState::Forgotten;
-            shell.tell_sched(sched::Input::Member { name: &name, state });
+            shell.feed_sched(sched::Input::Member { name: &name, state });
         }
         Event::Changed(record) => record_changed(shell, &record),
         Event::Dropped { key } => record_dropped(shell, &key),
         Event::Unicast { from, payload } => {
-            shell.tell_sched(sched::Input::Message { from: &from, bytes: &payload });
+            shell.feed_sched(sched::Input::Message { from: &from, bytes: &payload });
         }
-        Event::Unreachable { name } => shell.tell_sched(sched::Input::Unreachable { name: &name }),
-        Event::HeldDead => away(shell),
+        Event::Unreachable { name } => shell.feed_sched(sched::Input::Unreachable { name: &name }),
+        Event::DeclaredDead => away(shell),
         Event::Left => shutdown_step(shell, shutdown::Input::Left),
         Event::Stalled { stall_us } if stall_us >= AWAY_US => away(shell),
         // The scheduler is told, so that it writes the record again.
         Event::Refused(error) => {
             if let Some(key) = own_record(&error) {
-                shell.tell_sched(sched::Input::Unwritten { key, reason: &error.to_string() });
+                shell.feed_sched(sched::Input::Unwritten { key, reason: &error.to_string() });
             }
         }
         _ => {}
@@ -110,7 +110,7 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
 
 fn away(shell: &mut impl Shell) {
     if shell.serves() {
-        shell.tell_sched(sched::Input::Away);
+        shell.feed_sched(sched::Input::Away);
     }
 }
 
@@ -133,14 +133,14 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
 
     match output {
         Output::Put { key, body } => {
-            shell.tell_gossip(gossip::Input::Put { key: &key, body, expect: Expect::Any });
+            shell.feed_gossip(gossip::Input::Put { key: &key, body, expect: Expect::Any });
         }
-        Output::Delete { key } => shell.tell_gossip(gossip::Input::Delete { key: &key }),
+        Output::Delete { key } => shell.feed_gossip(gossip::Input::Delete { key: &key }),
         Output::Send { to, bytes } => {
             let input = gossip::Input::Unicast { to: &to, payload: bytes, relayed: false };
-            shell.tell_gossip(input);
+            shell.feed_gossip(input);
         }
-        Output::Probe { name } => shell.tell_gossip(gossip::Input::Probe { name: &name }),
+        Output::Probe { name } => shell.feed_gossip(gossip::Input::Probe { name: &name }),
         Output::ProbeTiebreaker => shell.probe_tiebreaker(),
         // A pod started this late in a shutdown would never be stopped.
         Output::Start(_) if shell.shutdown().is_closed() => {}
@@ -160,13 +160,13 @@ pub fn shutdown_step(shell: &mut impl Shell, input: shutdown::Input) {
     for action in out {
         match action {
             Action::Move => {
-                shell.tell_sched(sched::Input::Drain(true));
+                shell.feed_sched(sched::Input::Drain(true));
                 watch_shutdown(shell);
             }
             Action::Stop { grace_ms } => shell.stop_all(grace_ms),
             // Published first, because the leave may follow at once.
             Action::Stay => shell.publish(),
-            Action::Leave => shell.tell_gossip(gossip::Input::Leave),
+            Action::Leave => shell.feed_gossip(gossip::Input::Leave),
             Action::Over(purpose) => shell.over(purpose),
         }
     }
@@ -188,7 +188,7 @@ pub fn watch_shutdown(shell: &mut impl Shell) {
 pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
     match output {
         ipam::Output::Put { key, body } => {
-            shell.tell_gossip(gossip::Input::Put { key: &key, body, expect: Expect::Any });
+            shell.feed_gossip(gossip::Input::Put { key: &key, body, expect: Expect::Any });
         }
         output => shell.addresses(output),
     }
@@ -218,7 +218,7 @@ pub fn remember(shell: &mut impl Shell) {
     let roster: Vec<gossip::Member> = roster.cloned().collect();
     for member in &roster {
         let state = member_state(member.state);
-        shell.tell_sched(sched::Input::Member { name: &member.name, state });
+        shell.feed_sched(sched::Input::Member { name: &member.name, state });
     }
 }
 
@@ -228,7 +228,7 @@ pub fn introduce(shell: &mut impl Shell, keys: impl IntoIterator<Item = Record>)
     for record in keys {
         let known = shell.gossip().version(&record.key);
         if known.is_none_or(|known| known.rev < record.rev) {
-            shell.tell_gossip(gossip::Input::HandIn(record));
+            shell.feed_gossip(gossip::Input::PutSigned(record));
         }
     }
 }
@@ -250,15 +250,15 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
         Some(Key::App(namespace, app)) => app_changed(shell, (namespace, app), record),
         Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
             shell.record(record);
-            shell.tell_sched(sched::Input::Record { key, body, writer: &record.writer });
+            shell.feed_sched(sched::Input::Record { key, body, writer: &record.writer });
         }
         Some(Key::Quota(namespace)) => {
             let quota = body.and_then(|body| Some((record.rev, Quota::decode(body).ok()?)));
-            shell.tell_sched(sched::Input::Quota { namespace, quota });
+            shell.feed_sched(sched::Input::Quota { namespace, quota });
         }
         Some(Key::Prefix(_)) if shell.serves() => {
             shell.record(record);
-            shell.tell_ipam(ipam::Input::Record { key, body });
+            shell.feed_ipam(ipam::Input::Record { key, body });
         }
         _ => shell.record(record),
     }
@@ -270,15 +270,15 @@ fn record_dropped(shell: &mut impl Shell, key: &str) {
     }
     shell.dropped(key);
     match Key::parse(key) {
-        Some(Key::App(namespace, app)) => shell.tell_sched(sched::Input::Void { namespace, app }),
+        Some(Key::App(namespace, app)) => shell.feed_sched(sched::Input::Void { namespace, app }),
         Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
-            shell.tell_sched(sched::Input::Record { key, body: None, writer: "" });
+            shell.feed_sched(sched::Input::Record { key, body: None, writer: "" });
         }
         Some(Key::Quota(namespace)) => {
-            shell.tell_sched(sched::Input::Quota { namespace, quota: None })
+            shell.feed_sched(sched::Input::Quota { namespace, quota: None })
         }
         Some(Key::Prefix(_)) if shell.serves() => {
-            shell.tell_ipam(ipam::Input::Record { key, body: None });
+            shell.feed_ipam(ipam::Input::Record { key, body: None });
         }
         _ => {}
     }
@@ -299,7 +299,7 @@ fn spec(
     generation: u64,
     submitted: Option<&App>,
 ) {
-    shell.tell_sched(sched::Input::Spec {
+    shell.feed_sched(sched::Input::Spec {
         namespace,
         app,
         generation,

@@ -158,7 +158,8 @@ fn tombstones_do_not_block_live_records() {
 #[test]
 fn permanent_tombstones_ignore_expiry_and_quota() {
     const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-    let limits = Limits { lasting: &["s/"], writer_tombstones: 2, ..Limits::default() };
+    let limits =
+        Limits { permanent_tombstones: &["s/"], writer_tombstones: 2, ..Limits::default() };
     let mut store = Store::new(limits);
     let record = |app: usize, rev, body: Option<&[u8]>| {
         Record::new(&format!("s/{app}"), rev, 1, "alice".into(), 0, body.map(Into::into))

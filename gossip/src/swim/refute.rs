@@ -79,7 +79,7 @@ impl Swim {
         // A sender that we consider dead was across a partition. A live one saw us stall.
         let sender = self.sender.and_then(|nid| self.table.get(nid));
         if sender.is_some_and(|e| e.member.state.is_live()) {
-            ctx.event(Event::HeldDead);
+            ctx.event(Event::DeclaredDead);
         }
     }
 

@@ -167,7 +167,7 @@ fn own_death_is_reported_once_even_after_refuting() {
         let update = Update { nid, full, generation, incarnation, status, accusers, proof: None };
         swim.sender = Some(Nid::of(member));
         swim.apply(&update, &mut ctx);
-        out.iter().filter(|o| matches!(o, Output::Event(Event::HeldDead))).count()
+        out.iter().filter(|o| matches!(o, Output::Event(Event::DeclaredDead))).count()
     };
     assert_eq!(held_dead("a", 1, 0, Status::Suspect), 0);
     assert_eq!(held_dead("a", 1, 0, Status::Dead), 1, "refuted from the same backlog");

@@ -203,7 +203,7 @@ impl LayerWriter {
             let _ = store.make_directory(&diff_id, &verified);
         }
         if meta.index_bytes > LARGE_INDEX_BYTES {
-            crate::sys::give_memory_back();
+            crate::sys::trim_heap();
         }
         Ok(LayerRecord::unpacked(diff_id, meta.size_bytes))
     }

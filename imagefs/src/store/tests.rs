@@ -85,7 +85,7 @@ fn image(name: &str, ns: &[u8]) -> Sample {
         platform: "linux/amd64".into(),
         layers,
         origin: String::new(),
-        says: crate::Says::default(),
+        says: crate::ImageHints::default(),
     };
     let bytes: Vec<_> = [vec![manifest, config], tars].concat();
     let find = |b: &BlobRef| bytes.iter().find(|x| Digest::of(x) == b.digest).unwrap().clone();

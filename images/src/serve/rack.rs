@@ -21,7 +21,7 @@
 
 use super::dhcp::Mac;
 use initd::machine::disk::Wish;
-use records::{check_named, check_not_swallowed, trimmed};
+use records::{check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::Deserialize;
 use std::{
@@ -154,7 +154,7 @@ impl Rack {
         }
         for (key, value) in &labels {
             check_named(key, value)?;
-            check_not_swallowed(key, value)?;
+            check_not_misplaced_setting(key, value)?;
         }
         let sample = expand(&entry.name, Mac([0; 6]));
         if !name_is_valid(&sample) {

@@ -79,7 +79,7 @@ pub(crate) struct Settings {
     /// How long the agent may take to exit after SIGTERM.
     pub(crate) grace_ms: u64,
     /// The timeout for a new agent's first message; `None` disables it.
-    pub(crate) first_word_ms: Option<u64>,
+    pub(crate) first_message_ms: Option<u64>,
     /// Whether kexec is available.
     pub(crate) kexec: bool,
     /// For a kernel on trial: the machine reboots at this time unless the agent sends
@@ -115,7 +115,7 @@ impl Core {
         Self {
             settings,
             machine,
-            supervisor: Supervisor::new(settings.first_word_ms),
+            supervisor: Supervisor::new(settings.first_message_ms),
             trial_until_ms: settings.trial_until_ms,
             loading: false,
             why: "",

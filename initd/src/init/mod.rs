@@ -40,7 +40,7 @@ pub struct Config {
     pub drain_ms: u32,
     /// A new agent that sends no message within this time counts as hung; `None` disables the
     /// timeout.
-    pub first_word_ms: Option<u32>,
+    pub first_message_ms: Option<u32>,
 }
 
 /// A nonblocking pipe that receives a byte for each SIGTERM and SIGINT, so that a poll loop can
@@ -82,7 +82,7 @@ pub fn main(config: &Config) -> i32 {
     let settings = Settings {
         drain_ms: config.drain_ms.into(),
         grace_ms: config.grace_ms.into(),
-        first_word_ms: config.first_word_ms.map(u64::from),
+        first_message_ms: config.first_message_ms.map(u64::from),
         kexec: booted.is_some(),
         trial_until_ms: booted.as_ref().and_then(|b| b.cmdline.trial_s).map(|s| s * 1000),
     };

@@ -93,7 +93,7 @@ pub(crate) struct Supervisor {
     retry_at_ms: Option<u64>,
     /// The timeout for a new agent's first message. With `None`, an agent that never sends one is
     /// left alone.
-    first_word_ms: Option<u64>,
+    first_message_ms: Option<u64>,
     closed: bool,
     reason: String,
 }
@@ -101,7 +101,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Starts with the agent down and due to start at once.
     #[must_use]
-    pub(crate) fn new(first_word_ms: Option<u64>) -> Self {
+    pub(crate) fn new(first_message_ms: Option<u64>) -> Self {
         Self {
             state: State::Waiting { at_ms: 0 },
             mode: AgentMode::Full,
@@ -109,7 +109,7 @@ impl Supervisor {
             crashes: VecDeque::new(),
             on_trial: false,
             retry_at_ms: None,
-            first_word_ms,
+            first_message_ms,
             closed: false,
             reason: String::new(),
         }
@@ -144,7 +144,7 @@ impl Supervisor {
     #[must_use]
     pub(crate) fn is_healthy(&self, now_ms: u64) -> bool {
         let State::Up(life) = self.state else { return true };
-        match (life.heard_ms, self.first_word_ms) {
+        match (life.heard_ms, self.first_message_ms) {
             (Some(heard), _) => now_ms.saturating_sub(heard) <= LOST_MS,
             (None, Some(first)) => {
                 now_ms.saturating_sub(life.since_ms) <= first + LOST_MS - ALIVE_MS_MAX
@@ -172,7 +172,7 @@ impl Supervisor {
             (None, Some(kill), _) => Some(kill),
             (None, None, Some(heard)) => Some(heard + ALIVE_MS_MAX - STALL_GRACE_MS),
             (None, None, None) => {
-                self.first_word_ms.map(|first| life.since_ms + first - STALL_GRACE_MS)
+                self.first_message_ms.map(|first| life.since_ms + first - STALL_GRACE_MS)
             }
         };
         let retry = self.retry_at_ms.filter(|_| life.ending.is_none() && !self.closed);

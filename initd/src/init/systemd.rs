@@ -135,7 +135,7 @@ impl Service {
 
     /// Whether a query is in progress.
     #[must_use]
-    pub fn is_asked(&self) -> bool {
+    pub fn is_querying(&self) -> bool {
         self.question.is_some()
     }
 

@@ -24,7 +24,7 @@ fn main() {
                 node_config: None,
                 grace_ms: 2000,
                 drain_ms: 3000,
-                first_word_ms: None,
+                first_message_ms: None,
             })
         }
         "stub-agent" => stub_agent(word(2), std::path::Path::new(word(3)), args.get(4..)),
@@ -58,7 +58,7 @@ fn machine(mode: &str) -> i32 {
         node_config: None,
         grace_ms: 2000,
         drain_ms: 5000,
-        first_word_ms: Some(60_000),
+        first_message_ms: Some(60_000),
     })
 }
 

@@ -23,7 +23,7 @@ pub struct Directory {
     /// By namespace and name.
     pub apps: BTreeMap<(String, String), App>,
     /// The namespace of each local pod, for resolving short names.
-    pub askers: BTreeMap<Ipv4Addr, String>,
+    pub client_namespaces: BTreeMap<Ipv4Addr, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -133,7 +133,7 @@ impl Directory {
         client_ip: Ipv4Addr,
         name: &[&'a str],
     ) -> Option<(&'a (String, String), &'a App, Selector<'a>)> {
-        let own = self.askers.get(&client_ip).map_or("default", String::as_str);
+        let own = self.client_namespaces.get(&client_ip).map_or("default", String::as_str);
         // App names have no underscores, but Compose service names do, and other services use those
         // names.
         let dashed = |name: &str| name.replace('_', "-");
@@ -257,7 +257,7 @@ mod tests {
     fn directory() -> Directory {
         let mut directory = Directory {
             range: "10.0.0.0/10".parse().ok(),
-            askers: [([10, 1, 0, 9].into(), "shop".to_owned())].into(),
+            client_namespaces: [([10, 1, 0, 9].into(), "shop".to_owned())].into(),
             ..Directory::default()
         };
         let web = App {

@@ -21,7 +21,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use super::directory::Resolution;
 use super::forward::{Action, CLIENT_TIMEOUT_US, Client, Forwarder, PENDING_MAX, failed, refused};
 use super::resolvers::HostResolvers;
-use super::{Directory, Shelf};
+use super::{Directory, SharedDirectory};
 use crate::forwarding::{NAMES_PORT, RESOLVER};
 use crate::podnet::{self, PodConfig};
 use crate::{Error, sys};
@@ -79,7 +79,7 @@ impl Server {
         ip4: Ipv4Addr,
         ip6: Ipv6Addr,
         mtu: u16,
-        shelf: Arc<Shelf>,
+        shelf: Arc<SharedDirectory>,
     ) -> Result<(Self, OwnedFd), Error> {
         let net = podnet::create(&PodConfig {
             ip4,
@@ -148,7 +148,7 @@ struct Loop {
     poll: Poll,
     udp: [UdpSocket; 2],
     tcp: TcpListener,
-    shelf: Arc<Shelf>,
+    shelf: Arc<SharedDirectory>,
     stop: Arc<AtomicUsize>,
     stats: Arc<Counts>,
     start: Instant,
@@ -409,7 +409,7 @@ fn rotate(records: &mut [(u32, RecordData)], bytes: &[u8]) {
 fn serve_tcp(
     mut stream: TcpStream,
     client_ip: IpAddr,
-    shelf: &Shelf,
+    shelf: &SharedDirectory,
     resolvers: &ResolvConf,
 ) -> io::Result<()> {
     stream.set_nonblocking(false)?;

@@ -21,7 +21,7 @@ pub struct ConnectionEntry {
     pub ending: bool,
 }
 
-/// The connections in a file of [`crate::Overlay::keep_flows`].
+/// The connections in a file of [`crate::Overlay::persist_flows`].
 pub fn kept(file: &[u8]) -> Vec<ConnectionEntry> {
     let flows = records(file).filter_map(|record| Flow::parse(record, 0));
     let shown = |flow: Flow| ConnectionEntry {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use gossip::{Expect, Gossip, Identity, Persist, PersistedState};
-use imagefs::{Digest, ImageRecord, Says};
+use imagefs::{Digest, ImageHints, ImageRecord};
 use netshim::ipam::{self, Ipam, PodAddr, PodAddresses, Prefix4, Range4};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -165,7 +165,10 @@ impl Node {
         let name = boot.identity.name.clone();
         let config = gossip::Config {
             trust: keys::trust(&name),
-            limits: gossip::Limits { lasting: records::LASTING, ..boot.gossip.limits },
+            limits: gossip::Limits {
+                permanent_tombstones: records::PERMANENT_TOMBSTONES,
+                ..boot.gossip.limits
+            },
             ..boot.gossip
         };
         let mut gossip = Gossip::new(config, boot.identity).expect("the world gives valid names");
@@ -207,7 +210,7 @@ impl Node {
         wiring::introduce(&mut turn, keys::credentials(&name));
         wiring::remember(&mut turn);
         turn.say();
-        turn.tell_sched(sched::Input::Devices(boot.devices));
+        turn.feed_sched(sched::Input::Devices(boot.devices));
         for mut s in boot.survivors {
             if boot.broken == Some(InjectedBug::Devices) {
                 s.record.devices.clear();
@@ -219,12 +222,12 @@ impl Node {
             turn.node.leased.insert(s.claim.clone(), (s.addr, s.record.daemon));
             let input =
                 sched::Input::Adopt { claim: &s.claim, record: s.record, observed: s.observed };
-            turn.tell_sched(input);
+            turn.feed_sched(input);
         }
         if boot.drain {
-            turn.tell_sched(sched::Input::Drain(true));
+            turn.feed_sched(sched::Input::Drain(true));
         }
-        turn.tell_sched(sched::Input::Recovered);
+        turn.feed_sched(sched::Input::Recovered);
         if node.later {
             let (key, body) = (&*later::key(&name), b"later".to_vec());
             let input = gossip::Input::Put { key, body, expect: Expect::Any };
@@ -255,10 +258,10 @@ impl Node {
         }
         let mut turn = Turn { node: self, now_us, wall_ms, effects };
         if turn.node.ipam.next_deadline().is_some_and(|at| at <= now_us) {
-            turn.tell_ipam(ipam::Input::Timer);
+            turn.feed_ipam(ipam::Input::Timer);
         }
         if turn.node.alone_us.take_if(|at| *at <= now_us).is_some() {
-            turn.tell_ipam(ipam::Input::Synced);
+            turn.feed_ipam(ipam::Input::Synced);
         }
         turn.second_copies();
         wiring::watch_shutdown(&mut turn);
@@ -330,7 +333,7 @@ impl Node {
     /// An operator forgets a dead node.
     pub fn forget(&mut self, now_us: u64, wall_ms: u64, name: &str, effects: &mut Vec<Effect>) {
         let ended = keys::certify(Key::NodeKey(name), wall_ms, false);
-        self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(ended), effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::PutSigned(ended), effects);
         self.pump(now_us, wall_ms, effects);
     }
 
@@ -342,7 +345,7 @@ impl Node {
         record: gossip::Record,
         effects: &mut Vec<Effect>,
     ) {
-        self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(record), effects);
+        self.step_gossip(now_us, wall_ms, gossip::Input::PutSigned(record), effects);
         self.pump(now_us, wall_ms, effects);
     }
 
@@ -370,11 +373,16 @@ impl Node {
         for (key, chunk) in chunks {
             let chunk = Some(chunk.into());
             let record = gossip::Record::new(&key, rev, wall_ms, writer.clone(), 0, chunk);
-            self.step_gossip(now_us, wall_ms, gossip::Input::HandIn(keys::sign(record)), effects);
+            self.step_gossip(
+                now_us,
+                wall_ms,
+                gossip::Input::PutSigned(keys::sign(record)),
+                effects,
+            );
         }
         let body = body.map(Into::into);
         let record = gossip::Record::new(&key, rev, wall_ms, writer, prev, body);
-        let input = gossip::Input::HandIn(keys::sign(record));
+        let input = gossip::Input::PutSigned(keys::sign(record));
         self.step_gossip(now_us, wall_ms, input, effects);
         self.pump(now_us, wall_ms, effects);
         rev
@@ -444,7 +452,7 @@ impl Turn<'_> {
         if self.node.addresses.is_none() {
             record.pods = 0;
         }
-        self.tell_sched(sched::Input::SelfRecord(record));
+        self.feed_sched(sched::Input::SelfRecord(record));
     }
 }
 
@@ -453,7 +461,7 @@ impl Shell for Turn<'_> {
         &self.node.gossip
     }
 
-    fn tell_gossip(&mut self, input: gossip::Input<'_>) {
+    fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         let Self { node, now_us, wall_ms, effects } = self;
         let wrote = |key: &str, delete| Effect::Wrote { key: key.to_owned(), delete };
         let input = match input {
@@ -480,7 +488,7 @@ impl Shell for Turn<'_> {
         node.step_gossip(*now_us, *wall_ms, input, effects);
     }
 
-    fn tell_sched(&mut self, input: sched::Input<'_>) {
+    fn feed_sched(&mut self, input: sched::Input<'_>) {
         let input = match input {
             sched::Input::Record { key, .. } if self.node.is_lie(key) => return,
             sched::Input::Quota { .. } if self.node.broken == Some(InjectedBug::Quota) => return,
@@ -505,7 +513,7 @@ impl Shell for Turn<'_> {
             | Event::Dropped { .. }
             | Event::Unreachable { .. } => return,
             Event::Forgotten { .. } => Effect::Gossip("forgotten"),
-            Event::HeldDead => Effect::Gossip("held dead"),
+            Event::DeclaredDead => Effect::Gossip("held dead"),
             Event::Refused(gossip::Error::Quota { .. }) => Effect::Gossip("refused"),
             Event::Joined { .. } => Effect::Gossip("joined"),
             Event::Superseded { .. } => Effect::Gossip("superseded"),
@@ -528,7 +536,7 @@ impl Shell for Turn<'_> {
         app.expect("what simulated operators submit is understood");
     }
 
-    fn tell_ipam(&mut self, input: ipam::Input<'_>) {
+    fn feed_ipam(&mut self, input: ipam::Input<'_>) {
         if let ipam::Input::Record { key, .. } = input
             && self.node.broken == Some(InjectedBug::Addresses)
             && key != ipam::key(&self.node.gossip.me().name)
@@ -600,7 +608,7 @@ impl Shell for Turn<'_> {
             }
             Err(reason) => {
                 let observed = PodObservation::Failed { reason, retryable: true };
-                self.tell_sched(sched::Input::Pod { claim: &claim.id, observed });
+                self.feed_sched(sched::Input::Pod { claim: &claim.id, observed });
             }
         }
     }
@@ -669,7 +677,7 @@ fn image(reference: String) -> Vec<u8> {
         platform: "linux/amd64".into(),
         layers: Vec::new(),
         origin: String::new(),
-        says: Says::default(),
+        says: ImageHints::default(),
     };
     record.encode()
 }

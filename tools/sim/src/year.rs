@@ -317,7 +317,7 @@ impl Year {
                 Todo::Record(from, record) => {
                     for node in (0..REAL).filter(|node| *node != from) {
                         self.merged += 1;
-                        self.step_gossip(node, Input::HandIn(record.clone()));
+                        self.step_gossip(node, Input::PutSigned(record.clone()));
                     }
                 }
                 Todo::Message { from, to, bytes } => {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use client::routes;
 use client::types::{Node, Nodes};
 use identity::base64;
 use identity::tls::curl_pin;
@@ -47,7 +48,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &Invite) -> Res
     let bundle = context.bundle()?;
     bundle.authority()?;
     let name = args.target.as_str();
-    let known: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let known: Nodes = context.endpoint.get(&routes::nodes()).await?;
     is_free(&known, name)?;
     let trust = context.trust().await?;
     let seed = |node: &Node| {

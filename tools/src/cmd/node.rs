@@ -13,7 +13,7 @@ use client::full;
 use client::routes;
 use client::types::{Adopt, AdoptAnswer, Console, Node, Nodes, Pod, PowerOrder, Why, Wish};
 use hyper::Method;
-use identity::handed::files_of;
+use identity::transfer::files_of;
 use records::{Key, NodeLabels, parse_label};
 use sched::record::{CORDON, DRAIN};
 use sched::spec::{TAINT_PREFIX, defaults};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use client::routes;
 use client::types::{Nodes, Volume};
 use identity::FlockInfo;
 use setup::service;
@@ -126,7 +127,7 @@ fn other_node(global: &Global, dir: &Path, hosts: &Hosts, name: &str) -> Option<
 
 /// Drains the node and lists the volumes that exist only on its disk.
 async fn leave(context: &Context, name: &str, args: &Remove) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let Some(node) = nodes.nodes.iter().find(|node| node.name == *name) else { return Ok(()) };
     if node.state != "alive" {
         return Ok(());
@@ -137,7 +138,7 @@ async fn leave(context: &Context, name: &str, args: &Remove) -> Result<()> {
             .with_context(|| format!("{name} is not removed; --force stops its remaining pods"))?;
     }
     let endpoint = context.way_to(&nodes.answered_by, name)?;
-    let volumes: Vec<Volume> = endpoint.get("/v1/volumes").await.unwrap_or_default();
+    let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await.unwrap_or_default();
     let volumes: BTreeSet<String> = volumes
         .iter()
         .filter(|volume| volume.live)
@@ -162,7 +163,7 @@ async fn leave(context: &Context, name: &str, args: &Remove) -> Result<()> {
 
 async fn forget(context: &Context, name: &str) -> Result<()> {
     let gone = |node: &client::types::Node| node.state != "alive" && node.state != "suspect";
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     if nodes.nodes.iter().any(|node| node.name == name) {
         until(context, name, LEAVE_TIMEOUT, gone).await?;
     }

@@ -16,6 +16,7 @@ use std::time::SystemTime;
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use clap::Args;
+use client::routes;
 use client::types::Nodes;
 use identity::range;
 use setup::service::check::{Level, findings};
@@ -232,7 +233,7 @@ fn find_flock(args: &Up, global: &Global) -> Result<(PathBuf, Option<Bundle>)> {
 fn create_flock(dir: &Path, machines: &[Machine]) -> Result<Bundle> {
     let routes: String = machines.iter().map(|machine| machine.facts.routes.as_str()).collect();
     let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or(DEFAULT_NAME);
-    let bundle = Bundle::create_with(dir, name, "operator", range::choose_beside(&routes)?)?;
+    let bundle = Bundle::create_with(dir, name, "operator", range::choose_avoiding(&routes)?)?;
     eprintln!(
         "flock {name}: its keys are in {}; whoever has them can run anything on it",
         dir.display()
@@ -329,7 +330,7 @@ async fn check_names(options: &Global, machines: &[Machine]) -> Result<()> {
     else {
         return Ok(());
     };
-    let Ok(known) = context.endpoint.get::<Nodes>("/v1/nodes").await else { return Ok(()) };
+    let Ok(known) = context.endpoint.get::<Nodes>(&routes::nodes()).await else { return Ok(()) };
     for machine in machines.iter().filter(|machine| machine.plan.credentials) {
         let name = &machine.host.name;
         if let Some(node) = known.nodes.iter().find(|node| node.name == *name) {

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use client::full;
+use client::routes;
 use client::types::{Node, UpgradeResponse};
 use hyper::Method;
 use setup::upgrade::{Order, Part};
@@ -38,7 +39,7 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &Upgrade) -
     let body = [order.sign(&key)?, kernel, initramfs].concat();
     let endpoint = context.reach(target).await?;
     let started: UpgradeResponse =
-        endpoint.json(Method::POST, "/v1/node/upgrade", full(body)).await?;
+        endpoint.json(Method::POST, &routes::upgrade(), full(body)).await?;
     eprintln!("{}: the boot image {} is verified and started", target, started.image);
     // A trial ends when the node is healthy or has rolled back.
     let trial = args.trial > 0;

@@ -130,7 +130,7 @@ impl Context {
             chunks::BODY_MAX_BYTES
         );
         let mut records = match bytes > gossip::BODY_MAX_BYTES {
-            true => self.operator()?.in_chunks(record.clone()),
+            true => self.operator()?.split_into_chunks(record.clone()),
             false => vec![record.clone()],
         };
         let accepted = send(&self.endpoint, &records).await?;

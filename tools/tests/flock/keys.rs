@@ -89,7 +89,7 @@ fn key_rotates_without_downtime_and_locks_out_an_evicted_node() {
     let n2 = Endpoint::Unix(flock.run_dir().join("nodes/n2/run/api.sock"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let [accept, ..] = next.steps().unwrap();
-    let told = n2.post::<identity::rotation::Stand>("/v1/keys", &accept);
+    let told = n2.post::<identity::rotation::KeyStatus>("/v1/keys", &accept);
     assert_eq!(runtime.block_on(told).unwrap().accepts.len(), 2);
     let late = flock.say(&["keys", "rotate", "--evict", "n3"]);
     assert!(late.err.contains("may have given n3 the new key"), "{}", late.err);

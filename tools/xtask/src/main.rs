@@ -78,7 +78,7 @@ enum Task {
         only: String,
     },
     /// Run the tests on QEMU machines, each with a kernel of its own
-    Qemu(qemu::Asked),
+    Qemu(qemu::Options),
 }
 
 fn main() -> Result<()> {

@@ -17,7 +17,7 @@ const PACKAGES: &[(&str, &str)] = &[
 
 /// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
-pub(crate) struct Asked {
+pub(crate) struct Options {
     /// Scenarios to run, a prefix is enough; all of them (up to 30 minutes) when none is named
     names: Vec<String>,
     /// Run the short set, 4 to 7 minutes
@@ -51,16 +51,21 @@ pub(crate) struct Asked {
 
 /// Runs the smoke set as CI does, reusing the demo's build.
 pub(crate) fn smoke() -> Result<()> {
-    qemu(&Asked { smoke: true, profile: "fast".into(), seed: 1, ..Asked::default() })
+    qemu(&Options { smoke: true, profile: "fast".into(), seed: 1, ..Options::default() })
 }
 
 /// Runs one scenario.
 pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
-    qemu(&Asked { names: vec![name.into()], profile: profile.into(), seed: 1, ..Asked::default() })
+    qemu(&Options {
+        names: vec![name.into()],
+        profile: profile.into(),
+        seed: 1,
+        ..Options::default()
+    })
 }
 
 /// Builds what is needed and runs the scenarios.
-pub(crate) fn qemu(options: &Asked) -> Result<()> {
+pub(crate) fn qemu(options: &Options) -> Result<()> {
     let mut command = run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests"]);
     if options.profile != "release" {
         command.args(["--profile", &options.profile]);

@@ -191,7 +191,7 @@ impl Client {
 
     /// Whether a reference still resolves to this record for these architectures, checked without a
     /// pull. False if that cannot be determined.
-    pub async fn still_means(
+    pub async fn still_resolves_to(
         &self,
         reference: &str,
         architectures: &[String],

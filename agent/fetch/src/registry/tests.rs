@@ -561,7 +561,7 @@ fn a_tag_resolves_for_all_platforms_and_is_rechecked_by_head() {
     let web = ImageRecord::decode(&web.encode()).unwrap();
     let begun = asked.lock().unwrap().len();
     let means = |architectures: &[String]| {
-        runtime().block_on(client.still_means(&reference, architectures, &web))
+        runtime().block_on(client.still_resolves_to(&reference, architectures, &web))
     };
     assert!(means(&both), "nothing has changed");
     assert!(!means(&both[..1]), "other machines");

@@ -24,7 +24,7 @@ pub enum SealError {
     /// No node belongs to the circle.
     Empty { circle: String },
     /// The value is not sealed for this key.
-    NotForMe {
+    NotAReader {
         /// Namespace, name and generation.
         what: String,
         circle: String,
@@ -71,7 +71,7 @@ impl fmt::Display for SealError {
                 f,
                 "no node may read the value: none matches {circle:?}. Labels count only as the authority has certified them"
             ),
-            Self::NotForMe { what, circle } => write!(
+            Self::NotAReader { what, circle } => write!(
                 f,
                 "{what} is not sealed for this key: it is for {circle}. A node that joined later gets the key from another reader, or an operator seals the value again"
             ),

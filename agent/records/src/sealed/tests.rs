@@ -60,7 +60,7 @@ fn a_value_opens_for_its_readers_and_nobody_else() {
         assert_eq!(opened.as_bytes(), b"hunter2");
     }
     let error = refusal(sealed.open(&[], &secret(3), &BIND));
-    assert!(matches!(error, SealError::NotForMe { .. }));
+    assert!(matches!(error, SealError::NotAReader { .. }));
     assert!(
         error.to_string().contains("shop/db of generation 7")
             && error.to_string().contains("row=3")
@@ -79,7 +79,7 @@ fn value_opens_only_with_its_own_binding() {
     ] {
         assert!(matches!(
             refusal(sealed.open(&[], &secret(0), &other)),
-            SealError::NotForMe { .. }
+            SealError::NotAReader { .. }
         ));
         // The binding is checked even with the data key at hand.
         assert!(matches!(refusal(sealed.open_with(&key, &other)), SealError::Altered { .. }));
@@ -264,7 +264,10 @@ fn long_value_opens_with_unknown_envelope_fields() {
     for number in [0, 500, 999] {
         assert!(sealed.open(&[], &secret(number), &BIND).unwrap().as_bytes() == value);
     }
-    assert!(matches!(refusal(sealed.open(&[], &secret(1000), &BIND)), SealError::NotForMe { .. }));
+    assert!(matches!(
+        refusal(sealed.open(&[], &secret(1000), &BIND)),
+        SealError::NotAReader { .. }
+    ));
 
     // Fields that this build does not know: in the envelope, and beside the wrapped keys.
     let key = DataKey(random().unwrap());

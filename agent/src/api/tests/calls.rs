@@ -4,7 +4,7 @@ use axum::http::Method;
 use client::types::{
     App, AppDetail, Change, Event, Flow, Node, Nodes, Pod, Status, Trace, Usage, Why,
 };
-use identity::rotation::{Ring, Stand};
+use identity::rotation::{KeyStatus, Ring};
 use identity::tls::Caller;
 
 use crate::node::Services;
@@ -190,11 +190,11 @@ fn gossip_keys_change_step_by_step_and_no_answer_holds_one() {
     for (step, accepts, uses) in [(0, 2, 1), (1, 2, 2), (1, 2, 2), (2, 1, 2)] {
         let (status, said) = post(&mut rig, &steps[step]);
         assert!(status == 200 && !said.contains(&secret), "{said}");
-        let stand: Stand = serde_json::from_str(&said).unwrap();
+        let stand: KeyStatus = serde_json::from_str(&said).unwrap();
         assert_eq!((stand.accepts.len(), stand.uses), (accepts, uses), "after step {step}");
     }
     let mut rig = rig.restart(|_| {});
-    let stand: Stand = rig.json("/v1/keys");
+    let stand: KeyStatus = rig.json("/v1/keys");
     assert_eq!((stand.uses, stand.evicted.contains("n9")), (2, true), "kept on its disk");
     let own = Ring::first([1; 32]).next([]).unwrap().next(["n1".to_owned()]).unwrap();
     let last = serde_json::to_string(&own.steps().unwrap()[2]).unwrap();

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use identity::Credentials;
-use identity::rotation::{FILE, Ring, Stand, Step};
+use identity::rotation::{FILE, KeyStatus, Ring, Step};
 use setup::config::NodeConfig;
 
 use super::Cluster;
@@ -21,7 +21,7 @@ pub(super) fn load(config: &NodeConfig, credentials: &Credentials) -> anyhow::Re
 
 impl Cluster {
     /// The keys that this node accepts and uses.
-    pub(crate) fn key_status(&self) -> Stand {
+    pub(crate) fn key_status(&self) -> KeyStatus {
         let mut stand = self.keys.stand(&self.config.name);
         stand.frames = self.gossip().key_frames().collect();
         stand
@@ -40,7 +40,11 @@ impl Cluster {
     }
 
     /// Starts using keys that are already on disk.
-    pub(crate) fn install_keys(&mut self, ring: Ring, out: &mut Outbox) -> Result<Stand, Refusal> {
+    pub(crate) fn install_keys(
+        &mut self,
+        ring: Ring,
+        out: &mut Outbox,
+    ) -> Result<KeyStatus, Refusal> {
         let key_ring =
             ring.key_ring().map_err(|error| (500, format!("{}: {error}", self.config.name)))?;
         *self.driver.keys_mut() = key_ring;

@@ -223,14 +223,14 @@ impl LocalPods {
         remark: Remark,
         out: &mut Outbox,
     ) {
-        let left_processes = matches!(remark, Remark::LeftOthers);
+        let left_processes = matches!(remark, Remark::LeftProcesses);
         let words = match remark {
             Remark::IgnoredStopSignal { signal, grace_ms } => {
                 let words = stop_timeout_message(signal, grace_ms);
                 out.event(about, format!("container {container} {words}"));
                 words
             }
-            Remark::LeftOthers => {
+            Remark::LeftProcesses => {
                 "left processes behind, which ended with it: a program that goes to the background ends its container; \
                  run it in the foreground"
                     .to_owned()

@@ -25,9 +25,10 @@ pub(super) fn build(
     pods: &LocalPods,
 ) -> Directory {
     let range = Some(network.ipam().range().prefix());
-    let askers =
+    let client_namespaces =
         pods.iter().map(|(_, pod)| (pod.checkpoint.addr.ip4, pod.record().namespace.clone()));
-    let mut directory = Directory { range, askers: askers.collect(), apps: BTreeMap::new() };
+    let mut directory =
+        Directory { range, client_namespaces: client_namespaces.collect(), apps: BTreeMap::new() };
     for (namespace, app) in cluster.apps.keys() {
         let spec = cluster.sched.spec_of(namespace, app);
         let entry = App {

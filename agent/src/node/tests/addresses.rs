@@ -49,7 +49,7 @@ fn an_address_has_no_owner_once_its_pod_has_ended() {
     let mut rig = with_rules();
     let had = completed_job(&mut rig);
     rig.until("nobody has it", |rig| owner(rig, had).is_none());
-    assert!(!rig.part::<Services>().directory().askers.contains_key(&had));
+    assert!(!rig.part::<Services>().directory().client_namespaces.contains_key(&had));
 }
 
 #[test]

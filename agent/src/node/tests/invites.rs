@@ -29,7 +29,7 @@ fn an_invite_makes_one_machine_a_node() {
     let key = identity::pkcs8(&invite::node_key(&invited.half, &half));
     given.files.insert("node.key".into(), identity::pem("PRIVATE KEY", &key));
     let dir = rig.dir.join("n4");
-    identity::handed::write(&dir, &given.files).unwrap();
+    identity::transfer::write(&dir, &given.files).unwrap();
     let credentials = Credentials::open(&dir).unwrap();
     assert_eq!(credentials.node, "n4");
     identity::tls::server(&dir).unwrap();

@@ -25,7 +25,7 @@ fn an_app_has_its_address_and_its_replicas() {
     slots.sort_unstable();
     assert_eq!(slots, ["0", "1"]);
     // Only queries from a pod's address have a namespace.
-    assert_eq!(rig.part::<Services>().directory().askers.len(), 2);
+    assert_eq!(rig.part::<Services>().directory().client_namespaces.len(), 2);
     rig.put("s/default/web", None).unwrap();
     rig.until("the name is gone", |rig| entry(rig, "web") == Default::default());
 }

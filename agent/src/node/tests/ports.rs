@@ -44,7 +44,7 @@ fn of_two_apps_with_one_port_the_older_claim_has_it() {
     rig.until("it is open", |rig| rig.machine.published.len() == 1);
     let early = Submission { since_ms: 2, ..rig.submission(&spec("web", HTTP)) };
     let record = rig.operator.record("s/default/web", None, Some(early.encode()));
-    rig.node.cluster.step_gossip(gossip::Input::HandIn(record), &mut rig.node.out);
+    rig.node.cluster.step_gossip(gossip::Input::PutSigned(record), &mut rig.node.out);
     let address: std::net::Ipv4Addr = early.address.parse().unwrap();
     rig.until("the older has it", |rig| rig.machine.published.iter().any(|p| p.to.0 == address));
     assert_eq!(rig.machine.published.len(), 1);
@@ -251,7 +251,7 @@ fn of_a_port_and_a_host_name_the_older_claim_is_served() {
     rig.put("s/default/api", Some(late.encode())).unwrap();
     let early = Submission { since_ms: 2, ..rig.submission(&spec("web", HTTP)) };
     let record = rig.operator.record("s/default/web", None, Some(early.encode()));
-    rig.node.cluster.step_gossip(gossip::Input::HandIn(record), &mut rig.node.out);
+    rig.node.cluster.step_gossip(gossip::Input::PutSigned(record), &mut rig.node.out);
     rig.until("the port is open", |rig| rig.machine.published.len() == 1);
     rig.until("the other hears why", |rig| {
         let why = rig.why("default", "api").unwrap().text;

@@ -62,18 +62,18 @@ fn a_chunked_config_applies_once_complete() {
     rig.up(&(spec("web", "") + "configs = [{ name = \"site\" }]\n"), 1);
     let last = rig.cluster().signed_record(site);
     let new = rig.operator.record(site, last.as_ref(), Some(vec![b'b'; 100_000]));
-    let mut records = rig.operator.in_chunks(new);
+    let mut records = rig.operator.split_into_chunks(new);
     let index = records.last().cloned().unwrap();
     assert_eq!(rig.submit(index).unwrap_err().0, 409, "nothing is taken that lacks a part");
     // Gossip delivers chunks in any order.
     records.reverse();
     let last = records.pop().unwrap();
     for record in records {
-        rig.node.tell_gossip(gossip::Input::HandIn(record));
+        rig.node.feed_gossip(gossip::Input::PutSigned(record));
         rig.settle();
     }
     assert_eq!(rig.machine.given, []);
-    rig.node.tell_gossip(gossip::Input::HandIn(last));
+    rig.node.feed_gossip(gossip::Input::PutSigned(last));
     rig.until("it is given", |rig| rig.machine.given.len() == 1);
     assert_eq!(rig.cluster().signed_records(site).len(), 8, "the old chunks are gone");
 }

@@ -246,7 +246,7 @@ mod tests {
         restore_from(&state, &places, last, 7, 1).unwrap();
         assert_eq!(fs::read_to_string(places.home().join("dump/file")).unwrap(), "later");
         assert_eq!(mark::read(&Real, &places.home()).unwrap().unwrap().epoch, 7);
-        assert_eq!(places.all_kept(&Real).len(), 1, "what it had before is kept");
+        assert_eq!(places.all_retained(&Real).len(), 1, "what it had before is kept");
         for second in 10..15 {
             copy("dump", second);
         }

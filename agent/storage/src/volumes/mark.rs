@@ -179,7 +179,7 @@ impl Places {
     }
 
     /// The slot's superseded files and backup copies with their marks, oldest first.
-    pub fn all_kept(&self, disk: &dyn Disk) -> Vec<(PathBuf, Mark)> {
+    pub fn all_retained(&self, disk: &dyn Disk) -> Vec<(PathBuf, Mark)> {
         let dir = self.kept();
         let mut kept: Vec<(PathBuf, Mark)> = disk
             .names(&dir)
@@ -196,7 +196,7 @@ impl Places {
         let named = |(path, mark): &(PathBuf, Mark)| {
             path.file_name().is_some_and(|n| n == name) && matches!(mark.state, State::Copy { .. })
         };
-        self.all_kept(disk).into_iter().find(named).map(|(path, _)| path)
+        self.all_retained(disk).into_iter().find(named).map(|(path, _)| path)
     }
 }
 
@@ -257,7 +257,7 @@ pub fn begin(
         }
         Some(_) => {
             let state = State::Superseded { reason: "an operator gave them up".into() };
-            put_by(disk, places, state, now_ms)?;
+            set_aside(disk, places, state, now_ms)?;
         }
         None => {}
     }
@@ -350,19 +350,19 @@ pub fn settle(disk: &dyn Disk, places: &Places, since_ms: u64) -> io::Result<()>
     }
     if disk.is_dir(&home) {
         let reason = "others took their place".to_owned();
-        put_by(disk, places, State::Superseded { reason }, since_ms)?;
+        set_aside(disk, places, State::Superseded { reason }, since_ms)?;
     }
     rename_synced(disk, &arriving, &home)
 }
 
 /// Moves a slot's files aside, marked with `state` if they were live.
-pub fn put_by(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) -> io::Result<()> {
+pub fn set_aside(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) -> io::Result<()> {
     let home = places.home();
     let Some(mark) = read(disk, &home)? else { return Ok(()) };
     if mark.state == State::Live {
         write(disk, &home, &Mark { state, since_ms, ..mark })?;
     }
-    let mut kept = places.all_kept(disk);
+    let mut kept = places.all_retained(disk);
     kept.retain(|(_, mark)| matches!(mark.state, State::MovedOn { .. }));
     for (path, _) in kept.iter().take((kept.len() + 1).saturating_sub(KEPT_MAX)) {
         discard(disk, &places.root, path)?;
@@ -394,7 +394,7 @@ pub fn restore(
         let mark = live(read(disk, &home)?.ok_or_else(none)?);
         return write(disk, &home, &mark).map(|()| mark);
     };
-    let all = places.all_kept(disk);
+    let all = places.all_retained(disk);
     let found = all.into_iter().find(|(path, _)| path.file_name().is_some_and(|name| name == kept));
     let (path, mark) = found.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, format!("it has kept none with the number {kept}"))
@@ -440,7 +440,7 @@ pub fn keep_copy(
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
     rename_synced(disk, &arriving, &places.kept().join(free.unwrap_or_default()))?;
-    let mut copies = places.all_kept(disk);
+    let mut copies = places.all_retained(disk);
     copies.retain(|(path, mark)| own.is_some() && group(disk, path, mark) == own);
     for (path, _) in outdated_copies(&copies, keep) {
         discard(disk, &places.root, path)?;
@@ -482,8 +482,8 @@ pub fn copied(disk: &dyn Disk, places: &Places, volume: &str, copied: LastCopy) 
 }
 
 /// Removes all older files of a slot; false where there are none.
-pub fn discard_kept(disk: &dyn Disk, places: &Places) -> io::Result<bool> {
-    let kept = places.all_kept(disk);
+pub fn discard_retained(disk: &dyn Disk, places: &Places) -> io::Result<bool> {
+    let kept = places.all_retained(disk);
     for (path, _) in &kept {
         discard(disk, &places.root, path)?;
     }
@@ -494,7 +494,7 @@ pub fn discard_kept(disk: &dyn Disk, places: &Places) -> io::Result<bool> {
 pub fn discard_old(disk: &dyn Disk, places: &Places) -> io::Result<()> {
     let home = places.home();
     let own = read(disk, &home)?.map(|mark| (home, mark));
-    for (path, mark) in places.all_kept(disk).into_iter().chain(own) {
+    for (path, mark) in places.all_retained(disk).into_iter().chain(own) {
         if matches!(mark.state, State::MovedOn { .. }) {
             discard(disk, &places.root, &path)?;
         }

@@ -28,11 +28,11 @@ const ARRIVING_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     pub owner: Owner,
-    pub what: What,
+    pub what: Action,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum Action {
     Move {
         to: String,
     },
@@ -46,7 +46,7 @@ pub enum What {
     /// Copy them, or one volume of them.
     Copy(Copy),
     /// Another node has the current copy; keep the local files aside.
-    PutBy {
+    Supersede {
         reason: &'static str,
     },
     /// Purge deleted volumes whose retention has ended, and report the slots that have old copies.
@@ -249,7 +249,7 @@ impl Slots<'_> {
         let (epoch, bytes) = (chosen.max(1), claim.spec.volume_bytes());
         match self.files.get_mut(&hash) {
             Some(LocalVolume { moved: Some((to, there)), .. }) if *there >= epoch => {
-                return Err(moved_words(to));
+                return Err(moved_message(to));
             }
             Some(own) if own.moved.is_none() && own.epoch >= chosen => {
                 own.bytes = bytes;
@@ -299,7 +299,7 @@ impl Slots<'_> {
             self.files.get(&hash).ok_or_else(|| format!("{name} has no files of {owner}"))?;
         if let Some((there, _)) = &local.moved {
             if there.is_empty() {
-                return Err(moved_words(there));
+                return Err(moved_message(there));
             }
             return Err(format!("the files of {owner} were moved from {name} to {there}"));
         }
@@ -364,7 +364,7 @@ impl Slots<'_> {
     }
 
     /// Schedules a retry of a move that cannot start.
-    pub fn put_off(&mut self, owner: &Owner, reason: String, now_us: u64) {
+    pub fn defer_move(&mut self, owner: &Owner, reason: String, now_us: u64) {
         self.moves.failed.insert(owner.hash(), (now_us + MOVE_RETRY_US, reason));
     }
 
@@ -517,7 +517,7 @@ impl Slots<'_> {
     /// Handles a pod that was stopped because its slot also runs on another node. Files that this
     /// pod created under the same epoch are set aside; older files stay, whatever other nodes
     /// claim.
-    pub fn ended_as_double(&mut self, record: &ClaimRecord, view: &impl View) -> Option<Order> {
+    pub fn ended_as_duplicate(&mut self, record: &ClaimRecord, view: &impl View) -> Option<Order> {
         let owner = Owner::of(record);
         let local = self.files.get(&owner.hash())?;
         if local.created_by.as_ref() != Some(&record.id) || local.moved.is_some() {
@@ -532,13 +532,18 @@ impl Slots<'_> {
             return None;
         }
         self.files.remove(&owner.hash());
-        let what = What::PutBy { reason: "another node began the slot at the same time" };
+        let what = Action::Supersede { reason: "another node began the slot at the same time" };
         Some(Order { owner, what })
     }
 
     /// Handles a handover that the target rejects because it has passed the files on or lost them.
     /// The local files stay as an old copy until some node has newer ones.
-    pub fn not_taken(&mut self, owner: &Owner, to: &str, view: &impl View) -> Option<Order> {
+    pub fn handover_rejected(
+        &mut self,
+        owner: &Owner,
+        to: &str,
+        view: &impl View,
+    ) -> Option<Order> {
         let (sched, place) = (view.sched(), place(owner));
         let (there, epoch) = self.files.get(&owner.hash())?.moved.as_ref()?;
         let passed_on = there == to
@@ -548,12 +553,12 @@ impl Slots<'_> {
             return None;
         }
         self.files.remove(&owner.hash());
-        let what = What::PutBy { reason: "the slot went on with newer ones elsewhere" };
+        let what = Action::Supersede { reason: "the slot went on with newer ones elsewhere" };
         Some(Order { owner: owner.clone(), what })
     }
 
     /// Registers slots that have old copies on disk.
-    pub fn remember_old(&mut self, owners: impl IntoIterator<Item = Owner>) {
+    pub fn register_old_copies(&mut self, owners: impl IntoIterator<Item = Owner>) {
         for owner in owners {
             self.moves.old.entry(owner.hash()).or_insert((owner, None));
         }
@@ -568,7 +573,7 @@ impl Slots<'_> {
         if now_us >= self.moves.sweep_us {
             self.moves.sweep_us = now_us + SWEEP_INTERVAL_US;
             let owner = Owner { namespace: String::new(), app: String::new(), slot: 0 };
-            due.push(Due::Order(Order { owner, what: What::Sweep }));
+            due.push(Due::Order(Order { owner, what: Action::Sweep }));
         }
         for (hash, local) in self.files.iter() {
             if self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash) {
@@ -587,7 +592,7 @@ impl Slots<'_> {
                 Some((to, epoch)) => {
                     let there = view.sched().files_on(to, (namespace, app), *slot);
                     if there.is_none_or(|there| there.epoch < *epoch) {
-                        let what = What::Tell { to: to.clone(), epoch: *epoch };
+                        let what = Action::Tell { to: to.clone(), epoch: *epoch };
                         due.push(Due::Order(Order { owner: local.owner.clone(), what }));
                         self.moves
                             .failed
@@ -597,7 +602,7 @@ impl Slots<'_> {
             }
         }
         let old = self.expired_old_copies(view).into_iter();
-        due.extend(old.map(|owner| Due::Order(Order { owner, what: What::Discard })));
+        due.extend(old.map(|owner| Due::Order(Order { owner, what: Action::Discard })));
         if !drains {
             due.extend(self.copy_due(view));
         }
@@ -639,7 +644,7 @@ impl Slots<'_> {
 
 /// The error for starting a slot whose files have moved away.
 #[must_use]
-pub fn moved_words(to: &str) -> String {
+pub fn moved_message(to: &str) -> String {
     if to.is_empty() {
         return "its files here are in a state that only a later build knows: upgrade this node, or go on with them as they are by `quelea volume restore APP.SLOT --from NODE`, or without them by `quelea volume abandon APP.SLOT`".into();
     }

@@ -615,7 +615,7 @@ impl Shell for Turn<'_> {
         &self.flock.nodes[self.node].gossip
     }
 
-    fn tell_gossip(&mut self, input: gossip::Input<'_>) {
+    fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         match input {
             gossip::Input::Put { key, body, .. } => self.flock.put(self.node, key, body),
             gossip::Input::Delete { key } => {
@@ -630,7 +630,7 @@ impl Shell for Turn<'_> {
         }
     }
 
-    fn tell_sched(&mut self, input: Input<'_>) {
+    fn feed_sched(&mut self, input: Input<'_>) {
         self.flock.step(self.node, input);
     }
 
@@ -667,7 +667,7 @@ impl Shell for Turn<'_> {
     fn record(&mut self, _: &gossip::Record) {}
     fn app(&mut self, _: &gossip::Record, _: Result<Option<wiring::App>, String>) {}
     fn dropped(&mut self, _: &str) {}
-    fn tell_ipam(&mut self, _: ipam::Input<'_>) {}
+    fn feed_ipam(&mut self, _: ipam::Input<'_>) {}
     fn addresses(&mut self, _: ipam::Output) {}
     fn stop_all(&mut self, _: u64) {}
     fn publish(&mut self) {}

@@ -250,7 +250,7 @@ fn records_of_an_evicted_writer_are_dropped_and_its_key_name_can_be_used_again()
     one.map = Replica::new(
         "me",
         Timing::of(Profile::Lan),
-        Limits { lasting: &["k/"], ..Limits::default() },
+        Limits { permanent_tombstones: &["k/"], ..Limits::default() },
         Arc::new(FakeKeys::default()),
     );
     let take = |one: &mut Fixture, record: Record| {

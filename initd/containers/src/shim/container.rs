@@ -251,7 +251,7 @@ impl Shell {
             c.last_exit = Some(exit);
         }
         if left {
-            self.remark(i, Remark::LeftOthers);
+            self.remark(i, Remark::LeftProcesses);
         }
         self.feed(Input::Exited(i, exit));
     }

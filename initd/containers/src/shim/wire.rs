@@ -158,7 +158,7 @@ pub enum Remark {
         grace_ms: u32,
     },
     /// Its program ended and left processes, which end with it.
-    LeftOthers,
+    LeftProcesses,
     /// Output was dropped, because it exceeds the log's rate limit or the disk is full. It is
     /// reported once.
     LogDropped,

@@ -7,7 +7,7 @@ use super::*;
 const SETTINGS: Settings = Settings {
     drain_ms: 30_000,
     grace_ms: 1_000,
-    first_word_ms: None,
+    first_message_ms: None,
     kexec: true,
     trial_until_ms: None,
 };

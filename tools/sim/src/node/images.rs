@@ -84,7 +84,7 @@ impl Turn<'_> {
 
 impl Node {
     /// An image has arrived, from an operator or from another node.
-    pub fn image_is_here(
+    pub fn image_present(
         &mut self,
         now_us: u64,
         wall_ms: u64,

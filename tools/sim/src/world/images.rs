@@ -1,7 +1,7 @@
 //! Image imports, their second copies, and full disks.
 
 use gossip::Record;
-use imagefs::{Digest, ImageRecord, Says};
+use imagefs::{Digest, ImageHints, ImageRecord};
 use rand::RngExt;
 use records::Key;
 
@@ -25,7 +25,7 @@ fn record(reference: &str, number: u32) -> ImageRecord {
         platform: "linux/amd64".into(),
         layers: Vec::new(),
         origin: String::new(),
-        says: Says::default(),
+        says: ImageHints::default(),
     }
 }
 
@@ -67,7 +67,7 @@ impl World {
             let body = Some(image.encode().into());
             let named = Record::new(&key, rev, wall, keys::OPERATOR.into(), prev, body);
             m.images.insert(digest.clone());
-            n.image_is_here(now, wall, &digest, &mut effects);
+            n.image_present(now, wall, &digest, &mut effects);
             n.hand_in(now, wall, keys::sign(named), &mut effects);
             self.named.insert(name, digest);
         } else {
@@ -102,7 +102,7 @@ impl World {
         self.marks.hit("image copied");
         m.images.insert(digest.to_owned());
         let mut effects = Vec::new();
-        n.image_is_here(now, wall, digest, &mut effects);
+        n.image_present(now, wall, digest, &mut effects);
         self.apply(node, effects);
     }
 

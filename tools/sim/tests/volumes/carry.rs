@@ -6,7 +6,7 @@ use std::path::Path;
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Disk as _, Mark, State};
 use storage::volumes::retention::{CopySource, History, LastCopy};
-use storage::volumes::slots::{Copy, View as _, What};
+use storage::volumes::slots::{Action, Copy, View as _};
 
 use super::InjectedBug;
 use super::flock::{Ev, Flock, S, name};
@@ -14,7 +14,7 @@ use super::flock::{Ev, Flock, S, name};
 /// The next step of a node's move or copy.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    Begin(What),
+    Begin(Action),
     /// The pod has stopped: copy the remaining changes.
     Pass {
         to: usize,
@@ -74,24 +74,24 @@ impl Flock {
         let now_ms = self.now_ms();
         let disk = &self.machines[node].disk;
         let done = match step {
-            Step::Begin(What::Move { to }) => self.begin_move(node, &to),
-            Step::Begin(What::Copy(copy)) => return self.copy(node, &copy),
-            Step::Begin(What::Tell { to, epoch }) => {
+            Step::Begin(Action::Move { to }) => self.begin_move(node, &to),
+            Step::Begin(Action::Copy(copy)) => return self.copy(node, &copy),
+            Step::Begin(Action::Tell { to, epoch }) => {
                 let to = self.index(&to);
                 return self.tell(node, to, epoch);
             }
-            Step::Begin(What::PutBy { reason }) => {
+            Step::Begin(Action::Supersede { reason }) => {
                 let state = State::Superseded { reason: reason.to_owned() };
-                mark::put_by(disk, &self.places, state, now_ms).map_err(|e| e.to_string())
+                mark::set_aside(disk, &self.places, state, now_ms).map_err(|e| e.to_string())
             }
-            Step::Begin(What::Discard) => {
+            Step::Begin(Action::Discard) => {
                 mark::discard_old(disk, &self.places).map_err(|e| e.to_string())
             }
-            Step::Begin(What::Sweep) => {
-                let mut kept = self.places.all_kept(disk);
+            Step::Begin(Action::Sweep) => {
+                let mut kept = self.places.all_retained(disk);
                 kept.retain(|(_, mark)| matches!(mark.state, State::MovedOn { .. }));
                 let owners = kept.first().map(|_| self.owner.clone());
-                self.decide(node, |slots, _| slots.remember_old(owners));
+                self.decide(node, |slots, _| slots.register_old_copies(owners));
                 Ok(())
             }
             Step::Pass { to, epoch } => self.pass(node, to, epoch),
@@ -195,7 +195,8 @@ impl Flock {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (owner, to) = (self.owner.clone(), name(to));
-                let order = self.decide(node, |slots, seen| slots.not_taken(&owner, &to, seen));
+                let order =
+                    self.decide(node, |slots, seen| slots.handover_rejected(&owner, &to, seen));
                 if let Some(order) = order {
                     self.publish(node);
                     self.next(node, S / 10, Step::Begin(order.what));

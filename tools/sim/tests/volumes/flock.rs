@@ -11,7 +11,7 @@ use sched::{Claim, MemberState, NodeRecord, PodObservation, Sched};
 use storage::volumes::Owner;
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Mark, Places};
-use storage::volumes::slots::{self, Due, Files, Moves, Order, Slots, View, What};
+use storage::volumes::slots::{self, Action, Due, Files, Moves, Order, Slots, View};
 
 use super::{InjectedBug, KEEP, Report, carry};
 
@@ -289,10 +289,10 @@ impl Flock {
     pub(super) fn order_move(&mut self, node: usize) {
         let owner = self.owner.clone();
         match self.decide(node, |slots, seen| slots.order_move(&owner, None, seen)) {
-            Ok(to) => self.order(node, Order { owner, what: What::Move { to } }),
+            Ok(to) => self.order(node, Order { owner, what: Action::Move { to } }),
             Err(reason) => {
                 self.log(|| format!("no move: {reason}"));
-                self.decide(node, |slots, seen| slots.put_off(&owner, reason, seen.now_us));
+                self.decide(node, |slots, seen| slots.defer_move(&owner, reason, seen.now_us));
             }
         }
     }
@@ -313,9 +313,8 @@ impl Flock {
                 Due::Copy(_, Ok(copy)) => {
                     let ordered = self.decide(node, |slots, _| slots.order_copy(&owner, &copy.to));
                     match ordered {
-                        Ok(()) => {
-                            self.order(node, Order { owner: owner.clone(), what: What::Copy(copy) })
-                        }
+                        Ok(()) => self
+                            .order(node, Order { owner: owner.clone(), what: Action::Copy(copy) }),
                         Err(reason) => {
                             self.violate(format!("a copy is due that cannot be: {reason}"))
                         }
@@ -399,7 +398,7 @@ impl Flock {
             return;
         }
         if let Ok(Some(to)) = begun {
-            let reason = slots::moved_words(&to);
+            let reason = slots::moved_message(&to);
             return self.tell_pod(MS, node, id, PodObservation::Failed { reason, retryable: true });
         }
         let writers = self.machines.iter().filter(|machine| !machine.pods.is_empty()).count();
@@ -505,8 +504,8 @@ impl Flock {
             }
             _ => {
                 if let Some((claim, _)) = self.machines[node].pods.remove(claim)
-                    && let Some(order) =
-                        self.decide(node, |slots, seen| slots.ended_as_double(&claim.record, seen))
+                    && let Some(order) = self
+                        .decide(node, |slots, seen| slots.ended_as_duplicate(&claim.record, seen))
                 {
                     self.publish(node);
                     self.order(node, order);

@@ -182,7 +182,7 @@ impl Flock {
     fn copies(&self) -> Vec<OldCopy> {
         let mut copies = Vec::new();
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, m)| m.up) {
-            for (path, mark) in self.places.all_kept(&machine.disk) {
+            for (path, mark) in self.places.all_retained(&machine.disk) {
                 let dump = carry::text(&machine.disk, &path.join("dump/all"));
                 if let (State::Copy { .. }, Some(dump)) = (&mark.state, dump) {
                     copies.push(OldCopy { node, since_ms: mark.since_ms, dump });
@@ -198,7 +198,7 @@ impl Flock {
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, m)| m.up) {
             let home = mark::read(&machine.disk, &self.places.home()).ok().flatten();
             let mut marks: Vec<_> = home.into_iter().collect();
-            marks.extend(self.places.all_kept(&machine.disk).into_iter().map(|(_, mark)| mark));
+            marks.extend(self.places.all_retained(&machine.disk).into_iter().map(|(_, mark)| mark));
             if marks.iter().any(|mark| matches!(mark.state, State::MovedOn { .. })) {
                 on.push(name(node));
             }
@@ -215,7 +215,7 @@ impl Flock {
             Err(reason) => return self.violate(format!("no restore: {reason}")),
         };
         let disk = &self.machines[node].disk;
-        let kept = self.places.all_kept(disk).into_iter();
+        let kept = self.places.all_retained(disk).into_iter();
         let path =
             kept.filter(|(_, mark)| mark.since_ms == copy.since_ms).map(|(path, _)| path).next();
         let kept = path.as_ref().and_then(|path| path.file_name()?.to_str());

@@ -4,7 +4,7 @@
 //! ```text
 //! DIR/backup.toml  version, date, flock and kinds of record
 //!     flock/     the flock's bundle without its gossip keys
-//!     records    the signed records of [`records::LASTING`], one per line, in hex
+//!     records    the signed records of [`records::PERMANENT_TOMBSTONES`], one per line, in hex
 //!     completed  keys and revisions of completed apps, one per line
 //!     blobs/     manifests, configs and layers of images, by SHA-256
 //! ```
@@ -29,7 +29,7 @@ use hyper::Method;
 use identity::wall_ms;
 use imagefs::{BlobRef, ImageRecord};
 use manifest::Manifest;
-use records::{Key, Keyring, LASTING, Signatures, Submission};
+use records::{Key, Keyring, PERMANENT_TOMBSTONES, Signatures, Submission};
 use serde::Serialize;
 
 use crate::cli::Format;
@@ -151,7 +151,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     bundle.authority()?;
     let backup = Backup::at(dir);
     let mut records = Vec::new();
-    for kind in LASTING {
+    for kind in PERMANENT_TOMBSTONES {
         let mut found = context.all_records(kind).await?;
         // A new flock needs no tombstones, except that revoked keys must stay revoked.
         found.retain(|record| *kind == "k/" || !record.is_tombstone());
@@ -165,7 +165,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
         images: wanted.len(),
         ..Summary::default()
     };
-    bundle.keep_in(&backup.flock())?;
+    bundle.copy_for_backup(&backup.flock())?;
     let blobs = dir.join("blobs");
     std::fs::create_dir_all(&blobs)
         .with_context(|| format!("cannot create {}", blobs.display()))?;
@@ -187,7 +187,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     let lines: String =
         records.iter().map(|record| identity::hex::encode(&record.encode()) + "\n").collect();
     replace(&dir.join(COMPLETED), completed(context).await?.as_bytes())?;
-    let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), LASTING);
+    let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), PERMANENT_TOMBSTONES);
     replace(&dir.join(manifest::FILE), toml::to_string(&manifest)?.as_bytes())?;
     replace(&dir.join("records"), lines.as_bytes())?;
     remove_others(&blobs, wanted.values())?;

@@ -13,7 +13,7 @@ use client::types::{App, RestoreResponse};
 use gossip::Record;
 use hyper::Method;
 use imagefs::{BlobRef, ImageRecord};
-use records::{Key, LASTING, Submission};
+use records::{Key, PERMANENT_TOMBSTONES, Submission};
 use serde::Serialize;
 
 use super::backup::{Backup, images};
@@ -35,7 +35,7 @@ pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
     known.retain(|record| record.key.starts_with("k/"));
     let old = Bundle::open(&backup.flock())
         .with_context(|| format!("{} is not a backup", dir.display()))?;
-    let new = old.succeed(&known, out)?;
+    let new = old.create_successor(&known, out)?;
     let (dir, out) = (dir.display(), out.display());
     match format {
         Format::Json => output::json(&new.info),
@@ -108,7 +108,7 @@ pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Resto
 
 /// Returns the record kinds to restore after the keys. Specs come last, after their dependencies.
 fn kinds() -> impl Iterator<Item = &'static str> {
-    let needed = LASTING.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
+    let needed = PERMANENT_TOMBSTONES.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
     needed.chain(["s/"])
 }
 
@@ -303,7 +303,10 @@ mod tests {
     fn all_that_lasts_is_restored_and_specs_come_last() {
         let summary: Vec<&str> = kinds().collect();
         assert_eq!(summary.last(), Some(&"s/"));
-        assert!(LASTING.iter().all(|kind| *kind == "k/" || summary.contains(kind)), "{summary:?}");
+        assert!(
+            PERMANENT_TOMBSTONES.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
+            "{summary:?}"
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use client::types::App;
 use client::{PersistentClient, only};
 use gossip::Record;
 use imagefs::oci::Platform;
-use imagefs::{ImageRecord, Says};
+use imagefs::{ImageHints, ImageRecord};
 use records::{Key, Submission};
 use sched::Spec;
 use sched::spec::Container;
@@ -94,7 +94,7 @@ fn others_changed(before: &Submission, now: &Submission) -> bool {
 }
 
 /// Returns warnings about an image's volumes and health check that the spec ignores.
-fn ignored_settings(container: &Container, says: &Says) -> Vec<String> {
+fn ignored_settings(container: &Container, says: &ImageHints) -> Vec<String> {
     let kept = container.mounts.iter().map(|mount| &mount.path);
     let kept: Vec<&String> = kept.chain(container.tmpfs.iter().map(|tmpfs| &tmpfs.path)).collect();
     let lost = says.volumes.iter().filter(|volume| {
@@ -258,7 +258,7 @@ mod tests {
                 platform: (*platform).into(),
                 layers: Vec::new(),
                 origin: String::new(),
-                says: Says::default(),
+                says: ImageHints::default(),
             }
         };
         let all = platforms.iter().map(one).collect();

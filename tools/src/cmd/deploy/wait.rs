@@ -299,7 +299,7 @@ fn failed(status: &App, ours: &Record) -> Outcome {
 
 /// Whether a running replica gives a specific reason for not being ready.
 fn is_explained(pod: &Pod) -> bool {
-    !pod.reason.is_empty() && pod.reason != sched::record::UNREADY_WORDS
+    !pod.reason.is_empty() && pod.reason != sched::record::UNREADY_TEXT
 }
 
 /// Whether a replica of this generation has failed permanently.

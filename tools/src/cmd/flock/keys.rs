@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use client::routes;
 use client::types::Nodes;
-use identity::rotation::{FILE, NEXT_FILE, Ring, Rotation, Stand};
+use identity::rotation::{FILE, KeyStatus, NEXT_FILE, Ring, Rotation};
 
 use crate::cli::{Format, Rotate};
 use crate::context::Context;
@@ -17,7 +17,7 @@ fn ids(ids: &[u8]) -> String {
     ids.iter().map(u8::to_string).collect::<Vec<_>>().join(", ")
 }
 
-const COLUMNS: &[Column<Stand>] = &[
+const COLUMNS: &[Column<KeyStatus>] = &[
     column("NODE", |s| s.node.clone()),
     column("USES", |s| s.uses.to_string()),
     column("ACCEPTS", |s| ids(&s.accepts)),
@@ -33,7 +33,7 @@ const COLUMNS: &[Column<Stand>] = &[
 pub(crate) async fn list(context: &Context, format: Format) -> Result<()> {
     let mut stands = Vec::new();
     for node in flock(context).await?.live {
-        stands.push(context.reach(&node).await?.get::<Stand>(&routes::keys()).await?);
+        stands.push(context.reach(&node).await?.get::<KeyStatus>(&routes::keys()).await?);
     }
     output::list(format, &stands, COLUMNS, |s| s.node.clone())
 }
@@ -74,7 +74,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     // In a resumed rotation, some nodes may have finished already.
     let last = unfinished.as_ref().map_or(keys.stand("").epoch, |next| next.stand("").epoch - 1);
     for node in recipients(context, &out, &issued()?).await? {
-        let stand: Stand = context.reach(&node).await?.get(&routes::keys()).await?;
+        let stand: KeyStatus = context.reach(&node).await?.get(&routes::keys()).await?;
         if stand.epoch != last && (unfinished.is_none() || stand.epoch != last + 1) {
             bail!(
                 "{node} has finished {} rotations and {} {last}: {node} missed one, or this is not the flock's newest bundle",
@@ -116,7 +116,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         }
         for (name, step) in due {
             let endpoint = context.reach(&name).await?;
-            endpoint.post::<Stand>(&routes::rotate_keys(), &step).await.with_context(|| {
+            endpoint.post::<KeyStatus>(&routes::rotate_keys(), &step).await.with_context(|| {
                 format!("{name} did not accept the rotation step; run `quelea keys rotate` again to continue")
             })?;
             rotation.told(&name);

@@ -209,7 +209,7 @@ async fn copy(holder: &Endpoint, blob: &BlobRef, out: &mut impl Write) -> Result
 
 #[cfg(test)]
 mod tests {
-    use imagefs::Says;
+    use imagefs::ImageHints;
 
     use super::*;
 
@@ -226,7 +226,7 @@ mod tests {
                 platform: "linux/amd64".into(),
                 layers: Vec::new(),
                 origin: String::new(),
-                says: Says::default(),
+                says: ImageHints::default(),
             };
             let found = annotations(&record);
             let get = |key: &str| found.get(key).cloned().unwrap_or_default();

@@ -77,7 +77,7 @@ impl<'a> Resolver<'a> {
             }
         };
         if let Some((bytes, record)) = &before
-            && client.still_means(reference, &architectures, record).await
+            && client.still_resolves_to(reference, &architectures, record).await
         {
             return Ok((*bytes).clone());
         }

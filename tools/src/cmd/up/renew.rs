@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
+use client::routes;
 use client::types::{App, Nodes};
 use setup::service;
 use tokio::runtime::Runtime;
@@ -101,7 +102,7 @@ pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
 
 /// Prints how to upgrade the nodes that were not installed over SSH.
 async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     for node in nodes.nodes.iter().filter(|node| !known.contains(&node.name)) {
         let address = node.api.rsplit_once(':').map_or(node.api.as_str(), |(address, _)| address);
         let way = if node.phase.is_empty() {
@@ -152,7 +153,7 @@ pub(super) fn one(
 /// # Errors
 /// Names the first unhealthy node or app.
 async fn check_health(context: &Context) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get("/v1/nodes").await?;
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     if let Some(node) = nodes.nodes.iter().find(|node| node.state != "alive") {
         let name = &node.name;
         bail!(
@@ -160,7 +161,7 @@ async fn check_health(context: &Context) -> Result<()> {
             node.state
         );
     }
-    let apps: Vec<App> = context.endpoint.get("/v1/apps").await?;
+    let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
     let lacks = |app: &&App| !app.stopped && app.ready < app.desired && app.phase != "completed";
     if let Some(app) = apps.iter().find(lacks) {
         let name = crate::output::name(&app.namespace, &app.app);

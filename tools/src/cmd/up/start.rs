@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use client::Endpoint;
+use client::routes;
 use client::types::{Node, Nodes};
 use setup::service;
 use setup::service::plan::Service;
@@ -100,7 +101,7 @@ pub(super) async fn seen_by(endpoint: &Endpoint, machines: &[Machine]) {
     const ATTEMPTS: usize = 20;
     let names = machines.iter().map(|machine| machine.host.name.as_str()).collect();
     for _ in 0..ATTEMPTS {
-        let seen = endpoint.get::<Nodes>("/v1/nodes").await;
+        let seen = endpoint.get::<Nodes>(&routes::nodes()).await;
         if seen.is_ok_and(|seen| knows(&seen.nodes, &names, &BTreeSet::new()).is_ok()) {
             return;
         }
@@ -116,7 +117,7 @@ async fn nodes(bundle: &Path, machine: &Machine) -> Result<Vec<Node>, String> {
     })?;
     let tls = identity::tls::client(bundle, "operator").map_err(|error| error.to_string())?;
     let endpoint = Endpoint::Https { addr, node: host.name.clone(), tls };
-    let nodes: Nodes = endpoint.get("/v1/nodes").await.map_err(|error| error.to_string())?;
+    let nodes: Nodes = endpoint.get(&routes::nodes()).await.map_err(|error| error.to_string())?;
     Ok(nodes.nodes)
 }
 

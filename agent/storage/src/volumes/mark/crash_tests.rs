@@ -111,7 +111,7 @@ fn a_power_cut_while_files_are_restored_leaves_them_findable() {
     for cut in 0..40 {
         for written in 0..6 {
             let (disk, _) = nodes();
-            put_by(&disk, &places(), State::Deleted, 5).unwrap();
+            set_aside(&disk, &places(), State::Deleted, 5).unwrap();
             assert_eq!(starts(&disk), None);
             disk.cut_at(cut);
             let done = restore(&disk, &places(), Some("0"), 9, 6).is_ok();
@@ -132,7 +132,7 @@ fn a_power_cut_while_files_are_restored_leaves_them_findable() {
 #[test]
 fn a_power_cut_while_a_copy_is_kept_harms_neither_it_nor_those_before() {
     let copies = |disk: &Model| {
-        let kept = places().all_kept(disk).into_iter();
+        let kept = places().all_retained(disk).into_iter();
         let copies = kept.filter(|(_, mark)| matches!(mark.state, State::Copy { .. }));
         copies.map(|(path, _)| disk.read(&path.join("data")).unwrap()).collect::<Vec<_>>()
     };
@@ -161,7 +161,7 @@ fn a_power_cut_while_a_copy_is_kept_harms_neither_it_nor_those_before() {
 #[test]
 fn a_copy_outlives_its_restore_and_any_power_cut_in_it() {
     let copied = |disk: &Model| {
-        let kept = places().all_kept(disk);
+        let kept = places().all_retained(disk);
         let copy = kept.iter().find(|(_, mark)| matches!(mark.state, State::Copy { .. }))?;
         Some(disk.read(&copy.0.join("data")).unwrap())
     };

@@ -65,7 +65,7 @@ fn files_in_a_state_of_a_later_build_wait_for_an_operator() {
         stored(&disk, &json!({ "epoch": 3, "state": state }));
         assert_eq!(begin(&disk, &places(), new(4), 9).unwrap(), None);
         assert_eq!(now(&disk)["state"], "live");
-        let kept = places().all_kept(&disk);
+        let kept = places().all_retained(&disk);
         assert!(matches!(&kept[..], [(_, Mark { epoch: 3, state: State::Unknown(_), .. })]));
     }
 }
