@@ -7,8 +7,8 @@
 //! nothing but the tree.
 //!
 //! ```text
-//! 0        1024         1152          1536                          data
-//! | zeros | super block | device slot | inodes, xattrs, chunks, tails | directory, symlink blocks |
+//! 0        1024        1152          1536                          data
+//! | zeros | superblock | device slot | inodes, xattrs, chunks, tails | directory, symlink blocks |
 //! ```
 
 use abi::crc32c;

@@ -14,7 +14,7 @@ use identity::tls::{Caller, Peer};
 use records::{Grants, KeyRecord, Keyring, Verb};
 use setup::host;
 
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 
 /// An action for the audit log. A handler attaches one to its response if the route does not
 /// determine it.
@@ -43,7 +43,7 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
-        return Refused(403, "who is calling?".into()).into_response();
+        return ApiError(403, "who is calling?".into()).into_response();
     };
     let path = request.uri().path().to_owned();
     match authorize(&shared.trust, &caller, route, &path) {
@@ -63,7 +63,7 @@ pub(super) async fn guard(
 
 /// The caller's key record; `None` for root. Refuses keys that are no longer current: evicted
 /// nodes, removed operators, and earlier holders of a name.
-fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, Refused> {
+fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, ApiError> {
     let (peer, record, what, see) = match caller {
         Caller::Root => return Ok(None),
         Caller::Operator(peer) => {
@@ -73,7 +73,7 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, Refu
     };
     let present = record.filter(|record| record.public == peer.public);
     present.map(Some).ok_or_else(|| {
-        Refused(
+        ApiError(
             403,
             format!(
                 "this is not the present key of {what} {}: it was removed, or has been given a new one; see `{see}`",
@@ -89,11 +89,11 @@ fn authorize(
     caller: &Caller,
     route: Route,
     path: &str,
-) -> Result<Grants, Refused> {
+) -> Result<Grants, ApiError> {
     let Some(record) = check_key(trust, caller)? else { return Ok(Grants::default()) };
     let (grants, access) = (Grants::of(&record), route.access());
     if grants.is_scraper() && access != Access::Scraper {
-        return Err(Refused(403, format!("this key is for {} alone", Route::Metrics.pattern())));
+        return Err(ApiError(403, format!("this key is for {} alone", Route::Metrics.pattern())));
     }
     match (access, caller) {
         (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {}
@@ -103,7 +103,7 @@ fn authorize(
         (Access::Grant(verb), Caller::Operator(Peer { name, .. })) => {
             check_grant(&grants, name, verb, route.namespace(path))?
         }
-        _ => return Err(Refused(403, "a node is calling: this call is for operators".into())),
+        _ => return Err(ApiError(403, "a node is calling: this call is for operators".into())),
     }
     Ok(grants)
 }
@@ -114,12 +114,12 @@ pub(super) fn check_grant(
     name: &str,
     verb: Verb,
     namespace: Option<&str>,
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     if grants.allow(verb, namespace) {
         return Ok(());
     }
     let place = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
-    Err(Refused(
+    Err(ApiError(
         403,
         format!(
             "{name} may not do this: it needs the grant `{}`{place}, and {name} has: {}; who holds the flock's ca.key gives others by `quelea operator grant {name}`",
@@ -129,14 +129,14 @@ pub(super) fn check_grant(
     ))
 }
 
-fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result<(), Refused> {
+fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result<(), ApiError> {
     if grants.reads(namespace) {
         return Ok(());
     }
     let what = namespace.map_or("this: it concerns the whole flock".into(), |namespace| {
         format!("what is in the namespace {namespace}")
     });
-    Err(Refused(
+    Err(ApiError(
         403,
         format!(
             "{name} may not read {what}, and {name} has: {}; who holds the flock's ca.key grants it by `quelea operator grant {name}` with --namespace, or with --read-all",

@@ -6,7 +6,7 @@ use axum::response::Json;
 use client::types::Only;
 use records::Grants;
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::{Cluster, Services, views};
 
 pub(super) async fn list(
@@ -29,8 +29,8 @@ pub(super) async fn addresses(State(shared): State<ServerState>) -> Answer<Vec<S
     shared.core.read(taken).await.map(Json)
 }
 
-fn no_such_app(namespace: &str, app: &str) -> Refused {
-    Refused(404, format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
+fn no_such_app(namespace: &str, app: &str) -> ApiError {
+    ApiError(404, format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
 }
 
 pub(super) async fn app(

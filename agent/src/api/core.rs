@@ -6,7 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::server::Refused;
+use super::server::ApiError;
 use crate::event_loop::thread_cpu;
 use crate::node::command::Command;
 use crate::node::{Cluster, Node, Page, Part, Query};
@@ -48,12 +48,12 @@ impl Core {
     pub(crate) async fn read<Parts, T: Send + 'static>(
         &self,
         query: impl Query<Parts, T> + Send + 'static,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, ApiError> {
         self.call(|node| query.run(node)).await
     }
 
     /// Runs a command and returns its answer.
-    pub(crate) async fn command<C: Command>(&self, command: C) -> Result<C::Answer, Refused> {
+    pub(crate) async fn command<C: Command>(&self, command: C) -> Result<C::Answer, ApiError> {
         self.call(|node| {
             let began = thread_cpu();
             let answer = command.run(node);
@@ -67,7 +67,7 @@ impl Core {
     pub(crate) async fn list<T: Send + 'static>(
         &self,
         page: impl Fn(&Cluster, Option<&str>) -> Page<T> + Clone + Send + 'static,
-    ) -> Result<Vec<T>, Refused> {
+    ) -> Result<Vec<T>, ApiError> {
         self.list_from(move |cluster: &Cluster, _, after| page(cluster, after)).await
     }
 
@@ -75,7 +75,7 @@ impl Core {
     pub(crate) async fn list_from<P: Part, T: Send + 'static>(
         &self,
         page: impl Fn(&P, &Cluster, Option<&str>) -> Page<T> + Clone + Send + 'static,
-    ) -> Result<Vec<T>, Refused> {
+    ) -> Result<Vec<T>, ApiError> {
         let (mut core, mut items, mut after) = (self.clone(), Vec::new(), None::<String>);
         loop {
             let page = page.clone();
@@ -94,7 +94,7 @@ impl Core {
     async fn call<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, ApiError> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have gone away.
         let run = move |node: &mut Node| drop(sender.send(run(node)));
@@ -102,13 +102,13 @@ impl Core {
         receiver.await.map_err(|_| stopping())
     }
 
-    async fn queue(&self, run: Call) -> Result<(), Refused> {
+    async fn queue(&self, run: Call) -> Result<(), ApiError> {
         let room = self.room.clone();
         let room = if self.patient {
             room.acquire_owned().await.map_err(|_| stopping())?
         } else {
             let busy = || format!("the node is busy: {CALLS_MAX} calls wait; try again");
-            room.try_acquire_owned().map_err(|_| Refused(503, busy()))?
+            room.try_acquire_owned().map_err(|_| ApiError(503, busy()))?
         };
         let call: Call = Box::new(move |node| {
             drop(room);
@@ -127,8 +127,8 @@ fn log_if_slow(command: &str, began: Duration) {
     }
 }
 
-fn stopping() -> Refused {
-    Refused(503, "the agent is stopping".into())
+fn stopping() -> ApiError {
+    ApiError(503, "the agent is stopping".into())
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
         while calls.len() < CALLS_MAX {
             tokio::task::yield_now().await;
         }
-        let Err(Refused(status, reason)) = core.read(|_: &Cluster| ()).await else {
+        let Err(ApiError(status, reason)) = core.read(|_: &Cluster| ()).await else {
             panic!("taken")
         };
         assert_eq!(status, 503);

@@ -16,7 +16,7 @@ use storage::volumes::{self, Owner, receive};
 use storage::{disk, reserve};
 use tokio::sync::mpsc;
 
-use super::server::{Answer, Refused, ServerState, small_body};
+use super::server::{Answer, ApiError, ServerState, small_body};
 use crate::node::command::{ExpectFiles, TakeFiles};
 use crate::node::{Cluster, Volumes};
 
@@ -47,19 +47,19 @@ pub(super) struct Transfer {
 pub(super) type Slot = Path<(String, String, u32)>;
 
 /// The slot that a path names.
-pub(super) fn owner(Path((namespace, app, slot)): Slot) -> Result<Owner, Refused> {
-    Owner::named(namespace, app, slot).map_err(|reason| Refused(400, reason))
+pub(super) fn owner(Path((namespace, app, slot)): Slot) -> Result<Owner, ApiError> {
+    Owner::named(namespace, app, slot).map_err(|reason| ApiError(400, reason))
 }
 
-fn node(caller: Caller) -> Result<String, Refused> {
+fn node(caller: Caller) -> Result<String, ApiError> {
     match caller {
         Caller::Node(peer) => Ok(peer.name),
-        _ => Err(Refused(403, "files of volumes come from nodes: see `quelea volume`".into())),
+        _ => Err(ApiError(403, "files of volumes come from nodes: see `quelea volume`".into())),
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> Refused {
-    Refused(500, error.to_string())
+fn failed(error: impl std::fmt::Display) -> ApiError {
+    ApiError(500, error.to_string())
 }
 
 /// The owner announces a transfer. The body holds the volumes' history; earlier builds send none.
@@ -73,13 +73,13 @@ pub(super) async fn expect(
     let (from, owner) = (node(caller)?, owner(slot)?);
     let history = match small_body(body).await?.as_ref() {
         [] => History::default(),
-        json => serde_json::from_slice(json).map_err(|error| Refused(400, error.to_string()))?,
+        json => serde_json::from_slice(json).map_err(|error| ApiError(400, error.to_string()))?,
     };
     let Transfer { epoch, copy, .. } = transfer;
     let history = if copy { history } else { history.arrive(host::wall_ms()) };
     let expected = ExpectFiles { owner: owner.clone(), from: from.clone(), epoch, copy };
     let answer = shared.core.command(expected).await?;
-    let (places, spec) = answer.map_err(|reason| Refused(409, reason))?;
+    let (places, spec) = answer.map_err(|reason| ApiError(409, reason))?;
     let state = shared.state.clone();
     let upper = shared.store.upper_dir("x").with_file_name("");
     let made = tokio::task::spawn_blocking(move || {
@@ -90,7 +90,7 @@ pub(super) async fn expect(
     });
     let made = made.await.map_err(failed)?;
     made.map(Json).map_err(|reason| {
-        Refused(507, format!("{} cannot take the files of {owner}: {reason}", shared.name))
+        ApiError(507, format!("{} cannot take the files of {owner}: {reason}", shared.name))
     })
 }
 
@@ -133,7 +133,7 @@ async fn receive_pass(
         .await?;
     let places = places.filter(|(_, epoch)| *epoch == transfer.epoch).map(|(places, _)| places);
     let places = places.ok_or_else(|| {
-        Refused(409, format!("{} expects no files of {owner} from {from}", shared.name))
+        ApiError(409, format!("{} expects no files of {owner} from {from}", shared.name))
     })?;
     let (give, pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
     let written = tokio::task::spawn_blocking(move || {
@@ -159,7 +159,7 @@ async fn receive_pass(
     drop(give);
     let written = written.await.map_err(failed)?;
     written.map(Json).map_err(|error| {
-        Refused(507, format!("{} cannot keep the files of {owner}: {error}", shared.name))
+        ApiError(507, format!("{} cannot keep the files of {owner}: {error}", shared.name))
     })
 }
 
@@ -200,7 +200,7 @@ pub(super) async fn take(
     let mark = taken.map_err(|error| {
         let none = error.kind() == io::ErrorKind::NotFound;
         let reason = format!("{} cannot take the files of {owner}: {error}", shared.name);
-        Refused(if none { 404 } else { 409 }, reason)
+        ApiError(if none { 404 } else { 409 }, reason)
     })?;
     failpoint::hit("files-taken");
     shared.core.patient().command(TakeFiles { owner, mark }).await?;
@@ -226,6 +226,6 @@ pub(super) async fn keep(
     });
     let kept = kept.await.map_err(failed)?;
     kept.map(Json).map_err(|error| {
-        Refused(409, format!("{} cannot keep a copy of {owner}: {error}", shared.name))
+        ApiError(409, format!("{} cannot keep a copy of {owner}: {error}", shared.name))
     })
 }

@@ -19,7 +19,7 @@ use serde::Deserialize;
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::command::{AddImage, MakeRoom};
 use crate::node::{Cluster, Images};
 
@@ -73,7 +73,7 @@ pub(super) async fn resolve(
         shown.then_some(image).ok_or_else(|| (404, images.not_found(&reference, cluster)))
     };
     let found = shared.core.read(read).await?;
-    let mut image = found.map_err(|(status, message)| Refused(status, message))?;
+    let mut image = found.map_err(|(status, message)| ApiError(status, message))?;
     hide_users(&mut image, &grants);
     Ok(Json(image))
 }
@@ -88,9 +88,9 @@ pub(super) async fn verify(
         .core
         .read(move |images: &Images, cluster: &Cluster| images.resolve(&reference, cluster))
         .await?;
-    let image = found.map_err(|(status, message)| Refused(status, message))?;
+    let image = found.map_err(|(status, message)| ApiError(status, message))?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
-    let record = imagefs::ImageRecord::decode(&bytes).map_err(|e| Refused(500, e.to_string()))?;
+    let record = imagefs::ImageRecord::decode(&bytes).map_err(|e| ApiError(500, e.to_string()))?;
     // Shares the limit of blob uploads: each takes a core and the disk.
     let slot = shared.slots.clone().acquire_owned().await;
     let store = shared.store.clone();
@@ -98,8 +98,8 @@ pub(super) async fn verify(
         let _slot = slot;
         store.damaged(&record)
     });
-    let read = read.await.map_err(|error| Refused(500, format!("the reader ended: {error}")))?;
-    let damaged = read.map_err(|error| Refused(404, error.to_string()))?;
+    let read = read.await.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
+    let damaged = read.map_err(|error| ApiError(404, error.to_string()))?;
     let damaged = damaged.iter().map(|blob| format!("{} {}", blob.kind, blob.digest)).collect();
     Ok(Json(client::types::VerifyResponse { node: shared.name.to_string(), damaged }))
 }
@@ -120,7 +120,7 @@ pub(super) async fn import(
     mut body: Body,
 ) -> Answer<client::types::Image> {
     let failed =
-        |what: &str, error: &dyn std::fmt::Display| Refused(500, format!("{what}: {error}"));
+        |what: &str, error: &dyn std::fmt::Display| ApiError(500, format!("{what}: {error}"));
     let uploads = shared.state.join("uploads");
     std::fs::create_dir_all(&uploads).map_err(|e| failed("cannot keep the upload", &e))?;
     // The file has no name, so an interrupted import leaves nothing behind.
@@ -131,14 +131,14 @@ pub(super) async fn import(
 
         let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
         let frame = frame.map_err(|_| {
-            Refused(408, format!("the upload was silent for {IDLE_TIMEOUT:?}: import it again"))
+            ApiError(408, format!("the upload was silent for {IDLE_TIMEOUT:?}: import it again"))
         })?;
         let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
+        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
         if let Some(chunk) = frame.data_ref() {
             taken += chunk.len() as u64;
             if taken > IMPORT_BYTES_MAX {
-                return Err(Refused(
+                return Err(ApiError(
                     413,
                     format!(
                         "the image has more than {IMPORT_BYTES_MAX} bytes: leave out what it does not run"
@@ -169,14 +169,14 @@ pub(super) async fn import(
     });
     let record = receiver
         .await
-        .map_err(|_| Refused(500, "the import was interrupted".into()))?
-        .map_err(|error| Refused(422, format!("the image cannot be imported: {error}")))?;
+        .map_err(|_| ApiError(500, "the import was interrupted".into()))?
+        .map_err(|error| ApiError(422, format!("the image cannot be imported: {error}")))?;
     let added = shared.core.command(AddImage { image: record }).await?;
-    added.map(Json).map_err(|(status, message)| Refused(status, message))
+    added.map(Json).map_err(|(status, message)| ApiError(status, message))
 }
 
 /// Waits for disk space while unused images are removed, and refuses if that is not enough.
-pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), Refused> {
+pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), ApiError> {
     let check = || reserve::check(shared.store.root(), wanted_bytes);
     let Err(mut lacks) = check() else { return Ok(()) };
     shared.core.command(MakeRoom { bytes: lacks.bytes() }).await?;
@@ -188,7 +188,7 @@ pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), 
             Err(still) => lacks = still,
         }
     }
-    Err(Refused(
+    Err(ApiError(
         507,
         format!(
             "the image is not kept: {lacks}; what nobody needs was removed: import it on another node, or make room"
@@ -208,14 +208,14 @@ fn unnamed_file(dir: &std::path::Path) -> std::io::Result<std::fs::File> {
 }
 
 /// The blob that a path names.
-pub(super) fn blob_ref(kind: &str, digest: &str, size_bytes: u64) -> Result<BlobRef, Refused> {
+pub(super) fn blob_ref(kind: &str, digest: &str, size_bytes: u64) -> Result<BlobRef, ApiError> {
     let kind = match kind {
         "manifest" => BlobKind::Manifest,
         "config" => BlobKind::Config,
         "layer" => BlobKind::Layer,
-        other => return Err(Refused(400, format!("no such kind of blob: {other}"))),
+        other => return Err(ApiError(400, format!("no such kind of blob: {other}"))),
     };
-    let digest = digest.parse().map_err(|e| Refused(400, format!("{digest}: {e}")))?;
+    let digest = digest.parse().map_err(|e| ApiError(400, format!("{digest}: {e}")))?;
     Ok(BlobRef { kind, digest, size_bytes })
 }
 
@@ -225,7 +225,7 @@ pub(super) async fn blob(
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
     Query(next): Query<Next>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let blob = blob_ref(&kind, &digest, size)?;
     check_blob(&shared, &blob, grants).await?;
     hand_on(&shared, &blob, &caller, &next).await
@@ -236,7 +236,7 @@ pub(super) async fn check_blob(
     shared: &ServerState,
     blob: &BlobRef,
     grants: Grants,
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     let digest = blob.digest;
     let shown = grants.reads(None)
         || shared
@@ -245,7 +245,7 @@ pub(super) async fn check_blob(
                 images.is_blob_visible(&digest, &grants, cluster)
             })
             .await?;
-    let hidden = || Refused(403, format!("{digest} is part of no image that you may read"));
+    let hidden = || ApiError(403, format!("{digest} is part of no image that you may read"));
     shown.then_some(()).ok_or_else(hidden)
 }
 
@@ -262,7 +262,7 @@ pub(super) async fn hand_on(
     blob: &BlobRef,
     caller: &Caller,
     next: &Next,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     if let (BlobKind::Layer, Caller::Node(peer), Some(addr)) = (blob.kind, caller, next.next) {
         let worth = match shared.store.open_blob(blob) {
             Ok((_, length)) => length >= CHAIN_BYTES_MIN,
@@ -283,15 +283,15 @@ pub(super) async fn hand_on(
 }
 
 /// Streams a blob of this node's store.
-pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Response, Refused> {
+pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Response, ApiError> {
     let slot = shared.slots.clone().acquire_owned().await;
-    let slot = slot.map_err(|_| Refused(503, "the agent is stopping".into()))?;
+    let slot = slot.map_err(|_| ApiError(503, "the agent is stopping".into()))?;
     let (mut file, length) = match shared.store.open_blob(blob) {
         Ok(found) => found,
         Err(error) => {
             let arriving = shared.store.arriving(&blob.digest);
             let arriving = arriving.ok_or_else(|| {
-                Refused(404, format!("{} {} is not here: {error}", blob.kind, blob.digest))
+                ApiError(404, format!("{} {} is not here: {error}", blob.kind, blob.digest))
             })?;
             let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(2);
             std::thread::spawn(move || {

@@ -12,7 +12,7 @@ use identity::tls::curl_pin;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::Cluster;
 use crate::node::command::Admit;
 
@@ -22,10 +22,10 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// If the new key is not on disk by then, the machine is not admitted.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn check(shared: &ServerState, ticket: String) -> Result<(), Refused> {
+async fn check(shared: &ServerState, ticket: String) -> Result<(), ApiError> {
     let invited =
         shared.core.read(move |cluster: &Cluster| cluster.check_invite(&ticket).map(drop)).await?;
-    invited.map_err(|(status, message)| Refused(status, message))
+    invited.map_err(|(status, message)| ApiError(status, message))
 }
 
 /// Quotes a word for the shell.
@@ -47,8 +47,8 @@ pub(super) async fn script(
     // that was admitted already resumes with the files it has.
     let refused = match check(&shared, ticket.clone()).await {
         Ok(()) => String::new(),
-        Err(Refused(409, message)) => message,
-        Err(Refused(_, message)) => return refusal(&message).into_response(),
+        Err(ApiError(409, message)) => message,
+        Err(ApiError(_, message)) => return refusal(&message).into_response(),
     };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     // The host is inserted into the script.
@@ -75,16 +75,16 @@ pub(super) async fn script(
 pub(super) async fn quelead(
     State(shared): State<ServerState>,
     Path(ticket): Path<String>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     check(&shared, ticket).await?;
     let slot = shared.slots.clone().acquire_owned().await;
-    let slot = slot.map_err(|_| Refused(503, "the agent is stopping".into()))?;
+    let slot = slot.map_err(|_| ApiError(503, "the agent is stopping".into()))?;
     let opened = std::fs::File::open("/proc/self/exe").and_then(|file| {
         let length = file.metadata()?.len();
         Ok((file, length))
     });
     let (mut file, length) =
-        opened.map_err(|error| Refused(500, format!("cannot read quelead: {error}")))?;
+        opened.map_err(|error| ApiError(500, format!("cannot read quelead: {error}")))?;
     let (sender, receiver) = mpsc::channel(2);
     std::thread::spawn(move || {
         let _slot = slot;
@@ -106,10 +106,10 @@ pub(super) async fn admit(
     Path(ticket): Path<String>,
 ) -> Answer<Admission> {
     let admitted = shared.core.command(Admit { ticket }).await?;
-    let (admission, durable) = admitted.map_err(|(status, message)| Refused(status, message))?;
+    let (admission, durable) = admitted.map_err(|(status, message)| ApiError(status, message))?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => Ok(Json(admission)),
-        _ => Err(Refused(
+        _ => Err(ApiError(
             503,
             format!(
                 "{} cannot say that the new key is on disk: `quelea invite {}` makes another line",

@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::{Json, body::Body};
 use identity::rotation::{KeyStatus, Step};
 
-use super::server::{Answer, Refused, ServerState, small_body};
+use super::server::{Answer, ApiError, ServerState, small_body};
 use crate::node::Cluster;
 use crate::node::command::InstallKeys;
 
@@ -20,15 +20,15 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
     let bytes = small_body(body).await?;
     // The error would show what was sent, and that holds a key.
     let step: Step = serde_json::from_slice(&bytes)
-        .map_err(|_| Refused(400, "the request is not a step of a key rotation".into()))?;
+        .map_err(|_| ApiError(400, "the request is not a step of a key rotation".into()))?;
     let _one = STEP.lock().await;
     let planned = shared.core.read(move |cluster: &Cluster| cluster.plan_key_step(&step)).await?;
-    let (ring, path) = planned.map_err(|(status, message)| Refused(status, message))?;
+    let (ring, path) = planned.map_err(|(status, message)| ApiError(status, message))?;
     let written = ring.clone();
     tokio::task::spawn_blocking(move || written.write(&path))
         .await
-        .map_err(|error| Refused(500, format!("the keys were not written: {error}")))?
-        .map_err(|error| Refused(500, format!("the keys stay as they were: {error}")))?;
+        .map_err(|error| ApiError(500, format!("the keys were not written: {error}")))?
+        .map_err(|error| ApiError(500, format!("the keys stay as they were: {error}")))?;
     let applied = shared.core.command(InstallKeys { ring }).await?;
-    applied.map(Json).map_err(|(status, message)| Refused(status, message))
+    applied.map(Json).map_err(|(status, message)| ApiError(status, message))
 }

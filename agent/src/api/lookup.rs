@@ -11,7 +11,7 @@ use netshim::names::lookup::{query, source};
 use serde::Deserialize;
 
 use super::pods::PodPath;
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::{Cluster, LocalPods, Services};
 
 #[derive(Deserialize)]
@@ -37,7 +37,7 @@ pub(super) async fn lookup(
         ))
     };
     let (cgroup, ip, hosts, directory) =
-        shared.core.read(find).await?.ok_or(Refused(404, not_running.clone()))?;
+        shared.core.read(find).await?.ok_or(ApiError(404, not_running.clone()))?;
     if let Some((_, address)) = hosts.iter().find(|(host, _)| host.eq_ignore_ascii_case(&name)) {
         return Ok(Json(Lookup {
             status: "NOERROR".into(),
@@ -47,13 +47,13 @@ pub(super) async fn lookup(
     }
     let netns =
         super::usage::any_process(&cgroup, |pid| File::open(format!("/proc/{pid}/ns/net")).ok())
-            .ok_or(Refused(404, not_running))?;
+            .ok_or(ApiError(404, not_running))?;
     let (source, (sender, receiver)) =
         (source(&directory, ip, &name).into(), tokio::sync::oneshot::channel());
     std::thread::spawn(move || sender.send(query(netns.as_fd(), ip, &name)));
     let answer = receiver.await.map_err(std::io::Error::other).flatten();
     let (status, addresses) =
-        answer.map_err(|error| Refused(400, format!("the lookup failed: {error}")))?;
+        answer.map_err(|error| ApiError(400, format!("the lookup failed: {error}")))?;
     Ok(Json(Lookup {
         status: status.into(),
         addresses: addresses.iter().map(ToString::to_string).collect(),

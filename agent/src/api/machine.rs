@@ -18,7 +18,7 @@ use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
 use super::access::AuditAction;
-use super::server::{Answer, Refused, ServerState, small_body};
+use super::server::{Answer, ApiError, ServerState, small_body};
 use crate::node::command::{
     AdoptMachine, EndMaintenance, RequestPower, SetAvailability, StartUpgrade,
 };
@@ -33,13 +33,13 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(700);
 /// An upload that sends nothing for this long is aborted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refused> {
+pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, ApiError> {
     let bytes = small_body(body).await?;
-    serde_json::from_slice(&bytes).map_err(|e| Refused(400, format!("the request's body: {e}")))
+    serde_json::from_slice(&bytes).map_err(|e| ApiError(400, format!("the request's body: {e}")))
 }
 
-fn refused((status, message): (u16, String)) -> Refused {
-    Refused(status, message)
+fn refused((status, message): (u16, String)) -> ApiError {
+    ApiError(status, message)
 }
 
 pub(super) async fn status(
@@ -86,14 +86,14 @@ pub(super) async fn node(
     found.map(Json).ok_or_else(|| no_such_node(&name))
 }
 
-fn no_such_node(name: &str) -> Refused {
-    Refused(404, format!("no node {name} in this flock; see `quelea nodes`"))
+fn no_such_node(name: &str) -> ApiError {
+    ApiError(404, format!("no node {name} in this flock; see `quelea nodes`"))
 }
 
 pub(super) async fn wish(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<(Extension<AuditAction>, Json<types::Wish>), Refused> {
+) -> Result<(Extension<AuditAction>, Json<types::Wish>), ApiError> {
     let wanted: types::Wish = read(body).await?;
     shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await?.map_err(refused)?;
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
@@ -103,7 +103,7 @@ pub(super) async fn wish(
 pub(super) async fn power(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), Refused> {
+) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), ApiError> {
     let order: types::PowerOrder = read(body).await?;
     let requested = shared.core.command(RequestPower { power: order.power.clone() }).await?;
     await_refusal(requested.map_err(refused)?).await?;
@@ -111,9 +111,9 @@ pub(super) async fn power(
 }
 
 /// Fails if PID 1 refuses the request in time.
-async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), Refused> {
+async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), ApiError> {
     match tokio::time::timeout(REFUSAL_TIMEOUT, refusal).await {
-        Ok(Ok(reason)) => Err(Refused(409, format!("PID 1 refused: {reason}"))),
+        Ok(Ok(reason)) => Err(ApiError(409, format!("PID 1 refused: {reason}"))),
         // No refusal: the request is under way.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
@@ -128,8 +128,8 @@ pub(super) async fn console() -> Answer<types::Console> {
     let (sender, receiver) = oneshot::channel();
     // Reading the kernel log may take a while.
     std::thread::spawn(move || sender.send(read_console()));
-    let read = receiver.await.map_err(|_| Refused(500, "the console's reader ended".into()))?;
-    read.map(Json).map_err(|error| Refused(500, format!("cannot read /dev/kmsg: {error}")))
+    let read = receiver.await.map_err(|_| ApiError(500, "the console's reader ended".into()))?;
+    read.map(Json).map_err(|error| ApiError(500, format!("cannot read /dev/kmsg: {error}")))
 }
 
 fn read_console() -> std::io::Result<types::Console> {
@@ -199,18 +199,18 @@ pub(super) async fn upgrade(
     mut body: Body,
 ) -> Answer<types::UpgradeResponse> {
     let bad = |error: identity::Error| match error {
-        identity::Error::Untrusted { .. } => Refused(403, error.to_string()),
-        identity::Error::Io { .. } => Refused(507, error.to_string()),
-        _ => Refused(400, error.to_string()),
+        identity::Error::Untrusted { .. } => ApiError(403, error.to_string()),
+        identity::Error::Io { .. } => ApiError(507, error.to_string()),
+        _ => ApiError(400, error.to_string()),
     };
     let mut staging: UpgradeReceiver =
         shared.core.read(Machine::upgrade_receiver).await?.map_err(refused)?;
     loop {
         let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame())
             .await
-            .map_err(|_| Refused(408, format!("the upload was silent for {IDLE_TIMEOUT:?}")))?;
+            .map_err(|_| ApiError(408, format!("the upload was silent for {IDLE_TIMEOUT:?}")))?;
         let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
+        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
         if let Some(bytes) = frame.data_ref() {
             staging.write(bytes).map_err(bad)?;
         }

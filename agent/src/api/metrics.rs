@@ -12,7 +12,7 @@ use setup::host;
 use telemetry::exposition::{CONTENT_TYPE, Exposition};
 use telemetry::ring::Ring;
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::monitor;
 use crate::node::metrics::{self, PodState};
 use crate::node::{Cluster, LocalPods, Outbox, Services};
@@ -20,7 +20,7 @@ use crate::node::{Cluster, LocalPods, Outbox, Services};
 pub(super) async fn scrape(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let Json(mut coordinated) =
         super::apps::list(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
             .await?;
@@ -159,7 +159,7 @@ pub(super) async fn history(
     let found =
         Ring::open(&shared.state).and_then(|ring| ring.query(host::wall_ms() / 1000, &range));
     let mut all = found.map_err(|error| {
-        Refused(500, format!("cannot read the history of {}: {error}", shared.name))
+        ApiError(500, format!("cannot read the history of {}: {error}", shared.name))
     })?;
     all.retain(|series| {
         series.name.split_once('/').is_none_or(|(namespace, _)| grants.reads(Some(namespace)))

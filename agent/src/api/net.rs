@@ -12,7 +12,7 @@ use netshim::service::{self, ConnectionEntry, Place};
 use records::Grants;
 use serde::Deserialize;
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::{Cluster, Network, Services, ingress_authority};
 
 pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
@@ -47,7 +47,7 @@ pub(super) async fn ingress(
 /// The CA that browsers must trust for hosts with `tls = "internal"`.
 pub(super) async fn authority(State(shared): State<ServerState>) -> Answer<String> {
     let certificate = shared.core.read(ingress_authority).await?;
-    Ok(Json(certificate.map_err(|reason| Refused(500, reason))?))
+    Ok(Json(certificate.map_err(|reason| ApiError(500, reason))?))
 }
 
 pub(super) async fn flows(
@@ -61,7 +61,7 @@ pub(super) async fn flows(
     let named = |place| named(&directory, &grants, place);
     // The file is a few MiB at most, on a tmpfs.
     let read = std::fs::read(&path);
-    let read = read.map_err(|error| Refused(500, format!("{}: {error}", path.display())))?;
+    let read = read.map_err(|error| ApiError(500, format!("{}: {error}", path.display())))?;
     let view = |flow: ConnectionEntry| Flow {
         protocol: if flow.tcp { "tcp" } else { "udp" }.into(),
         client: named(flow.client),
@@ -113,5 +113,5 @@ pub(super) async fn trace(
             services.trace(&from, &to, &grants, cluster, network)
         })
         .await?;
-    Ok(Json(traced.map_err(|reason| Refused(404, reason))?))
+    Ok(Json(traced.map_err(|reason| ApiError(404, reason))?))
 }

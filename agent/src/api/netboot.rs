@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::relay::upgraded;
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 use crate::node::Cluster;
 use crate::node::command::Report;
 
@@ -73,14 +73,13 @@ pub(super) async fn open(
     Query(query): Query<NetbootQuery>,
     caller: Extension<Caller>,
     mut request: Request,
-) -> Result<Response, Refused> {
-    let turn =
-        shared.netboot.turn.clone().try_acquire_owned().map_err(|_| {
-            Refused(409, "an operator boots machines through this node already".into())
-        })?;
+) -> Result<Response, ApiError> {
+    let turn = shared.netboot.turn.clone().try_acquire_owned().map_err(|_| {
+        ApiError(409, "an operator boots machines through this node already".into())
+    })?;
     let own = shared.core.read(|cluster: &Cluster| cluster.config.address).await?;
-    let link = find_interface(query.interface.as_deref(), own).map_err(|why| Refused(409, why))?;
-    let sockets = bind(&link, query.http).await.map_err(|why| Refused(409, why))?;
+    let link = find_interface(query.interface.as_deref(), own).map_err(|why| ApiError(409, why))?;
+    let sockets = bind(&link, query.http).await.map_err(|why| ApiError(409, why))?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let who = match caller.0 {
@@ -107,8 +106,8 @@ pub(super) async fn take(
     State(shared): State<ServerState>,
     Path(number): Path<u32>,
     mut request: Request,
-) -> Result<Response, Refused> {
-    let gone = || Refused(404, format!("connection {number} is gone"));
+) -> Result<Response, ApiError> {
+    let gone = || ApiError(404, format!("connection {number} is gone"));
     let mut guest = shared.netboot.pending().remove(&number).ok_or_else(gone)?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::command::RefreshPod;
 use crate::node::{Cluster, LocalPods, views};
 
@@ -53,12 +53,12 @@ pub(super) async fn detail(
 ) -> Answer<PodDetail> {
     let look = RefreshPod { namespace: namespace.clone(), pod: pod.clone() };
     let asked = shared.core.command(look).await?;
-    if let Some(answer) = asked.map_err(|message| Refused(404, message))? {
+    if let Some(answer) = asked.map_err(|message| ApiError(404, message))? {
         // If the shim has exited or hangs, the last known state is used.
         let _ = tokio::time::timeout(REFRESH_TIMEOUT, answer).await;
     }
     let found = shared.core.read(move |pods: &LocalPods| pods.detail(&namespace, &pod)).await?;
-    found.map(Json).map_err(|message| Refused(404, message))
+    found.map(Json).map_err(|message| ApiError(404, message))
 }
 
 #[derive(Deserialize)]
@@ -88,7 +88,7 @@ pub(super) async fn ended(
     Ok(Json(all.map(view).collect()))
 }
 
-async fn ended_here(shared: &ServerState) -> Result<Vec<ended::TerminatedPod>, Refused> {
+async fn ended_here(shared: &ServerState) -> Result<Vec<ended::TerminatedPod>, ApiError> {
     let run = shared.core.read(|cluster: &Cluster| cluster.config.run.clone()).await?;
     Ok(ended::list(&run, &pods::logs::dir(&shared.state)))
 }
@@ -98,7 +98,7 @@ async fn ended_logs(
     shared: &ServerState,
     name: &str,
     claim: Option<&str>,
-) -> Result<Option<(std::path::PathBuf, Vec<String>)>, Refused> {
+) -> Result<Option<(std::path::PathBuf, Vec<String>)>, ApiError> {
     let mut all = ended_here(shared).await?.into_iter();
     let found = all.find(|e| e.name == name && claim.is_none_or(|claim| claim == e.claim));
     Ok(found.map(|e| (e.logs, e.containers)))
@@ -108,7 +108,7 @@ pub(super) async fn logs(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     Query(query): Query<LogQuery>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let (asked, claim) = (pod.clone(), query.claim.clone());
     let name = format!("{namespace}/{pod}");
     let found = shared
@@ -119,14 +119,14 @@ pub(super) async fn logs(
         Ok(found) => found,
         Err(message) => {
             let left = ended_logs(&shared, &name, query.claim.as_deref()).await?;
-            left.ok_or(Refused(404, message))?
+            left.ok_or(ApiError(404, message))?
         }
     };
     let container = match query.container {
         Some(name) if containers.contains(&name) => name,
         Some(name) => {
             let known = containers.join(", ");
-            return Err(Refused(404, format!("{pod} has no container {name}; it has {known}")));
+            return Err(ApiError(404, format!("{pod} has no container {name}; it has {known}")));
         }
         None => containers.into_iter().next().unwrap_or_default(),
     };
@@ -134,7 +134,7 @@ pub(super) async fn logs(
         Some(lines) => Tail::last(&dir, &container, lines),
         None => Tail::oldest(&dir, &container),
     };
-    let mut tail = opened.map_err(|e| Refused(500, format!("the log of {pod}: {e}")))?;
+    let mut tail = opened.map_err(|e| ApiError(500, format!("the log of {pod}: {e}")))?;
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(async move {
         let mut since = query.since;

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::pods::PodPath;
 use super::relay::upgraded;
-use super::server::{Refused, ServerState, small_body};
+use super::server::{ApiError, ServerState, small_body};
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
 use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 
@@ -39,16 +39,16 @@ pub(super) async fn exec_in(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
     mut request: Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let bytes = small_body(request.into_body()).await?;
     let exec: types::Exec = serde_json::from_slice(&bytes)
-        .map_err(|error| Refused(400, format!("the request is not an exec: {error}")))?;
+        .map_err(|error| ApiError(400, format!("the request is not an exec: {error}")))?;
     if exec.argv.is_empty() {
-        return Err(Refused(400, "no program to run: give one after `--`".into()));
+        return Err(ApiError(400, "no program to run: give one after `--`".into()));
     }
-    let failed = |e: std::io::Error| Refused(500, format!("cannot make a pipe: {e}"));
+    let failed = |e: std::io::Error| ApiError(500, format!("cannot make a pipe: {e}"));
     let (ours, stdio) = if exec.terminal {
         (None, None)
     } else {
@@ -76,7 +76,7 @@ pub(super) async fn exec_in(
     };
     let started = shared.core.command(Exec { request }).await?;
     let ExecSession { claim, exec: id, events } =
-        started.map_err(|message| Refused(404, message))?;
+        started.map_err(|message| ApiError(404, message))?;
     tokio::spawn(async move {
         let result = match upgrade.await {
             Ok(upgraded) => pump_exec(TokioIo::new(upgraded), ours, events).await,
@@ -127,14 +127,14 @@ pub(super) async fn attach(
     Path((namespace, pod)): PodPath,
     Query(query): Query<AttachQuery>,
     mut request: Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let mut answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let command = Attach { namespace, pod, container: query.container };
     let (claim, container, streams) =
-        shared.core.command(command).await?.map_err(|message| Refused(404, message))?;
-    let gone = || Refused(409, "the pod is gone".into());
-    let attached = streams.await.map_err(|_| gone())?.map_err(|message| Refused(409, message))?;
+        shared.core.command(command).await?.map_err(|message| ApiError(404, message))?;
+    let gone = || ApiError(409, "the pod is gone".into());
+    let attached = streams.await.map_err(|_| gone())?.map_err(|message| ApiError(409, message))?;
     let AttachSession { input, output, errors, terminal } = attached;
     let yes = HeaderValue::from_static("1");
     if terminal {
@@ -143,7 +143,7 @@ pub(super) async fn attach(
     if input.is_none() {
         answer.headers_mut().insert(NO_INPUT_HEADER, yes);
     }
-    let failed = |e: std::io::Error| Refused(500, format!("cannot attach: {e}"));
+    let failed = |e: std::io::Error| ApiError(500, format!("cannot attach: {e}"));
     let size = if terminal { input.as_ref().map(OwnedFd::try_clone) } else { None };
     let streams = Streams { input, output, errors, terminal: size.transpose().map_err(failed)? };
     let (ended, over) = oneshot::channel();
@@ -166,15 +166,15 @@ pub(super) async fn forward(
     State(shared): State<ServerState>,
     Path((namespace, pod, port)): Path<(String, String, u16)>,
     mut request: Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let answer = upgraded(&request, FORWARD);
     let upgrade = hyper::upgrade::on(&mut request);
     let command = Connect { namespace, pod: pod.clone(), port };
     let connected = shared.core.command(command).await?;
-    let connected = connected.map_err(|message| Refused(404, message))?;
-    let gone = || Refused(409, format!("{pod} is gone"));
-    let socket = connected.await.map_err(|_| gone())?.map_err(|message| Refused(502, message))?;
-    let failed = |e: std::io::Error| Refused(500, format!("the connection to {pod}: {e}"));
+    let connected = connected.map_err(|message| ApiError(404, message))?;
+    let gone = || ApiError(409, format!("{pod} is gone"));
+    let socket = connected.await.map_err(|_| gone())?.map_err(|message| ApiError(502, message))?;
+    let failed = |e: std::io::Error| ApiError(500, format!("the connection to {pod}: {e}"));
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true).map_err(failed)?;
     let mut socket = tokio::net::TcpStream::from_std(socket).map_err(failed)?;

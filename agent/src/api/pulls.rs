@@ -12,7 +12,7 @@ use imagefs::BlobRef;
 use records::Grants;
 
 use super::images::{Next, blob_ref, check_blob, hand_on};
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 use crate::node::command::RelayImage;
 
 /// After this long the caller gets a progress report and repeats its request.
@@ -26,12 +26,12 @@ pub(super) async fn pull(
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
     Query(next): Query<Next>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let wanted = blob_ref(&kind, &digest, 0)?;
     check_blob(&shared, &wanted, grants).await?;
     let record = shared.core.command(RelayImage { digest: manifest.clone() }).await?;
     let unknown =
-        || Refused(404, format!("no signed spec names the image {manifest} with {digest}"));
+        || ApiError(404, format!("no signed spec names the image {manifest} with {digest}"));
     let (record, known) = record.ok_or_else(unknown)?;
     let same = |blob: &BlobRef| (blob.kind, blob.digest) == (wanted.kind, wanted.digest);
     let blob = record.blobs().into_iter().find(same).ok_or_else(unknown)?;
@@ -54,8 +54,8 @@ pub(super) async fn pull(
                 return Ok((StatusCode::ACCEPTED, Json(BlobProgress { come_bytes, ask: None }))
                     .into_response());
             }
-            Progress::Failed(Failure::Refused(reason)) => return Err(Refused(424, reason)),
-            Progress::Failed(Failure::Here(reason)) => return Err(Refused(502, reason)),
+            Progress::Failed(Failure::Refused(reason)) => return Err(ApiError(424, reason)),
+            Progress::Failed(Failure::Here(reason)) => return Err(ApiError(502, reason)),
         }
     }
     hand_on(&shared, &blob, &caller, &next).await

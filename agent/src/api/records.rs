@@ -14,7 +14,7 @@ use serde::Deserialize;
 use storage::{audit, history};
 
 use super::access::check_grant;
-use super::server::{Answer, Refused, ServerState, small_body};
+use super::server::{Answer, ApiError, ServerState, small_body};
 use crate::events;
 use crate::node::Cluster;
 use crate::node::command::{Plan, Submit};
@@ -34,26 +34,26 @@ pub(super) async fn plan(
     body: Body,
 ) -> Answer<sched::Plan> {
     let body = axum::body::to_bytes(body, SUBMISSION_BYTES_MAX).await;
-    let body = body.map_err(|error| Refused(413, format!("the submission: {error}")))?.to_vec();
+    let body = body.map_err(|error| ApiError(413, format!("the submission: {error}")))?.to_vec();
     let submission = Submission::from_body(&body);
-    let namespace = submission.map_err(|error| Refused(400, error.to_string()))?.namespace;
+    let namespace = submission.map_err(|error| ApiError(400, error.to_string()))?.namespace;
     if let Caller::Operator(peer) = caller {
         check_grant(&grants, &peer.name, Verb::Deploy, Some(&namespace))?;
     }
     let plan = shared.core.command(Plan { body }).await?;
-    plan.map(Json).map_err(|message| Refused(400, message))
+    plan.map(Json).map_err(|message| ApiError(400, message))
 }
 
 /// Stores a signed record.
 pub(super) async fn submit(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
     let record = gossip::Record::decode(&bytes)
-        .ok_or_else(|| Refused(400, "the request's body is no record of the map".into()))?;
+        .ok_or_else(|| ApiError(400, "the request's body is no record of the map".into()))?;
     let (action, taken) = shared.core.command(Submit { record }).await?;
-    let (accepted, durable) = taken.map_err(|(status, message)| Refused(status, message))?;
+    let (accepted, durable) = taken.map_err(|(status, message)| ApiError(status, message))?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {
             let mut response = Json(accepted).into_response();
@@ -63,7 +63,7 @@ pub(super) async fn submit(
             }
             Ok(response)
         }
-        _ => Err(Refused(
+        _ => Err(ApiError(
             503,
             format!(
                 "{} has taken it but cannot say that it is on disk after {DURABLE_TIMEOUT:?}: look whether it is there before submitting again",
@@ -89,7 +89,7 @@ pub(super) async fn list(
 ) -> Answer<Records> {
     if !records::PERMANENT_TOMBSTONES.iter().any(|kind| prefix.starts_with(kind)) {
         let kinds = records::PERMANENT_TOMBSTONES.join(", ");
-        return Err(Refused(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
+        return Err(ApiError(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
     }
     let read = move |cluster: &Cluster| {
         let shown = |record: &&gossip::Record| shows(&grants, &record.key);
@@ -170,8 +170,8 @@ pub(super) async fn audit(
 
 async fn from_disk<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, identity::Error> + Send + 'static,
-) -> Result<T, Refused> {
+) -> Result<T, ApiError> {
     let read = tokio::task::spawn_blocking(read).await;
-    let read = read.map_err(|error| Refused(500, format!("the reader ended: {error}")))?;
-    read.map_err(|error| Refused(500, error.to_string()))
+    let read = read.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
+    read.map_err(|error| ApiError(500, error.to_string()))
 }

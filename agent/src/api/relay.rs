@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::Cluster;
 
 /// Concurrent tunnels through one node; more are refused.
@@ -39,16 +39,16 @@ pub(super) async fn relay(
     State(shared): State<ServerState>,
     Path(node): Path<String>,
     mut request: Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let name = node.clone();
     let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await?;
-    let addr = addr.map_err(|message| Refused(404, message))?;
+    let addr = addr.map_err(|message| ApiError(404, message))?;
     tunnel(&shared, &node, addr, &mut request).await
 }
 
 /// Searches this node's links for unadopted machines.
 pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<Card>> {
-    let failed = |e: std::io::Error| Refused(500, format!("cannot search: {e}"));
+    let failed = |e: std::io::Error| ApiError(500, format!("cannot search: {e}"));
     let found = strangers::search().await.map_err(failed)?;
     let now = Instant::now();
     let mut seen = shared.strangers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,11 +63,11 @@ pub(super) async fn stranger(
     State(shared): State<ServerState>,
     Path(address): Path<IpAddr>,
     mut request: Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let seen =
         shared.strangers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).copied();
     if seen.is_none_or(|at| at.elapsed() > SEEN_FOR) {
-        return Err(Refused(
+        return Err(ApiError(
             404,
             format!("{address} did not answer here within {SEEN_FOR:?}; see `quelea strangers`"),
         ));
@@ -81,13 +81,16 @@ async fn tunnel(
     target: &str,
     addr: SocketAddr,
     request: &mut Request,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let slot = shared.relays.clone().try_acquire_owned().map_err(|_| {
-        Refused(503, format!("this node carries {RELAYS_MAX} connections already: ask another one"))
+        ApiError(
+            503,
+            format!("this node carries {RELAYS_MAX} connections already: ask another one"),
+        )
     })?;
     let answer = upgraded(request, paths::RELAY_PROTOCOL);
     let upgrade = hyper::upgrade::on(request);
-    let failed = |why: String| Refused(502, format!("cannot reach {target} at {addr}: {why}"));
+    let failed = |why: String| ApiError(502, format!("cannot reach {target} at {addr}: {why}"));
     let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
         .await
         .map_err(|_| failed(format!("no answer within {CONNECT_TIMEOUT:?}")))?

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::access::AuditAction;
 use super::images::{blob_ref, room};
-use super::server::{Answer, Refused, ServerState, small_body};
+use super::server::{Answer, ApiError, ServerState, small_body};
 use crate::node::command::AddImage;
 
 /// An upload that sends nothing for this long is aborted.
@@ -34,9 +34,9 @@ fn upload_path(blob: &BlobRef) -> String {
 pub(super) async fn image(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
-    let record = ImageRecord::decode(&bytes).map_err(|error| Refused(400, error.to_string()))?;
+    let record = ImageRecord::decode(&bytes).map_err(|error| ApiError(400, error.to_string()))?;
     let missing = shared.store.missing(&record);
     if !missing.is_empty() {
         let missing = missing.iter().map(upload_path).collect();
@@ -44,10 +44,10 @@ pub(super) async fn image(
     }
     let (store, name) = (shared.store.clone(), record.reference.clone());
     let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
-    let linked = linked.map_err(|error| Refused(500, format!("the store's thread: {error}")))?;
-    let image = linked.map_err(|error| Refused(422, format!("image {name}: {error}")))?;
+    let linked = linked.map_err(|error| ApiError(500, format!("the store's thread: {error}")))?;
+    let image = linked.map_err(|error| ApiError(422, format!("image {name}: {error}")))?;
     let added = shared.core.command(AddImage { image: image.record }).await?;
-    added.map_err(|(status, message)| Refused(status, message))?;
+    added.map_err(|(status, message)| ApiError(status, message))?;
     let action = AuditAction {
         verb: "restore".into(),
         what: format!("image/{name}"),
@@ -71,9 +71,9 @@ pub(super) async fn blob(
     loop {
         let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
         let frame =
-            frame.map_err(|_| Refused(408, format!("silent for {IDLE_TIMEOUT:?}: {name}")))?;
+            frame.map_err(|_| ApiError(408, format!("silent for {IDLE_TIMEOUT:?}: {name}")))?;
         let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| Refused(400, format!("the upload broke off: {e}")))?;
+        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
         if let Ok(chunk) = frame.into_data()
             && sender.send(chunk).await.is_err()
         {
@@ -82,8 +82,8 @@ pub(super) async fn blob(
         }
     }
     drop(sender);
-    let taken = taken.await.map_err(|_| Refused(500, "the import was interrupted".into()))?;
-    taken.map_err(|error| Refused(422, format!("blob {name}: {error}")))?;
+    let taken = taken.await.map_err(|_| ApiError(500, "the import was interrupted".into()))?;
+    taken.map_err(|error| ApiError(422, format!("blob {name}: {error}")))?;
     Ok(Json(RestoreResponse::default()))
 }
 

@@ -5,7 +5,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Router, middleware};
 use client::routes::{Access, Route};
 
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 use super::{
     access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
     pods, programs, pulls, records, relay, restore, shares, usage, volumes, watch,
@@ -101,7 +101,7 @@ pub(crate) fn members(state: ServerState) -> Router {
         router = router.route(route.pattern(), handler.route_layer(guard));
     }
     let unknown = |request: Request| async move {
-        Refused(404, format!("{} {}: no such call", request.method(), request.uri().path()))
+        ApiError(404, format!("{} {}: no such call", request.method(), request.uri().path()))
     };
     router.fallback(unknown).with_state(state)
 }
@@ -114,7 +114,7 @@ pub(super) fn invitees(state: ServerState) -> Router {
         router = router.route(route.pattern(), handler);
     }
     let unknown = || async {
-        Refused(403, "without a certificate of this flock only an invite is taken".into())
+        ApiError(403, "without a certificate of this flock only an invite is taken".into())
     };
     router.fallback(unknown).with_state(state)
 }

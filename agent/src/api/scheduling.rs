@@ -8,7 +8,7 @@ use records::Grants;
 use sched::rebalance::Move;
 use sched::{Failover, NamespaceStatus};
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::Cluster;
 use crate::node::command::{ForecastFailover, MovePod, PlanRebalance};
 
@@ -32,6 +32,6 @@ pub(super) async fn rebalance(State(shared): State<ServerState>) -> Answer<Vec<M
 pub(super) async fn move_pod(State(shared): State<ServerState>, body: Body) -> Answer<Move> {
     let step: Move = super::machine::read(body).await?;
     let command = MovePod { claim: step.claim.clone(), to: step.to.clone() };
-    shared.core.command(command).await?.map_err(|reason| Refused(409, reason))?;
+    shared.core.command(command).await?.map_err(|reason| ApiError(409, reason))?;
     Ok(Json(step))
 }

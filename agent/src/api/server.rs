@@ -92,16 +92,16 @@ pub struct ServerState {
 }
 
 /// An error response: status and message.
-pub(crate) struct Refused(pub(crate) u16, pub(crate) String);
+pub(crate) struct ApiError(pub(crate) u16, pub(crate) String);
 
-impl IntoResponse for Refused {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.0).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         (status, Json(Failure { error: self.1 })).into_response()
     }
 }
 
-pub(crate) type Answer<T> = Result<Json<T>, Refused>;
+pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
 
 /// Serves until the process ends.
 ///
@@ -204,9 +204,9 @@ async fn handshake(
     Some((stream, caller))
 }
 
-async fn overloaded() -> Refused {
+async fn overloaded() -> ApiError {
     let Bounds { all, each } = CONNECTIONS;
-    Refused(
+    ApiError(
         503,
         format!(
             "the node serves as many requests as it can ({all}, {each} of them for one address): end some, or ask another node"
@@ -352,10 +352,10 @@ pub(crate) async fn connection(
         .await;
 }
 
-pub(crate) async fn small_body(body: Body) -> Result<Bytes, Refused> {
+pub(crate) async fn small_body(body: Body) -> Result<Bytes, ApiError> {
     axum::body::to_bytes(body, BODY_BYTES_MAX)
         .await
-        .map_err(|error| Refused(413, format!("the request's body: {error}")))
+        .map_err(|error| ApiError(413, format!("the request's body: {error}")))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use axum::extract::{Extension, Path, State};
 use identity::tls::Caller;
 
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 use crate::node::Cluster;
 
 /// The key of a secret, wrapped for the calling node.
@@ -11,9 +11,9 @@ pub(super) async fn share(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     Path((namespace, name)): Path<(String, String)>,
-) -> Result<Vec<u8>, Refused> {
+) -> Result<Vec<u8>, ApiError> {
     let Caller::Node(peer) = caller else {
-        return Err(Refused(403, "keys of secrets are handed on to nodes".into()));
+        return Err(ApiError(403, "keys of secrets are handed on to nodes".into()));
     };
     let key = records::Key::Sealed(&namespace, &name).to_string();
     let found = shared
@@ -23,8 +23,8 @@ pub(super) async fn share(
             record.and_then(|record| Some((cluster.assemble(&record)?, cluster.key_pages(&key))))
         })
         .await?;
-    let (record, pages) =
-        found.ok_or_else(|| Refused(404, format!("no secret {namespace}/{name} is known here")))?;
+    let (record, pages) = found
+        .ok_or_else(|| ApiError(404, format!("no secret {namespace}/{name} is known here")))?;
     let keys = shared.opener.share(&record, &pages, &peer.name);
-    keys.map(|keys| keys.encode()).map_err(|reason| Refused(403, reason))
+    keys.map(|keys| keys.encode()).map_err(|reason| ApiError(403, reason))
 }

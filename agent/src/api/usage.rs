@@ -13,7 +13,7 @@ use records::Grants;
 use setup::host;
 use tokio::sync::oneshot;
 
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::{Cluster, LocalPods, views};
 
 /// The most pids tried in one cgroup to find a pod's network namespace.
@@ -49,7 +49,7 @@ pub(super) async fn usage(
         usage.at_us = usage.at_us.saturating_add(took_us / 2);
         let _ = sender.send(usage);
     });
-    receiver.await.map(Json).map_err(|_| Refused(500, "the reading was interrupted".into()))
+    receiver.await.map(Json).map_err(|_| ApiError(500, "the reading was interrupted".into()))
 }
 
 fn pod(known: PodUsage, dir: Option<&Path>) -> PodUsage {

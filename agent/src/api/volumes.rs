@@ -18,7 +18,7 @@ use storage::volumes::{self, Data, mark, retention};
 
 use super::files::{Slot, owner};
 use super::machine::read;
-use super::server::{Answer, Refused, ServerState};
+use super::server::{Answer, ApiError, ServerState};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, TakeFiles};
 use crate::node::{Cluster, LocalPods, Volumes, views};
 
@@ -93,7 +93,7 @@ pub(super) async fn list(
         let kept = volumes::list_retained(&state).into_iter().map(|data| volume(data, true));
         own.chain(kept).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
     });
-    let found = found.await.map_err(|error| Refused(500, format!("the reader ended: {error}")))?;
+    let found = found.await.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
     Ok(Json(found))
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn move_on(
 ) -> Answer<types::MoveFiles> {
     let types::MoveFiles { to } = read(body).await?;
     let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to }).await?;
-    let to = ordered.map_err(|reason| Refused(409, reason))?;
+    let to = ordered.map_err(|reason| ApiError(409, reason))?;
     Ok(Json(types::MoveFiles { to: Some(to) }))
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Bo
     let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
     let copy = crate::moves::Copy { to, volume, run, whole, keep, by_hand };
     let ordered = shared.core.command(CopyFiles { owner: owner(slot)?, copy }).await?;
-    ordered.map(Json).map_err(|reason| Refused(409, reason))
+    ordered.map(Json).map_err(|reason| ApiError(409, reason))
 }
 
 pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
@@ -143,13 +143,13 @@ pub(super) async fn restore(
             volumes.plan_restore(&named, cluster, pods)
         })
         .await?;
-    let (places, epoch) = may.map_err(|reason| Refused(409, reason))?;
+    let (places, epoch) = may.map_err(|reason| ApiError(409, reason))?;
     let (kept, path) = (wanted.kept.clone(), wanted.path.clone());
     let granted = path.clone().map(Demand::HostPath);
     let features = shared.core.read(|pods: &LocalPods| pods.features().clone()).await?;
     if let Some(path) = granted.filter(|path| !path.met(&features)) {
         let (name, fix) = (&shared.name, path.fix());
-        return Err(Refused(403, format!("{name} does not let pods have that directory: {fix}")));
+        return Err(ApiError(403, format!("{name} does not let pods have that directory: {fix}")));
     }
     let state = shared.state.clone();
     let restored = tokio::task::spawn_blocking(move || match path {
@@ -169,9 +169,9 @@ pub(super) async fn restore(
             mark::restore(&mark::Real, &places, kept.as_deref(), epoch, host::wall_ms())
         }
     });
-    let restored = restored.await.map_err(|error| Refused(500, error.to_string()))?;
+    let restored = restored.await.map_err(|error| ApiError(500, error.to_string()))?;
     let mark = restored.map_err(|error| {
-        Refused(409, format!("{} cannot restore files of {owner}: {error}", shared.name))
+        ApiError(409, format!("{} cannot restore files of {owner}: {error}", shared.name))
     })?;
     shared.core.patient().command(TakeFiles { owner, mark }).await?;
     Ok(Json(RestoreFiles { epoch, ..wanted }))
@@ -191,7 +191,7 @@ pub(super) async fn remove(
 ) -> Answer<()> {
     let owner = owner(slot)?;
     let places = shared.core.command(ReleaseFiles { owner: owner.clone() }).await?;
-    let (places, state) = (places.map_err(|reason| Refused(409, reason))?, shared.state.clone());
+    let (places, state) = (places.map_err(|reason| ApiError(409, reason))?, shared.state.clone());
     let removed = tokio::task::spawn_blocking(move || {
         let disk = &mark::Real;
         let mut there = mark::Disk::is_dir(disk, &places.home());
@@ -204,8 +204,8 @@ pub(super) async fn remove(
     });
     match removed.await {
         Ok(Ok(true)) => Ok(Json(())),
-        Ok(Ok(false)) => Err(Refused(404, format!("{} has no files of {owner}", shared.name))),
-        Ok(Err(error)) => Err(Refused(500, format!("cannot remove the files: {error}"))),
-        Err(error) => Err(Refused(500, format!("the remover ended: {error}"))),
+        Ok(Ok(false)) => Err(ApiError(404, format!("{} has no files of {owner}", shared.name))),
+        Ok(Err(error)) => Err(ApiError(500, format!("cannot remove the files: {error}"))),
+        Err(error) => Err(ApiError(500, format!("the remover ended: {error}"))),
     }
 }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
-use super::server::{Refused, ServerState};
+use super::server::{ApiError, ServerState};
 use crate::node::command::Watch;
 use crate::node::{Cluster, views};
 
@@ -33,7 +33,7 @@ pub(super) async fn watch(
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
     Query(Since { since }): Query<Since>,
-) -> Result<Body, Refused> {
+) -> Result<Body, ApiError> {
     let (agent, mut changes) = shared.core.command(Watch {}).await?;
     let (sender, receiver) = mpsc::channel(2);
     // A cursor of another node or of an earlier agent is ignored.
@@ -66,7 +66,7 @@ async fn send_changes(
     (only, grants): (&Only, &Grants),
     since: Option<u64>,
     sender: &Lines,
-) -> Result<u64, Refused> {
+) -> Result<u64, ApiError> {
     let core = shared.core.patient();
     let (now, changed) =
         core.read(move |cluster: &Cluster| views::changed_apps(cluster, since)).await?;
@@ -97,9 +97,9 @@ async fn send_changes(
     Ok(now)
 }
 
-async fn send(sender: &Lines, change: &News) -> Result<(), Refused> {
-    let mut line = serde_json::to_vec(change).map_err(|error| Refused(500, error.to_string()))?;
+async fn send(sender: &Lines, change: &News) -> Result<(), ApiError> {
+    let mut line = serde_json::to_vec(change).map_err(|error| ApiError(500, error.to_string()))?;
     line.push(b'\n');
-    let gone = |_| Refused(499, "the client has disconnected".into());
+    let gone = |_| ApiError(499, "the client has disconnected".into());
     sender.send(Ok(line.into())).await.map_err(gone)
 }

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use telemetry::alerts::{Alerts, DiskTrend, Id, Notification};
 
 use super::{Health, TICK};
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::{Cluster, Services, metrics, views};
 
 const APP: &str = "AppDegraded";
 const CERTIFICATE_DAYS: u64 = 7;
 
-pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiError> {
     let (mut alerts, mut trend, start) = (Alerts::default(), DiskTrend::default(), Instant::now());
     let mut health = Health::of("sending alerts");
     loop {
@@ -97,7 +97,7 @@ fn certificate(route: &IngressRoute) -> Option<String> {
     Some(format!("the certificate of {} {state}\n{}", route.host, route.errors.join("\n")))
 }
 
-async fn body(shared: &ServerState, due: &Notification) -> Result<Value, Refused> {
+async fn body(shared: &ServerState, due: &Notification) -> Result<Value, ApiError> {
     let app = Some(due.id.subject.clone()).filter(|_| due.id.name == APP && due.is_firing);
     let read = move |cluster: &Cluster, services: &Services| {
         let why = app.and_then(|app| {

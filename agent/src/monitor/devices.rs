@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use pods::cdi::{DIRECTORIES, Inventory};
 
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::command::SetDevices;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let mut last = None;
     loop {
         tokio::time::sleep(INTERVAL).await;

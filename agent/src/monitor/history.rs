@@ -9,10 +9,10 @@ use setup::host;
 use telemetry::ring::{Ring, STEP_S};
 
 use super::Health;
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::{Cluster, LocalPods, Services, metrics};
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let (mut ring, mut health) = (None, Health::of("recording the history"));
     let mut last: Option<(Instant, Totals)> = None;
     loop {
@@ -36,7 +36,7 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
 /// Running totals by series, with the claim that they are of.
 type Totals = BTreeMap<String, (String, Point)>;
 
-async fn totals(shared: &ServerState) -> Result<Totals, Refused> {
+async fn totals(shared: &ServerState) -> Result<Totals, ApiError> {
     let (pods, routes) = shared
         .core
         .read(|cluster: &Cluster, pods: &LocalPods, services: &Services| {

@@ -13,7 +13,7 @@ use sched::autoscale::{Load, REPORT_INTERVAL_US};
 use sched::spec::ScaleMetric;
 use tokio::task::JoinSet;
 
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::cluster::AppKey;
 use crate::node::command::{Connect, ReportLoad};
 use crate::node::{Cluster, LocalPods, Services};
@@ -58,7 +58,7 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
     cluster.sched.autoscaled().map(target).collect()
 }
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let (mut baseline, mut measured_at) = (Baseline::default(), Instant::now());
     loop {
         let targets = shared.core.read(targets).await?;
@@ -85,7 +85,7 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
     }
 }
 
-async fn report(shared: &ServerState, app: AppKey, load: Load) -> Result<(), Refused> {
+async fn report(shared: &ServerState, app: AppKey, load: Load) -> Result<(), ApiError> {
     if load == Load::default() {
         return Ok(());
     }

@@ -7,12 +7,12 @@ use fetch::registry::Wire;
 use telemetry::forwarder::{Forwarder, Source};
 
 use super::{Health, TICK};
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::{Cluster, LocalPods, metrics};
 
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiError> {
     let mut health = Health::of("forwarding logs");
     loop {
         let settings = shared.core.read(metrics::settings).await?;
@@ -43,7 +43,7 @@ async fn forward(
 }
 
 /// Of running pods, and of ended ones whose logs are kept.
-async fn sources(shared: &ServerState) -> Result<Vec<Source>, Refused> {
+async fn sources(shared: &ServerState) -> Result<Vec<Source>, ApiError> {
     let (mut sources, run) = shared
         .core
         .read(|cluster: &Cluster, pods: &LocalPods| {

@@ -9,14 +9,14 @@ use setup::config::Tiebreaker;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::api::server::{Refused, ServerState};
+use crate::api::server::{ApiError, ServerState};
 use crate::node::Cluster;
 use crate::node::command::TiebreakerReplied;
 
 /// A later reply is of no use: the scheduler has probed again by then.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), Refused> {
+pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let configuration =
         |cluster: &Cluster| (cluster.config.tiebreakers.clone(), cluster.tiebreaker_probes.clone());
     let (tiebreakers, requests) = shared.core.read(configuration).await?;

@@ -73,7 +73,8 @@ fn a_running_pod_is_copied_after_its_hook() {
         let state = rig.cluster().config.state.clone();
         let tls = identity::tls::client(&rig.cluster().config.credentials, "node").unwrap();
         let mover = Mover { core: rig.shared.core.patient(), tls, state };
-        let order = rig.moves.try_iter().find(|order| matches!(order.what, What::Copy(_))).unwrap();
+        let order =
+            rig.moves.try_iter().find(|order| matches!(order.what, Action::Copy(_))).unwrap();
         let working = std::thread::spawn(move || mover.run(order));
         rig.until("the program is started", |rig| !rig.pod("kv.0").asked.is_empty());
         let Some((Request::Exec(exec, program), _)) = rig.pod("kv.0").asked.pop() else { panic!() };
@@ -114,19 +115,19 @@ fn superseded_volumes_are_set_aside_and_old_copies_removed() {
         let mover = Mover { core: rig.shared.core.patient(), tls, state: state.clone() };
         mover.run(Order { owner: owner(), what });
     };
-    send(&rig, What::Supersede { reason: "another node began the slot at the same time" });
+    send(&rig, Action::Supersede { reason: "another node began the slot at the same time" });
     let home = owner().places(&state).home();
     assert!(!home.exists());
     let kept = volumes::list_retained(&state);
     assert_eq!(std::fs::read_to_string(kept[0].dir.join("data/file")).unwrap(), "dear");
     // The sweep removes only volumes that an operator has deleted.
-    send(&rig, What::Sweep);
+    send(&rig, Action::Sweep);
     assert_eq!(volumes::list_retained(&state).len(), 1);
     std::fs::create_dir_all(home.join("data")).unwrap();
-    send(&rig, What::Discard);
+    send(&rig, Action::Discard);
     assert!(home.exists(), "files that came back before the order's turn are the slot's own");
     mark::hand_over(&Real, &owner().places(&state), "n2", 2, 1).unwrap();
-    send(&rig, What::Discard);
+    send(&rig, Action::Discard);
     assert!(!home.exists() && volumes::list_retained(&state).len() == 1);
     rig.settle();
 }

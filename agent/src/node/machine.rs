@@ -76,7 +76,7 @@ impl Supervisor {
 }
 
 #[derive(Default)]
-struct Ending {
+struct ShutdownState {
     /// The next agent is to be a full one.
     ends_maintenance: bool,
     drained: bool,
@@ -100,7 +100,7 @@ pub struct Machine {
     healthy_since_us: Option<u64>,
     name_conflict_until_us: u64,
     heartbeat_us: u64,
-    ending: Ending,
+    ending: ShutdownState,
 }
 
 impl Machine {
@@ -134,7 +134,7 @@ impl Machine {
             healthy_since_us: None,
             name_conflict_until_us: 0,
             heartbeat_us: 0,
-            ending: Ending::default(),
+            ending: ShutdownState::default(),
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::outbox::{Alert, Effect};
 use super::{Cluster, ExecRequest, LocalPods, Outbox};
-use crate::moves::{Copy, MOVES_MAX, Order, What};
+use crate::moves::{Action, Copy, MOVES_MAX, Order};
 
 #[derive(Debug)]
 pub(crate) struct MoveTarget {
@@ -190,7 +190,7 @@ impl Volumes {
     ) -> Result<String, String> {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         let to = slots.order_move(owner, to, &view)?;
-        self.order(owner, What::Move { to: to.clone() })?;
+        self.order(owner, Action::Move { to: to.clone() })?;
         Ok(to)
     }
 
@@ -213,10 +213,10 @@ impl Volumes {
             cluster.api_of(to)?;
         }
         self.slots().order_copy(owner, to)?;
-        self.order(owner, What::Copy(copy))
+        self.order(owner, Action::Copy(copy))
     }
 
-    fn order(&mut self, owner: &Owner, what: What) -> Result<(), String> {
+    fn order(&mut self, owner: &Owner, what: Action) -> Result<(), String> {
         let sent = self.orders.try_send(Order { owner: owner.clone(), what });
         sent.map_err(|_| {
             self.slots().cancel(owner);

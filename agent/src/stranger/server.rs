@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
 
 use super::Identity;
-use crate::api::server::{Answer, Refused, connection, small_body};
+use crate::api::server::{Answer, ApiError, connection, small_body};
 
 /// Concurrent connections; more wait.
 const CONNECTIONS_MAX: usize = 4;
@@ -121,7 +121,7 @@ fn router(state: Arc<Adoption>) -> Router {
         .fallback(|request: Request| async move {
             let (method, path) = (request.method(), request.uri().path());
             let why = "this machine belongs to no flock; adopt it by `quelea adopt`";
-            Refused(404, format!("{method} {path}: {why}"))
+            ApiError(404, format!("{method} {path}: {why}"))
         })
         .with_state(state)
 }
@@ -134,15 +134,15 @@ async fn card(State(state): State<Arc<Adoption>>) -> Json<Card> {
 async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAnswer> {
     let bytes = small_body(body).await?;
     let given: Adopt =
-        serde_json::from_slice(&bytes).map_err(|e| Refused(400, format!("no adoption: {e}")))?;
+        serde_json::from_slice(&bytes).map_err(|e| ApiError(400, format!("no adoption: {e}")))?;
     if state.taken.load(Ordering::Relaxed) {
-        return Err(Refused(409, "this machine has just been adopted".into()));
+        return Err(ApiError(409, "this machine has just been adopted".into()));
     }
     let disk = Boot::read(&state.file.run).state == "disk";
     // There is no await between the check and the store, so requests cannot interleave.
     let adopted = adopt::adopt(&given, &state.file, &state.path, None, disk).map_err(|error| {
         let status = if matches!(error, identity::Error::Io { .. }) { 500 } else { 400 };
-        Refused(status, error.to_string())
+        ApiError(status, error.to_string())
     })?;
     state.taken.store(true, Ordering::Relaxed);
     let kept = adopted.words(!disk);

@@ -15,7 +15,7 @@ use netshim::podnet::{self, PodConfig};
 use pods::plan::{Place, Plan};
 use sched::{Claim, ClaimRecord, Spec};
 
-use super::{Case, Said, behaviours};
+use super::{Case, Observations, behaviours};
 
 const LONG: Duration = Duration::from_secs(30);
 
@@ -45,7 +45,7 @@ impl Bed {
         Self { dir: dir.to_owned(), store, mounts, image, zygote, next: 0 }
     }
 
-    pub(crate) fn run(&mut self, case: &Case) -> Said {
+    pub(crate) fn run(&mut self, case: &Case) -> Observations {
         let mut image = self.image.clone();
         image.config.user = case.user.to_owned();
         image.config.working_dir = case.workdir.to_owned();

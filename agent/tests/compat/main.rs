@@ -14,17 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use cases::Case;
 
 /// A container's output: the value of each behaviour.
-type Said = BTreeMap<String, String>;
+type Observations = BTreeMap<String, String>;
 
 /// The most behaviours that may differ by design.
 const DIFFERENT_MAX: usize = 12;
 
 /// Parses lines of a name and a value. The exit code is a behaviour too.
-fn behaviours(case: &Case, output: &str, code: Option<i32>) -> Said {
+fn behaviours(case: &Case, output: &str, code: Option<i32>) -> Observations {
     let lines = output.lines().map(|line| line.trim_end_matches('\r'));
     let pairs =
         lines.filter_map(|line| line.split_once(' ').or((!line.is_empty()).then_some((line, ""))));
-    let mut said: Said = pairs
+    let mut said: Observations = pairs
         .map(|(name, value)| (format!("{}/{name}", case.name), value.trim().to_owned()))
         .collect();
     let end = match code {
@@ -98,10 +98,10 @@ fn containers_behave_as_podmans_do() {
         let peers = scope.spawn(|| {
             let bed = peer::Bed::new(&dir);
             let run = |case: &Case| ["crun", "runc"].map(|who| bed.run(who, case));
-            cases.iter().map(run).collect::<Vec<[Said; 2]>>()
+            cases.iter().map(run).collect::<Vec<[Observations; 2]>>()
         });
         let mut bed = here::Bed::new(&dir);
-        let ours: Vec<Said> = cases.iter().map(|case| bed.run(case)).collect();
+        let ours: Vec<Observations> = cases.iter().map(|case| bed.run(case)).collect();
         (ours, peers.join().expect("crun and runc"))
     });
     std::fs::remove_dir_all(&dir).expect("clean up");
@@ -111,7 +111,8 @@ fn containers_behave_as_podmans_do() {
     for (said, [crun, runc]) in ours.iter().zip(&peers) {
         let names: BTreeSet<&String> = said.keys().chain(crun.keys()).chain(runc.keys()).collect();
         for name in names {
-            let of = |said: &Said| said.get(name).cloned().unwrap_or_else(|| "-".to_owned());
+            let of =
+                |said: &Observations| said.get(name).cloned().unwrap_or_else(|| "-".to_owned());
             let (here, crun, runc) = (of(said), of(crun), of(runc));
             *groups.entry(name.split('/').next().unwrap_or_default().to_owned()).or_insert(0) += 1;
             let same = here == crun || here == runc;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::{Case, Said, behaviours, source};
+use super::{Case, Observations, behaviours, source};
 
 pub(crate) struct Bed {
     dir: PathBuf,
@@ -50,7 +50,7 @@ impl Bed {
         Some(config)
     }
 
-    pub(crate) fn run(&self, who: &str, case: &Case) -> Said {
+    pub(crate) fn run(&self, who: &str, case: &Case) -> Observations {
         let Some(config) = self.config(case) else { return behaviours(case, "", None) };
         let id = format!("{who}-{}-{}", case.name.replace('/', "-"), std::process::id());
         let bundle = self.dir.join(&id);

@@ -1,8 +1,8 @@
 //! Bad input gets a clear error and a non-zero exit code, and loses nothing.
 
-use crate::support::{Flock, Said, hello_spec};
+use crate::support::{CommandOutput, Flock, hello_spec};
 
-fn refused(said: &Said, words: &[&str]) {
+fn refused(said: &CommandOutput, words: &[&str]) {
     assert_ne!(said.code, 0, "{said:?}");
     for word in words {
         assert!(said.err.contains(word), "{word:?} is missing in: {}", said.err);

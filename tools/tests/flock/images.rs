@@ -111,7 +111,7 @@ fn a_pushed_image_is_sent_once_and_lies_on_two_machines() {
     let path = flock.dir.display().to_string();
     let push = |what: &str| {
         let mut push = flock.command(&["--node", "n1", "image", "push", what]);
-        crate::support::Said::from(push.env("PATH", &path).output().unwrap())
+        crate::support::CommandOutput::from(push.env("PATH", &path).output().unwrap())
     };
     let said = push("web:1");
     assert!(said.code == 0 && said.out.contains("web:1 sha256:"), "{said:?}");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use pebble::{Daemon, in_netns, self_signed};
 
-use crate::support::{Flock, QUELEA, Said, eventually, hello_spec, pids_with};
+use crate::support::{CommandOutput, Flock, QUELEA, eventually, hello_spec, pids_with};
 
 const SHOP: &str = "https://shop.test/";
 
@@ -17,7 +17,7 @@ fn spec(flock: &Flock, more: &str) -> String {
 fn curl(flock: &Flock, node: u8, args: &[&str]) -> String {
     let mut curl = in_netns(&flock.run_dir().join("supervisor.pid"), "curl");
     curl.args(["-sSi", "--max-time", "5", "--connect-to", &format!("::10.77.0.{node}:")]);
-    let said = Said::from(curl.args(args).output().unwrap());
+    let said = CommandOutput::from(curl.args(args).output().unwrap());
     said.out + &said.err
 }
 

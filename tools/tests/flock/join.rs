@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{QUELEA, Said, eventually, hello_spec};
+use crate::support::{CommandOutput, QUELEA, eventually, hello_spec};
 use crate::up::{Machines, address, root};
 
 /// Prints everything that a node has left on its machine.
@@ -19,7 +19,7 @@ true";
 
 impl Machines {
     /// Like [`Machines::quelea`], with another build.
-    fn quelea_from(&self, quelea: &Path, args: &[&str]) -> Said {
+    fn quelea_from(&self, quelea: &Path, args: &[&str]) -> CommandOutput {
         let path = format!("{}/bin:{}", self.flock.dir.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new(quelea);
         command.args(args).env("PATH", path).env("HOME", &self.flock.dir);

@@ -6,7 +6,7 @@ use std::process::Command;
 use pebble::{Daemon, in_netns};
 use serde_json::Value;
 
-use crate::support::{Flock, Said, eventually, hello_spec};
+use crate::support::{CommandOutput, Flock, eventually, hello_spec};
 
 const RULES: &str = include_str!("../../../docs/prometheus/rules.yml");
 const CONFIG: &str = include_str!("../../../docs/prometheus/prometheus.yml");
@@ -28,7 +28,7 @@ fn beside(flock: &Flock, script: &str) -> Command {
 #[test]
 fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
     let flock = Flock::up("metrics", 2);
-    let sh = |script: &str| Said::from(beside(&flock, script).output().unwrap());
+    let sh = |script: &str| CommandOutput::from(beside(&flock, script).output().unwrap());
     flock.ok(&[
         "run",
         &flock.file("a.toml", &hello_spec(2, "[[publish]]\nhost = 'a.test'\nto = 8080\n")),

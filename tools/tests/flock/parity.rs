@@ -38,7 +38,7 @@ fn spec(app: &str, script: &str, top: &str, more: &str) -> String {
 }
 
 impl Flock {
-    fn run(&self, text: &str, more: &[&str]) -> crate::support::Said {
+    fn run(&self, text: &str, more: &[&str]) -> crate::support::CommandOutput {
         let file = self.file("app.toml", text);
         self.say(&[&["run", &file], more].concat())
     }

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use pebble::in_netns;
 use serde_json::Value;
 
-use crate::support::{Flock, Said, eventually, hello_spec, pids_with};
+use crate::support::{CommandOutput, Flock, eventually, hello_spec, pids_with};
 
 fn ready_on(flock: &Flock, app: &str) -> Vec<String> {
     let pods = flock.pods("n1", app);
@@ -23,7 +23,7 @@ fn on_node(flock: &Flock, node: &str, script: &str) {
     let pid = std::fs::read_to_string(flock.run_dir().join(format!("nodes/{node}/pid"))).unwrap();
     let mut nsenter = Command::new("nsenter");
     nsenter.args(["-n", "-m", "-t", pid.trim(), "sh", "-ec", script]);
-    let said = Said::from(nsenter.output().unwrap());
+    let said = CommandOutput::from(nsenter.output().unwrap());
     assert_eq!(said.code, 0, "{said:?}");
 }
 
@@ -165,7 +165,7 @@ fn an_idle_app_scales_to_zero_and_its_first_request_is_held() {
     assert!(flock.say(&["scale", "hello", "2"]).err.contains("autoscaled"));
     let mut curl = in_netns(&flock.run_dir().join("supervisor.pid"), "curl");
     curl.args(["-fsS", "--max-time", "30", "--connect-to", "::10.77.0.2:", "http://shop.test/"]);
-    let said = Said::from(curl.output().unwrap());
+    let said = CommandOutput::from(curl.output().unwrap());
     assert!(said.code == 0 && said.out.contains("hello.0"), "{said:?}");
 }
 

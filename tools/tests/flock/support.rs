@@ -11,13 +11,13 @@ pub(crate) const QUELEA: &str = env!("CARGO_BIN_EXE_quelea");
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl From<Output> for Said {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -148,7 +148,7 @@ impl Flock {
     }
 
     /// Runs `quelea`.
-    pub(crate) fn say(&self, args: &[&str]) -> Said {
+    pub(crate) fn say(&self, args: &[&str]) -> CommandOutput {
         self.command(args).output().unwrap().into()
     }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use containers::cgroup::Cgroups;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::support::{Flock, Said, eventually, hello_spec};
+use crate::support::{CommandOutput, Flock, eventually, hello_spec};
 
 /// Test machines on a bridge in the test thread's network namespace, which is the operator's host.
 pub(crate) struct Machines {
@@ -17,7 +17,7 @@ pub(crate) struct Machines {
 
 pub(crate) fn run(program: &str, args: &str) -> String {
     let output = Command::new(program).args(args.split(' ')).output().unwrap();
-    let said: Said = output.into();
+    let said: CommandOutput = output.into();
     assert_eq!(said.code, 0, "{program} {args}: {}", said.err);
     said.out
 }
@@ -107,7 +107,7 @@ impl Machines {
         child
     }
 
-    fn command(&self, program: &Path, args: &[&str]) -> Said {
+    fn command(&self, program: &Path, args: &[&str]) -> CommandOutput {
         let path = std::env::var("PATH").unwrap();
         let path = format!("{}:{path}", self.ssh().parent().unwrap().display());
         let mut command = match program.ends_with("ssh") {
@@ -118,7 +118,7 @@ impl Machines {
         command.env_remove("XDG_CONFIG_HOME").stdin(Stdio::null()).output().unwrap().into()
     }
 
-    pub(crate) fn quelea(&self, args: &[&str]) -> Said {
+    pub(crate) fn quelea(&self, args: &[&str]) -> CommandOutput {
         self.command(Path::new("quelea"), args)
     }
 

@@ -15,7 +15,7 @@ use storage::volumes::mark::Mark;
 use storage::volumes::retention::LastCopy;
 use tokio::sync::oneshot;
 
-use crate::moves::{Copy, What};
+use crate::moves::{Action, Copy};
 use crate::node::ExecRequest;
 use crate::node::Volumes;
 use crate::node::command::*;
@@ -156,7 +156,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         "MoveProgress" => rig.command(MoveProgress { owner, progress: "half of it".into() }),
         "StopForMove" => {
             moving.ordered.extend(rig.moves.try_iter().filter_map(|order| match order.what {
-                What::Move { .. } => Some(order.owner),
+                Action::Move { .. } => Some(order.owner),
                 _ => None,
             }));
             if let Some(owner) = moving.ordered.pop_first() {

@@ -5,7 +5,7 @@ use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
 use storage::volumes::retention::{History, LastCopy};
 
-use crate::moves::{Copy, Order, What};
+use crate::moves::{Action, Copy, Order};
 use crate::node::command::{
     BeginMove, CopyFiles, EndMove, ExpectFiles, HandOver, MoveFiles, ReleaseFiles, StopForMove,
     TakeFiles,
@@ -22,10 +22,10 @@ fn copy(to: &str) -> Copy {
 }
 
 /// The next order to the move threads.
-fn ordered(rig: &mut Rig) -> What {
+fn ordered(rig: &mut Rig) -> Action {
     let mut order = None;
     rig.until("something is ordered", |rig| {
-        order = rig.moves.try_iter().find(|order| !matches!(order.what, What::Sweep));
+        order = rig.moves.try_iter().find(|order| !matches!(order.what, Action::Sweep));
         order.is_some()
     });
     let Order { owner: of, what } = order.unwrap();
@@ -53,7 +53,7 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let mut rig = flock();
     let to = rig.command(MoveFiles { owner: owner(), to: None }).unwrap();
     assert_eq!(to, "n2");
-    assert!(matches!(ordered(&mut rig), What::Move { to } if to == "n2"));
+    assert!(matches!(ordered(&mut rig), Action::Move { to } if to == "n2"));
     let again = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert!(again.contains("are on their way: waits for others"), "{again}");
 
@@ -79,7 +79,7 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert_eq!(moved, "the files of kv.0 were moved from n1 to n2");
     // n2 has not confirmed the move: it is notified again, and the old copy stays.
-    assert!(matches!(ordered(&mut rig), What::Tell { to, epoch: 2 } if to == "n2"));
+    assert!(matches!(ordered(&mut rig), Action::Tell { to, epoch: 2 } if to == "n2"));
     rig.until("the flock knows", |rig| {
         rig.cluster().nodes.get("n1").is_some_and(|n1| n1.moved_to == ["n2"])
     });
@@ -108,7 +108,7 @@ fn impossible_moves_and_copies_give_a_reason() {
     assert_eq!(none, "n1 has no files of kv.0");
     rig.up(&kv(""), 1);
     let alone = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
-    assert!(!alone.is_empty() && rig.moves.try_iter().all(|o| matches!(o.what, What::Sweep)));
+    assert!(!alone.is_empty() && rig.moves.try_iter().all(|o| matches!(o.what, Action::Sweep)));
     for (to, words) in [
         ("n1", "are on n1 already: name another node"),
         ("n9", "n1 knows no node n9 in this flock"),
@@ -118,7 +118,7 @@ fn impossible_moves_and_copies_give_a_reason() {
         assert!(said.contains(words), "{said}");
     }
     rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap();
-    assert!(matches!(ordered(&mut rig), What::Copy(copy) if copy.to == backup));
+    assert!(matches!(ordered(&mut rig), Action::Copy(copy) if copy.to == backup));
     let busy = rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap_err();
     std::fs::remove_dir(&backup).unwrap();
     assert!(busy.contains(&format!("under way: is copied to {backup}")), "{busy}");
@@ -200,7 +200,7 @@ fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let now_us = rig.cluster().clock.now_us();
     let discards = |rig: &mut Rig, at_us| {
         tick_volumes(&mut rig.node, at_us);
-        rig.moves.try_iter().any(|order| matches!(order.what, What::Discard))
+        rig.moves.try_iter().any(|order| matches!(order.what, Action::Discard))
     };
     rig.until("it serves there", |rig| rig.pods().iter().any(|pod| pod.ready));
     assert!(!discards(&mut rig, now_us + minutes(30)));
@@ -216,7 +216,7 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.peer("n2", &[]);
     let copied = "size = \"64Mi\"\ncopy = { every = \"1h\", keep = 2 }";
     rig.run(&kv("").replace("size = \"64Mi\"", copied)).unwrap();
-    let What::Copy(first) = ordered(&mut rig) else { panic!("no copy") };
+    let Action::Copy(first) = ordered(&mut rig) else { panic!("no copy") };
     assert_eq!((first.to.as_str(), first.volume.as_deref(), first.keep), ("n2", Some("data"), 2));
     rig.node.volumes.copied(
         &owner(),
@@ -243,7 +243,7 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.until("the note is taken back", |rig| rig.pods()[0].reason.is_empty());
     let now_us = rig.cluster().clock.now_us();
     tick_volumes(&mut rig.node, now_us + 900_000_000);
-    let copies = rig.moves.try_iter().filter(|order| matches!(order.what, What::Copy(_))).count();
+    let copies = rig.moves.try_iter().filter(|order| matches!(order.what, Action::Copy(_))).count();
     assert_eq!(copies, 0, "the next is due in an hour");
 }
 
@@ -262,7 +262,7 @@ fn files_that_came_from_elsewhere_are_copied_a_full_period_later() {
     let mut copies = |after_us| {
         let at_us = rig.cluster().clock.now_us() + after_us;
         tick_volumes(&mut rig.node, at_us);
-        rig.moves.try_iter().filter(|order| matches!(order.what, What::Copy(_))).count()
+        rig.moves.try_iter().filter(|order| matches!(order.what, Action::Copy(_))).count()
     };
     assert_eq!((copies(0), copies(900_000_000)), (0, 0));
 }

@@ -39,7 +39,7 @@ const LINKED: u8 = 8;
 
 /// What a program took.
 #[derive(Clone, Copy, Deserialize)]
-struct Spent {
+struct ResourceUsage {
     wall_s: f64,
     cpu_s: f64,
     peak_mib: f64,
@@ -150,12 +150,12 @@ impl Bench {
         Ok(dir)
     }
 
-    fn measure(&self, program: &Path, args: &[&str]) -> Result<Spent> {
+    fn measure(&self, program: &Path, args: &[&str]) -> Result<ResourceUsage> {
         let text = run::output(Command::new(&self.example).arg("measure").arg(program).args(args))?;
         serde_json::from_str(&text).with_context(|| text.clone())
     }
 
-    fn take(&self, layout: &Path) -> Result<Spent> {
+    fn take(&self, layout: &Path) -> Result<ResourceUsage> {
         let store = self.empty("store")?;
         self.measure(&self.example, &["import", text(layout)?, text(&store)?])
     }
@@ -177,11 +177,11 @@ impl Bench {
             }
             large.push(self.take(&layer)?);
         }
-        let cpu = |all: &[Spent]| median(all.iter().map(|s| s.cpu_s));
-        let wall = |all: &[Spent]| median(all.iter().map(|s| s.wall_s));
+        let cpu = |all: &[ResourceUsage]| median(all.iter().map(|s| s.cpu_s));
+        let wall = |all: &[ResourceUsage]| median(all.iter().map(|s| s.wall_s));
         let ratio = |ours: Option<f64>, theirs: Option<f64>| Some(ours? / theirs?);
         for (name, of, goal) in [
-            ("import_cpu", &cpu as &dyn Fn(&[Spent]) -> Option<f64>, 0.2),
+            ("import_cpu", &cpu as &dyn Fn(&[ResourceUsage]) -> Option<f64>, 0.2),
             ("import_wall", &wall, 0.22),
         ] {
             let (ours, theirs) = (of(&ours), of(&theirs));
