@@ -204,7 +204,7 @@ fn a_crash_looping_agent_is_started_in_maintenance_mode() {
     // The directory is the last fixed argument, so PID 1's additions follow it.
     let node = Node::start("crashes", &["stub-agent", "crashes"]);
     let expected =
-        "--maintenance --reason the agent crashed 5 times in 60 s; last, it ended: code 7";
+        "--maintenance --reason the agent crashed 5 times in 60 s; last time it ended: code 7";
     eventually("maintenance", || node.lines("arguments").len() >= 6);
     assert_eq!(node.lines("arguments"), ["", "", "", "", "", expected]);
     let line = node.console("maintenance: the agent crashed 5 times").expect("the reason");

@@ -511,7 +511,7 @@ mod tests {
         assert_eq!((images.unused_hours, images.max_mib), (168, Some(20_000)));
         for (text, message) in [
             ("maintenance = \"perhaps\"", "neither true nor false"),
-            ("[capacity]\nmemory_mib = \"much\"", "`much` is no size"),
+            ("[capacity]\nmemory_mib = \"much\"", "`much` is not a valid size"),
             ("[capacity]\ncpu = \"two\"", "`7500m`"),
         ] {
             let error = NodeFile::parse(text).unwrap_err();

@@ -304,7 +304,7 @@ impl Supervisor {
             self.retry_at_ms = Some(now_ms + RETRY_MS);
             self.reason = if too_often {
                 format!(
-                    "the agent crashed {CRASHES_MAX} times in {} s; last, it {how}",
+                    "the agent crashed {CRASHES_MAX} times in {} s; last time it {how}",
                     CRASH_WINDOW_MS / 1000
                 )
             } else {
@@ -386,7 +386,7 @@ mod tests {
         }
         assert_eq!(waits, [100, 200, 400, 800, 1600]);
         assert_eq!(up(&mut k, now, 20), AgentMode::Maintenance);
-        assert_eq!(k.reason(), "the agent crashed 5 times in 60 s; last, it ended: code 1");
+        assert_eq!(k.reason(), "the agent crashed 5 times in 60 s; last time it ended: code 1");
         // Crashes in maintenance mode only lengthen the backoff.
         k.ended(now, "ended: code 2");
         now = k.deadline().expect("again");

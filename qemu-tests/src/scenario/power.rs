@@ -128,17 +128,17 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
     let mark = cluster.vms[1].mark();
     // Five crashes within a minute, with growing backoff.
     let start = std::time::Instant::now();
-    let mut falls = 0;
+    let mut crashes = 0;
     while !cluster.vms[1].has_printed("maintenance: ") {
         if let Ok(pid) = agent(&mut ctls[1]) {
-            falls += u32::from(ctls[1].kill(pid, SIGKILL).is_ok());
+            crashes += u32::from(ctls[1].kill(pid, SIGKILL).is_ok());
         }
-        ensure!(start.elapsed() < seconds(55), "{falls} falls\n{}", cluster.vms[1].tail());
+        ensure!(start.elapsed() < seconds(55), "{crashes} crashes\n{}", cluster.vms[1].tail());
         std::thread::sleep(Duration::from_millis(20));
     }
     let (_, line) = cluster.vms[1].line_after(mark, "maintenance: ", seconds(5))?;
-    ensure!(line.contains("fell") || line.contains("signal 9"), "no reason in {line:?}");
-    ensure!(falls >= 5, "after {falls} falls only");
+    ensure!(line.contains("crashed"), "no reason in {line:?}");
+    ensure!(crashes >= 5, "after {crashes} crashes only");
     // The other node sees it, alive, with the reason; and it answers.
     let phase = eventually(seconds(30), "n2 in Maintenance, in n1's view", || {
         let view = query(&mut ctls[0], &["nodes"])?;

@@ -158,7 +158,7 @@ fn crash_looping_agent_enters_maintenance_with_a_reason() {
         std::thread::sleep(Duration::from_millis(30));
     }
     let reason = maintenance().unwrap();
-    assert!(reason.contains("fell"), "{reason}");
+    assert!(reason.contains("crashed 5 times"), "{reason}");
     assert!(flock.ok(&["--node", "n1", "nodes"]).contains("alive, maintenance"));
     let n2 = node(&flock, "n1", "n2");
     assert_eq!((n2["cpu_milli"].as_u64(), n2["memory_bytes"].as_u64()), (Some(0), Some(0)));

@@ -155,7 +155,7 @@ fn crashes_lead_to_degraded_then_maintenance_until_ready() {
         assert!(matches!(spawn.first(), Some(Output::Spawn(f, _)) if *f == mode), "{spawn:?}");
         play(&mut c, again, Input::Spawned(pid));
     }
-    let why = "the agent crashed 5 times in 60 s; last, it ended: code 1";
+    let why = "the agent crashed 5 times in 60 s; last time it ended: code 1";
     assert!(out.contains(&report(Phase::Maintenance, why)), "{out:?}");
     let retry = play(&mut c, 9_000, Input::Received(ToInit::Retry));
     assert_eq!(retry, [Output::Signal(12, libc::SIGTERM)]);
