@@ -17,8 +17,8 @@ use crate::run::{self, Binaries};
 const READY_WITHIN: Duration = Duration::from_secs(30);
 /// With one node killed the replacements must be ready by then.
 const REPLACED_WITHIN: Duration = Duration::from_secs(10);
-/// The limit for the agent's resident memory.
-const AGENT_BYTES_MAX: u64 = 6 << 20;
+/// The limit for the agent's heap and stacks.
+const AGENT_BYTES_MAX: u64 = 5 << 20;
 
 #[derive(Deserialize)]
 struct Ps {
@@ -148,6 +148,7 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     visits(&flock, &built)?;
 
     steps.next("memory of the agents");
+    let relocated = relro_bytes(&built.dir.join("quelead"))?;
     for node in ["n1", "n2", "n3"] {
         let status: Status = flock.json(&["--node", node, "status"])?;
         println!(
@@ -156,9 +157,9 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
             mib(status.rss_bytes),
             mib(status.own_bytes)
         );
-        // The binary is not optimised here, and much larger than the shipped one.
-        figures.push(Figure::new("agent_own", mib(status.own_bytes), "MiB", mib(AGENT_BYTES_MAX)));
-        ensure!(status.own_bytes <= AGENT_BYTES_MAX, "more than {:.0} MiB", mib(AGENT_BYTES_MAX));
+        let own = status.own_bytes.saturating_sub(relocated);
+        figures.push(Figure::new("agent_own", mib(own), "MiB", mib(AGENT_BYTES_MAX)));
+        ensure!(own <= AGENT_BYTES_MAX, "more than {:.0} MiB", mib(AGENT_BYTES_MAX));
     }
 
     steps.next("n3 loses power");
@@ -194,6 +195,15 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     steps.done();
     summary(&steps.times, &figures, json);
     Ok(())
+}
+
+/// The size of a binary's relocated tables. They count as private memory, and the unoptimised build
+/// has several times as many as the shipped one.
+fn relro_bytes(binary: &Path) -> Result<u64> {
+    let headers = run::output(Command::new("readelf").arg("-lW").arg(binary))?;
+    let segment = headers.lines().find(|line| line.contains("GNU_RELRO"));
+    let size = segment.and_then(|line| line.split_whitespace().nth(5)?.strip_prefix("0x"));
+    Ok(u64::from_str_radix(size.context("readelf shows no RELRO segment")?, 16)?)
 }
 
 fn mib(bytes: u64) -> f64 {
