@@ -50,28 +50,29 @@ pub fn sandbox_main(args: &[String], confine: impl FnOnce() -> Result<()>) -> Re
     match args {
         [] => io::copy(&mut Decoder::new(BufReader::new(input))?, &mut output).map(drop),
         [flag] if flag == SHARED_MEMORY => {
-            decompress(Channel::new(Side::Child, SharedMemory::map(&input, MEMORY_BYTES)?, output))
+            let map = || SharedMemory::map(&input, MEMORY_BYTES);
+            decompress(Channel::new(Side::Child, map()?, output), map()?, map()?)
         }
         [job, size] => scan::serve(job, &input, size.parse().map_err(invalid)?, output),
         _ => Err(invalid("unexpected arguments")),
     }
 }
 
-/// The child's side of a [`Decompressor`].
-fn decompress(channel: Channel) -> Result<()> {
+/// The child's side of a [`Decompressor`]. It inflates from one ring straight into the other.
+#[allow(unsafe_code, reason = "borrows slots of the shared memory")]
+fn decompress(channel: Channel, input: SharedMemory, mut output: SharedMemory) -> Result<()> {
     let channel = RefCell::new(channel);
-    let mut decoder = Decoder::new(BufReader::with_capacity(SLOT_BYTES, ChannelReader(&channel)))?;
-    let mut buffer = vec![0; SLOT_BYTES];
+    let mut decoder = Decoder::new(ChannelReader { channel: &channel, memory: input })?;
     loop {
-        let length = decoder.read(&mut buffer)?;
-        if length == 0 {
-            return Ok(());
+        while !channel.borrow().can_send() {
+            wait_for_parent(&mut channel.borrow_mut())?;
         }
-        let mut channel = channel.borrow_mut();
-        while !channel.can_send() {
-            wait_for_parent(&mut channel)?;
+        // SAFETY: the parent leaves a free slot alone until it is committed.
+        let slot = unsafe { output.slice(channel.borrow().next_slot(), SLOT_BYTES) };
+        match decoder.read(slot)? {
+            0 => return Ok(()),
+            length => channel.borrow_mut().commit(length)?,
         }
-        channel.send(&buffer[..length])?;
     }
 }
 
@@ -79,17 +80,36 @@ fn wait_for_parent(channel: &mut Channel) -> Result<()> {
     if channel.wait()? { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
 }
 
-struct ChannelReader<'a>(&'a RefCell<Channel>);
+struct ChannelReader<'a> {
+    channel: &'a RefCell<Channel>,
+    /// A mapping of its own, so that a slot stays borrowed while the channel is used.
+    memory: SharedMemory,
+}
 
-impl Read for ChannelReader<'_> {
-    fn read(&mut self, out: &mut [u8]) -> Result<usize> {
-        let mut channel = self.0.borrow_mut();
+impl BufRead for ChannelReader<'_> {
+    #[allow(unsafe_code, reason = "borrows a slot of the shared memory")]
+    fn fill_buf(&mut self) -> Result<&[u8]> {
+        let mut channel = self.channel.borrow_mut();
         loop {
-            match channel.receive(out)? {
-                Some(length) => return Ok(length),
+            match channel.unread() {
+                // SAFETY: the parent leaves a filled slot alone until it is consumed.
+                Some((offset, length)) => return Ok(unsafe { self.memory.slice(offset, length) }),
                 None => wait_for_parent(&mut channel)?,
             }
         }
+    }
+
+    fn consume(&mut self, length: usize) {
+        // If the socket has failed, so will the next commit or wait.
+        let _ = self.channel.borrow_mut().consume(length);
+    }
+}
+
+impl Read for ChannelReader<'_> {
+    fn read(&mut self, out: &mut [u8]) -> Result<usize> {
+        let length = self.fill_buf()?.read(out)?;
+        self.consume(length);
+        Ok(length)
     }
 }
 
@@ -194,7 +214,8 @@ mod tests {
         {
             let mut command = Command::new("sh");
             command.args(["-c", script, "sandbox"]);
-            let mut output = Decompressor::spawn(command, &[0; 4 * SLOT_BYTES][..]).unwrap();
+            let input = vec![0; MEMORY_BYTES];
+            let mut output = Decompressor::spawn(command, &input[..]).unwrap();
             let error = output.read_to_end(&mut Vec::new()).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }

@@ -240,8 +240,8 @@ pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {
     unsafe { libc::sync_file_range(fd, offset as i64, length as i64, flags) };
 }
 
-/// A mapping that another process may write at any time. It is only ever copied from and to, never
-/// borrowed.
+/// A mapping that another process may write at any time. Unless that process is trusted, it is only
+/// copied from and to, never borrowed.
 pub(crate) struct SharedMemory {
     start: *mut u8,
     length: usize,
@@ -280,6 +280,14 @@ impl SharedMemory {
         assert!(offset <= self.length && bytes.len() <= self.length - offset);
         // SAFETY: the range is within the mapping, which `bytes` cannot overlap.
         unsafe { self.start.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
+    }
+
+    /// # Safety
+    /// No other process or mapping may access the range while it is borrowed.
+    pub(crate) unsafe fn slice(&mut self, offset: usize, length: usize) -> &mut [u8] {
+        assert!(offset <= self.length && length <= self.length - offset);
+        // SAFETY: the range is within the mapping, and the caller has it to itself.
+        unsafe { std::slice::from_raw_parts_mut(self.start.add(offset), length) }
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! Pipes would take a sixth of an import's CPU time. Here each direction has a ring of slots, and a
 //! socket carries only notifications of four bytes: the length of the next filled slot (0 ends the
-//! stream), or [`SLOT_FREED`]. Bytes are copied out of a slot before anything looks at them, so the
-//! peer cannot change them between hashing and writing.
+//! stream), or [`SLOT_FREED`]. The parent copies bytes out of a slot before it looks at them, so
+//! the child cannot change them between hashing and writing. The child trusts the parent and works
+//! in the slots.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -13,8 +14,8 @@ use crate::decompress::invalid;
 use crate::sys::SharedMemory;
 
 pub(crate) const SLOT_BYTES: usize = 256 << 10;
-/// Slots in each direction.
-const SLOTS: usize = 3;
+/// Slots in each direction: enough for the child to go on while the parent waits for the disk.
+const SLOTS: usize = 8;
 pub(super) const MEMORY_BYTES: usize = 2 * SLOTS * SLOT_BYTES;
 const SLOT_FREED: u32 = u32::MAX;
 
@@ -66,26 +67,46 @@ impl Channel {
     /// Sends up to a slot of `bytes` and returns how many. Needs [`can_send`](Self::can_send).
     pub(super) fn send(&mut self, bytes: &[u8]) -> Result<usize> {
         let length = bytes.len().min(SLOT_BYTES);
-        self.memory.write(self.send_ring + self.sent % SLOTS * SLOT_BYTES, &bytes[..length]);
+        self.memory.write(self.next_slot(), &bytes[..length]);
+        self.commit(length).map(|()| length)
+    }
+
+    /// The offset of the slot to fill next. Needs [`can_send`](Self::can_send).
+    pub(super) fn next_slot(&self) -> usize {
+        self.send_ring + self.sent % SLOTS * SLOT_BYTES
+    }
+
+    /// Hands [`next_slot`](Self::next_slot) to the peer.
+    pub(super) fn commit(&mut self, length: usize) -> Result<()> {
         self.sent += 1;
         self.free_slots -= 1;
-        self.notify(length as u32).map(|()| length)
+        self.notify(length as u32)
     }
 
     /// Reads without waiting. `None`: no slot is filled.
     pub(super) fn receive(&mut self, out: &mut [u8]) -> Result<Option<usize>> {
-        let Some(&filled) = self.filled.front() else { return Ok(None) };
-        let length = out.len().min(filled - self.consumed);
+        let Some((offset, unread)) = self.unread() else { return Ok(None) };
+        let length = out.len().min(unread);
+        self.memory.read(offset, &mut out[..length]);
+        self.consume(length).map(|()| Some(length))
+    }
+
+    /// The offset and length of what is left in the oldest filled slot.
+    pub(super) fn unread(&self) -> Option<(usize, usize)> {
         let slot = self.receive_ring + self.received % SLOTS * SLOT_BYTES;
-        self.memory.read(slot + self.consumed, &mut out[..length]);
+        Some((slot + self.consumed, self.filled.front()? - self.consumed))
+    }
+
+    /// Marks bytes of [`unread`](Self::unread) as read, and frees the slot after its last.
+    pub(super) fn consume(&mut self, length: usize) -> Result<()> {
         self.consumed += length;
         // The empty slot that ends the stream stays, so that every further read returns 0.
-        if self.consumed == filled && filled > 0 {
+        if self.consumed > 0 && self.filled.front() == Some(&self.consumed) {
             self.filled.pop_front();
             (self.received, self.consumed) = (self.received + 1, 0);
             self.notify(SLOT_FREED)?;
         }
-        Ok(Some(length))
+        Ok(())
     }
 
     /// Waits for one notification. Returns false if the peer has exited.
