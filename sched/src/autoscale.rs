@@ -1,7 +1,7 @@
 //! The horizontal autoscaler of one app. It runs on the app's coordinator.
 //!
 //! Nodes report load; the wanted count is the total load divided by the target for one replica, for
-//! the target that asks for most. It rises after [`UP_AFTER_US`] and falls to the peak of a whole
+//! the target that asks for most. It rises after `UP_AFTER_US` and falls to the peak of a whole
 //! `down_after` window. Nothing but the result is stored, in the rollout record.
 
 use std::collections::BTreeMap;

@@ -39,7 +39,7 @@ pub struct Cli {
 #[derive(Args, Debug, Clone)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Node to connect to: NAME, NAME@ADDRESS[:PORT] or unix:PATH
+    /// Node to connect to: NAME, NAME@ADDRESS, NAME@ADDRESS:PORT or unix:PATH
     #[arg(long, global = true, env = "QUELEA_NODE", value_name = "NODE")]
     pub node: Option<String>,
     /// Name of a flock created by `quelea up`, or the directory of a bundle (your keys)

@@ -2,17 +2,17 @@
 //!
 //! | part | state |
 //! |---|---|
-//! | [`Cluster`] | membership, the replicated records, the scheduler |
-//! | [`Network`] | pod addresses, the overlay, the host's side of it |
-//! | [`LocalPods`] | this node's pods and their shims |
-//! | [`Usage`] | periodic measurements of those pods |
-//! | [`Images`] | image records, fetching, garbage collection |
-//! | [`Volumes`] | local volumes, their moves and copies |
-//! | [`Services`] | DNS, service addresses, network policy, published ports, ingress |
+//! | `Cluster` | membership, the replicated records, the scheduler |
+//! | `Network` | pod addresses, the overlay, the host's side of it |
+//! | `LocalPods` | this node's pods and their shims |
+//! | `Usage` | periodic measurements of those pods |
+//! | `Images` | image records, fetching, garbage collection |
+//! | `Volumes` | local volumes, their moves and copies |
+//! | `Services` | DNS, service addresses, network policy, published ports, ingress |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
 //!
 //! A part changes only itself. It reads other parts through shared references, and asks for
-//! changes to them through the [`Outbox`]. Three files hold the whole [`Node`]: this one (start-up,
+//! changes to them through the `Outbox`. Three files hold the whole [`Node`]: this one (start-up,
 //! timers), `dispatch` (routing between parts) and `command` (requests from other threads).
 //!
 //! Everything here runs on the core thread and must not block. Blocking work is a [`Job`] for the

@@ -331,7 +331,7 @@ pub struct Exec {
     /// Allocate a terminal; use -it for a shell
     #[arg(short = 't', long)]
     pub tty: bool,
-    /// Run as USER[:GROUP], by name or id [default: the container's user]
+    /// Run as USER or USER:GROUP, by name or id [default: the container's user]
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub user: String,
     /// Working directory [default: the container's]

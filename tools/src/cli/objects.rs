@@ -391,7 +391,7 @@ pub struct Pack {
     /// Set an environment variable, as KEY=VALUE (repeatable)
     #[arg(short, long)]
     pub env: Vec<String>,
-    /// User, as USER[:GROUP], by name or id
+    /// User, as USER or USER:GROUP, by name or id
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub user: String,
     /// Working directory
