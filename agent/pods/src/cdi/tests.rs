@@ -1,3 +1,5 @@
+//! Tests of reading CDI specs into an inventory.
+
 use containers::pod::ContainerSpec;
 use serde_json::{Value, json};
 
