@@ -59,7 +59,7 @@ fn main() {
     let web = directory::App { address: Some([10, 0, 0, 1].into()), ..Default::default() };
     made.apps.insert(("default".into(), "web".into()), web);
     let shelf = Arc::new(SharedDirectory::default());
-    shelf.put(made.into());
+    shelf.update(|directory| *directory = made);
     let node = &net.nodes[0];
     let (gateway, ip6) = (node.prefix4.gateway(), node.prefix6.gateway());
     let (server, tun) = node.space.run(move || Server::start(gateway, ip6, MTU, shelf).unwrap());

@@ -38,8 +38,9 @@ pub use server::{Server, Stats};
 pub struct SharedDirectory(Mutex<Arc<Directory>>);
 
 impl SharedDirectory {
-    pub fn put(&self, directory: Arc<Directory>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = directory;
+    /// Changes the directory in place, or a copy of it while a reader holds the snapshot.
+    pub fn update(&self, change: impl FnOnce(&mut Directory)) {
+        change(Arc::make_mut(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner)));
     }
 
     /// The current snapshot.

@@ -19,7 +19,7 @@ use crate::ipam::PodAddr;
 use crate::keys::{Psk, PublicKey, SecretKey};
 use crate::pmtu::PathState;
 use crate::policy::Rules;
-use crate::service::Table;
+use crate::service::{Table, TableUpdate};
 use crate::session::PEERS_MAX;
 use crate::session::{Identity, Sessions};
 use crate::{Error, podnet, sys};
@@ -109,6 +109,7 @@ enum Command {
     Host { tun: OwnedFd, offload: bool },
     Names { tun: OwnedFd, offload: bool },
     Services(Box<Table>),
+    ServicesUpdate(Box<TableUpdate>),
     Rules(Box<Rules>),
     Flows(File),
     Stop,
@@ -269,6 +270,14 @@ impl Overlay {
     /// [`Error::Stopped`], [`Error::Full`].
     pub fn set_services(&self, table: Table) -> Result<(), Error> {
         self.send(Command::Services(Box::new(table)))
+    }
+
+    /// Like [`Overlay::set_services`], for a change of some services.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], [`Error::Full`].
+    pub fn update_services(&self, update: TableUpdate) -> Result<(), Error> {
+        self.send(Command::ServicesUpdate(Box::new(update)))
     }
 
     /// Replaces the network policy. Established connections continue.

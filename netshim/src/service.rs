@@ -63,6 +63,10 @@ pub type Place = (Ipv4Addr, u16);
 /// The addresses of the machines that publish a port; `None` means all.
 pub type Machines = Option<Arc<BTreeSet<Ipv4Addr>>>;
 
+/// Published ports, keyed by whether they are TCP and by number, each with its machines and its
+/// service.
+pub type PublishedPorts = BTreeMap<(bool, u16), Vec<(Machines, Place)>>;
+
 /// The replicas of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
@@ -115,14 +119,32 @@ impl Backend {
 pub struct Table {
     /// By the service's address.
     pub services: BTreeMap<Ipv4Addr, Service>,
-    /// Published ports, keyed by whether they are TCP and by number, each with its machines and its
-    /// service.
-    pub published: BTreeMap<(bool, u16), Vec<(Machines, Place)>>,
+    pub published: PublishedPorts,
     /// Whether a missing replica is really gone. A freshly started agent does not know them all
     /// yet.
     pub complete: bool,
     /// Replicas may be missing for a moment: the agent has just restarted, or a node is fenced.
     pub recovering: bool,
+}
+
+/// A change of a [`Table`]. Its cost does not depend on the services that stay as they are.
+#[derive(Debug, Clone, Default)]
+pub struct TableUpdate {
+    /// Its services are added or replaced; its other fields replace the table's.
+    pub changed: Table,
+    /// The addresses of services that are gone.
+    pub removed: Vec<Ipv4Addr>,
+}
+
+impl Table {
+    pub fn apply(&mut self, TableUpdate { mut changed, removed }: TableUpdate) {
+        let mut services = std::mem::take(&mut self.services);
+        for address in removed {
+            services.remove(&address);
+        }
+        services.extend(std::mem::take(&mut changed.services));
+        *self = Table { services, ..changed };
+    }
 }
 
 /// The verdict on a packet to a service address.
@@ -232,6 +254,9 @@ impl Services {
     /// Replaces the services, and returns the resets for clients of removed replicas.
     pub(crate) fn set(&mut self, table: Table) -> Vec<Reset> {
         self.table = table;
+        if self.is_empty() {
+            return Vec::new();
+        }
         let there: HashSet<Ipv4Addr> =
             self.table.services.values().flat_map(|s| s.backends.iter().map(|b| b.ip)).collect();
         let mut resets = Vec::new();
@@ -249,6 +274,13 @@ impl Services {
             }
         }
         resets
+    }
+
+    /// Like [`Services::set`], for a change of the current table.
+    pub(crate) fn update(&mut self, update: TableUpdate) -> Vec<Reset> {
+        let mut table = std::mem::take(&mut self.table);
+        table.apply(update);
+        self.set(table)
     }
 
     /// Whether there is a service with this address.

@@ -624,7 +624,7 @@ fn pods_resolve_names_at_their_gateway() {
     };
     let web = directory::App { pods: (0..100).map(replica).collect(), ..Default::default() };
     made.apps.insert(("default".into(), "web".into()), web);
-    shelf.put(made.into());
+    shelf.update(|directory| *directory = made);
     let node = &net.nodes[0];
     let gateway = node.prefix4.gateway();
     let (ip6, given) = (node.prefix6.gateway(), shelf.clone());

@@ -383,6 +383,11 @@ impl Sched {
         claims.map(|(id, claim)| (id, &claim.record))
     }
 
+    /// The claims that the map has of one node.
+    pub fn claims_on(&self, node: &str) -> impl Iterator<Item = &crate::ClaimRecord> {
+        self.view.seats_of(node).filter_map(|(_, id)| self.claim(id))
+    }
+
     /// The counted devices that the claims of a node hold, by kind.
     #[must_use]
     pub fn devices_used(&self, node: &str) -> BTreeMap<String, u32> {

@@ -112,8 +112,8 @@ routes! {
             Read, Never, "" => "Records";
         /// Streams changes of apps, one JSON value per line, from the cursor `since`.
         Watch, watch(): GET "/v1/watch", Operator, Never, "?namespace ?app ?since" => "News";
-        /// Lists the service addresses that are in use.
-        Addresses, addresses(): GET "/v1/addresses", Operator, Never, "" => "[string]";
+        /// Lists the service addresses that are in use: all, or those in the /24 of `near`.
+        Addresses, addresses(): GET "/v1/addresses", Operator, Never, "?near" => "[string]";
         /// Lists signed records whose keys begin with `prefix` and sort behind `after`.
         Records, records(): GET "/v1/records", Operator, Never, "?prefix ?after" => "Records";
         /// Stores a signed record. The signer's grants decide whether it is accepted.

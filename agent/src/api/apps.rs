@@ -1,10 +1,13 @@
 //! Apps and their service addresses.
 
+use std::net::Ipv4Addr;
+
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::types::Only;
 use records::Grants;
+use serde::Deserialize;
 
 use super::server::{Answer, ApiError, ServerState};
 use crate::node::{Cluster, Services, views};
@@ -20,12 +23,21 @@ pub(super) async fn list(
     Ok(Json(apps))
 }
 
-/// The addresses of all services, so that a new app gets another one.
-pub(super) async fn addresses(State(shared): State<ServerState>) -> Answer<Vec<String>> {
-    let taken = |cluster: &Cluster| {
-        let addresses = cluster.apps.values().map(|stored| &stored.submission.address);
-        addresses.filter(|address| !address.is_empty()).cloned().collect()
+#[derive(Deserialize)]
+pub(super) struct AddressQuery {
+    near: Option<Ipv4Addr>,
+}
+
+/// The addresses of services, so that a new app gets another one: all, or those of one /24.
+pub(super) async fn addresses(
+    State(shared): State<ServerState>,
+    Query(AddressQuery { near }): Query<AddressQuery>,
+) -> Answer<Vec<Ipv4Addr>> {
+    let range = match near.map(|ip| ip.octets()) {
+        Some([a, b, c, _]) => Ipv4Addr::new(a, b, c, 0)..=Ipv4Addr::new(a, b, c, 255),
+        None => Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST,
     };
+    let taken = |cluster: &Cluster| cluster.apps.addresses().taken(range).collect();
     shared.core.read(taken).await.map(Json)
 }
 

@@ -1,6 +1,7 @@
 //! Membership and records: gossip, the scheduler, and the decoded node and app records. Every
 //! other part reads this one.
 
+mod apps;
 pub(super) mod events;
 mod invites;
 mod keys;
@@ -25,6 +26,8 @@ use setup::host::{self, Clock};
 use tokio::sync::{Notify, oneshot, watch};
 pub(crate) use wiring::addresses::AppKey;
 
+pub(crate) use self::apps::AppRecord;
+use self::apps::Apps;
 use super::outbox::Output;
 use super::{Outbox, Refusal};
 
@@ -35,18 +38,6 @@ const JOIN_TIMEOUT_US: u64 = 5_000_000;
 const SYNC_US: u64 = 300_000;
 /// The start of the condition that [`gossip::Event::LogRestored`] clears.
 const LOG_FAILED: &str = "gossip log:";
-
-/// An app as an operator submitted it.
-pub(crate) struct AppRecord {
-    pub(crate) submission: Submission,
-    pub(crate) operator: String,
-    /// The revision of the record, which the scheduler calls the generation.
-    pub(crate) rev: u64,
-    /// The manifest digest of each image reference.
-    pub(crate) images: BTreeMap<String, String>,
-    /// The digests of all images that its pods may need, including the previous revision's.
-    pub(crate) needs: BTreeSet<String>,
-}
 
 /// How an app's need for images has changed.
 pub(super) struct AppChange {
@@ -77,7 +68,7 @@ pub(crate) struct Cluster {
     pub(crate) trust: Arc<Keyring>,
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, NodeRecord>,
-    pub(crate) apps: BTreeMap<AppKey, AppRecord>,
+    pub(crate) apps: Apps,
     /// Wakes the task that pings the tiebreaker addresses.
     pub(crate) tiebreaker_probes: Arc<Notify>,
     driver: Driver,
@@ -109,8 +100,9 @@ impl Cluster {
         let driver = open::open(&config, &keys, trust.clone(), maintenance, now_us, out)?;
         // A node with seeds starts nothing until it has met one.
         let bootstrap = config.join.is_empty();
-        let sched =
+        let mut sched =
             Sched::new(sched::Config { bootstrap, ..sched::Config::new(&config.name) }, now_us);
+        sched.watch();
         Ok(Self {
             config,
             credentials,
@@ -118,7 +110,7 @@ impl Cluster {
             trust,
             sched,
             nodes: BTreeMap::new(),
-            apps: BTreeMap::new(),
+            apps: Apps::default(),
             tiebreaker_probes: Arc::default(),
             driver,
             keys,
@@ -401,9 +393,8 @@ impl Cluster {
         }
     }
 
-    /// Starts tracking changes. Returns the prefix of this agent's cursors and a change signal.
-    pub(super) fn watch(&mut self) -> (String, watch::Receiver<u64>) {
-        self.sched.watch();
+    /// The prefix of this agent's cursors, and a change signal.
+    pub(super) fn watch(&self) -> (String, watch::Receiver<u64>) {
         let agent = format!("{}.{}", self.config.name, self.gossip().me().generation);
         (agent, self.changes.subscribe())
     }

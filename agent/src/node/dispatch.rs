@@ -65,7 +65,7 @@ impl Node {
             volumes.claim(&claim, out).inspect_err(|_| network.release_address(addr, cluster))?;
         pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
         // The pod queries DNS as soon as it starts.
-        services.changed();
+        services.schedule_update();
         Ok(())
     }
 
@@ -134,7 +134,10 @@ impl Node {
                     machine.restore_availability(cluster, out);
                 }
             }
-            Some(Key::Claim(..)) => pods.peers_changed(),
+            Some(Key::Claim(node, _)) => {
+                network.claims_changed(node);
+                pods.peers_changed();
+            }
             Some(Key::Prefix(_)) => network.peers_changed(),
             Some(
                 Key::App(..)
@@ -175,8 +178,8 @@ impl Shell for Node {
         cluster.handle_event(event);
         match event {
             Event::Joined { .. } => machine.notify_status(cluster, pods),
-            Event::Member(_) => {
-                network.peers_changed();
+            Event::Member(member) => {
+                network.member_changed(member, cluster);
                 pods.peers_changed();
                 services.ingress_changed();
             }
@@ -196,7 +199,7 @@ impl Shell for Node {
 
     fn app(&mut self, record: &gossip::Record, app: Result<Option<App>, String>) {
         let Self { cluster, images, services, out, .. } = self;
-        services.specs_changed();
+        services.record_changed(Key::parse(&record.key).as_ref());
         out.record_history(record);
         if let Some(change) = cluster.app_changed(record, app, out) {
             images.app_changed(change, cluster, out);
@@ -206,7 +209,7 @@ impl Shell for Node {
     fn dropped(&mut self, key: &str) {
         match Key::parse(key) {
             Some(Key::App(namespace, app)) => {
-                self.services.specs_changed();
+                self.services.apps_changed([(namespace.to_owned(), app.to_owned())]);
                 self.cluster.app_voided(namespace, app, &mut self.out);
             }
             _ => self.record_changed(key, None),

@@ -289,8 +289,13 @@ impl Node {
         self.apply_effects();
         let Self { cluster, network, pods, services, out, .. } = self;
         network.update_peers(cluster, out);
+        services.apps_changed(network.check_claims(cluster));
         pods.update_peer_files(cluster, network, out);
         services.update(cluster, network, pods, out);
+        #[cfg(test)]
+        if out.is_empty() {
+            services.assert_current(cluster, network, pods, out);
+        }
         if self.out.is_record_stale() {
             self.publish_record();
         }

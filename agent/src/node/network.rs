@@ -3,6 +3,7 @@
 mod addresses;
 mod host;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,6 +47,9 @@ pub(crate) struct Network {
     /// Whether the data thread has `mesh0`.
     host_attached: bool,
     peers_stale: bool,
+    stale_claims: addresses::StaleClaims,
+    /// Nodes whose agents have left their pods running, and until when those keep their addresses.
+    restarting: BTreeMap<String, u64>,
     host_watch: Option<host::Watch>,
     host_addresses: host::Addresses,
 }
@@ -66,6 +70,8 @@ impl Network {
             addresses: None,
             host_attached: false,
             peers_stale: false,
+            stale_claims: addresses::StaleClaims::default(),
+            restarting: BTreeMap::new(),
             host_watch: None,
             host_addresses: host::Addresses::default(),
         })
@@ -90,12 +96,16 @@ impl Network {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        if self.peers_stale { Some(0) } else { self.ipam.next_deadline() }
+        let deadlines = self.peers_stale.then_some(0).into_iter().chain(self.ipam.next_deadline());
+        deadlines.chain(self.restarting.values().copied()).min()
     }
 
     pub(super) fn tick(&mut self, now_us: u64, cluster: &Cluster, out: &mut Outbox) {
         if self.ipam.next_deadline().is_some_and(|at| at <= now_us) {
             self.step_ipam(ipam::Input::Timer, cluster, out);
+        }
+        if self.restarting.extract_if(.., |_, until_us| *until_us <= now_us).count() > 0 {
+            out.push(Effect::ServicesChanged);
         }
     }
 

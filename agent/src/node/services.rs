@@ -1,20 +1,23 @@
 //! How apps are reached: DNS, service addresses, network policy, published ports and the ingress.
-//! All of it is derived from the cluster's records, and rebuilt when one of them changes.
+//! All of it is derived from the cluster's records, and updated for the apps that have changed.
 
 pub(super) mod conflicts;
 mod directory;
 mod ingress;
 mod policy;
 mod ports;
+mod table;
 mod trace;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use netshim::addr::{Prefix4, Prefix6};
 use netshim::names::{Directory, Server, SharedDirectory};
 use netshim::policy::Rules;
-use netshim::service::Table;
+use netshim::service::{Table, TableUpdate};
 use pods::worker::POD_MTU;
 use records::Key;
 use sched::spec::Allow;
@@ -24,6 +27,7 @@ use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
 use self::policy::Policy;
 pub(super) use self::ports::unpublished;
+use super::cluster::AppKey;
 use super::{Cluster, LocalPods, Network, Outbox};
 
 /// The pause after an update is this many times its duration, within the bounds below. Constant
@@ -36,20 +40,36 @@ const PAUSE_MAX_US: u64 = 500_000;
 /// no ingress for one that it lacks.
 const WARM_UP_US: u64 = 10_000_000;
 
+/// What the next update has to do.
+#[derive(Default)]
+struct Backlog {
+    is_due: bool,
+    /// A change may concern any app.
+    all_apps: bool,
+    /// Changed apps besides those in the scheduler's change log.
+    apps: BTreeSet<AppKey>,
+    /// How far that log has been read.
+    cursor: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Services {
     /// The directory that the DNS server answers from.
     shelf: Arc<SharedDirectory>,
     dns: Option<Server>,
-    stale: bool,
+    backlog: Backlog,
     /// No update runs before this time.
     paused_until_us: u64,
     /// As last given to the data thread.
     table: Table,
     /// As last given to the data thread.
     pub(super) rules: Rules,
-    /// `None` after a spec has changed.
+    /// `None` after a namespace's default has changed.
     policy: Option<Policy>,
+    /// The apps that publish ports or host names, with their service addresses.
+    publishing: BTreeMap<AppKey, Ipv4Addr>,
+    /// The apps that have a fenced pod on a live node.
+    fenced: BTreeSet<AppKey>,
     firewall: Firewall,
     conflicts: Conflicts,
     ingress: Ingress,
@@ -58,7 +78,11 @@ pub(crate) struct Services {
 impl Services {
     /// Gives the data thread its first table, so that it does not refuse the first packets.
     pub(super) fn begin(&mut self, cluster: &Cluster, network: &Network, out: &mut Outbox) {
-        self.update_table(&Directory::default(), cluster, network, out);
+        let table = self.table_without_services(cluster, network);
+        match network.overlay().set_services(table.clone()) {
+            Ok(()) => self.table = table,
+            Err(error) => out.condition(format!("services: {error}")),
+        }
     }
 
     pub(crate) fn directory(&self) -> Arc<Directory> {
@@ -69,15 +93,21 @@ impl Services {
         self.dns.as_ref().map(Server::stats).unwrap_or_default()
     }
 
-    /// Schedules an update.
-    pub(super) fn changed(&mut self) {
-        self.stale = true;
+    /// Schedules an update of ports, ingress and DNS clients. Changed apps schedule their own.
+    pub(super) fn schedule_update(&mut self) {
+        self.backlog.is_due = true;
     }
 
-    /// An app's spec or a namespace's default policy has changed.
-    pub(super) fn specs_changed(&mut self) {
-        self.policy = None;
-        self.changed();
+    /// Schedules an update of all apps.
+    pub(super) fn changed(&mut self) {
+        self.backlog.all_apps = true;
+        self.schedule_update();
+    }
+
+    /// Schedules an update of these apps.
+    pub(super) fn apps_changed(&mut self, apps: impl IntoIterator<Item = AppKey>) {
+        self.backlog.apps.extend(apps);
+        self.backlog.is_due |= !self.backlog.apps.is_empty();
     }
 
     /// Members, keys, labels, ingress settings or certificates have changed.
@@ -88,14 +118,19 @@ impl Services {
 
     pub(super) fn record_changed(&mut self, key: Option<&Key<'_>>) {
         match key {
-            Some(Key::App(..) | Key::Config(_, Allow::DEFAULTS)) => self.specs_changed(),
+            Some(Key::App(namespace, app)) => {
+                self.apps_changed([((*namespace).to_owned(), (*app).to_owned())]);
+            }
+            Some(Key::Config(_, Allow::DEFAULTS)) => {
+                self.policy = None;
+                self.changed();
+            }
+            Some(Key::Prefix(_)) => self.changed(),
             Some(Key::Ingress | Key::Certificate(..) | Key::NodeKey(_) | Key::Labels(_)) => {
                 self.ingress_changed()
             }
             // A secret or config may hold a certificate.
-            Some(Key::Sealed(..) | Key::Config(..) | Key::Claim(..) | Key::Prefix(_)) => {
-                self.changed()
-            }
+            Some(Key::Sealed(..) | Key::Config(..)) => self.schedule_update(),
             _ => {}
         }
     }
@@ -105,7 +140,7 @@ impl Services {
     }
 
     fn next_update(&self) -> Option<u64> {
-        if self.stale {
+        if self.backlog.is_due {
             return Some(self.paused_until_us);
         }
         let Table { services, complete, recovering, .. } = &self.table;
@@ -136,7 +171,7 @@ impl Services {
         }
     }
 
-    /// Rebuilds everything and hands over what has changed, if an update is due.
+    /// Hands over what has changed, if an update is due.
     pub(super) fn update(
         &mut self,
         cluster: &Cluster,
@@ -144,49 +179,159 @@ impl Services {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
+        self.backlog.is_due |= self.backlog.cursor != cluster.sched.changes();
         if self.next_update().is_none_or(|at| at > cluster.clock.now_us()) {
             return;
         }
         let began = Instant::now();
-        let apps = cluster.apps.iter().map(|(key, app)| (key, &app.submission));
-        let addresses = wiring::addresses::assign(apps);
+        self.update_apps(cluster, network, pods, out);
+        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let pause_us = took_us.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_US, PAUSE_MAX_US);
+        self.update_ports(cluster, pods, out);
+        self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
+        self.backlog.is_due = false;
+    }
+
+    fn update_apps(
+        &mut self,
+        cluster: &Cluster,
+        network: &Network,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        let (mut apps, all_apps) = self.take_backlog(cluster);
         let policy = self.policy.get_or_insert_with(|| policy::compile(cluster));
-        let directory = directory::build(&addresses, policy, cluster, network, pods);
-        let rules = policy.rules(&directory, cluster, network);
+        let old = self.shelf.get();
+        directory::add_dependents(&mut apps, &old, policy, cluster);
+        let entries = directory::changed_entries(&apps, &old, policy, cluster, network);
+        let old_addresses = match all_apps {
+            true => self.table.services.keys().copied().collect(),
+            false => apps.iter().filter_map(|key| old.apps.get(key)?.address).collect(),
+        };
+        // While a snapshot is held, the update would copy the directory.
+        drop(old);
+        let clients =
+            pods.iter().map(|(_, pod)| (pod.checkpoint.addr.ip4, pod.record().namespace.clone()));
+        let clients = clients.collect();
+        self.shelf.update(|directory| {
+            directory.range = Some(network.ipam().range().prefix());
+            directory.client_namespaces = clients;
+            for (key, entry) in entries {
+                match entry {
+                    Some(entry) => directory.apps.insert(key, entry),
+                    None => directory.apps.remove(&key),
+                };
+            }
+        });
+        let rules = policy.rules(&self.shelf.get(), cluster, network);
         if rules != self.rules {
             match network.overlay().set_rules(rules.clone()) {
                 Ok(()) => self.rules = rules,
                 Err(error) => out.condition(format!("rules of who speaks with whom: {error}")),
             }
         }
-        self.update_table(&directory, cluster, network, out);
-        if directory != *self.shelf.get() {
-            self.shelf.put(Arc::new(directory));
-        }
-        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let pause_us = took_us.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_US, PAUSE_MAX_US);
-        self.update_ports(&addresses, cluster, pods, out);
-        self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
-        self.stale = false;
+        apps.iter().for_each(|key| self.index(key, cluster));
+        self.update_table(&apps, old_addresses, cluster, network, out);
     }
 
+    /// Returns the apps to update, and whether those are all. Drops the policy if it is outdated.
+    fn take_backlog(&mut self, cluster: &Cluster) -> (BTreeSet<AppKey>, bool) {
+        let next = Backlog { cursor: cluster.sched.changes(), ..Backlog::default() };
+        let Backlog { all_apps, mut apps, cursor, .. } = std::mem::replace(&mut self.backlog, next);
+        match cluster.sched.changed(cursor) {
+            Some(changed) => apps.extend(changed),
+            None => self.policy = None,
+        }
+        self.policy.take_if(|policy| apps.iter().any(|app| policy.is_outdated_by(app, cluster)));
+        let all_apps = all_apps || self.policy.is_none();
+        if all_apps {
+            let directory = self.shelf.get();
+            let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.fenced);
+            apps.extend(known.cloned());
+        }
+        (apps, all_apps)
+    }
+
+    /// Updates `publishing` and `fenced` for one app.
+    fn index(&mut self, key: &AppKey, cluster: &Cluster) {
+        let spec = cluster.sched.spec_of(&key.0, &key.1).filter(|spec| !spec.publish.is_empty());
+        match spec.and_then(|_| cluster.apps.address_of(key)) {
+            Some(address) => self.publishing.insert(key.clone(), address),
+            None => self.publishing.remove(key),
+        };
+        let mut claims = cluster.sched.claims_of(&key.0, &key.1, None);
+        match claims.any(|(_, pod)| pod.fenced && cluster.is_live(&pod.node)) {
+            true => self.fenced.insert(key.clone()),
+            false => self.fenced.remove(key),
+        };
+    }
+
+    fn table_without_services(&self, cluster: &Cluster, network: &Network) -> Table {
+        let complete = cluster.clock.now_us() >= WARM_UP_US;
+        let has_restarted = !complete && cluster.gossip().me().generation > 1;
+        Table {
+            services: BTreeMap::new(),
+            published: table::published_ports(&self.publishing, cluster, network),
+            complete,
+            recovering: has_restarted || !self.fenced.is_empty(),
+        }
+    }
+
+    /// Sends the data thread the services of `apps`, which had `old_addresses` until now.
     fn update_table(
         &mut self,
-        directory: &Directory,
+        apps: &BTreeSet<AppKey>,
+        mut old_addresses: BTreeSet<Ipv4Addr>,
         cluster: &Cluster,
         network: &Network,
         out: &mut Outbox,
     ) {
-        let table = directory::service_table(directory, cluster, network);
-        if table != self.table {
-            match network.overlay().set_services(table.clone()) {
-                Ok(()) => self.table = table,
-                Err(error) => out.condition(format!("services: {error}")),
+        let mut changed = self.table_without_services(cluster, network);
+        for (address, service) in table::services(apps, &self.shelf.get(), cluster) {
+            old_addresses.remove(&address);
+            if self.table.services.get(&address) != Some(&service) {
+                changed.services.insert(address, service);
+            }
+        }
+        let Table { published, complete, recovering, .. } = &self.table;
+        let is_same = (published, complete, recovering)
+            == (&changed.published, &changed.complete, &changed.recovering);
+        if is_same && changed.services.is_empty() && old_addresses.is_empty() {
+            return;
+        }
+        let update = TableUpdate { changed, removed: old_addresses.into_iter().collect() };
+        match network.overlay().update_services(update.clone()) {
+            Ok(()) => self.table.apply(update),
+            Err(error) => {
+                self.backlog.all_apps = true;
+                out.condition(format!("services: {error}"));
             }
         }
     }
 
+    /// Every test of a node also checks that an update of some apps equals one of all.
+    #[cfg(test)]
+    pub(super) fn assert_current(
+        &mut self,
+        cluster: &Cluster,
+        network: &Network,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        if self.backlog.is_due || self.backlog.all_apps || self.policy.is_none() {
+            return;
+        }
+        let state = |this: &Self| {
+            let tables = (this.table.services.clone(), this.table.published.clone());
+            (this.shelf.get().apps.clone(), tables, this.rules.clone(), this.publishing.clone())
+        };
+        let before = state(self);
+        self.policy = None;
+        self.update_apps(cluster, network, pods, out);
+        assert_eq!(before, state(self));
+    }
+
     pub(super) fn poll_ingress(&mut self, cluster: &Cluster, out: &mut Outbox) {
-        self.stale |= self.ingress.poll(cluster, out);
+        self.backlog.is_due |= self.ingress.poll(cluster, out);
     }
 }

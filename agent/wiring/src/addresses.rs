@@ -3,25 +3,55 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use records::Submission;
 
 /// The namespace and name of an app.
 pub type AppKey = (String, String);
 
-/// The service address of each app that has one.
+/// The apps that ask for each service address.
 ///
 /// Two apps can be given one address on the two sides of a partition. The older app keeps it, and
 /// of two equally old ones the first by name. The other resolves to its replicas' addresses.
-pub fn assign<'a>(
-    apps: impl IntoIterator<Item = (&'a AppKey, &'a Submission)>,
-) -> BTreeMap<AppKey, Ipv4Addr> {
-    let mut owners: BTreeMap<Ipv4Addr, (u64, &AppKey)> = BTreeMap::new();
-    for (app, submission) in apps {
-        let Ok(ip) = submission.address.parse() else { continue };
-        let claim = (submission.since_ms, app);
-        let owner = owners.entry(ip).or_insert(claim);
-        *owner = claim.min(*owner);
+#[derive(Debug, Default)]
+pub struct ServiceAddresses {
+    /// Sorted by age, so that the owner is first.
+    claimants: BTreeMap<Ipv4Addr, Vec<(u64, AppKey)>>,
+}
+
+impl ServiceAddresses {
+    /// Adds a submission. The app's previous one must have been removed.
+    pub fn insert(&mut self, app: &AppKey, submission: &Submission) {
+        let Ok(ip) = submission.address.parse() else { return };
+        let claimants = self.claimants.entry(ip).or_default();
+        claimants.reserve_exact(1);
+        claimants.push((submission.since_ms, app.clone()));
+        claimants.sort_unstable();
     }
-    owners.into_iter().map(|(ip, (_, app))| (app.clone(), ip)).collect()
+
+    pub fn remove(&mut self, app: &AppKey, submission: &Submission) {
+        let Ok(ip) = submission.address.parse() else { return };
+        let Some(claimants) = self.claimants.get_mut(&ip) else { return };
+        claimants.retain(|(_, claimant)| claimant != app);
+        if claimants.is_empty() {
+            self.claimants.remove(&ip);
+        }
+    }
+
+    /// The submission's address, if its app owns it.
+    #[must_use]
+    pub fn owned(&self, app: &AppKey, submission: &Submission) -> Option<Ipv4Addr> {
+        submission.address.parse().ok().filter(|ip| self.claimants(*ip).next() == Some(app))
+    }
+
+    /// The apps that ask for an address, its owner first.
+    pub fn claimants(&self, ip: Ipv4Addr) -> impl Iterator<Item = &AppKey> {
+        self.claimants.get(&ip).into_iter().flatten().map(|(_, app)| app)
+    }
+
+    /// The addresses of a range that have an owner.
+    pub fn taken(&self, range: RangeInclusive<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> {
+        self.claimants.range(range).map(|(ip, _)| *ip)
+    }
 }

@@ -1,5 +1,5 @@
-//! A snapshot of apps and replicas, and name resolution against it. No IO. The agent rebuilds it
-//! from the scheduler's view on every change, so there is nothing to keep in sync.
+//! A snapshot of apps and replicas, and name resolution against it. No IO. The agent derives
+//! each entry from the scheduler's view.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};

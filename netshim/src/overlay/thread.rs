@@ -305,6 +305,9 @@ impl DataThread {
                 Ok(Command::Services(table)) => {
                     self.engine.set_services(*table, &mut self.fds);
                 }
+                Ok(Command::ServicesUpdate(update)) => {
+                    self.engine.update_services(*update, &mut self.fds);
+                }
                 Ok(Command::Rules(rules)) => self.engine.policy.set(*rules),
                 Ok(Command::Flows(file)) => self.take_flows(file),
                 Ok(Command::Stop) | Err(crossbeam_channel::TryRecvError::Disconnected) => {

@@ -23,7 +23,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use records::Submission;
 use sched::Spec;
 use sched::spec::Publish;
-use wiring::addresses::{AppKey, assign};
+use wiring::addresses::{AppKey, ServiceAddresses};
 use wiring::ports::{Firewall, allocate};
 
 const SEEDS: std::ops::Range<u64> = 0..200;
@@ -107,7 +107,12 @@ impl Node {
             map
         };
         let (for_addresses, for_ports) = (view(Bug::AddressByArrival), view(Bug::PortByArrival));
-        self.addresses = assign(live(&for_addresses).map(|(key, submission, _)| (key, submission)));
+        let mut index = ServiceAddresses::default();
+        live(&for_addresses).for_each(|(key, submission, _)| index.insert(key, submission));
+        let owned = |(key, submission, _): (&AppKey, _, _)| {
+            Some((key.clone(), index.owned(key, submission)?))
+        };
+        self.addresses = live(&for_addresses).filter_map(owned).collect();
         if self.firewall.is_busy() {
             return;
         }

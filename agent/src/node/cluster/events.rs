@@ -86,7 +86,7 @@ pub(in crate::node) fn report_sched(event: &sched::Event, cluster: &Cluster, out
         Event::Held { reason } => ("sched".into(), format!("starts are held: {reason}")),
         Event::Phase { app, phase } => (format!("app/{app}"), phase.clone()),
         Event::Failed { claim, pod, reason } => {
-            let record = cluster.sched.claims().find(|(id, _)| id == claim).map(|(_, r)| r);
+            let record = cluster.sched.claim(claim);
             let about = record.map_or_else(|| format!("pod/{pod}").into(), About::pod);
             return out.event(about, reason.clone());
         }

@@ -74,23 +74,18 @@ fn peer_lists(
     cluster: &Cluster,
     network: &Network,
 ) -> BTreeMap<App, Vec<u8>> {
-    // Keys are borrowed: the flock may have thousands of claims, and few of them match.
-    let mut by_app: BTreeMap<(&str, &str), Vec<Peer>> =
-        apps.iter().map(|app| ((app.0.as_str(), app.1.as_str()), Vec::new())).collect();
-    for AddressOwner { record, .. } in network.address_owners(cluster).into_values() {
-        if let Some(peers) = by_app.get_mut(&(record.namespace.as_str(), record.app.as_str())) {
-            peers.push(Peer {
-                pod: record.pod_name(),
-                node: record.node.clone(),
-                ip: record.ip.clone(),
-                ready: cluster.sched.is_ready(record),
-            });
-        }
-    }
-    // Strings and booleans only: serialising them cannot fail.
-    let text = |peers: &[Peer]| serde_json::to_vec(peers).unwrap_or_default();
-    let own = |(namespace, app): (&str, &str)| (namespace.to_owned(), app.to_owned());
-    by_app.into_iter().map(|(app, peers)| (own(app), text(&peers))).collect()
+    let peer = |AddressOwner { record, is_unreachable, .. }| Peer {
+        pod: record.pod_name(),
+        node: record.node.clone(),
+        ip: record.ip.clone(),
+        ready: !is_unreachable && cluster.sched.is_ready(record),
+    };
+    let text = |app: &App| {
+        let owners = network.address_owners(app, cluster).into_values();
+        // Strings and booleans only: serialising them cannot fail.
+        serde_json::to_vec(&owners.map(peer).collect::<Vec<_>>()).unwrap_or_default()
+    };
+    apps.iter().map(|app| ((*app).clone(), text(app))).collect()
 }
 
 fn app_of(record: &sched::ClaimRecord) -> App {

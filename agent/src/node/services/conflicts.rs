@@ -31,16 +31,14 @@ pub(crate) fn check(
             "an app that publishes ports needs an address: submit it by a newer `quelea`".into(),
         ));
     }
-    let others =
-        cluster.apps.iter().filter(|((n, a), _)| (n.as_str(), a.as_str()) != (namespace, app));
-    for ((namespace, app), other) in others {
-        if !submission.address.is_empty() && other.submission.address == submission.address {
-            let address = &submission.address;
-            return Err((
-                409,
-                format!("the address {address} was just given to {namespace}/{app}: submit again"),
-            ));
-        }
+    let address = submission.address.parse().ok();
+    let mut claimants = address.into_iter().flat_map(|ip| cluster.apps.addresses().claimants(ip));
+    if let Some((namespace, app)) = claimants.find(|(n, a)| (&**n, &**a) != (namespace, app)) {
+        let address = &submission.address;
+        return Err((
+            409,
+            format!("the address {address} was just given to {namespace}/{app}: submit again"),
+        ));
     }
     if let Some(publish) = spec.publish.iter().find(|publish| publish.web.is_some()) {
         check_host_support(publish, cluster)?;

@@ -11,20 +11,43 @@ use netshim::addr::Prefix4;
 use netshim::names::Directory;
 use netshim::policy::{AllowList, Rules, Sides};
 use records::Key;
-use sched::spec::{Allow, PeerSelector};
+use sched::spec::{Allow, PeerSelector, Serve};
 
 use self::index::Index;
 use crate::node::cluster::AppKey;
 use crate::node::{Cluster, Network};
 
-/// All selectors, resolved against the apps' labels. Valid until a spec or a default changes.
+/// All selectors, resolved against the apps' labels. It is empty while no app has a selector.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
-    numbers: BTreeMap<AppKey, u32>,
+    /// Each app's number, and what the policy was compiled from.
+    apps: BTreeMap<AppKey, (u32, Source)>,
     /// Rules by app number; empty if no app has any.
     sides: Arc<Vec<Sides>>,
     /// For each service that fronts other apps, those apps.
     pub(super) selected: BTreeMap<AppKey, Vec<AppKey>>,
+}
+
+/// The parts of an app's spec that the policy depends on, besides its namespace's default.
+#[derive(Debug, Default, PartialEq)]
+struct Source {
+    allow: Allow,
+    serve: Serve,
+    labels: Vec<(String, String)>,
+    has_hosts: bool,
+}
+
+impl Source {
+    fn of(key: &AppKey, cluster: &Cluster) -> Option<Self> {
+        cluster.apps.get(key)?;
+        let source = |spec: &sched::Spec| Self {
+            allow: spec.allow.clone(),
+            serve: spec.serve.clone(),
+            labels: spec.labels.clone().into_iter().collect(),
+            has_hosts: spec.publish.iter().any(|publish| publish.web.is_some()),
+        };
+        Some(cluster.sched.spec_of(&key.0, &key.1).map(source).unwrap_or_default())
+    }
 }
 
 pub(super) struct EffectiveRules {
@@ -34,6 +57,16 @@ pub(super) struct EffectiveRules {
 }
 
 impl Policy {
+    /// Whether the policy has to be compiled again because of this app.
+    pub(super) fn is_outdated_by(&self, app: &AppKey, cluster: &Cluster) -> bool {
+        let source = Source::of(app, cluster);
+        if self.apps.is_empty() {
+            let has_rules = || effective(app, cluster).allow != Allow::default();
+            return source.is_some_and(|source| source.serve.is_for_others() || has_rules());
+        }
+        self.apps.get(app).map(|(_, source)| source) != source.as_ref()
+    }
+
     /// The rules by pod address.
     pub(super) fn rules(
         &self,
@@ -50,7 +83,7 @@ impl Policy {
         let mut pods: HashMap<Ipv4Addr, u32> =
             cluster.nodes.keys().filter_map(gateway).map(|ip| (ip, ingress)).collect();
         for (app, entry) in directory.apps.iter().filter(|(_, entry)| !entry.borrowed) {
-            if let Some(number) = self.numbers.get(app) {
+            if let Some((number, _)) = self.apps.get(app) {
                 pods.extend(entry.pods.iter().map(|pod| (pod.ip, *number)));
             }
         }
@@ -69,17 +102,21 @@ fn labels_of((namespace, app): &AppKey, cluster: &Cluster) -> BTreeMap<String, S
 
 pub(super) fn compile(cluster: &Cluster) -> Policy {
     let apps: Vec<AppKey> = cluster.apps.keys().cloned().collect();
-    let numbers = apps.iter().cloned().zip(0..).collect();
     let rules: Vec<Allow> = apps.iter().map(|app| effective(app, cluster).allow).collect();
     let serve = |app: &AppKey| cluster.sched.spec_of(&app.0, &app.1).map(|spec| &spec.serve);
-    let for_others = |app: &&AppKey| serve(app).is_some_and(sched::spec::Serve::is_for_others);
+    let for_others = |app: &&AppKey| serve(app).is_some_and(Serve::is_for_others);
     let (open, alone) = (
         rules.iter().all(|allow| *allow == Allow::default()),
         !apps.iter().any(|app| for_others(&app)),
     );
     if open && alone {
-        return Policy { numbers, ..Policy::default() };
+        return Policy::default();
     }
+    let numbered = apps
+        .iter()
+        .zip(0..)
+        .filter_map(|(app, number)| Some((app.clone(), (number, Source::of(app, cluster)?))));
+    let numbered: BTreeMap<_, _> = numbered.collect();
     let labels: Vec<_> = apps.iter().map(|app| labels_of(app, cluster)).collect();
     let index = Index::new(&labels);
     let selected = apps.iter().filter(for_others).map(|app| {
@@ -91,7 +128,7 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
     });
     let selected = selected.collect();
     if open {
-        return Policy { numbers, selected, ..Policy::default() };
+        return Policy { apps: numbered, selected, ..Policy::default() };
     }
     // Apps of a namespace often have the same rules, so lists are shared.
     let mut lists: HashMap<(String, String), Arc<AllowList>> = HashMap::new();
@@ -108,16 +145,14 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
         Some(list.or_insert_with(make).clone())
     };
     let ingress = u32::try_from(apps.len()).ok();
-    let has_web = |(namespace, app): &AppKey| {
-        let spec = cluster.sched.spec_of(namespace, app);
-        spec.is_some_and(|spec| spec.publish.iter().any(|publish| publish.web.is_some()))
-    };
+    let has_web = |app: &AppKey| numbered.get(app).is_some_and(|(_, source)| source.has_hosts);
     let sides = apps.iter().zip(&rules);
     let sides = sides.map(|(app, allow)| Sides {
         from: side(&app.0, &allow.from, ingress.filter(|_| has_web(app))),
         to: side(&app.0, &allow.to, None),
     });
-    Policy { numbers, sides: Arc::new(sides.collect()), selected }
+    let sides = Arc::new(sides.collect());
+    Policy { apps: numbered, sides, selected }
 }
 
 /// An app's own rules, with its namespace's default for a direction that has none. An unreadable

@@ -1,7 +1,7 @@
 //! Published ports: applies the allocation of [`wiring::ports`] to firewall and ingress, and
 //! reports the ports that apps did not get.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use client::types::PublishedPort;
@@ -26,22 +26,17 @@ const SEPARATOR: &str = " is not reached by this node: ";
 
 impl Services {
     /// Opens the ports that apps own on this node, and closes the others.
-    pub(super) fn update_ports(
-        &mut self,
-        addresses: &BTreeMap<AppKey, Ipv4Addr>,
-        cluster: &Cluster,
-        pods: &LocalPods,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn update_ports(&mut self, cluster: &Cluster, pods: &LocalPods, out: &mut Outbox) {
         // The end of the running update triggers another.
         if self.firewall.is_busy() {
             return;
         }
         let Some(labels) = cluster.published_labels() else { return };
-        let apps = cluster.apps.iter().filter_map(|(key, app)| {
+        let apps = self.publishing.keys().filter_map(|key| {
+            let (key, app) = cluster.apps.get_key_value(key)?;
             Some((key, &app.submission, cluster.sched.spec_of(&key.0, &key.1)?))
         });
-        let Allocation { ports, hosts, mut conflicts } = allocate(apps, addresses, labels);
+        let Allocation { ports, hosts, mut conflicts } = allocate(apps, &self.publishing, labels);
         for (app, reasons) in
             self.firewall.host_conflicts().into_iter().chain(self.ingress.failures())
         {
@@ -78,7 +73,7 @@ impl Services {
             None => out.clear_alert(Alert::Firewall),
         }
         out.republish();
-        self.changed();
+        self.schedule_update();
     }
 
     /// The ports that are open on this node.

@@ -48,8 +48,8 @@ impl Services {
         let ((namespace, app), pod) = found.ok_or_else(|| {
             format!("no replica of that name runs: {text:?}. It reads [NAMESPACE/]APP[.SLOT], or an IPv4 address")
         })?;
-        let node =
-            network.address_owners(cluster).get(&pod.ip).map(|holder| holder.record.node.clone());
+        let owners = network.address_owners(&(namespace.clone(), app.clone()), cluster);
+        let node = owners.get(&pod.ip).map(|owner| owner.record.node.clone());
         let name = format!("{namespace}/{app}.{}", pod.slot);
         Ok((name, pod.ip, Some((node.unwrap_or_default(), (namespace.clone(), app.clone())))))
     }

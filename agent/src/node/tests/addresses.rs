@@ -83,11 +83,33 @@ fn a_node_cannot_claim_an_address_of_another() {
     assert_eq!(ip(&rig, "job"), db);
     rig.settle();
     assert_eq!(owner(&rig, db).as_deref(), Some("db"));
-    assert!(
-        rig.node
-            .network
-            .address_owners(rig.cluster())
-            .values()
-            .all(|holder| holder.record.app == "db")
-    );
+    let directory = rig.part::<Services>().directory();
+    assert!(directory.apps.iter().all(|((_, app), entry)| app == "db" || entry.pods.is_empty()));
+}
+
+/// The end of the earlier pod may arrive after its successor's start.
+#[test]
+fn of_two_claims_for_an_address_the_later_owns_it() {
+    let mut rig = with_rules();
+    rig.peer("n2", &[]);
+    let on_n2 = "[place]\nrequire = [\"node == n2\"]";
+    rig.up(&spec("old", on_n2), 2);
+    let shared = ip(&rig, "old");
+    rig.until("it is known", |rig| owner(rig, shared).as_deref() == Some("old"));
+    rig.peers.get_mut("n2").unwrap().last_ip = Ipv4Addr::from(u32::from(shared) - 1);
+    rig.up(&spec("young", on_n2), 3);
+    rig.until("the later has it", |rig| owner(rig, shared).as_deref() == Some("young"));
+    rig.put("s/default/young", None).unwrap();
+    rig.until("the earlier has it again", |rig| owner(rig, shared).as_deref() == Some("old"));
+}
+
+#[test]
+fn service_addresses_are_listed_whole_or_near_one() {
+    let mut rig = with_rules();
+    let address: Ipv4Addr = rig.submission(&spec("db", "")).address.parse().unwrap();
+    let mut list = |query: &str| rig.json::<Vec<Ipv4Addr>>(&(client::routes::addresses() + query));
+    let near = |bits: u32| format!("?near={}", Ipv4Addr::from(u32::from(address) ^ bits));
+    assert_eq!(list(""), [address]);
+    assert_eq!(list(&near(0xff)), [address]);
+    assert!(list(&near(0x100)).is_empty());
 }

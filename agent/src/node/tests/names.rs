@@ -45,6 +45,26 @@ fn replicas_of_other_nodes_come_and_go_with_them_and_near_ones_are_known() {
     rig.until("its node is gone", |rig| entry(rig, "web").pods.len() == 2);
 }
 
+/// A replica that left the service table would have its connections reset.
+#[test]
+fn replicas_keep_their_connections_while_their_agent_restarts() {
+    let mut rig = Rig::new();
+    rig.peer("n2", &[]);
+    rig.up(&spec("web", "replicas = 2\n[place]\nunique = \"host\""), 2);
+    let states = |rig: &Rig| {
+        let mut states: Vec<(bool, bool)> =
+            entry(rig, "web").pods.iter().map(|pod| (pod.ready, pod.running)).collect();
+        states.sort_unstable();
+        states
+    };
+    rig.until("both are ready", |rig| states(rig) == [(true, true); 2]);
+    rig.peers.get_mut("n2").unwrap().record.stays = true;
+    rig.publish_peer("n2");
+    rig.until("its pods stay", |rig| rig.cluster().nodes["n2"].stays);
+    rig.peers.get_mut("n2").unwrap().says(gossip::Input::Leave);
+    rig.until("it takes no new connections", |rig| states(rig) == [(false, true), (true, true)]);
+}
+
 /// A service can front other apps and external servers.
 #[test]
 fn a_service_fronts_the_replicas_that_it_selects() {

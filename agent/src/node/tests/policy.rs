@@ -86,3 +86,25 @@ fn replicas_of_one_app_reach_each_other_whatever_it_allows() {
     assert!(between.passes);
     assert!(between.steps.iter().all(|s| s.rule == "replicas of one app reach each other"));
 }
+
+#[test]
+fn the_rules_of_a_failed_update_are_rolled_back_with_it() {
+    let mut rig = Rig::new();
+    let first = spec("db", "update = { watch = \"0s\" }\n[allow]\nfrom = [\"app == web\"]");
+    rig.up(&first, 1);
+    rig.up(&spec("web", ""), 2);
+    let passes = |rig: &Rig| {
+        let services = &rig.node.services;
+        let trace = services.trace("web", "db", &Default::default(), rig.part(), rig.part());
+        trace.ok().map(|trace| trace.passes)
+    };
+    rig.until("the first rules apply", |rig| passes(rig) == Some(true));
+    rig.machine.by_hand = true;
+    let second = spec("db", "update = { ready_within = \"1s\" }\n[allow]\nfrom = []");
+    let second =
+        records::Submission { generation: 2, ..rig.submission(&second.replace("db:1", "db:2")) };
+    let update = second.or_else(Some(rig.submission(&first)));
+    rig.put("s/default/db", Some(update.encode())).unwrap();
+    rig.until("the update's rules apply", |rig| passes(rig) == Some(false));
+    rig.until("the first rules apply again", |rig| passes(rig) == Some(true));
+}

@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Engine, Ports};
 use crate::counters::DropReason;
 use crate::forwarding::{End, icmp, reset};
-use crate::service::{self, Outward, Place, Table};
+use crate::service::{self, Outward, Place, Reset, Table, TableUpdate};
 use crate::session::PeerId;
 use crate::wire::{self, Inner, PROTOCOL_ICMP, PROTOCOL_TCP, Side, VnetHdr};
 
@@ -34,7 +34,22 @@ impl Route {
 impl<R: Rng> Engine<R> {
     /// Replaces the services, and resets the clients of removed replicas.
     pub(in super::super) fn set_services(&mut self, table: Table, ports: &mut impl Ports) {
-        for told in self.services.set(table) {
+        let resets = self.services.set(table);
+        self.reset_clients(resets, ports);
+    }
+
+    /// The same for a change of the services.
+    pub(in super::super) fn update_services(
+        &mut self,
+        update: TableUpdate,
+        ports: &mut impl Ports,
+    ) {
+        let resets = self.services.update(update);
+        self.reset_clients(resets, ports);
+    }
+
+    fn reset_clients(&mut self, resets: Vec<Reset>, ports: &mut impl Ports) {
+        for told in resets {
             let bytes = reset::segment((told.from, told.to), told.sequence, None);
             self.local(told.client, VnetHdr::default(), &bytes, ports);
         }

@@ -3,6 +3,7 @@
 mod level;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -222,7 +223,25 @@ pub(crate) async fn submit(context: &Context, submission: Submission) -> Result<
 /// Picks a service address that no other app has, as far as the connected node knows.
 async fn address(context: &Context, namespace: &str, app: &str) -> Result<String> {
     let range = context.bundle()?.info.pods()?;
-    let taken: Vec<String> = match context.endpoint.get(&routes::addresses()).await {
+    let pick = |taken| identity::range::service_address(range, (namespace, app), &taken);
+    let mut address = pick(BTreeSet::new());
+    if let Some(first) = address {
+        address = pick(taken_addresses(context, &format!("?near={first}")).await?);
+        // The answer covers only the first choice's /24.
+        if address.is_some_and(|ip| ip.octets()[..3] != first.octets()[..3]) {
+            address = pick(taken_addresses(context, "").await?);
+        }
+    }
+    let none = || {
+        format!(
+            "all service addresses in {range} are in use: delete apps that are no longer needed"
+        )
+    };
+    Ok(address.with_context(none)?.to_string())
+}
+
+async fn taken_addresses(context: &Context, query: &str) -> Result<BTreeSet<Ipv4Addr>> {
+    let taken: Vec<String> = match context.endpoint.get(&(routes::addresses() + query)).await {
         // An older node lacks this route, but lists all apps.
         Err(identity::Error::Refused { status: 404, .. }) => {
             let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
@@ -230,14 +249,7 @@ async fn address(context: &Context, namespace: &str, app: &str) -> Result<String
         }
         taken => taken?,
     };
-    let taken = taken.iter().filter_map(|address| address.parse().ok()).collect();
-    let address = identity::range::service_address(range, (namespace, app), &taken);
-    let none = || {
-        format!(
-            "all service addresses in {range} are in use: delete apps that are no longer needed"
-        )
-    };
-    Ok(address.with_context(none)?.to_string())
+    Ok(taken.iter().filter_map(|address| address.parse().ok()).collect())
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Services {
     pub(crate) fn ingress_routes(&self, grants: &Grants, cluster: &Cluster) -> Vec<IngressRoute> {
         let (settings, live) = (settings(cluster).0, cluster.live_nodes());
         let mut routes = Vec::new();
-        for ((namespace, app), stored) in &cluster.apps {
+        for ((namespace, app), stored) in cluster.apps.iter() {
             let shown = grants.reads(Some(namespace)) && !stored.submission.stopped;
             let spec = cluster.sched.spec_of(namespace, app).filter(|_| shown);
             for publish in spec.iter().flat_map(|spec| &spec.publish) {
