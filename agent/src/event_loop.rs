@@ -263,7 +263,7 @@ mod tests {
         let peers = std::thread::spawn(move || {
             while start.elapsed() < Duration::from_millis(400) {
                 waker.wake().unwrap();
-                jobs.send(JobResult::Told { failed: Vec::new() }).unwrap();
+                jobs.send(JobResult::PeerFilesWritten { failed: Vec::new() }).unwrap();
                 std::thread::sleep(Duration::from_millis(10));
             }
         });

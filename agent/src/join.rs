@@ -85,7 +85,7 @@ fn sha256(bytes: &[u8]) -> String {
 
 /// Plans the installation. `resuming`: the existing files came from this invite.
 fn preflight(resuming: bool) -> Result<Plan> {
-    let facts = Facts::parse(&sh(&service::look())?);
+    let facts = Facts::parse(&sh(&service::facts_script())?);
     let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
     if let Some(flock) = facts.flock.as_ref().filter(|_| !resuming) {
         bail!(

@@ -81,7 +81,7 @@ impl Mover {
                 let result = runtime.block_on(self.move_to(&owner, to));
                 let _ = runtime.block_on(self.core.command(EndMove { owner, result }));
             }
-            Action::Tell { to, epoch } => {
+            Action::RepeatHandover { to, epoch } => {
                 match runtime.block_on(self.notify_owner(&owner, &to, epoch)) {
                     Ok(true) => {}
                     Ok(false) => {
@@ -140,8 +140,8 @@ impl Mover {
         let receiver = self.endpoint(&to, api);
         let home = places.home();
         let dir = home.clone();
-        let look = tokio::task::spawn_blocking(move || volumes::look(&dir)).await;
-        let bytes = look.map_err(|error| error.to_string())?.bytes;
+        let usage = tokio::task::spawn_blocking(move || volumes::disk_usage(&dir)).await;
+        let bytes = usage.map_err(|error| error.to_string())?.bytes;
         let begin = format!("{}&bytes={bytes}", path(owner, routes::expect_files, epoch));
         let history = read_mark(&home)?.history;
         receiver.post::<()>(&begin, &history).await.map_err(|e| e.to_string())?;
@@ -219,7 +219,8 @@ impl Mover {
         let dir = snapshot.as_ref().map_or(home, |snapshot| snapshot.dir().to_owned());
         let bytes = match api {
             None => {
-                let features = self.core.read(|pods: &LocalPods| pods.features().clone()).await;
+                let features =
+                    self.core.read(|pods: &LocalPods| pods.host.features().clone()).await;
                 let granted = grants::directories(&features.map_err(stopping)?);
                 let (root, who, keep) = (to.to_owned(), owner.clone(), copy.keep);
                 let copied = tokio::task::spawn_blocking(move || {

@@ -205,7 +205,7 @@ fn start(
     let (job_sender, jobs) = bounded(JOBS_MAX);
     let (done_sender, done) = bounded(ANSWERS_MAX);
     let (order_sender, orders) = bounded(ORDERS_MAX);
-    let (layer_sender, layers) = bounded::<Vec<disk::Layer>>(disk::LOOKS_MAX);
+    let (layer_sender, layers) = bounded::<Vec<disk::Layer>>(disk::SCANS_MAX);
     let (fetched_sender, fetched) = bounded(ANSWERS_MAX);
     let (call_sender, calls) = bounded(CALLS_MAX);
     let (move_sender, moves) = bounded(MOVES_MAX);
@@ -235,9 +235,9 @@ fn start(
         let tls = tls::client(&config.credentials, "node")?;
         let fetcher = Fetcher::new(store.clone(), tls, puller.clone(), config.api_addr());
         // A big layer takes seconds to walk; pods do not wait for that.
-        let mut looks = disk::UsageMonitor::default();
+        let mut monitor = disk::UsageMonitor::default();
         spawn("layers", waker.clone(), layers, done_sender.clone(), move |layers| {
-            Some(JobResult::Measured(looks.look(&layers)))
+            Some(JobResult::Measured(monitor.scan(&layers)))
         })?;
         let mover = Mover {
             core: core.patient(),

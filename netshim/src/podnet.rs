@@ -20,7 +20,7 @@ use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::forwarding::RESOLVER;
 use crate::sys;
 
-pub use host_network::{HostNetwork, Look};
+pub use host_network::{CheckResult, HostNetwork};
 
 /// The name of the interface inside every pod.
 pub const POD_INTERFACE: &str = "eth0";

@@ -18,7 +18,7 @@ use netshim::addr::{OVERLAY4, Prefix6};
 use netshim::keys::Psk;
 use netshim::nft::{self, PortMapping};
 use netshim::overlay::{Config, Gso};
-use netshim::podnet::{self, HostConfig, HostNetwork, Look, PodConfig};
+use netshim::podnet::{self, CheckResult, HostConfig, HostNetwork, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
 use support::{MTU, Net, Node, inside, skip};
 
@@ -74,7 +74,7 @@ struct WatchedNode {
     net: Net,
     host: Arc<HostNetwork>,
     overlay: Arc<Overlay>,
-    reports: Receiver<Look>,
+    reports: Receiver<CheckResult>,
     pod: OwnedFd,
     pod_ip: Ipv4Addr,
 }
@@ -108,7 +108,7 @@ impl WatchedNode {
                 (Arc::new(HostNetwork::default()), Arc::new(Overlay::spawn(config).unwrap()));
             assert_eq!(host.set_up(made, &overlay, false).unwrap(), None);
             let watched = host.clone();
-            std::thread::spawn(move || watched.watch(|look| tell.send(look).is_ok()));
+            std::thread::spawn(move || watched.watch(|result| tell.send(result).is_ok()));
             let pod = podnet::create(&PodConfig {
                 ip4: addr.ip4,
                 ip6: addr.ip6,
@@ -133,14 +133,16 @@ impl WatchedNode {
     fn assert_repaired(&self, reports: &str, change: impl FnOnce() + Send + 'static) {
         let began = Instant::now();
         self.node().space.run(change);
-        let mut looks = Vec::new();
-        while !looks.iter().any(|look: &Look| look.mended.iter().any(|what| what.contains(reports)))
+        let mut results = Vec::new();
+        while !results
+            .iter()
+            .any(|result: &CheckResult| result.repaired.iter().any(|what| what.contains(reports)))
         {
             let left = Duration::from_secs(5).saturating_sub(began.elapsed());
-            let look = self.reports.recv_timeout(left);
-            looks.push(look.unwrap_or_else(|_| panic!("{reports}: {looks:?}")));
+            let result = self.reports.recv_timeout(left);
+            results.push(result.unwrap_or_else(|_| panic!("{reports}: {results:?}")));
         }
-        println!("{reports}: {:?}, {looks:?}", began.elapsed());
+        println!("{reports}: {:?}, {results:?}", began.elapsed());
         self.works();
     }
 
@@ -197,8 +199,8 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
         let new = framed(10 << 8 | NEW_TABLE, &table);
         commit(&[message(DELETE_TABLE, INET, &["quelea"]), new])
     });
-    let look = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
-    let why = look.closed.unwrap();
+    let result = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
+    let why = result.closed.unwrap();
     assert!(why.contains("cannot write the firewall's table"), "{why}");
     let gateway = watched.node().prefix4.gateway();
     let service = watched.node().space.run(|| TcpListener::bind("0.0.0.0:2222").unwrap());
@@ -207,8 +209,8 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
     };
     inside(&watched.pod, connect).unwrap_err();
     drop((service, owner));
-    let look = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
-    assert_eq!(look.closed, None);
+    let result = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
+    assert_eq!(result.closed, None);
     watched.works();
 }
 

@@ -223,13 +223,13 @@ routes! {
         Status, status(): GET "/v1/status", Member, Never, "" => "Status";
         /// Cordons, drains or uncordons this node.
         Availability, availability(): PUT "/v1/node/wish",
-            Grant(Verb::Node), ByHandler, "Wish" => "Wish";
+            Grant(Verb::Node), ByHandler, "Availability" => "Availability";
         /// Drains this machine, then powers it off, reboots or halts it.
         Power, power(): POST "/v1/node/power",
             Grant(Verb::Node), ByHandler, "PowerOrder" => "PowerOrder";
         /// Ends this node's maintenance.
         Retry, retry(): POST "/v1/node/retry",
-            Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Wish";
+            Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Availability";
         /// Returns the tail of this machine's kernel log.
         Console, console(): GET "/v1/node/console", Read, Never, "" => "Console";
         /// Gives this machine, which is in maintenance, its own name and credentials.

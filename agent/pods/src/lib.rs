@@ -117,7 +117,7 @@ pub enum Input {
         claim: String,
     },
     /// Nothing of the pod is left on this machine.
-    Torn {
+    TornDown {
         claim: String,
     },
     /// The teardown did not fit the worker's queue.
@@ -148,7 +148,7 @@ pub enum Action {
         claim: String,
     },
     /// Check whether the pod has open connections; answer with [`Input::Idle`] if it has none.
-    Look {
+    CheckIdle {
         claim: String,
     },
     /// Tell the shim to stop; [`Input::ShimGone`] follows.
@@ -298,7 +298,7 @@ impl Pods {
                 }
             }
             Input::ShimGone { claim } => self.shim_gone(&claim, out),
-            Input::Torn { claim } => self.torn(claim, out),
+            Input::TornDown { claim } => self.torn_down(claim, out),
             Input::QueueFull { claim } => {
                 if let Some(Pod { phase: Phase::TearingDown { again_us }, .. }) =
                     self.pods.get_mut(&claim)
@@ -463,7 +463,7 @@ impl Pods {
         }
     }
 
-    fn torn(&mut self, claim: String, out: &mut Vec<Action>) {
+    fn torn_down(&mut self, claim: String, out: &mut Vec<Action>) {
         let Some(pod) = self.pods.get(&claim) else { return };
         if !matches!(pod.phase, Phase::TearingDown { .. }) {
             return;
@@ -492,7 +492,7 @@ impl Pods {
                     pod.halt(now_us, claim.clone(), grace_ms, out);
                 } else if *look_us <= now_us {
                     *look_us = now_us.saturating_add(DRAIN_POLL_US);
-                    out.push(Action::Look { claim: claim.clone() });
+                    out.push(Action::CheckIdle { claim: claim.clone() });
                 }
                 continue;
             }

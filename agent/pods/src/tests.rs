@@ -55,7 +55,7 @@ fn a_stop_during_preparation_is_deferred() {
     assert_eq!(actions, [Action::StopShim { claim: CLAIM.into(), grace_ms: 100 }]);
     let actions = step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
     assert_eq!(actions, [Action::Teardown { claim: CLAIM.into() }]);
-    let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+    let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
     assert_eq!(observed(&actions), [&PodObservation::Gone]);
     assert_eq!(pods.claims().count(), 0);
 }
@@ -69,7 +69,7 @@ fn a_container_that_cannot_run_is_torn_down_and_reported() {
     let actions = step(&mut pods, Input::Broken { claim: CLAIM.into(), failure });
     assert!(matches!(actions.as_slice(), [Action::StopShim { .. }]));
     step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
-    let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+    let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
     let reason = "no such program".to_owned();
     assert_eq!(observed(&actions), [&PodObservation::Failed { reason, retryable: false }]);
 }
@@ -96,7 +96,7 @@ fn a_completed_pod_is_reported_unless_it_was_stopped() {
             step(&mut pods, stop());
         }
         step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
-        let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+        let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
         assert_eq!(observed(&actions), [&expected]);
     }
 }
@@ -140,7 +140,7 @@ fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
         if out == stopped {
             break at;
         }
-        assert_eq!(out, [Action::Look { claim: CLAIM.into() }]);
+        assert_eq!(out, [Action::CheckIdle { claim: CLAIM.into() }]);
         looks += 1;
     };
     assert_eq!((ended_us, looks), (1 + DRAIN_PROPAGATION_US + 3_000_000, 30));
@@ -162,7 +162,7 @@ fn a_pod_that_ran_is_not_recreated() {
         let exited = Input::Exited { claim, restarts, code, signal: None, oom: false, reason };
         step(&mut pods, exited);
         step(&mut pods, Input::ShimGone { claim: CLAIM.into() });
-        let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+        let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
         observed(&actions)[0].clone()
     };
     let reason = "the pod ended: container c exited with code 0".to_owned();
@@ -177,7 +177,7 @@ fn leftovers_are_torn_down_once_and_reported() {
     let input = Input::Remains { claim: CLAIM.into(), failure: Some(failure) };
     assert_eq!(step(&mut pods, input), [Action::Teardown { claim: CLAIM.into() }]);
     assert_eq!(step(&mut pods, Input::Remains { claim: CLAIM.into(), failure: None }), []);
-    let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+    let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
     let reason = "cut off".to_owned();
     assert_eq!(observed(&actions), [&PodObservation::Failed { reason, retryable: true }]);
 }
@@ -198,7 +198,7 @@ fn a_teardown_is_retried_while_the_queue_is_full() {
         pods.step(again, Input::Timer, &mut out);
         assert_eq!(out, [Action::Teardown { claim: CLAIM.into() }]);
     }
-    let actions = step(&mut pods, Input::Torn { claim: CLAIM.into() });
+    let actions = step(&mut pods, Input::TornDown { claim: CLAIM.into() });
     assert!(matches!(observed(&actions)[..], [PodObservation::Failed { .. }]));
 }
 
@@ -223,7 +223,7 @@ fn inputs() -> impl Strategy<Value = Input> {
         Just(Input::Running { claim: claim(), ready: true }),
         Just(Input::Broken { claim: claim(), failure }),
         Just(Input::ShimGone { claim: claim() }),
-        Just(Input::Torn { claim: claim() }),
+        Just(Input::TornDown { claim: claim() }),
         Just(Input::QueueFull { claim: claim() }),
         Just(Input::Timer),
     ]
@@ -240,9 +240,9 @@ proptest! {
             // The agent answers only actions that were requested.
             match &input {
                 Input::Prepared { .. } if !preparing => continue,
-                Input::Torn { .. } | Input::QueueFull { .. } if !tearing => continue,
+                Input::TornDown { .. } | Input::QueueFull { .. } if !tearing => continue,
                 Input::Prepared { .. } => preparing = false,
-                Input::Torn { .. } | Input::QueueFull { .. } => tearing = false,
+                Input::TornDown { .. } | Input::QueueFull { .. } => tearing = false,
                 _ => {}
             }
             now_us += TEARDOWN_RETRY_US;
@@ -266,7 +266,7 @@ proptest! {
         let mut todo = vec![stop()];
         // Complete the outstanding actions; unexpected answers change nothing.
         let gone = Input::ShimGone { claim: CLAIM.into() };
-        let mut owed = vec![gone, Input::Torn { claim: CLAIM.into() }];
+        let mut owed = vec![gone, Input::TornDown { claim: CLAIM.into() }];
         if preparing {
             owed.insert(0, prepared());
         }
@@ -276,7 +276,7 @@ proptest! {
             for action in actions {
                 todo.extend(match action {
                     Action::StopShim { .. } => Some(Input::ShimGone { claim: CLAIM.into() }),
-                    Action::Teardown { .. } => Some(Input::Torn { claim: CLAIM.into() }),
+                    Action::Teardown { .. } => Some(Input::TornDown { claim: CLAIM.into() }),
                     _ => None,
                 });
             }

@@ -57,7 +57,7 @@ pub enum Job {
         network: Option<(Arc<Overlay>, std::net::Ipv4Addr)>,
     },
     /// Write new versions of a pod's secrets and configs; answer with [`JobResult::Given`].
-    Give { claim: String, dir: PathBuf, values: Vec<Value> },
+    WriteValues { claim: String, dir: PathBuf, values: Vec<Value> },
     /// List the images; answer with [`JobResult::Surveyed`].
     Survey,
     /// Remove images; answer with [`JobResult::Collected`].
@@ -70,7 +70,7 @@ pub enum Job {
     /// Update the last-used time of images.
     Used { digests: Vec<String> },
     /// Rewrite pods' `peers.json`; answer with [`JobResult::Told`].
-    Tell {
+    WritePeerFiles {
         /// Claims, the files and their new texts.
         files: Vec<(String, PathBuf, Text)>,
     },
@@ -90,13 +90,13 @@ pub enum JobResult {
         conditions: Vec<String>,
     },
     /// [`Job::Teardown`].
-    Torn {
+    TornDown {
         claim: String,
         /// What could not be removed, one line each; nothing is in use any more.
         left: Vec<String>,
     },
     /// [`Job::Give`].
-    Given {
+    ValuesWritten {
         claim: String,
         /// The containers to notify and their reload signals, or the write error.
         signals: Result<Vec<(String, i32)>, String>,
@@ -108,7 +108,7 @@ pub enum JobResult {
     /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
     /// [`Job::Tell`].
-    Told {
+    PeerFilesWritten {
         /// Claims whose files could not be written.
         failed: Vec<String>,
     },
@@ -173,11 +173,11 @@ impl Worker {
             }
             Job::Teardown { claim, dir, network } => {
                 let left = self.teardown(&claim, &dir, network);
-                Some(JobResult::Torn { claim, left })
+                Some(JobResult::TornDown { claim, left })
             }
-            Job::Give { claim, dir, values } => {
+            Job::WriteValues { claim, dir, values } => {
                 let signals = self.update_values(&dir, &values);
-                Some(JobResult::Given { claim, signals })
+                Some(JobResult::ValuesWritten { claim, signals })
             }
             Job::Survey => Some(JobResult::Surveyed(self.survey().map_err(|e| e.to_string()))),
             Job::Collect { digests, keep } => {
@@ -192,7 +192,9 @@ impl Worker {
                 }
                 None
             }
-            Job::Tell { files } => Some(JobResult::Told { failed: write_peer_files(&files) }),
+            Job::WritePeerFiles { files } => {
+                Some(JobResult::PeerFilesWritten { failed: write_peer_files(&files) })
+            }
             Job::Publish(ports) => Some(JobResult::Published(
                 self.host.publish(&ports).map_err(|error| error.to_string()),
             )),

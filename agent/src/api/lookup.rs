@@ -30,7 +30,7 @@ pub(super) async fn lookup(
         let record = cluster.sched.claim(&pods.find(&namespace, &pod).ok()?)?;
         let hosts = cluster.sched.spec_of(&namespace, &record.app)?.hosts.clone();
         Some((
-            pods.pod_cgroup(&record.id)?,
+            pods.host.pod_cgroup(&record.id)?,
             record.ip.parse::<Ipv4Addr>().ok()?,
             hosts,
             services.directory(),

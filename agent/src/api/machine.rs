@@ -93,8 +93,8 @@ fn no_such_node(name: &str) -> ApiError {
 pub(super) async fn wish(
     State(shared): State<ServerState>,
     body: Body,
-) -> Result<(Extension<AuditAction>, Json<types::Wish>), ApiError> {
-    let wanted: types::Wish = read(body).await?;
+) -> Result<(Extension<AuditAction>, Json<types::Availability>), ApiError> {
+    let wanted: types::Availability = read(body).await?;
     shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await?.map_err(refused)?;
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
     Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
@@ -119,9 +119,9 @@ async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), ApiErro
     }
 }
 
-pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Wish> {
+pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Availability> {
     shared.core.command(EndMaintenance {}).await?.map_err(refused)?;
-    Ok(Json(types::Wish { wish: String::new() }))
+    Ok(Json(types::Availability { wish: String::new() }))
 }
 
 pub(super) async fn console() -> Answer<types::Console> {

@@ -67,7 +67,7 @@ pub(super) async fn list(
     let (node, state) = (shared.name.to_string(), shared.state.clone());
     let found = tokio::task::spawn_blocking(move || {
         let volume = |data: Data, kept: bool| {
-            let look = volumes::look(&data.dir);
+            let usage = volumes::disk_usage(&data.dir);
             let hash = data.owner.hash();
             let moving = moving.get(&hash).filter(|_| !kept).cloned();
             let name = data.dir.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -79,8 +79,8 @@ pub(super) async fn list(
                 live: !kept && data.mark.state == mark::State::Live,
                 note: moving.unwrap_or_else(|| note(&data.mark.state)),
                 fault: failed.get(&hash).filter(|_| !kept).cloned().unwrap_or_default(),
-                written_ms: look.written_ms,
-                bytes: look.bytes,
+                written_ms: usage.written_ms,
+                bytes: usage.bytes,
                 kept: name.filter(|_| kept),
                 since_ms: data.mark.since_ms,
                 copied: copied(data.mark.history.copied),
@@ -146,7 +146,7 @@ pub(super) async fn restore(
     let (places, epoch) = may.map_err(|reason| ApiError(409, reason))?;
     let (kept, path) = (wanted.kept.clone(), wanted.path.clone());
     let granted = path.clone().map(Demand::HostPath);
-    let features = shared.core.read(|pods: &LocalPods| pods.features().clone()).await?;
+    let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
     if let Some(path) = granted.filter(|path| !path.met(&features)) {
         let (name, fix) = (&shared.name, path.fix());
         return Err(ApiError(403, format!("{name} does not let pods have that directory: {fix}")));
@@ -162,7 +162,7 @@ pub(super) async fn restore(
         None => {
             let copy = kept.as_deref().and_then(|kept| places.copy(&mark::Real, kept));
             if let Some(dir) = copy {
-                let bytes = volumes::look(&dir).bytes;
+                let bytes = volumes::disk_usage(&dir).bytes;
                 reserve::check(&state, bytes)
                     .map_err(|lacks| io::Error::other(lacks.to_string()))?;
             }

@@ -50,7 +50,9 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
         Target {
             metric: spec.scale.as_ref().and_then(|scale| scale.metric.clone()),
             is_asleep: spec.replicas == 0,
-            pods: ready.map(|(id, pod)| (id.into(), pod.pod_name(), pods.pod_cgroup(id))).collect(),
+            pods: ready
+                .map(|(id, pod)| (id.into(), pod.pod_name(), pods.host.pod_cgroup(id)))
+                .collect(),
             traffic: services.ingress_traffic(&key).unwrap_or_default(),
             key,
         }

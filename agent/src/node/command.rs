@@ -90,7 +90,7 @@ commands! { n:
         = n.cluster.step_sched(Input::Load { namespace: &app.0, app: &app.1, load }, &mut n.out);
     TiebreakerReplied {} -> () = n.cluster.step_sched(Input::TiebreakerReplied, &mut n.out);
     /// The CDI specs have changed.
-    SetDevices { inventory: Inventory } -> () = n.pods.set_devices(inventory, &mut n.out);
+    SetDevices { inventory: Inventory } -> () = n.pods.host.set_devices(inventory, &mut n.out);
     /// Starts using gossip keys that are already on disk.
     InstallKeys { ring: Ring } -> Result<KeyStatus, Refusal>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());

@@ -82,7 +82,7 @@ impl Node {
                 pods.prepare(claim, denial, cluster, network, out);
             }
             Action::StopShim { claim, grace_ms } => pods.stop_shim(claim, grace_ms, out),
-            Action::Look { claim } => pods.check_idle(claim, out),
+            Action::CheckIdle { claim } => pods.check_idle(claim, out),
             Action::Teardown { claim } => pods.tear_down(claim, network, out),
             Action::Observe { claim, observed } => {
                 let ended = matches!(

@@ -37,7 +37,7 @@ pub(crate) fn pods(cluster: &Cluster, pods: &LocalPods) -> Vec<PodState> {
             name: record.pod_name(),
             is_ready: record.ready,
             restarts: record.restarts.into(),
-            cgroup: pods.pod_cgroup(claim),
+            cgroup: pods.host.pod_cgroup(claim),
         }
     });
     let mut pods: Vec<PodState> = pods.collect();

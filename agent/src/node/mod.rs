@@ -60,6 +60,7 @@ pub(crate) use self::network::Network;
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;
+use self::pods::PodHost;
 pub use self::pods::recovery::{SurvivingPod, find_pods};
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 pub(crate) use self::services::{Services, ingress_authority};
@@ -194,9 +195,10 @@ impl Node {
         let mut cluster = Cluster::open(config, credentials, trust, clock, maintenance, &mut out)?;
         cluster.register(&registry, GOSSIP)?;
         let grants = (granted.grants, granted.features);
+        let host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
         let mut node = Self {
             network: Network::open(&cluster, maintenance)?,
-            pods: LocalPods::new(&cluster, registry, resources.cgroup, grants, resources.layering),
+            pods: LocalPods::new(&cluster, registry, host),
             usage: Usage::new(store.clone(), channels.layers),
             images: Images::new(store, channels.orders),
             volumes: Volumes::open(cluster.name(), &cluster.config.state, channels.moves),
@@ -206,7 +208,7 @@ impl Node {
             out,
         };
         node.services.begin(&node.cluster, &node.network, &mut node.out);
-        node.pods.set_devices(Inventory::load(&cdi::DIRECTORIES), &mut node.out);
+        node.pods.host.set_devices(Inventory::load(&cdi::DIRECTORIES), &mut node.out);
         node.recover(resources.adopted, resources.remains)?;
         Ok(node)
     }
@@ -308,7 +310,7 @@ impl Node {
         let mut record = self.cluster.own_record();
         self.machine.describe(&self.cluster.config, &mut record);
         self.network.describe(&self.cluster.config, &mut record);
-        self.pods.describe(&mut record);
+        self.pods.host.describe(&mut record);
         self.images.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
         record.conditions = self.out.conditions().collect();
@@ -360,7 +362,7 @@ impl Handler for Node {
                 }
                 pods.prepared(claim, result, &machine.shutdown, out);
             }
-            JobResult::Torn { claim, left } => {
+            JobResult::TornDown { claim, left } => {
                 if let Some(checkpoint) = pods.torn_down(&claim, &left, out) {
                     volumes.duplicate_ended(&checkpoint.record, cluster, pods, out);
                     network.release_address(checkpoint.addr, cluster);
@@ -375,9 +377,11 @@ impl Handler for Node {
                 volumes.measured(&scan, pods);
                 pods.measured(scan, out);
             }
-            JobResult::Told { failed } => pods.peer_files_written(&failed),
+            JobResult::PeerFilesWritten { failed } => pods.peer_files_written(&failed),
             JobResult::Published(result) => services.firewall_updated(result, cluster, out),
-            JobResult::Given { claim, signals } => pods.values_written(&claim, signals, out),
+            JobResult::ValuesWritten { claim, signals } => {
+                pods.values_written(&claim, signals, out)
+            }
         }
     }
 

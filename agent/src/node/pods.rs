@@ -1,8 +1,8 @@
 //! This node's pods. The reconciler ([`pods::Pods`]) decides; this part turns its actions into jobs
 //! and shim requests, and feeds the results back.
 
-mod devices;
 mod exit_messages;
+mod host;
 mod peers;
 pub(super) mod recovery;
 pub(super) mod sessions;
@@ -11,10 +11,7 @@ pub(super) mod values;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use containers::cgroup::NodeCgroup;
-use containers::grants::Grants;
 use containers::shim::Shim;
 use containers::userns::IdMap;
 use netshim::ipam::PodAddr;
@@ -23,12 +20,12 @@ use pods::plan::{Place, Plan, PodCheckpoint};
 use pods::values::Value;
 use pods::worker::Job;
 use pods::{Failure, Input};
-use sched::spec::{Demand, Features};
-use sched::{NodeRecord, PodObservation};
+use sched::PodObservation;
 use setup::host::Clock;
 use storage::disk::UsageScan;
 use wiring::shutdown::Shutdown;
 
+pub(super) use self::host::PodHost;
 use self::shims::{Connection, ContainerInfo, Sockets};
 use super::outbox::Output;
 use super::{Cluster, Network, Outbox};
@@ -82,25 +79,11 @@ pub(crate) struct LocalPods {
     pods: BTreeMap<String, LocalPod>,
     sockets: Sockets,
     peer_files: PeerFiles,
-    cgroup: Option<NodeCgroup>,
-    grants: Arc<Grants>,
-    features: Features,
-    devices: pods::cdi::Inventory,
-    /// How writable layers are limited, for `quelea status`.
-    pub(super) layering: String,
+    pub(crate) host: PodHost,
 }
 
 impl LocalPods {
-    pub(super) fn new(
-        cluster: &Cluster,
-        registry: mio::Registry,
-        cgroup: Option<NodeCgroup>,
-        (grants, mut features): (Grants, Features),
-        layering: String,
-    ) -> Self {
-        let class = cluster.config.capacity.disk_class.clone().map(Demand::DiskClass);
-        features.extend(class.map(|class| (class.feature(), 1)));
-        features.extend(sched::spec::built_in_features());
+    pub(super) fn new(cluster: &Cluster, registry: mio::Registry, host: PodHost) -> Self {
         Self {
             node: cluster.config.name.clone(),
             clock: cluster.clock,
@@ -109,11 +92,7 @@ impl LocalPods {
             pods: BTreeMap::new(),
             sockets: Sockets::new(registry),
             peer_files: PeerFiles::default(),
-            cgroup,
-            grants: Arc::new(grants),
-            features,
-            devices: pods::cdi::Inventory::default(),
-            layering,
+            host,
         }
     }
 
@@ -133,29 +112,9 @@ impl LocalPods {
         self.dir.join(claim)
     }
 
-    /// `None` on a machine without cgroups.
-    pub(crate) fn pod_cgroup(&self, claim: &str) -> Option<PathBuf> {
-        self.cgroup.as_ref().map(|cgroup| cgroup.pod(claim))
-    }
-
-    /// A sibling of the pods' cgroups: the next agent would take one among them for a pod's.
-    pub(super) fn ingress_cgroup(&self) -> Option<PathBuf> {
-        let shim = self.cgroup.as_ref()?.shim("ingress");
-        shim.ancestors().nth(2).map(|node| node.join("ingress"))
-    }
-
-    /// The host resources that pods may use here.
-    pub(crate) fn features(&self) -> &Features {
-        &self.features
-    }
-
     /// The event loop's registry, where shims' sockets are watched.
     pub(super) fn registry(&self) -> &mio::Registry {
         &self.sockets.registry
-    }
-
-    pub(super) fn describe(&self, record: &mut NodeRecord) {
-        record.features = self.features.clone();
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
@@ -201,8 +160,8 @@ impl LocalPods {
             addr,
             slot: self.free_userns_slot(&id),
             place: Place { node: self.node.clone(), labels: cluster.config.labels.clone() },
-            cgroups: self.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),
-            grants: self.grants.clone(),
+            cgroups: self.host.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),
+            grants: self.host.grants.clone(),
             disk: cluster.config.state.clone(),
             values,
             claim,
@@ -247,8 +206,8 @@ impl LocalPods {
         let Some(mut plan) = self.pods.get_mut(&claim).and_then(|pod| pod.plan.take()) else {
             return;
         };
-        let assigned = devices::by_container(&plan.claim);
-        let denial = denial.or_else(|| plan.assign_devices(&self.devices, &assigned).err());
+        let assigned = host::devices_by_container(&plan.claim);
+        let denial = denial.or_else(|| plan.assign_devices(&self.host.devices, &assigned).err());
         let peers = peers::initial(&mut self.peer_files, &plan.claim, cluster, network);
         let job = Job::Prepare { plan, overlay: network.overlay().clone(), peers };
         if let Err(reason) = denial.map_or_else(|| out.submit_job(job), Err) {
@@ -287,7 +246,7 @@ impl LocalPods {
     /// Ends a pod's connection draining if it has no inbound connections. Without cgroups its
     /// processes cannot be found, and it counts as idle.
     pub(super) fn check_idle(&mut self, claim: String, out: &mut Outbox) {
-        let pid = self.pod_cgroup(&claim).and_then(|cgroup| first_pid(&cgroup));
+        let pid = self.host.pod_cgroup(&claim).and_then(|cgroup| first_pid(&cgroup));
         if pid.map_or(0, netshim::listening::connections) == 0 {
             self.step(Input::Idle { claim }, out);
         }
@@ -317,7 +276,7 @@ impl LocalPods {
             out.event(self.about_claim(claim), format!("left behind: {leftover}"));
         }
         self.peer_files.forget(claim);
-        self.step(Input::Torn { claim: claim.to_owned() }, out);
+        self.step(Input::TornDown { claim: claim.to_owned() }, out);
         let pod = self.pods.remove(claim)?;
         if let Some(connection) = pod.shim {
             self.sockets.close(connection);

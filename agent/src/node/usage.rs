@@ -64,7 +64,7 @@ impl Usage {
         let mut layers = Vec::new();
         for (claim, local) in pods.iter().filter(|(_, local)| local.has_shim()) {
             let dir = self.store.upper_dir(claim);
-            let (pod, cgroup) = (pods.pod_dir(claim), pods.pod_cgroup(claim));
+            let (pod, cgroup) = (pods.pod_dir(claim), pods.host.pod_cgroup(claim));
             let mut volumes = local_volumes(local.record(), cluster);
             layers.extend(local.checkpoint.containers.iter().map(|container| Layer {
                 volumes: std::mem::take(&mut volumes),
@@ -145,7 +145,7 @@ fn unlimited_containers(
         let spec = cluster.sched.spec_of(&record.namespace, &record.app);
         let free = spec.into_iter().flat_map(|spec| &spec.containers);
         let free = free.filter(|container| container.memory_bytes.is_none());
-        let dir = pods.pod_cgroup(claim)?;
+        let dir = pods.host.pod_cgroup(claim)?;
         let cgroups: Vec<_> = free.map(|c| (c.name.clone(), dir.join(&c.name))).collect();
         Some((claim.clone(), cgroups))
     });

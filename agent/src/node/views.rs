@@ -228,7 +228,7 @@ pub(crate) fn usage_sources(
             memory_limit_bytes: if limited { record.memory_bytes } else { 0 },
             ..PodUsage::default()
         };
-        (known, pods.pod_cgroup(claim))
+        (known, pods.host.pod_cgroup(claim))
     };
     pods.iter().map(source).collect()
 }
@@ -269,7 +269,7 @@ pub(crate) fn status(
         own_bytes: 0,
         longest_turn_us: out.longest_turn_us(),
         uptime_ms: cluster.clock.now_us() / 1000,
-        layers: pods.layering.clone(),
+        layers: pods.host.layering.clone(),
         conditions: visible(cluster, out.conditions().chain(nowhere), grants),
         overlay: counts.chain(drops).filter(|(_, n)| *n > 0).collect(),
         published,

@@ -205,7 +205,7 @@ impl Volumes {
         let to = copy.to.as_str();
         if to.starts_with('/') {
             let needed = Demand::HostPath(to.to_owned());
-            if !needed.met(pods.features()) {
+            if !needed.met(pods.host.features()) {
                 let name = &cluster.config.name;
                 return Err(format!("{name} does not grant {needed}: {}", needed.fix()));
             }
@@ -235,7 +235,7 @@ impl Volumes {
         let epoch = self.files.get(&owner.hash()).ok_or("its files are gone")?.epoch;
         let api = if to.starts_with('/') { None } else { Some(cluster.api_of(to)?) };
         let claim = claim_of(owner, pods);
-        let cgroup = claim.as_ref().and_then(|claim| pods.pod_cgroup(claim));
+        let cgroup = claim.as_ref().and_then(|claim| pods.host.pod_cgroup(claim));
         Ok(CopyTarget { api, epoch, runs: claim.is_some(), cgroup })
     }
 

@@ -78,12 +78,12 @@ impl FakeMachine {
                 self.pods.remove(&claim);
                 pods::ended::keep(&dir).unwrap();
                 let _ = std::fs::remove_dir_all(dir);
-                Some(JobResult::Torn { claim, left: Vec::new() })
+                Some(JobResult::TornDown { claim, left: Vec::new() })
             }
-            Job::Give { claim, values, .. } => {
+            Job::WriteValues { claim, values, .. } => {
                 let given = values.iter().map(|v| (v.container.clone(), v.given.name.clone()));
                 self.given.extend(given.map(|(container, name)| (claim.clone(), container, name)));
-                Some(JobResult::Given {
+                Some(JobResult::ValuesWritten {
                     claim,
                     signals: Ok(vec![("main".into(), nix::libc::SIGHUP)]),
                 })
@@ -98,11 +98,11 @@ impl FakeMachine {
                 Some(JobResult::Collected(Ok(1)))
             }
             Job::Used { .. } => None,
-            Job::Tell { files } => {
+            Job::WritePeerFiles { files } => {
                 let texts = files.into_iter().map(|(claim, _, text)| (claim, text.to_vec()));
                 let texts = texts.map(|(claim, text)| (claim, String::from_utf8(text).unwrap()));
                 self.told.extend(texts);
-                Some(JobResult::Told { failed: Vec::new() })
+                Some(JobResult::PeerFilesWritten { failed: Vec::new() })
             }
             Job::Publish(ports) => {
                 self.publishes += 1;

@@ -28,7 +28,7 @@ const DEFAULT_PART: u64 = 4;
 /// count.
 pub const ENTRIES_MAX: u64 = 1 << 20;
 /// Capacity of the scan queue: the next scan is scheduled only after the last has finished.
-pub const LOOKS_MAX: usize = 1;
+pub const SCANS_MAX: usize = 1;
 /// Deepest nesting; each level takes a file descriptor during a walk.
 pub const DEPTH_MAX: usize = 128;
 const SCAN_INTERVAL_US: u64 = 10_000_000;
@@ -87,7 +87,7 @@ pub enum QuotaMode {
     /// Project quotas enforce the limit.
     Quota,
     /// Layers are measured every 10 s. The string says why quotas are unavailable.
-    Looks(String),
+    Polling(String),
 }
 
 impl fmt::Display for QuotaMode {
@@ -95,7 +95,7 @@ impl fmt::Display for QuotaMode {
         match self {
             Self::Memory => f.write_str("in memory, each with its own size"),
             Self::Quota => f.write_str("on disk, bounded by project quotas"),
-            Self::Looks(why) => {
+            Self::Polling(why) => {
                 write!(f, "on disk, measured every {} s: {why}", SCAN_INTERVAL_US / 1_000_000)
             }
         }
@@ -132,10 +132,11 @@ pub fn bounding(layers: &Path) -> QuotaMode {
         Ok(if seen?.bytes == PROBE_BYTES {
             QuotaMode::Quota
         } else {
-            QuotaMode::Looks("its project quotas count and do not refuse".into())
+            QuotaMode::Polling("its project quotas count and do not refuse".into())
         })
     };
-    tried().unwrap_or_else(|error| QuotaMode::Looks(format!("it has no project quotas ({error})")))
+    tried()
+        .unwrap_or_else(|error| QuotaMode::Polling(format!("it has no project quotas ({error})")))
 }
 
 /// The quota of a pod's container: `slot` is unique among the pods of a node, `at` its place in the
@@ -282,7 +283,7 @@ struct LastWalk {
 
 impl UsageMonitor {
     /// Measures the layers. A missing layer, or one in memory, counts as empty.
-    pub fn look(&mut self, layers: &[Layer]) -> UsageScan {
+    pub fn scan(&mut self, layers: &[Layer]) -> UsageScan {
         let started = Instant::now();
         let over = if self.is_due(layers) { self.walk(layers) } else { Vec::new() };
         open::redistribute(layers.iter().flat_map(|layer| &layer.volumes));
@@ -566,14 +567,14 @@ mod tests {
             std::fs::create_dir_all(&layer.dir).unwrap();
             std::fs::write(layer.dir.join("f"), vec![1; 2 << 20]).unwrap();
         }
-        let mut looks = UsageMonitor::default();
-        let seen = looks.look(&layers);
+        let mut monitor = UsageMonitor::default();
+        let seen = monitor.scan(&layers);
         assert_eq!(seen.over.len(), 1, "{seen:?}");
         let (claim, container, over) = &seen.over[0];
         assert_eq!((claim.as_str(), container.as_str()), ("c1", "full"));
         assert!(matches!(over, Over::Bytes { held, allowed: 1_048_576 } if *held >= 2 << 20));
         // With nothing left to the fullest, each byte more on the disk makes it look again.
         std::fs::write(layers[0].dir.join("more"), vec![1; 2 << 20]).unwrap();
-        assert_eq!(looks.look(&layers).over.len(), 1);
+        assert_eq!(monitor.scan(&layers).over.len(), 1);
     }
 }

@@ -184,7 +184,7 @@ pub fn sweep(state: &Path) -> std::io::Result<()> {
 
 /// Size and modification time of a slot's volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Look {
+pub struct DiskUsage {
     /// When any of them was written last, milliseconds since 1970.
     pub written_ms: u64,
     /// Allocated bytes.
@@ -193,26 +193,26 @@ pub struct Look {
 
 /// Measures a slot's volumes; it stops descending after about a million entries.
 #[must_use]
-pub fn look(dir: &Path) -> Look {
-    const LOOKS_MAX: usize = 1 << 20;
+pub fn disk_usage(dir: &Path) -> DiskUsage {
+    const ENTRIES_MAX: usize = 1 << 20;
     let mut todo: Vec<PathBuf> = names(dir).into_iter().map(|name| dir.join(name)).collect();
-    let (mut look, mut looks) = (Look::default(), 0);
+    let (mut usage, mut entries) = (DiskUsage::default(), 0);
     while let Some(dir) = todo.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
-            looks += 1;
+            entries += 1;
             let ms = metadata
                 .mtime()
                 .saturating_mul(1000)
                 .saturating_add(metadata.mtime_nsec() / 1_000_000);
-            look.written_ms = look.written_ms.max(u64::try_from(ms).unwrap_or(0));
-            look.bytes += metadata.blocks() * 512;
-            if metadata.is_dir() && looks < LOOKS_MAX {
+            usage.written_ms = usage.written_ms.max(u64::try_from(ms).unwrap_or(0));
+            usage.bytes += metadata.blocks() * 512;
+            if metadata.is_dir() && entries < ENTRIES_MAX {
                 todo.push(entry.path());
             }
         }
     }
-    look
+    usage
 }
 
 /// Prepares to receive a slot's files, with their history, from another node. An earlier incomplete
@@ -380,9 +380,9 @@ mod tests {
         chown(root.join("srv"), Some(65_536 + 999), Some(65_536 + 70)).unwrap();
         let map = IdMap::slot(1).unwrap();
         let dir = slot_dir(&state, "shop", "db", 2);
-        let looks = QuotaMode::Looks("a test".into());
+        let polling = QuotaMode::Polling("a test".into());
         for _ in 0..2 {
-            let condition = make(&dir, &spec, &[Some(root.clone())], map, &looks).unwrap();
+            let condition = make(&dir, &spec, &[Some(root.clone())], map, &polling).unwrap();
             assert!(condition.unwrap().contains("a test"));
         }
         let metadata = fs::metadata(dir.join("data")).unwrap();

@@ -71,9 +71,9 @@ struct State {
 
 /// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Look {
+pub struct CheckResult {
     /// The things that another program had removed and that were restored.
-    pub mended: Vec<String>,
+    pub repaired: Vec<String>,
     /// Why pods are cut off from the host and from egress.
     pub closed: Option<String>,
 }
@@ -125,37 +125,37 @@ impl HostNetwork {
     }
 
     /// Checks the setup and repairs any changes.
-    pub fn look(&self) -> Look {
+    pub fn check(&self) -> CheckResult {
         self.check_and_repair(None)
     }
 
     /// `by` names the program that last changed a firewall.
-    fn check_and_repair(&self, by: Option<&str>) -> Look {
+    fn check_and_repair(&self, by: Option<&str>) -> CheckResult {
         let mut state = self.state();
-        let Some((config, overlay)) = state.wanted.clone() else { return Look::default() };
+        let Some((config, overlay)) = state.wanted.clone() else { return CheckResult::default() };
         let Some(overlay) = overlay.upgrade() else {
             *state = State::default();
-            return Look::default();
+            return CheckResult::default();
         };
-        let mut mended = Vec::new();
-        let guarded = state.repair_firewall(by, &mut mended);
+        let mut repaired = Vec::new();
+        let guarded = state.repair_firewall(by, &mut repaired);
         let result = if guarded.is_err() || state.closed.is_some() {
             state.open(&config, &overlay, guarded)
         } else {
             repair_host(&config).and_then(|missing| {
                 let Some(missing) = missing else {
-                    mended.push("mesh0 was deleted".into());
+                    repaired.push("mesh0 was deleted".into());
                     state.attached = false;
                     return state.open(&config, &overlay, guarded);
                 };
-                mended.extend(missing);
+                repaired.extend(missing);
                 Ok(())
             })
         };
         if let Err(error) = result {
             state.closed = Some(error.to_string());
         }
-        Look { mended, closed: state.closed.clone() }
+        CheckResult { repaired, closed: state.closed.clone() }
     }
 
     /// Stops watching, because the data thread is about to end.
@@ -165,22 +165,24 @@ impl HostNetwork {
 
     /// Runs a check on every change notification until the network is released. Noteworthy results
     /// go to `report`, which can return `false` to stop.
-    pub fn watch(&self, mut report: impl FnMut(Look) -> bool) {
+    pub fn watch(&self, mut report: impl FnMut(CheckResult) -> bool) {
         let (mut notices, mut told, mut pause) = (Notices::open(), None, RETRY_FIRST);
         let mut policy = ForwardPolicy::default();
         loop {
             let wait = if told.is_some() { pause } else { CHECK_INTERVAL };
             let by = notices.wait(wait);
             let began = std::time::Instant::now();
-            let mut look = self.check_and_repair(by.as_deref());
+            let mut result = self.check_and_repair(by.as_deref());
             if self.state().wanted.is_some() && policy.repair() {
-                look.mended.push("the FORWARD policy of iptables dropped the pods' packets".into());
+                result
+                    .repaired
+                    .push("the FORWARD policy of iptables dropped the pods' packets".into());
             }
             let took = began.elapsed();
-            pause = if look.closed.is_some() { (pause * 2).min(RETRY_LAST) } else { RETRY_FIRST };
-            let news = !look.mended.is_empty() || look.closed != told;
-            told.clone_from(&look.closed);
-            if (news && !report(look)) || self.state().wanted.is_none() {
+            pause = if result.closed.is_some() { (pause * 2).min(RETRY_LAST) } else { RETRY_FIRST };
+            let news = !result.repaired.is_empty() || result.closed != told;
+            told.clone_from(&result.closed);
+            if (news && !report(result)) || self.state().wanted.is_none() {
                 return;
             }
             std::thread::sleep((took * PAUSE_SHARE).min(PAUSE_MAX));
@@ -207,19 +209,24 @@ impl State {
         Ok(())
     }
 
-    fn repair_firewall(&mut self, by: Option<&str>, mended: &mut Vec<String>) -> Result<(), Error> {
+    fn repair_firewall(
+        &mut self,
+        by: Option<&str>,
+        repaired: &mut Vec<String>,
+    ) -> Result<(), Error> {
         // If the check fails, assume that the table is gone.
         if !self.table.is_intact().unwrap_or(false) {
             self.write_table()?;
             if self.closed.is_none() {
                 let by = by.map(|by| format!(" by {by}")).unwrap_or_default();
-                mended.push(format!("the firewall's table `inet {}` was changed{by}", nft::TABLE));
+                repaired
+                    .push(format!("the firewall's table `inet {}` was changed{by}", nft::TABLE));
             }
         } else if listening::on_loopback(&self.ports) != self.own {
             self.write_table()?;
         }
         if nft::forward()? {
-            mended.push("net.ipv4.ip_forward was 0".into());
+            repaired.push("net.ipv4.ip_forward was 0".into());
         }
         Ok(())
     }

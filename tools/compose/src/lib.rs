@@ -50,7 +50,7 @@ pub trait Files {
     fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>>;
 
     /// The type of a path, or `None` if it does not exist.
-    fn look(&self, path: &Path) -> Option<Entry>;
+    fn stat(&self, path: &Path) -> Option<Entry>;
 
     /// The names in a directory.
     ///

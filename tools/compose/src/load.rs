@@ -70,7 +70,7 @@ pub(crate) fn load(files: &dyn Files, request: &Request) -> Result<Project, Erro
     let off = profiles(request, &mut root, &vars);
     let ignored_override = (request.files.len() == 1)
         .then(|| {
-            OVERRIDES.iter().map(|name| dir.join(name)).find(|path| files.look(path).is_some())
+            OVERRIDES.iter().map(|name| dir.join(name)).find(|path| files.stat(path).is_some())
         })
         .flatten()
         .filter(|path| path != first);
@@ -175,7 +175,7 @@ impl Loader<'_> {
     ) -> Result<Vars, Error> {
         let mut vars = Vars { values: own, ..Vars::default() };
         let default = dir.join(".env");
-        let found = self.files.look(&default).is_some();
+        let found = self.files.stat(&default).is_some();
         let env_files: Vec<PathBuf> = match env_files {
             [] if found => vec![default],
             named => named.to_vec(),

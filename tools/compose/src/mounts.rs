@@ -258,7 +258,7 @@ impl Reader<'_> {
         if SYSTEM.iter().any(|path| source.starts_with(path)) {
             return Some(self.host(at, source, notes));
         }
-        match self.files.look(source) {
+        match self.files.stat(source) {
             Some(Entry::File { bytes, .. }) if bytes <= VALUE_BYTES_MAX => {
                 Some(From::Files(vec![(source.to_owned(), target.to_owned())]))
             }
@@ -344,7 +344,7 @@ impl Reader<'_> {
             names.sort();
             for name in names {
                 let (path, target) = (dir.join(&name), format!("{target}/{name}"));
-                match self.files.look(&path)? {
+                match self.files.stat(&path)? {
                     Entry::File { bytes, .. } => {
                         bytes_left = bytes_left.checked_sub(bytes)?;
                         found.push((path, target));

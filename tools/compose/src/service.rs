@@ -527,7 +527,7 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
     let vars = &cx.project.vars;
     for item in node.get("env_file").map(Node::items).unwrap_or_default() {
         let path = PathBuf::from(item.get("path").and_then(Node::scalar).unwrap_or_default());
-        if cx.files.look(&path).is_none() {
+        if cx.files.stat(&path).is_none() {
             if item.get("required").is_none() || is_true(item, "required") {
                 let error = Error::at(&item.at, format!("there is no file {}", path.display()));
                 return Err(error.help(

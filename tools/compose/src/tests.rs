@@ -31,7 +31,7 @@ impl Files for Memory {
         Ok(bytes.iter().take(most).copied().collect())
     }
 
-    fn look(&self, path: &Path) -> Option<Entry> {
+    fn stat(&self, path: &Path) -> Option<Entry> {
         if let Some(bytes) = self.0.get(path) {
             let mode = if path.extension().is_some_and(|e| e == "key") { 0o600 } else { 0o644 };
             return Some(Entry::File { bytes: bytes.len() as u64, mode });

@@ -20,7 +20,7 @@ impl Cx<'_> {
         target: &str,
         table: &mut Table,
     ) {
-        let Some(Entry::File { mode, .. }) = self.files.look(path) else { return };
+        let Some(Entry::File { mode, .. }) = self.files.stat(path) else { return };
         // A file that only its owner may read becomes a secret.
         let is_secret = mode & 0o044 == 0;
         let value = match self.named.get(path) {

@@ -37,7 +37,7 @@ struct Row {
 /// # Errors
 /// A machine is unreachable.
 pub fn run(args: &Doctor, format: Format) -> Result<ExitCode> {
-    let script = service::look();
+    let script = service::facts_script();
     let mut rows = Vec::new();
     let mut add = |host: &str, facts: &Facts, clock_s: i64| {
         let all = findings(facts, clock_s).into_iter().chain([installation(facts)]);

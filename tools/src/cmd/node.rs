@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::full;
 use client::routes;
-use client::types::{Adopt, AdoptAnswer, Console, Node, Nodes, Pod, PowerOrder, Why, Wish};
+use client::types::{Adopt, AdoptAnswer, Availability, Console, Node, Nodes, Pod, PowerOrder, Why};
 use hyper::Method;
 use identity::transfer::files_of;
 use records::{Key, NodeLabels, parse_label};
@@ -60,7 +60,7 @@ fn in_maintenance(node: &Node) -> bool {
 }
 
 /// Returns a node as the connected node sees it.
-pub(super) async fn look(context: &Context, name: &str) -> Result<Node> {
+pub(super) async fn get_node(context: &Context, name: &str) -> Result<Node> {
     Ok(context.endpoint.get(&routes::node(name)).await?)
 }
 
@@ -74,7 +74,7 @@ pub(super) async fn until(
     let start = Instant::now();
     loop {
         // Errors are ignored: the connected node may be the one that is rebooting.
-        if let Ok(node) = look(context, name).await
+        if let Ok(node) = get_node(context, name).await
             && condition(&node)
         {
             return Ok(Some(node));
@@ -100,7 +100,7 @@ async fn call<A: serde::de::DeserializeOwned>(
 
 /// `quelea node NAME`.
 pub(super) async fn show(context: &Context, format: Format, name: &str) -> Result<()> {
-    let node = look(context, name).await?;
+    let node = get_node(context, name).await?;
     match format {
         Format::Json => return output::json(&node),
         Format::Name => {
@@ -152,8 +152,8 @@ pub(super) fn print_result(
     Ok(())
 }
 
-async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Wish> {
-    let wish = Wish { wish: wish.into() };
+async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Availability> {
+    let wish = Availability { wish: wish.into() };
     call(context, name, Method::PUT, &routes::availability(), &wish).await
 }
 
@@ -181,7 +181,11 @@ pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) 
 ///
 /// # Errors
 /// Pods remain after the timeout.
-pub(super) async fn drained(context: &Context, target: &str, timeout_s: u64) -> Result<Wish> {
+pub(super) async fn drained(
+    context: &Context,
+    target: &str,
+    timeout_s: u64,
+) -> Result<Availability> {
     let answer = set_wish(context, target, DRAIN).await?;
     let start = Instant::now();
     let mut reported_why = false;
@@ -227,7 +231,7 @@ pub(super) async fn end(
     args: &cli::Power,
     power: &str,
 ) -> Result<()> {
-    let before = look(context, &args.target).await?;
+    let before = get_node(context, &args.target).await?;
     let order = PowerOrder { power: power.into() };
     let answer: PowerOrder =
         call(context, &args.target, Method::POST, &routes::power(), &order).await?;
@@ -271,7 +275,8 @@ pub(super) async fn console(context: &Context, format: Format, name: &str) -> Re
 /// `quelea retry`.
 pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Result<()> {
     let nothing = BTreeMap::<String, String>::new();
-    let answer: Wish = call(context, name, Method::POST, &routes::retry(), &nothing).await?;
+    let answer: Availability =
+        call(context, name, Method::POST, &routes::retry(), &nothing).await?;
     print_result(format, name, "is restarting its agent", &answer)
 }
 
@@ -329,7 +334,7 @@ pub(super) async fn label(
     name: &str,
     changes: &[String],
 ) -> Result<()> {
-    let node = look(context, name).await?;
+    let node = get_node(context, name).await?;
     let key = Key::Labels(name).to_string();
     let last = context.record(&key).await?;
     let body = last.as_ref().and_then(|last| last.body.as_deref());

@@ -60,7 +60,7 @@ pub fn run(args: &Remove, global: &Global) -> Result<()> {
     let sockets = Sockets::new()?;
     let ssh = known.as_ref().map_or(args.target.as_str(), |host| host.ssh.as_str());
     let ssh = Ssh::open(&sockets, 0, ssh)?;
-    let facts = Facts::parse(&ssh.script(&service::look())?);
+    let facts = Facts::parse(&ssh.script(&service::facts_script())?);
     let own = dir.as_deref().map(identity::read_info).transpose()?;
     let is_other = |flock: &&FlockInfo| own.as_ref().is_none_or(|own| own.id != flock.id);
     let other = facts.flock.as_ref().filter(is_other);

@@ -82,7 +82,7 @@ pub fn run(args: &Up, global: &Global) -> Result<()> {
     flock.as_ref().map(Bundle::authority).transpose()?;
     let nodes: BTreeSet<String> =
         flock.as_ref().map(Bundle::nodes).transpose()?.into_iter().flatten().collect();
-    let mut machines = look(&sockets, &args.hosts, |facts| {
+    let mut machines = inspect_hosts(&sockets, &args.hosts, |facts| {
         files.plan(facts, flock.as_ref(), &nodes, args.upgrade)
     })?;
     let mut hosts = Hosts::read(&dir)?;
@@ -242,12 +242,12 @@ fn create_flock(dir: &Path, machines: &[Machine]) -> Result<Bundle> {
 }
 
 /// Checks all machines and plans their changes. Fails if any of them cannot be a node.
-fn look(
+fn inspect_hosts(
     sockets: &Sockets,
     hosts: &[String],
     plan: impl Fn(&Facts) -> Result<Plan, Vec<String>>,
 ) -> Result<Vec<Machine>> {
-    let script = service::look();
+    let script = service::facts_script();
     let mut machines: Vec<Machine> = Vec::new();
     let mut reasons = Vec::new();
     // Sequential, because `ssh` may ask for a passphrase.

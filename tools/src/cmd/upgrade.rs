@@ -10,7 +10,7 @@ use client::types::{Node, UpgradeResponse};
 use hyper::Method;
 use setup::upgrade::{Order, Part};
 
-use super::node::{look, until};
+use super::node::{get_node, until};
 use crate::cli::{Format, Upgrade};
 use crate::context::Context;
 use crate::output;
@@ -26,7 +26,7 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &Upgrade) -
     };
     let key = context.operator()?;
     let (kernel, initramfs) = (read(kernel)?, read(initramfs)?);
-    let before = look(context, target).await?;
+    let before = get_node(context, target).await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let order = Order {
         node: target.clone(),

@@ -74,7 +74,7 @@ pub struct Node {
 
 /// The requested availability of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Wish {
+pub struct Availability {
     /// Empty, `cordon` or `drain`.
     pub wish: String,
 }

@@ -29,7 +29,7 @@ pub fn remove(purge: bool) -> String {
 
 /// A shell script that prints a machine's facts, with the hashes of [`QUELEAD`] and [`FILES`].
 #[must_use]
-pub fn look() -> String {
+pub fn facts_script() -> String {
     let paths: Vec<&str> = FILES.iter().map(|(path, _)| *path).chain([QUELEAD]).collect();
     format!("set -- {}\n{FACTS}", paths.join(" "))
 }

@@ -5,7 +5,7 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, bounded};
 use netshim::addr::Prefix4;
-use netshim::podnet::{HostNetwork, Look};
+use netshim::podnet::{CheckResult, HostNetwork};
 
 use super::Network;
 use crate::node::outbox::{Alert, Effect};
@@ -23,7 +23,7 @@ const ADDRESSES_MAX: usize = 32;
 pub(super) struct Watch {
     host: HostNetwork,
     prefix: Prefix4,
-    reports: Receiver<Look>,
+    reports: Receiver<CheckResult>,
 }
 
 impl Drop for Watch {
@@ -66,8 +66,8 @@ impl Network {
             self.start_watch(prefix, out);
         }
         let Some(watch) = &self.host_watch else { return };
-        for look in watch.reports.try_iter().collect::<Vec<_>>() {
-            self.host_checked(look, out);
+        for result in watch.reports.try_iter().collect::<Vec<_>>() {
+            self.host_checked(result, out);
         }
     }
 
@@ -93,14 +93,14 @@ impl Network {
             Ok(closed) => closed,
             Err(error) => Some(error.to_string()),
         };
-        self.host_checked(Look { mended: Vec::new(), closed }, out);
+        self.host_checked(CheckResult { repaired: Vec::new(), closed }, out);
         if let Some(watch) = &mut self.host_watch {
             watch.prefix = prefix;
             return;
         }
         let (sender, reports) = bounded(REPORTS_MAX);
         let watched = HostNetwork::default();
-        let run = move || watched.watch(|look| sender.send(look).is_ok());
+        let run = move || watched.watch(|result| sender.send(result).is_ok());
         let thread = thread::Builder::new().name("firewall".into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(run) {
             out.condition(format!("nobody watches this machine's firewall: {error}"));
@@ -109,11 +109,11 @@ impl Network {
     }
 
     /// Reports what was repaired, and whether the kernel refuses the configuration.
-    pub(crate) fn host_checked(&mut self, look: Look, out: &mut Outbox) {
-        for what in look.mended {
+    pub(crate) fn host_checked(&mut self, result: CheckResult, out: &mut Outbox) {
+        for what in result.repaired {
             out.event("network", format!("{what}: it is put right"));
         }
-        match look.closed {
+        match result.closed {
             None => {
                 self.host_attached = true;
                 out.clear_alert(Alert::HostNetwork);

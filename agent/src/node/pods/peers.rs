@@ -49,7 +49,7 @@ impl LocalPods {
             return;
         }
         let claims: Vec<String> = files.iter().map(|(claim, ..)| claim.clone()).collect();
-        if out.submit_job(Job::Tell { files }).is_err() {
+        if out.submit_job(Job::WritePeerFiles { files }).is_err() {
             self.peer_files.refused(&claims);
         }
     }

@@ -92,7 +92,7 @@ impl LocalPods {
             Some(Err(error)) => out.event(about, format!("overlay: {error}")),
             None => out.event(about, "its shim has no TUN: no network"),
         }
-        if let Some(cgroup) = &self.cgroup {
+        if let Some(cgroup) = &self.host.cgroup {
             // An agent that died during a volume snapshot left the pod frozen.
             let _ = containers::cgroup::freeze(&cgroup.pod(&claim), false);
         }

@@ -105,7 +105,7 @@ impl LocalPods {
             values.retain(|value| value.given.name == name && value.given.path.is_none());
             let dir = self.pod_dir(&claim);
             if !values.is_empty() {
-                let given = out.submit_job(Job::Give { claim: claim.clone(), dir, values });
+                let given = out.submit_job(Job::WriteValues { claim: claim.clone(), dir, values });
                 if let Err(reason) = given {
                     let about = About::within(namespace, format!("pod/{claim}"));
                     out.event(about, format!("{namespace}/{name}: {reason}"));

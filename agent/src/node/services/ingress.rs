@@ -215,7 +215,7 @@ fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Resu
     }
     let tls = tls::client(&cluster.config.credentials, "node")?;
     let secret = cluster.credentials.sealing_secret()?;
-    let cgroup = pods.ingress_cgroup();
+    let cgroup = pods.host.ingress_cgroup();
     let started_s = cluster.clock.wall_ms().saturating_sub(cluster.clock.now_us() / 1000) / 1000;
     let (name, proxy) = (cluster.config.name.clone(), cluster.config.registry.settings().proxy);
     let config = Config {

@@ -79,7 +79,7 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
     assert_eq!(moved, "the files of kv.0 were moved from n1 to n2");
     // n2 has not confirmed the move: it is notified again, and the old copy stays.
-    assert!(matches!(ordered(&mut rig), Action::Tell { to, epoch: 2 } if to == "n2"));
+    assert!(matches!(ordered(&mut rig), Action::RepeatHandover { to, epoch: 2 } if to == "n2"));
     rig.until("the flock knows", |rig| {
         rig.cluster().nodes.get("n1").is_some_and(|n1| n1.moved_to == ["n2"])
     });

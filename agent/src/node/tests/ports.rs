@@ -171,17 +171,17 @@ fn host_network_damage_is_repaired_and_reported() {
     let down = std::process::Command::new("ip").args(["link", "set", "mesh0", "down"]).status();
     assert!(down.unwrap().success());
     rig.until("it is told", |rig| rig.events().contains("mesh0 was down: it is put right"));
-    let look = |closed: Option<&str>| netshim::podnet::Look {
-        mended: Vec::new(),
+    let result = |closed: Option<&str>| netshim::podnet::CheckResult {
+        repaired: Vec::new(),
         closed: closed.map(str::to_owned),
     };
     let told = |rig: &Rig| rig.status().conditions.join("\n");
     rig.node
         .network
-        .host_checked(look(Some("cannot write the firewall's table")), &mut rig.node.out);
+        .host_checked(result(Some("cannot write the firewall's table")), &mut rig.node.out);
     rig.settle();
     assert!(told(&rig).contains("cannot write the firewall's table"), "{}", told(&rig));
-    rig.node.network.host_checked(look(None), &mut rig.node.out);
+    rig.node.network.host_checked(result(None), &mut rig.node.out);
     rig.settle();
     assert!(!told(&rig).contains("firewall"), "{}", told(&rig));
 }

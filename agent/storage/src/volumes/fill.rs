@@ -156,9 +156,9 @@ mod tests {
 
     fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, String> {
         let home = volumes::slot_dir(state, "default", "site", 0);
-        let looks = QuotaMode::Looks("a test".into());
+        let polling = QuotaMode::Polling("a test".into());
         let ids = IdMap::slot(1).unwrap();
-        volumes::make(&home, spec, &[Some(root.to_owned())], ids, &looks)?;
+        volumes::make(&home, spec, &[Some(root.to_owned())], ids, &polling)?;
         Ok(home.join("data"))
     }
 

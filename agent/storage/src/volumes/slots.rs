@@ -37,7 +37,7 @@ pub enum Action {
         to: String,
     },
     /// Repeat the handover to a node.
-    Tell {
+    RepeatHandover {
         to: String,
         epoch: u64,
     },
@@ -592,7 +592,7 @@ impl Slots<'_> {
                 Some((to, epoch)) => {
                     let there = view.sched().files_on(to, (namespace, app), *slot);
                     if there.is_none_or(|there| there.epoch < *epoch) {
-                        let what = Action::Tell { to: to.clone(), epoch: *epoch };
+                        let what = Action::RepeatHandover { to: to.clone(), epoch: *epoch };
                         due.push(Due::Order(Order { owner: local.owner.clone(), what }));
                         self.moves
                             .failed

@@ -25,7 +25,7 @@ pub(super) enum Step {
         to: usize,
         epoch: u64,
     },
-    Tell {
+    RepeatHandover {
         to: usize,
         epoch: u64,
     },
@@ -76,7 +76,7 @@ impl Flock {
         let done = match step {
             Step::Begin(Action::Move { to }) => self.begin_move(node, &to),
             Step::Begin(Action::Copy(copy)) => return self.copy(node, &copy),
-            Step::Begin(Action::Tell { to, epoch }) => {
+            Step::Begin(Action::RepeatHandover { to, epoch }) => {
                 let to = self.index(&to);
                 return self.tell(node, to, epoch);
             }
@@ -96,7 +96,7 @@ impl Flock {
             }
             Step::Pass { to, epoch } => self.pass(node, to, epoch),
             Step::HandOver { to, epoch } => self.hand_over(node, to, epoch),
-            Step::Tell { to, epoch } => {
+            Step::RepeatHandover { to, epoch } => {
                 self.tell(node, to, epoch);
                 self.end_move(node, Ok(format!("its files were moved to {}", name(to))));
                 Ok(())
@@ -178,7 +178,7 @@ impl Flock {
         let owner = self.owner.clone();
         self.decide(node, |slots, _| slots.handed_over(&owner, &name(to), epoch));
         self.publish(node);
-        self.next(node, S / 10, Step::Tell { to, epoch });
+        self.next(node, S / 10, Step::RepeatHandover { to, epoch });
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 
 use super::ssh::Sockets;
 use super::start::wait;
-use super::{Files, Machine, look};
+use super::{Files, Machine, inspect_hosts};
 use crate::cli::Global;
 use crate::context::Context;
 use crate::flocks::{self, Hosts};
@@ -59,7 +59,7 @@ pub(in crate::cmd) fn all(global: &Global) -> Result<()> {
     let sockets = Sockets::new()?;
     let named: Vec<String> = hosts.nodes.iter().map(|host| host.ssh.clone()).collect();
     let mut machines =
-        look(&sockets, &named, |facts| files.plan(facts, Some(&flock), &nodes, true))?;
+        inspect_hosts(&sockets, &named, |facts| files.plan(facts, Some(&flock), &nodes, true))?;
     for machine in &mut machines {
         let known = hosts.nodes.iter().find(|host| host.ssh == machine.ssh.host);
         machine.host = known.context("a machine that was not named")?.clone();

@@ -32,7 +32,7 @@ impl Files for Disk {
         Ok(bytes)
     }
 
-    fn look(&self, path: &Path) -> Option<Entry> {
+    fn stat(&self, path: &Path) -> Option<Entry> {
         let found = path.metadata().ok()?;
         Some(if found.is_dir() {
             Entry::Directory

@@ -1,0 +1,93 @@
+//! What this machine offers to pods: cgroups, granted host resources and counted devices.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use containers::cgroup::NodeCgroup;
+use containers::grants::Grants;
+use pods::cdi::{Device, Inventory};
+use sched::NodeRecord;
+use sched::spec::{Demand, Features};
+use setup::config::NodeConfig;
+
+use crate::node::outbox::{Alert, Effect, Outbox};
+
+/// Problems that the node's condition names; the record that carries it is bounded.
+const PROBLEMS_MAX: usize = 3;
+
+pub(crate) struct PodHost {
+    /// `None` on a machine without cgroup v2.
+    pub(super) cgroup: Option<NodeCgroup>,
+    pub(super) grants: Arc<Grants>,
+    pub(super) devices: Inventory,
+    features: Features,
+    /// How writable layers are limited, for `quelea status`.
+    pub(crate) layering: String,
+}
+
+impl PodHost {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        cgroup: Option<NodeCgroup>,
+        (grants, mut features): (Grants, Features),
+        layering: String,
+    ) -> Self {
+        let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
+        features.extend(class.map(|class| (class.feature(), 1)));
+        features.extend(sched::spec::built_in_features());
+        Self { cgroup, grants: Arc::new(grants), devices: Inventory::default(), features, layering }
+    }
+
+    /// `None` on a machine without cgroups.
+    pub(crate) fn pod_cgroup(&self, claim: &str) -> Option<PathBuf> {
+        self.cgroup.as_ref().map(|cgroup| cgroup.pod(claim))
+    }
+
+    /// A sibling of the pods' cgroups: the next agent would take one among them for a pod's.
+    pub(crate) fn ingress_cgroup(&self) -> Option<PathBuf> {
+        let shim = self.cgroup.as_ref()?.shim("ingress");
+        shim.ancestors().nth(2).map(|node| node.join("ingress"))
+    }
+
+    /// The host resources that pods may use here.
+    pub(crate) fn features(&self) -> &Features {
+        &self.features
+    }
+
+    pub(crate) fn describe(&self, record: &mut NodeRecord) {
+        record.features = self.features.clone();
+    }
+
+    /// Offers these devices to the scheduler. Running pods keep theirs.
+    pub(in crate::node) fn set_devices(&mut self, inventory: Inventory, out: &mut Outbox) {
+        // The longest name is the UUID where there is one. An index shifts when a device fails.
+        let name = |device: &Device| {
+            let names = std::iter::once(&device.name).chain(&device.aliases);
+            names.max_by_key(|name| name.len()).cloned().unwrap_or_default()
+        };
+        let kinds = inventory.kinds.iter();
+        let names = kinds.map(|(kind, all)| (kind.clone(), all.iter().map(name).collect()));
+        out.push(Effect::Devices(names.collect()));
+        match inventory.problems.get(..PROBLEMS_MAX).unwrap_or(&inventory.problems) {
+            [] => out.clear_alert(Alert::Devices),
+            problems => out.alert(Alert::Devices, format!("CDI: {}", problems.join("; "))),
+        }
+        out.republish();
+        self.devices = inventory;
+    }
+}
+
+/// Divides a claim's devices among its containers, in the order of the spec.
+pub(super) fn devices_by_container(claim: &sched::Claim) -> BTreeMap<String, Vec<String>> {
+    let mut left = claim.record.devices.clone();
+    let mut assigned = BTreeMap::<String, Vec<String>>::new();
+    for container in &claim.spec.containers {
+        for (kind, count) in container.counted_devices() {
+            let of_kind = |name: &mut String| name.split_once('=').is_some_and(|(k, _)| k == kind);
+            let taken = left.extract_if(.., of_kind).take(count as usize);
+            assigned.entry(container.name.clone()).or_default().extend(taken);
+        }
+    }
+    assigned
+}
