@@ -7,6 +7,8 @@
 //!
 //! Work that is left after a turn waits for the next, which begins at once. The kinds of work are
 //! served round-robin, so none can starve another.
+//!
+//! Most wake-ups of an idle node are SWIM probes and their acks. Those end after the first stage.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -37,8 +39,12 @@ const READY_MAX: usize = 256;
 pub(crate) trait Handler: Sized {
     /// The current time on the clock of [`Handler::next_deadline`].
     fn now_us(&self) -> u64;
-    /// When [`Handler::tick`] is due.
+    /// When [`Handler::tick`] is due. It changes only in a whole turn.
     fn next_deadline(&self) -> Option<u64>;
+    /// When [`Handler::tick_gossip`] is due.
+    fn gossip_deadline(&self) -> Option<u64>;
+    /// Runs gossip's timers. Returns true if the rest of the turn has anything to do.
+    fn tick_gossip(&mut self) -> bool;
     /// [`GOSSIP`] or [`INIT`] is readable. These are served before any other work.
     fn urgent_readable(&mut self, socket: Token);
     fn shim_readable(&mut self, socket: Token);
@@ -119,10 +125,10 @@ pub(crate) fn run<N: Handler>(
 ) -> anyhow::Result<Exit> {
     let mut ready = Events::with_capacity(READY_MAX);
     let mut work = Work { inbox, shims: VecDeque::new(), next: 0 };
+    let mut turn_due_us = Some(0);
     loop {
-        let now_us = node.now_us();
-        let due = node.next_deadline().map(|at| Duration::from_micros(at.saturating_sub(now_us)));
-        let timeout = if work.is_empty() { due } else { Some(Duration::ZERO) };
+        let due_us = turn_due_us.into_iter().chain(node.gossip_deadline()).min();
+        let timeout = due_us.map(|at| Duration::from_micros(at.saturating_sub(node.now_us())));
         match poll.poll(&mut ready, timeout) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             result => result.context("epoll_wait failed")?,
@@ -141,12 +147,17 @@ pub(crate) fn run<N: Handler>(
                 shim => work.shims.push_back(shim),
             }
         }
+        let has_work = node.tick_gossip() || ready.iter().any(|event| event.token() != GOSSIP);
+        if !has_work && turn_due_us.is_none_or(|at| at > node.now_us()) {
+            continue;
+        }
         work.turn(node);
         node.tick();
         node.turn_ended(thread_cpu().saturating_sub(began));
         if let Some(exit) = node.exit() {
             return Ok(exit);
         }
+        turn_due_us = if work.is_empty() { node.next_deadline() } else { Some(0) };
     }
 }
 
@@ -204,6 +215,12 @@ mod tests {
         }
         fn next_deadline(&self) -> Option<u64> {
             Some(if self.left > 0 { 0 } else { self.due_us })
+        }
+        fn gossip_deadline(&self) -> Option<u64> {
+            None
+        }
+        fn tick_gossip(&mut self) -> bool {
+            false
         }
         fn urgent_readable(&mut self, _: Token) {
             self.urgent += 1;
@@ -282,7 +299,7 @@ mod tests {
             assert!(node.ticks >= 10, "{} ticks in 500 ms, one is due each 10 ms", node.ticks);
             assert!(node.urgent >= 10, "gossip was read {} times", node.urgent);
             assert!(node.jobs >= 10, "{} jobs were taken", node.jobs);
-            assert!(node.asked >= 10, "{} calls: who asks is served, too", node.asked);
+            assert!(node.asked >= 10, "{} calls were served", node.asked);
         }
     }
 }

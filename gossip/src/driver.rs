@@ -378,7 +378,8 @@ impl Driver {
             let ticket = disk.sync();
             self.unsynced.extend(local.into_iter().map(|(key, rev)| (ticket, key, rev)));
         }
-        let durable = disk.durable();
+        // Asking costs a system call.
+        let durable = if self.unsynced.is_empty() { 0 } else { disk.durable() };
         while let Some((_, key, version)) = self.unsynced.pop_front_if(|p| p.0 <= durable) {
             events.push(Event::Durable { key, version });
         }

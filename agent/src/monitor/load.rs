@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::api::server::{ApiError, ServerState};
 use crate::node::cluster::AppKey;
-use crate::node::command::{Connect, ReportLoad};
+use crate::node::command::{Connect, ReportLoad, Watch};
 use crate::node::{Cluster, LocalPods, Services};
 
 const INTERVAL: Duration = Duration::from_micros(REPORT_INTERVAL_US);
@@ -62,8 +62,14 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
 
 pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let (mut baseline, mut measured_at) = (Baseline::default(), Instant::now());
+    let (_, mut changes) = shared.core.command(Watch {}).await?;
     loop {
+        changes.mark_unchanged();
         let targets = shared.core.read(targets).await?;
+        if targets.is_empty() {
+            // If the core thread has ended, the next read fails.
+            let _ = changes.changed().await;
+        }
         let is_called = |target: &Target| {
             let before = baseline.traffic.get(&target.key).map_or(0, |t| t.waits);
             target.is_asleep && target.traffic.waits > before

@@ -143,14 +143,22 @@ impl Cluster {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        let all = [self.driver.next_deadline(), self.sched.next_deadline(), self.join.deadline_us];
-        all.into_iter().flatten().min()
+        self.sched.next_deadline().into_iter().chain(self.join.deadline_us).min()
+    }
+
+    pub(super) fn gossip_deadline(&self) -> Option<u64> {
+        self.driver.next_deadline()
+    }
+
+    pub(super) fn tick_gossip(&mut self, now_us: u64, out: &mut Outbox) {
+        if self.gossip_deadline().is_some_and(|at| at <= now_us) {
+            let mut events = Vec::new();
+            let result = self.driver.timer(now_us, &mut events);
+            queue_gossip(result, events, out);
+        }
     }
 
     pub(super) fn tick(&mut self, now_us: u64, out: &mut Outbox) {
-        let mut events = Vec::new();
-        let result = self.driver.timer(now_us, &mut events);
-        queue_gossip(result, events, out);
         if self.sched.next_deadline().is_some_and(|at| at <= now_us) {
             self.step_sched(sched::Input::Timer, out);
         }

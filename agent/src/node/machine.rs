@@ -23,6 +23,8 @@ use crate::event_loop::INIT;
 
 /// The interval of the heartbeat to PID 1 and of the periodic checks.
 const HEARTBEAT_US: u64 = 1_000_000;
+/// A heartbeat waits this long for a wake-up by gossip, which saves one of its own.
+const HEARTBEAT_SLACK_US: u64 = 300_000;
 /// How long a new kernel has to be healthy to be confirmed.
 const KERNEL_TRIAL_US: u64 = 10_000_000;
 /// How long a name conflict is reported after it was last seen.
@@ -184,7 +186,8 @@ impl Machine {
     }
 
     pub(super) fn next_deadline(&self) -> u64 {
-        self.shutdown.next_deadline().map_or(self.heartbeat_us, |at| at.min(self.heartbeat_us))
+        let heartbeat_us = self.heartbeat_us + HEARTBEAT_SLACK_US;
+        self.shutdown.next_deadline().map_or(heartbeat_us, |at| at.min(heartbeat_us))
     }
 
     pub(super) fn is_heartbeat_due(&self, now_us: u64) -> bool {
@@ -199,7 +202,7 @@ impl Machine {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
-        self.heartbeat_us = now_us + HEARTBEAT_US;
+        self.heartbeat_us = (now_us / HEARTBEAT_US + 1) * HEARTBEAT_US;
         self.supervisor.send(&ToInit::Alive);
         self.notify_status(cluster, pods);
         self.read_systemd(cluster, pods, out);

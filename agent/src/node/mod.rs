@@ -335,6 +335,16 @@ impl Handler for Node {
         deadlines.into_iter().flatten().min()
     }
 
+    fn gossip_deadline(&self) -> Option<u64> {
+        self.cluster.gossip_deadline()
+    }
+
+    fn tick_gossip(&mut self) -> bool {
+        let now_us = self.cluster.clock.now_us();
+        self.cluster.tick_gossip(now_us, &mut self.out);
+        !self.out.is_empty() || self.out.is_record_stale() || self.machine.is_heartbeat_due(now_us)
+    }
+
     fn urgent_readable(&mut self, socket: Token) {
         match socket {
             GOSSIP => self.cluster.read_socket(&mut self.out),

@@ -352,6 +352,7 @@ impl Rig {
         }
         busy |= self.machine.play();
         let began = thread_cpu();
+        self.node.tick_gossip();
         assert!(self.node.dispatch(until));
         self.node.tick();
         self.longest_tick = self.longest_tick.max(thread_cpu().saturating_sub(began));

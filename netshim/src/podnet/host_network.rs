@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
@@ -23,7 +23,7 @@ use crate::nft::{self, PortMapping};
 use crate::{Error, Overlay, conntrack};
 
 /// The check interval in the absence of notifications.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// The bounds of the backoff while the kernel rejects the repair.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_LAST: Duration = Duration::from_secs(60);
@@ -170,8 +170,9 @@ impl HostNetwork {
         let mut policy = ForwardPolicy::default();
         loop {
             let wait = if told.is_some() { pause } else { CHECK_INTERVAL };
+            let waiting = Instant::now();
             let by = notices.wait(wait);
-            let began = std::time::Instant::now();
+            let (was_notified, began) = (waiting.elapsed() < wait, Instant::now());
             let mut result = self.check_and_repair(by.as_deref());
             if self.state().wanted.is_some() && policy.repair() {
                 result
@@ -185,7 +186,9 @@ impl HostNetwork {
             if (news && !report(result)) || self.state().wanted.is_none() {
                 return;
             }
-            std::thread::sleep((took * PAUSE_SHARE).min(PAUSE_MAX));
+            if was_notified {
+                std::thread::sleep((took * PAUSE_SHARE).min(PAUSE_MAX));
+            }
         }
     }
 
