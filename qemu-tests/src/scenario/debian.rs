@@ -173,7 +173,7 @@ fn install(servers: &Servers) -> Result<Vec<Figure>> {
 }
 
 fn install_deb(servers: &Servers, n: usize, build: &str) -> Result<String> {
-    let install = "cat >/tmp/p.deb; apt-get install -y --reinstall /tmp/p.deb";
+    let install = "cat >/tmp/p.deb; apt-get install -y --reinstall --allow-downgrades /tmp/p.deb";
     servers.local(&format!("cat {build}/*.deb | ssh {} '{install}'", login(n)))
 }
 
@@ -181,6 +181,7 @@ fn install_deb(servers: &Servers, n: usize, build: &str) -> Result<String> {
 fn install_broken_deb(servers: &Servers, n: usize) -> Result<String> {
     servers.local(
         "dpkg-deb -R deb2/*.deb tree; printf '#!/bin/sh\\nexit 1\\n' >tree/usr/bin/quelead
+        sed -i '/^Version:/s/$/.1/' tree/DEBIAN/control
         mkdir broken; dpkg-deb -z0 -b tree broken/quelea.deb",
     )?;
     let error = install_deb(servers, n, "broken").err().context("apt succeeded")?.to_string();
