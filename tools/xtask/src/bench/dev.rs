@@ -54,6 +54,11 @@ impl Flock {
         Path::new("/run/quelea-dev").join(&self.name)
     }
 
+    /// Returns the directory with the nodes' disks.
+    pub(crate) fn state_dir(&self) -> PathBuf {
+        Path::new("/var/lib/quelea-dev").join(&self.name)
+    }
+
     /// Runs `quelea` on this flock and returns what it prints.
     pub(crate) fn quelea(&self, args: &[&str]) -> Result<String> {
         run::output(&mut self.command(args))

@@ -60,7 +60,7 @@ fn command_line(pid: u32) -> String {
 }
 
 /// Children of all threads of a process.
-fn children(pid: u32) -> Vec<u32> {
+pub(super) fn children(pid: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("children")).ok());
     let all: Vec<String> = lists.collect();
@@ -75,7 +75,7 @@ pub(super) fn cpu_ns(pid: u32) -> u64 {
     texts.filter_map(|text| text.split(' ').next()?.parse::<u64>().ok()).sum()
 }
 
-fn field_kb(text: &str, name: &str) -> f64 {
+pub(super) fn field_kb(text: &str, name: &str) -> f64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_ascii_whitespace().next()?.parse().ok());
     number.unwrap_or(0.0)
@@ -120,8 +120,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     report.add(figure("shim_private", median, "kB").goal(SHIM_KB))?;
     report
         .add(figure("metrics_cpu", Some(metrics_percent(&node, agent)?), "% of a CPU").goal(0.1))?;
-    let ring =
-        Path::new("/var/lib/quelea-dev").join(node.0.run_dir().file_name().unwrap_or_default());
+    let ring = node.0.state_dir();
     let bytes =
         run::output(Command::new("find").arg(ring).args(["-name", "usage.v1", "-printf", "%s"]))?;
     report.add(figure("history_file", Some(bytes.parse::<f64>()? / 1_048_576.0), "MiB").goal(8.0))

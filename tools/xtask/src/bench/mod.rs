@@ -16,13 +16,15 @@ mod image;
 mod ingress;
 mod map;
 mod net;
+mod peers;
 mod sched;
+mod soak;
 mod volume;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
 /// The options of a benchmark.
@@ -39,42 +41,55 @@ pub(crate) struct Options {
     only: Option<String>,
 }
 
+struct Bench {
+    name: &'static str,
+    /// The prefixes of its metrics; none if it always runs as a whole.
+    parts: fn() -> Vec<&'static str>,
+    run: fn(&Options, &mut Report) -> Result<()>,
+}
+
+const BENCHES: &[Bench] = &[
+    Bench { name: "container", parts: || container::NAMES.to_vec(), run: container::run },
+    Bench { name: "dashboard", parts: Vec::new, run: |_, report| dashboard::run(report) },
+    Bench { name: "exec", parts: || exec::NAMES.to_vec(), run: exec::run },
+    Bench { name: "gossip", parts: || gossip::NAMES.to_vec(), run: gossip::run },
+    Bench { name: "image", parts: || image::NAMES.to_vec(), run: image::run },
+    Bench { name: "ingress", parts: || ingress::NAMES.to_vec(), run: ingress::run },
+    Bench { name: "map", parts: map::names, run: map::run },
+    Bench { name: "net", parts: || net::NAMES.to_vec(), run: net::run },
+    Bench { name: "peers", parts: Vec::new, run: peers::run },
+    Bench { name: "sched", parts: || sched::NAMES.to_vec(), run: sched::run },
+    Bench { name: "soak", parts: Vec::new, run: soak::run },
+    Bench { name: "volume", parts: || volume::NAMES.to_vec(), run: volume::run },
+];
+
+pub(crate) fn names() -> Vec<&'static str> {
+    BENCHES.iter().map(|bench| bench.name).collect()
+}
+
+fn find(name: &str) -> Result<&'static Bench> {
+    let found = BENCHES.iter().find(|bench| bench.name == name);
+    found.with_context(|| format!("no bench {name:?}; there are: {}", names().join(", ")))
+}
+
 fn only_help() -> String {
-    format!(
-        "Run only metrics whose name starts with this. Prefixes of gossip: {}; container: {}; exec: {}; image: {}; ingress: {}; map: {}; net: {}; sched: {}; volume: {}",
-        gossip::NAMES.join(", "),
-        container::NAMES.join(", "),
-        exec::NAMES.join(", "),
-        image::NAMES.join(", "),
-        ingress::NAMES.join(", "),
-        map::names().join(", "),
-        net::NAMES.join(", "),
-        sched::NAMES.join(", "),
-        volume::NAMES.join(", ")
-    )
+    let parts = BENCHES.iter().map(|bench| (bench.name, (bench.parts)().join(", ")));
+    let parts = parts.filter(|(_, parts)| !parts.is_empty());
+    let parts: Vec<String> = parts.map(|(name, parts)| format!("{name}: {parts}")).collect();
+    format!("Run only metrics whose name starts with this. Prefixes of {}", parts.join("; "))
 }
 
 /// Runs one benchmark and fails if a goal is missed.
 pub(crate) fn bench(name: &str, options: &Options) -> Result<()> {
     let mut report = Report::new(options);
-    match name {
-        "gossip" => gossip::run(options, &mut report)?,
-        "container" => container::run(options, &mut report)?,
-        "dashboard" => dashboard::run(&mut report)?,
-        "exec" => exec::run(options, &mut report)?,
-        "image" => image::run(options, &mut report)?,
-        "ingress" => ingress::run(options, &mut report)?,
-        "map" => map::run(options, &mut report)?,
-        "net" => net::run(options, &mut report)?,
-        "sched" => sched::run(options, &mut report)?,
-        "volume" => volume::run(options, &mut report)?,
-        _ => {
-            bail!(
-                "no bench {name:?}; there are: gossip, container, dashboard, exec, image, ingress, map, net, sched, volume"
-            )
-        }
-    }
+    (find(name)?.run)(options, &mut report)?;
     report.finish()
+}
+
+/// Fails unless there is such a benchmark and `--only` selects a part of it.
+pub(crate) fn check(name: &str, options: &Options) -> Result<()> {
+    let (parts, only) = ((find(name)?.parts)(), options.only.as_deref().unwrap_or_default());
+    if parts.is_empty() { Ok(()) } else { known(only, &parts) }
 }
 
 /// Fails unless `only` can select one of the prefixes: one must start with the other.
