@@ -8,9 +8,11 @@ mod flock;
 mod layers;
 mod package;
 mod qemu;
+mod release;
 mod released;
 mod run;
 mod sim;
+mod spec;
 mod style;
 mod test;
 
@@ -48,6 +50,8 @@ enum Task {
     },
     /// Check naming and size rules, and count production lines; prints JSON
     Style,
+    /// Run the commands of SPECIFICATION.md, and print what misses its goal; prints JSON
+    Spec(spec::Options),
     /// Run the seeded simulator; arguments are passed on
     Sim {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -55,7 +59,7 @@ enum Task {
     },
     /// Run a benchmark against its goals and peers
     Bench {
-        /// One of gossip, container, dashboard, exec, image, ingress, map, net, sched, volume
+        #[arg(value_parser = clap::builder::PossibleValuesParser::new(bench::names()))]
         name: String,
         #[command(flatten)]
         options: bench::Options,
@@ -69,6 +73,8 @@ enum Task {
     },
     /// Build a Debian package and a tarball in target/package
     Package(package::Options),
+    /// Build the files of a release in target/dist, with SBOMs and checksums
+    Release(release::Options),
     /// Attempt every known container escape, in namespaces and on a QEMU machine
     Escape(escape::Options),
     /// Compare container behaviour with crun and runc, configured as by podman
@@ -91,10 +97,12 @@ fn main() -> Result<()> {
         }
         Task::Test { stages, .. } => test::test(&stages),
         Task::Style => style::check(),
+        Task::Spec(options) => spec::spec(&options),
         Task::Sim { args } => run::sim(&args.iter().map(String::as_str).collect::<Vec<_>>()),
         Task::Bench { name, options } => bench::bench(&name, &options),
         Task::Image { set } => run::image(&set),
         Task::Package(options) => package::package(&options),
+        Task::Release(options) => release::release(&options),
         Task::Escape(options) => escape::escape(&options),
         Task::Compat { only } => run::compat(&only),
         Task::Qemu(asked) => qemu::qemu(&asked),

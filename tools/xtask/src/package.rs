@@ -62,18 +62,22 @@ pub(crate) fn package(options: &Options) -> Result<()> {
         None => run::build()?.dir,
     };
     let out = options.out.clone().unwrap_or_else(|| run::root().join("target/package"));
-    let out = std::path::absolute(out)?;
+    write_packages(&built, &std::path::absolute(out)?, options.quick)
+}
+
+/// Both paths are absolute.
+pub(crate) fn write_packages(built: &Path, out: &Path, quick: bool) -> Result<()> {
     let release = Release::read()?;
     let name = format!("quelea_{}_{}", release.version, release.arch);
     let tree = out.join(&name);
     if tree.exists() {
         fs::remove_dir_all(&tree)?;
     }
-    fill(&tree, &built)?;
+    fill(&tree, built)?;
 
     let tarball = out.join(format!("{name}.tar.gz"));
     let pack = "tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=\"@$1\" -C \"$2\" -c usr | gzip -n \"$4\" >\"$3\"";
-    let (gzip, deb_level) = if options.quick { ("-1", "-z0") } else { ("-9", "-z9") };
+    let (gzip, deb_level) = if quick { ("-1", "-z0") } else { ("-9", "-z9") };
     let args = [release.epoch_s.as_ref(), tree.as_os_str(), tarball.as_os_str(), gzip.as_ref()];
     run::check(Command::new("sh").args(["-ec", pack, "sh"]).args(args))?;
     println!("{}", tarball.display());

@@ -19,7 +19,7 @@ const PACKAGES: &[(&str, &str)] = &[
 #[derive(Args, Default)]
 pub(crate) struct Options {
     /// Scenarios to run, a prefix is enough; all of them (up to 30 minutes) when none is named
-    names: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// Run the short set, 4 to 7 minutes
     #[arg(long, conflicts_with = "names")]
     smoke: bool,

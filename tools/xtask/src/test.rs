@@ -14,6 +14,7 @@ struct Stage {
 
 const STAGES: &[Stage] = &[
     Stage { name: "fmt", what: "the code is formatted", run: fmt },
+    Stage { name: "style", what: "the naming and size rules hold", run: crate::style::check },
     Stage { name: "clippy", what: "no lint warnings", run: clippy },
     Stage {
         name: "deps",
@@ -22,6 +23,7 @@ const STAGES: &[Stage] = &[
     },
     Stage { name: "doc", what: "the documentation builds without broken links", run: doc },
     Stage { name: "unit", what: "all tests, including those that need root", run: unit },
+    Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
     Stage {
         name: "sim",
         what: "whole clusters on virtual time, from fixed seeds",
@@ -44,11 +46,16 @@ pub(crate) fn list() {
     }
 }
 
-/// Runs the stages named, or all.
-pub(crate) fn test(wanted: &[String]) -> Result<()> {
+pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
     if let Some(unknown) = wanted.iter().find(|name| !STAGES.iter().any(|s| s.name == *name)) {
         bail!("no stage {unknown:?}; see `cargo xtask test --list`");
     }
+    Ok(())
+}
+
+/// Runs the stages named, or all.
+pub(crate) fn test(wanted: &[String]) -> Result<()> {
+    check_names(wanted)?;
     run::install(&[
         ("ip", "iproute2"),
         ("nft", "nftables"),

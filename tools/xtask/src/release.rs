@@ -1,0 +1,118 @@
+//! `cargo xtask release`: the files of a release, with their checksums. docs/releases.md lists
+//! them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::{package, run};
+
+const PROGRAMS: [&str; 2] = ["quelea", "quelead"];
+const CHECKSUMS: &str = "SHA256SUMS";
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Build again in a new clone, and fail unless every file is identical
+    #[arg(long)]
+    twice: bool,
+    /// Where Debian's kernel packages are kept [default: target/kernels]
+    #[arg(long, value_name = "DIR")]
+    cache: Option<PathBuf>,
+}
+
+fn out_dir(root: &Path) -> PathBuf {
+    root.join("target/dist")
+}
+
+pub(crate) fn release(options: &Options) -> Result<()> {
+    let changes = git(&["status", "--porcelain"])?;
+    ensure!(changes.is_empty(), "a release is made of a commit; commit or stash these:\n{changes}");
+    let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
+    let (cache, out) = (std::path::absolute(cache)?, out_dir(&run::root()));
+    if out.exists() {
+        fs::remove_dir_all(&out)?;
+    }
+    let built = run::build()?;
+    package::write_packages(&built.dir, &out, false)?;
+    for program in PROGRAMS {
+        fs::copy(built.dir.join(program), out.join(program))?;
+        fs::write(out.join(format!("{program}.cdx.json")), format!("{:#}\n", sbom(program)?))?;
+    }
+    let mut boot = Command::new(built.quelea());
+    boot.args(["boot", "build", "--set", "rack", "--quelead"]).arg(built.dir.join("quelead"));
+    run::output(boot.arg("--cache").arg(&cache).arg("--out").arg(out.join("boot")))?;
+    let list = "sums=$(find * -type f | LC_ALL=C sort | xargs sha256sum); echo \"$sums\" | tee $0";
+    let sums = run::output(Command::new("sh").args(["-ec", list, CHECKSUMS]).current_dir(&out))?;
+    print!("{}:\n{sums}", out.display());
+    if options.twice {
+        let again = rebuild(&cache)?;
+        let differing: Vec<&str> = sums.lines().filter(|line| !again.contains(line)).collect();
+        ensure!(sums == again, "the second build differs in:\n{}", differing.join("\n"));
+        println!("a second build is identical");
+    }
+    Ok(())
+}
+
+fn git(args: &[&str]) -> Result<String> {
+    run::output(Command::new("git").args(args).current_dir(run::root()))
+}
+
+/// Makes the release in a clone at another path, and returns its checksums.
+fn rebuild(cache: &Path) -> Result<String> {
+    let clone = std::env::temp_dir().join(format!("quelea-release-{}", std::process::id()));
+    git(&["clone", "--quiet", ".", clone.to_str().context("the path is not UTF-8")?])?;
+    let mut second = run::cargo(&["xtask", "release", "--cache"]);
+    second.arg(cache).current_dir(&clone).env_remove("CARGO_TARGET_DIR");
+    let sums = run::output(&mut second)
+        .and_then(|_| Ok(fs::read_to_string(out_dir(&clone).join(CHECKSUMS))?));
+    fs::remove_dir_all(&clone)?;
+    sums
+}
+
+/// The third-party crates that are linked into a program, as CycloneDX 1.5. It has no timestamp or
+/// serial number, so that it is reproducible.
+fn sbom(program: &str) -> Result<Value> {
+    let tree =
+        ["tree", "--locked", "-e", "normal,no-proc-macro", "--prefix", "none", "-p", program];
+    let tree = run::output(run::cargo(&tree).args(["--format", "{p}|{l}"]))?;
+    let crates: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
+    let version = env!("CARGO_PKG_VERSION");
+    Ok(json!({
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        "version": 1,
+        "metadata": { "component": { "type": "application", "name": program, "version": version } },
+        "components": crates.into_iter().filter_map(component).collect::<Vec<_>>(),
+    }))
+}
+
+/// Reads `NAME vVERSION|LICENCE`. A crate of this workspace has its path behind the version.
+fn component(line: &str) -> Option<Value> {
+    let (package, licence) = line.split_once('|')?;
+    let (name, version) = package.split_once(" v").filter(|(_, rest)| !rest.contains(' '))?;
+    Some(json!({
+        "type": "library",
+        "name": name,
+        "version": version,
+        "purl": format!("pkg:cargo/{name}@{}", version.replace('+', "%2B")),
+        "licenses": [{ "expression": licence.replace('/', " OR ") }],
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_third_party_crates_are_components() {
+        let toml = component("toml v1.2.0+spec-1.1.0|MIT/Apache-2.0").unwrap();
+        assert_eq!(toml["purl"], "pkg:cargo/toml@1.2.0%2Bspec-1.1.0");
+        assert_eq!(toml["licenses"][0]["expression"], "MIT OR Apache-2.0");
+        assert_eq!(component("sched v0.1.0 (/src/sched)|MIT"), None);
+    }
+}

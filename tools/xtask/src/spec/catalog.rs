@@ -1,0 +1,135 @@
+//! Whether the tests, benchmarks and scenarios that a command names exist.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser as _;
+use serde_json::Value;
+
+use crate::{Cli, Task, bench, run};
+
+struct Test {
+    package: String,
+    /// The name of its integration test, or `lib`.
+    target: String,
+    name: String,
+}
+
+pub(super) struct Catalog {
+    tests: Vec<Test>,
+    scenarios: Vec<String>,
+}
+
+/// The variables in front of `cargo`, and its arguments. Single quotes keep words together.
+pub(super) fn split(command: &str) -> (Vec<(&str, &str)>, Vec<&str>) {
+    let (variables, rest) = command.split_once("cargo ").unwrap_or_default();
+    let mut args = Vec::new();
+    for (at, part) in rest.split('\'').enumerate() {
+        if at % 2 == 0 { args.extend(part.split_whitespace()) } else { args.push(part) }
+    }
+    (variables.split_whitespace().filter_map(|word| word.split_once('=')).collect(), args)
+}
+
+impl Catalog {
+    /// Builds the tests, unless that has been done.
+    pub(super) fn load() -> Result<Self> {
+        let list = ["nextest", "list", "--workspace", "--locked", "--message-format", "json"];
+        let list: Value = serde_json::from_str(&run::output(&mut run::cargo(&list))?)?;
+        let mut tests = Vec::new();
+        for suite in list["rust-suites"].as_object().context("no list of tests")?.values() {
+            let text = |key: &str| suite[key].as_str().unwrap_or_default().to_owned();
+            let target = text(if suite["kind"] == "test" { "binary-name" } else { "kind" });
+            let names = suite["testcases"].as_object().into_iter().flat_map(|cases| cases.keys());
+            tests.extend(names.map(|name| Test {
+                package: text("package-name"),
+                target: target.clone(),
+                name: name.clone(),
+            }));
+        }
+        // The harness is built with the tests; `cargo run` would build it with other features.
+        let binaries = list["rust-build-meta"]["non-test-binaries"].as_object();
+        let mut binaries = binaries.into_iter().flat_map(|all| all.values()).flat_map(|package| {
+            package.as_array().into_iter().flatten().filter(|bin| bin["name"] == "qemu-tests")
+        });
+        let path = binaries.next().and_then(|bin| bin["path"].as_str()).context("no qemu-tests")?;
+        let target = list["rust-build-meta"]["target-directory"].as_str().context("no target")?;
+        let listing =
+            run::output(std::process::Command::new(format!("{target}/{path}")).arg("--list"))?;
+        let scenarios = listing.lines().filter_map(|line| line.split_whitespace().next());
+        Ok(Self { tests, scenarios: scenarios.map(str::to_owned).collect() })
+    }
+
+    pub(super) fn check(&self, command: &str) -> Result<()> {
+        match &split(command).1[..] {
+            args @ ["xtask", ..] => self.check_task(args),
+            ["nextest", "run", args @ ..] | ["test", args @ ..] => self.check_tests(args),
+            _ => bail!("it is no command of xtask, nextest or cargo test"),
+        }
+    }
+
+    fn check_task(&self, args: &[&str]) -> Result<()> {
+        match Cli::try_parse_from(args)?.task {
+            Task::Bench { name, options } => bench::check(&name, &options),
+            Task::Test { stages, .. } => crate::test::check_names(&stages),
+            Task::Qemu(options) => options.names.iter().try_for_each(|name| {
+                let exists = self.scenarios.iter().any(|scenario| scenario.starts_with(name));
+                exists.then_some(()).with_context(|| format!("no scenario {name}"))
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Each filter must select a test.
+    fn check_tests(&self, args: &[&str]) -> Result<()> {
+        let (mut packages, mut target, mut filters) = (Vec::new(), None, Vec::new());
+        let mut args = args.iter().copied().take_while(|arg| *arg != "--");
+        while let Some(arg) = args.next() {
+            match arg {
+                "-p" => packages.extend(args.next()),
+                "--test" => target = args.next(),
+                "--lib" => target = Some("lib"),
+                "-E" => {
+                    let calls = args.next().unwrap_or_default().split("test(").skip(1);
+                    filters.extend(calls.filter_map(|call| call.split(')').next()));
+                }
+                _ if arg.starts_with('-') => bail!("{arg} is not understood"),
+                filter => filters.push(filter),
+            }
+        }
+        let in_target = |test: &&Test| target.is_none_or(|target| target == test.target);
+        let tests = || self.tests.iter().filter(in_target);
+        for package in &packages {
+            ensure!(tests().any(|test| test.package == *package), "no such tests in {package}");
+        }
+        let in_package = |test: &Test| packages.is_empty() || packages.contains(&&*test.package);
+        for filter in filters {
+            let exists = tests().any(|test| in_package(test) && test.name.contains(filter));
+            ensure!(exists, "no test matches {filter}");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_must_name_what_exists() {
+        let test = Test { package: "a".into(), target: "flock".into(), name: "net::drain".into() };
+        let catalog = Catalog { tests: vec![test], scenarios: vec!["older_kernel".into()] };
+        for (command, exists) in [
+            ("X=1 cargo nextest run -p a --test flock drain", true),
+            ("cargo test -p a -- --ignored", true),
+            ("cargo nextest run -p a --lib drain", false),
+            ("cargo nextest run -p b", false),
+            ("cargo nextest run -p a -E 'test(net::) | test(gone)'", false),
+            ("cargo xtask qemu older", true),
+            ("cargo xtask qemu newer", false),
+            ("cargo xtask bench sched --only failover_", true),
+            ("cargo xtask bench sched --only gone", false),
+            ("cargo xtask test gone", false),
+            ("cargo xtask build --gone", false),
+        ] {
+            assert_eq!(catalog.check(command).is_ok(), exists, "{command}");
+        }
+    }
+}
