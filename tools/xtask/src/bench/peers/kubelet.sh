@@ -25,7 +25,7 @@ cni = { bin_dir = "$CNI", conf_dir = "$PWD/cni" }
 END
 containerd --config containerd.toml &
 for image in pause hello; do
-    until ctr -n k8s.io images import --base-name docker.io/library/$image ../$image.tar; do sleep 0.1; done
+    until ctr -n k8s.io images import ../$image.tar; do sleep 0.1; done
 done
 kubelet --config=../kubelet.json --kubeconfig=../kubeconfig --node-ip="$ADDRESS" --root-dir="$PWD/kubelet" &
 wait

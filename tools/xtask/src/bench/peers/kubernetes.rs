@@ -61,7 +61,9 @@ fn prepare(rack: &Rack, built: &Path, tuned: bool) -> Result<()> {
         "cd '{dir}'; openssl genrsa -out accounts.key 2048; mkdir root; cp '{built}/hello' root
         pack() {{
             name=$1; shift
-            '{built}/quelea' image pack root --out $name --tag docker.io/library/$name:latest \"$@\"
+            '{built}/quelea' image pack root --out $name --tag $name \"$@\"
+            # containerd takes the name as it is, and the kubelet asks for the full one.
+            sed -i s,$name:,docker.io/library/\\&, $name/index.json
             tar -C $name -cf $name.tar blobs index.json oci-layout
         }}
         pack hello --entrypoint /hello; pack pause --entrypoint /hello --cmd flood --cmd 0"
