@@ -18,9 +18,9 @@ mod nodes;
 mod programs;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: [&str; 12] = [
-    "update", "scale", "drain", "agent", "name", "power", "upgrade", "nginx", "postgres", "packet",
-    "answer", "nodes",
+pub(crate) const NAMES: [&str; 13] = [
+    "update", "scale", "drain", "agent", "restart", "name", "power", "upgrade", "nginx",
+    "postgres", "packet", "answer", "nodes",
 ];
 /// CPU time ratios, as (the example's name, our name, upper bound).
 const COSTS: [(&str, &str, f64); 4] = [
@@ -149,7 +149,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     if wanted("nodes") {
         nodes::run(options, report)?;
     }
-    if NAMES[..6].iter().any(|name| wanted(name)) { changes(options, report) } else { Ok(()) }
+    if NAMES[..7].iter().any(|name| wanted(name)) { changes(options, report) } else { Ok(()) }
 }
 
 /// An output line of the examples.
@@ -227,7 +227,7 @@ fn upgrade(report: &mut Report) -> Result<()> {
         })
         .and_then(|()| {
             let net = Net::start(&dir, 0)?;
-            let load = held(&net, || place(&built.join("quelead"), "agent"))?;
+            let load = held(&net, "kill", || place(&built.join("quelead"), "agent"))?;
             for pid in net.flock.agents()? {
                 let program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
                 if program != dir.join("agent") {
@@ -277,7 +277,10 @@ fn changes(options: &Options, report: &mut Report) -> Result<()> {
         report.add(failed("drain", &load))?;
     }
     if wanted("agent") {
-        report.add(failed("agent", &held(&net, || Ok(()))?))?;
+        report.add(failed("agent", &held(&net, "kill", || Ok(()))?))?;
+    }
+    if wanted("restart") {
+        report.add(failed("restart", &held(&net, "term", || Ok(()))?))?;
     }
     if wanted("name") {
         let value = known_after(&net)?;
@@ -312,25 +315,27 @@ fn changes(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Sends requests on open connections while `first` runs and then all agents are killed in turn.
+/// Sends requests on open connections while `first` runs and then all agents get a signal in turn.
 /// The client is an app, because `exec` ends with its agent.
-fn held(net: &Net, first: impl FnOnce() -> Result<()>) -> Result<Load> {
+fn held(net: &Net, signal: &str, first: impl FnOnce() -> Result<()>) -> Result<Load> {
     let client = r#"args = ["hold", "http://web:8080/", "15"]
 restart = "never"
 [place]
 require = ["rack == r1"]
 "#;
-    let spec = "app = \"holder\"\n[[container]]\nname = \"c\"\nimage = \"hello\"\ncpu = 0.02\nmemory = \"16Mi\"\n";
-    net.submit(&format!("{spec}{client}"), true)?;
+    let spec = "[[container]]\nname = \"c\"\nimage = \"hello\"\ncpu = 0.02\nmemory = \"16Mi\"\n";
+    std::thread::sleep(Duration::from_secs(8));
+    net.submit(&format!("app = \"{signal}\"\n{spec}{client}"), true)?;
     std::thread::sleep(Duration::from_secs(3));
     first()?;
-    for node in ["n1", "n2", "n3"] {
-        kill_agent(&net.flock, node)?;
+    // The client's node is last, because an agent resets no connection in its first ten seconds.
+    for node in ["n3", "n2", "n1"] {
+        signal_agent(&net.flock, node, signal)?;
         std::thread::sleep(Duration::from_secs(3));
     }
     let patience = Instant::now() + Duration::from_secs(20);
     loop {
-        let text = net.flock.quelea(&["--node", "n3", "logs", "holder.0"]).unwrap_or_default();
+        let text = net.flock.quelea(&["--node", "n3", "logs", signal]).unwrap_or_default();
         if let Some(load) = text.lines().find_map(|line| serde_json::from_str(line).ok()) {
             return Ok(load);
         }
@@ -341,8 +346,8 @@ require = ["rack == r1"]
     }
 }
 
-/// Kills a node's agent; its PID 1 starts another.
-fn kill_agent(flock: &Flock, node: &str) -> Result<()> {
+/// Ends a node's agent; its PID 1 starts another.
+fn signal_agent(flock: &Flock, node: &str, signal: &str) -> Result<()> {
     let config = flock.run_dir().join("nodes").join(node).join("node.toml");
     let config = config.display().to_string();
     for entry in std::fs::read_dir("/proc")?.flatten() {
@@ -350,7 +355,7 @@ fn kill_agent(flock: &Flock, node: &str) -> Result<()> {
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
         if line.contains(" agent ") && line.contains(&config) {
             let pid = entry.file_name().to_string_lossy().into_owned();
-            return run::check(Command::new("kill").args(["-9", &pid]));
+            return run::check(Command::new("kill").args(["-s", signal, &pid]));
         }
     }
     bail!("{node} has no agent")
