@@ -165,12 +165,19 @@ fn apps(options: &Options, report: &mut Report) -> Result<()> {
     flock.import_hello()?;
     let agents: Vec<u32> = flock.agents()?.iter().filter_map(|pid| pid.parse().ok()).collect();
     let cpu_ms = || agents.iter().map(|pid| cpu_ns(*pid)).sum::<u64>() as f64 / 1e6;
+    // One operator may have 8,192 records, so two take turns.
+    let bundles = ["even", "odd"].map(|name| (name, flock.path(name)));
+    for (name, dir) in &bundles {
+        flock.quelea(&["operator", "add", name, "--out", dir])?;
+    }
+    let node = format!("unix:{}", flock.run_dir().join("nodes/n1/run/api.sock").display());
     let mut submitted = 0;
     let mut submit = || {
         submitted += 1;
         let name = format!("a{submitted}");
-        let args = ["--node", "n1", "run", "hello", "--name", &name, "--replicas", "0", "--detach"];
-        flock.quelea(&args).map(|_| submitted)
+        let via = ["--flock", &bundles[submitted % 2].1, "--node", &node];
+        let run = ["run", "hello", "--name", &name, "--replicas", "0", "--detach"];
+        flock.quelea(&[&via[..], &run].concat()).map(|_| submitted)
     };
     let mut first_ms = None;
     for (count, goal) in [(100, 0.5), (1_000, 0.5), (10_000, 1.0)] {
