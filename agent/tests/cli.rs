@@ -92,3 +92,26 @@ fn the_decompressor_has_no_privileges_while_it_reads() {
     }
     assert!(child.wait().unwrap().success());
 }
+
+/// The import checks each layer's digest, so a byte that the sandbox loses or changes fails it.
+#[test]
+fn a_layer_larger_than_the_shared_memory_passes_through_the_sandbox() {
+    let dir = scratch::temp_dir("sandbox");
+    let (root, layout) = (dir.join("root"), dir.join("layout"));
+    std::fs::create_dir_all(&root).unwrap();
+    let lines: String = (0..1_200_000_u64).map(|n| format!("{:x}\n", n.wrapping_mul(n))).collect();
+    std::fs::write(root.join("lines"), &lines).unwrap();
+    let options = imagefs::PackOptions { reference: "large".into(), ..Default::default() };
+    imagefs::pack(&root, &layout, &options).unwrap();
+    let store = imagefs::Store::open(&dir.join("store")).unwrap().with_sandbox(|| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quelead"));
+        command.arg("decompress");
+        command
+    });
+    let layer = store.import(&layout, None, &mut |_| {}).unwrap().layers.remove(0);
+    assert!(layer.size_bytes > lines.len() as u64);
+    let blobs = std::fs::read_dir(layout.join("blobs/sha256")).unwrap();
+    let packed = blobs.map(|blob| blob.unwrap().metadata().unwrap().len()).max().unwrap();
+    assert!((2 << 20..layer.size_bytes / 2).contains(&packed), "compressed to {packed} bytes");
+    std::fs::remove_dir_all(dir).unwrap();
+}

@@ -20,8 +20,8 @@ use crate::record::{BlobKind, ImageHints, ImageRecord, LayerRecord};
 use crate::store::{LayerWriter, Store};
 use source::{Blob, Source};
 
-/// Bytes decompressed at a time.
-const CHUNK_BYTES: usize = crate::sandbox::SLOT_BYTES;
+/// Bytes hashed and written at a time; they stay in the CPU's cache in between.
+const CHUNK_BYTES: usize = 256 << 10;
 /// Compressed bytes between two progress reports.
 const PROGRESS_BYTES: u64 = 4 << 20;
 

@@ -22,8 +22,7 @@ use std::time::Duration;
 use crate::decompress::{Decoder, invalid, peek};
 use crate::scan;
 use crate::sys::SharedMemory;
-pub(crate) use channel::SLOT_BYTES;
-use channel::{Channel, MEMORY_BYTES, Side, stalled};
+use channel::{Channel, MEMORY_BYTES, SLOT_BYTES, Side, stalled};
 
 /// Returns the command for a child that runs [`sandbox_main`].
 pub(crate) type SandboxCommand = fn() -> Command;

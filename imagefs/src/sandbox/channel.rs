@@ -13,9 +13,10 @@ use std::io::{ErrorKind, Read as _, Result, Write as _};
 use crate::decompress::invalid;
 use crate::sys::SharedMemory;
 
-pub(crate) const SLOT_BYTES: usize = 256 << 10;
+/// Each slot costs the parent a wake-up.
+pub(super) const SLOT_BYTES: usize = 1 << 20;
 /// Slots in each direction: enough for the child to go on while the parent waits for the disk.
-const SLOTS: usize = 8;
+const SLOTS: usize = 4;
 pub(super) const MEMORY_BYTES: usize = 2 * SLOTS * SLOT_BYTES;
 const SLOT_FREED: u32 = u32::MAX;
 
