@@ -52,6 +52,8 @@ const DOUBLE_US: u64 = 10_000_000;
 /// If an old pod refuses to stop for this long although a new one serves its slot, the new one is
 /// stopped and placed elsewhere.
 const REFUSED_US: u64 = 10_000_000;
+/// Resyncs are due at multiples of this, so that many apps share a wake-up.
+const RESYNC_BATCH_US: u64 = 5_000_000;
 /// A slot's failure count is reset after it has been ready for this long.
 const STEADY_US: u64 = 30_000_000;
 /// A node that keeps failing an app is avoided this many times longer at most.
@@ -102,7 +104,7 @@ impl Turn<'_> {
         let written = self.write_rollout(key, app, &mut coordination, held.or(trouble), slots);
         let at_rest = written && self.is_at_rest(key, app, &coordination);
         if at_rest {
-            coordination.wake = self.after(RESYNC_MS);
+            coordination.wake = self.after(RESYNC_MS).next_multiple_of(RESYNC_BATCH_US);
         }
         app.coordination = Some(coordination);
         at_rest
