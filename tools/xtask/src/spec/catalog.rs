@@ -6,6 +6,9 @@ use serde_json::Value;
 
 use crate::{Cli, Task, bench, run};
 
+/// Read as text, because building the harness for its `--list` takes a minute.
+const SCENARIO_TABLE: &str = "qemu-tests/src/scenario/mod.rs";
+
 struct Test {
     package: String,
     /// The name of its integration test, or `lib`.
@@ -44,17 +47,10 @@ impl Catalog {
                 name: name.clone(),
             }));
         }
-        // The harness is built with the tests; `cargo run` would build it with other features.
-        let binaries = list["rust-build-meta"]["non-test-binaries"].as_object();
-        let mut binaries = binaries.into_iter().flat_map(|all| all.values()).flat_map(|package| {
-            package.as_array().into_iter().flatten().filter(|bin| bin["name"] == "qemu-tests")
-        });
-        let path = binaries.next().and_then(|bin| bin["path"].as_str()).context("no qemu-tests")?;
-        let target = list["rust-build-meta"]["target-directory"].as_str().context("no target")?;
-        let listing =
-            run::output(std::process::Command::new(format!("{target}/{path}")).arg("--list"))?;
-        let scenarios = listing.lines().filter_map(|line| line.split_whitespace().next());
-        Ok(Self { tests, scenarios: scenarios.map(str::to_owned).collect() })
+        let table = std::fs::read_to_string(run::root().join(SCENARIO_TABLE))?;
+        let names = table.lines().filter_map(|line| line.trim().strip_prefix("name: \""));
+        let scenarios = names.map(|name| name.trim_end_matches("\",").to_owned()).collect();
+        Ok(Self { tests, scenarios })
     }
 
     pub(super) fn check(&self, command: &str) -> Result<()> {
