@@ -44,6 +44,8 @@ pub(crate) enum End {
     Host,
     /// This node's name server, in a network namespace of its own.
     Names,
+    /// This node's links to other sites.
+    Gateway,
     Peer(PeerId),
 }
 
@@ -165,6 +167,10 @@ impl Routes {
     /// A peer's gateway address.
     pub(crate) fn gateway_of(&self, peer: PeerId) -> Option<Ipv4Addr> {
         *self.gateways.get(usize::from(peer.0))?
+    }
+
+    pub(crate) fn range4(&self) -> Range4 {
+        self.range4
     }
 
     /// Whether an address is that of a service.
@@ -364,6 +370,8 @@ impl Path {
                         && !wire::is_martian(source))
             }
             End::Names => source == RESOLVER || self.routes.gateway(source) == Some(source),
+            // Its packets have aliases as sources, and take a route of their own.
+            End::Gateway => false,
             End::Peer(id) => {
                 return if self.routes.peer_of(source) == Some(id) {
                     Ok(())

@@ -20,6 +20,7 @@
 //! | [`addr`], [`ipam`] | node prefixes, their allocation, pod addresses | no |
 //! | `forwarding`, [`policy`] | routing of inner packets, ICMP errors, network policy | no |
 //! | [`service`] | load balancing of an app's address over its replicas | no |
+//! | [`sites`] | aliases of other sites' addresses, and the filter for their packets | no |
 //! | `session`, [`keys`] | handshakes, keys, replay windows | no |
 //! | `gso`, `wire` | segmentation and coalescing, packet formats | no |
 //! | `pmtu`, `mss` | path MTU discovery, TCP MSS clamping | no |
@@ -35,6 +36,7 @@
 //!   `forwarding::tests::forwarded_sources_belong_to_the_sender`, `any_peer_bytes`,
 //!   `a_pod_cannot_send_as_another`.
 //! - A packet from a peer is never sent to a peer: `packets_from_a_peer_are_not_relayed`.
+//! - Another site reaches only the pods and ports that are exported to it: `sites::tests`.
 //! - A sender without the cluster key gets no reply: `a_node_of_another_cluster_gets_no_reply`,
 //!   `a_wrong_flock_key_gets_silence`.
 //! - A data packet is accepted once, and only authentic ones move the window:
@@ -72,6 +74,7 @@ pub mod podnet;
 pub mod policy;
 pub mod service;
 mod session;
+pub mod sites;
 mod sys;
 mod wire;
 

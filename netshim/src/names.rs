@@ -16,6 +16,7 @@
 //! | `0.web`, `0.web.NAMESPACE` | one replica, even if not ready, so peers can find each other |
 //! | `_http._tcp.web` (SRV) | the same replicas with the port that the spec calls `http` |
 //! | `web` (TXT) | the app's labels |
+//! | `web.NAMESPACE.SITE` | the app in that site; see [`SiteNames`] |
 //! | any of them with the suffix `.quelea` | the same, and never forwarded |
 //!
 //! A name of two or three labels that matches no app is forwarded, because a namespace may have the
@@ -29,9 +30,11 @@ pub(crate) mod fuzz;
 pub mod lookup;
 mod resolvers;
 mod server;
+mod sites;
 
 pub use directory::Directory;
 pub use server::{Server, Stats};
+pub use sites::{RemoteApp, SiteNames};
 
 /// The latest directory, written by the agent and read by the DNS server.
 #[derive(Debug, Default)]

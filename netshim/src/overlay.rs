@@ -25,10 +25,12 @@ use crate::session::{Identity, Sessions};
 use crate::{Error, podnet, sys};
 
 mod engine;
+mod links;
 mod thread;
 
 use engine::Engine;
 pub(crate) use engine::fuzz;
+pub use links::{LinkPeer, Links, MESSAGE_BYTES_MAX, OnMessage};
 use thread::{DataThread, Parts, SystemRng};
 
 /// The overlay's settings.
@@ -112,6 +114,13 @@ enum Command {
     ServicesUpdate(Box<TableUpdate>),
     Rules(Box<Rules>),
     Flows(File),
+    Sites(Box<crate::sites::Table>),
+    // The node's end of the socket pair to its links.
+    Gateway(OwnedFd),
+    // The next three are for the links' thread.
+    Border { range4: Range4, on_message: OnMessage },
+    LinkPeers(Vec<LinkPeer>),
+    Message(PublicKey, Vec<u8>),
     Stop,
 }
 
@@ -286,6 +295,14 @@ impl Overlay {
     /// [`Error::Stopped`], [`Error::Full`].
     pub fn set_rules(&self, rules: Rules) -> Result<(), Error> {
         self.send(Command::Rules(Box::new(rules)))
+    }
+
+    /// Replaces the routes and rules for other sites. Connections to removed replicas are reset.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], [`Error::Full`].
+    pub fn set_sites(&self, table: crate::sites::Table) -> Result<(), Error> {
+        self.send(Command::Sites(Box::new(table)))
     }
 
     /// Each peer and whether it has a session. Sessions are opened on demand.

@@ -95,8 +95,10 @@ pub struct Backend {
     pub port: Option<u16>,
 }
 
+/// The distance of the nearest other site; replicas of the own flock are nearer.
+pub const REMOTE: u8 = 3;
 /// The greatest distance of a replica.
-pub const FAR: u8 = 3;
+pub const FAR: u8 = 9;
 
 impl Backend {
     /// A backend with default settings.
@@ -218,6 +220,8 @@ impl Segment {
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     table: Table,
+    /// Backends in other sites, by service address.
+    remote: BTreeMap<Ipv4Addr, Service>,
     flows: Flows,
     /// The round-robin counter.
     turn: usize,
@@ -254,11 +258,22 @@ impl Services {
     /// Replaces the services, and returns the resets for clients of removed replicas.
     pub(crate) fn set(&mut self, table: Table) -> Vec<Reset> {
         self.table = table;
+        self.drop_orphaned_flows()
+    }
+
+    /// As [`Services::set`], for the backends in other sites.
+    pub(crate) fn set_remote(&mut self, remote: BTreeMap<Ipv4Addr, Service>) -> Vec<Reset> {
+        self.remote = remote;
+        self.drop_orphaned_flows()
+    }
+
+    fn drop_orphaned_flows(&mut self) -> Vec<Reset> {
         if self.is_empty() {
             return Vec::new();
         }
+        let services = self.table.services.values().chain(self.remote.values());
         let there: HashSet<Ipv4Addr> =
-            self.table.services.values().flat_map(|s| s.backends.iter().map(|b| b.ip)).collect();
+            services.flat_map(|s| s.backends.iter().map(|b| b.ip)).collect();
         let mut resets = Vec::new();
         // At most FLOWS_MAX.
         for at in 0..self.flows.places() as u32 {
@@ -285,7 +300,7 @@ impl Services {
 
     /// Whether there is a service with this address.
     pub(crate) fn has(&self, ip: Ipv4Addr) -> bool {
-        self.table.services.contains_key(&ip)
+        self.table.services.contains_key(&ip) || self.remote.contains_key(&ip)
     }
 
     /// The service for this destination, which is a service address or a machine's published port.
@@ -402,8 +417,10 @@ impl Services {
         };
         let mut best: Vec<(Backend, End)> = Vec::new();
         let mut rank = u8::MAX;
-        let service = self.table.services.get(&service)?;
-        for backend in service.backends.iter().filter(|b| b.takes || b.terminating || b.running) {
+        let (local, remote) = (self.table.services.get(&service), self.remote.get(&service));
+        let service = local.or(remote)?;
+        let backends = local.into_iter().chain(remote).flat_map(|service| &service.backends);
+        for backend in backends.filter(|b| b.takes || b.terminating || b.running) {
             let Some(end) = end_of(backend.ip) else { continue };
             let doubt = u8::from(backend.suspect || silent(end))
                 + 2 * u8::from(Some(end) == failed_end)
@@ -545,7 +562,7 @@ impl Services {
 }
 
 /// The rendezvous weight of a client and a replica (splitmix64).
-fn weight(client: Ipv4Addr, replica: Ipv4Addr) -> u64 {
+pub(crate) fn weight(client: Ipv4Addr, replica: Ipv4Addr) -> u64 {
     let mut x = u64::from(client.to_bits()) << 32 | u64::from(replica.to_bits());
     x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -114,6 +114,8 @@ pub(crate) enum SealError {
 struct Peer {
     key: PublicKey,
     endpoint: SocketAddr,
+    /// The source of its latest authentic packet, if sessions roam.
+    roamed: Option<SocketAddr>,
     macs: MacKeys,
     current: Option<Box<Session>>,
     previous: Option<Box<Session>>,
@@ -163,6 +165,8 @@ pub(crate) struct Sessions {
     cookies: CookieJar,
     bucket: Bucket,
     sequence: u64,
+    /// Whether data follows a peer to the address that it sends from, as NAT between sites needs.
+    pub(crate) roaming: bool,
 }
 
 impl Sessions {
@@ -179,6 +183,7 @@ impl Sessions {
             cookies: CookieJar::new(now_us, rng),
             bucket: Bucket::new(HANDSHAKES_PER_S_MAX, HANDSHAKE_BURST, now_us),
             sequence: 0,
+            roaming: false,
         }
     }
 
@@ -212,7 +217,15 @@ impl Sessions {
 
     /// Where a peer listens.
     pub(crate) fn endpoint(&self, id: PeerId) -> Option<SocketAddr> {
-        Some(self.peer(id)?.endpoint)
+        self.peer(id).map(|peer| peer.roamed.unwrap_or(peer.endpoint))
+    }
+
+    /// Makes a handshake due although no packet waits for it.
+    pub(crate) fn connect(&mut self, now_us: u64, id: PeerId) {
+        if let Some(peer) = self.peer_mut(id) {
+            peer.nudged = true;
+            self.arm(id, now_us);
+        }
     }
 
     /// The endpoints of peers with a usable session.
@@ -413,6 +426,7 @@ impl Sessions {
         let peer = Peer {
             key,
             endpoint,
+            roamed: None,
             macs: MacKeys::new(&self.me.psk, &key),
             current: None,
             previous: None,

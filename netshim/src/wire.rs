@@ -128,6 +128,8 @@ pub(crate) enum Part {
     Answer,
     /// The `index`-th of `frame` pieces of a packet that is too large for the path.
     Piece,
+    /// A control message between the gateways of two sites.
+    Message,
 }
 
 /// The metadata before the inner packet. It is only a hint: the receiver validates it against the
@@ -157,6 +159,7 @@ impl Meta {
             Part::Probe => 3,
             Part::Answer => 4,
             Part::Piece => 5,
+            Part::Message => 6,
         };
         let index = self.index.to_le_bytes();
         [part | u8::from(self.partial_checksum) << 7, self.frame, index[0], index[1]]
@@ -172,6 +175,7 @@ impl Meta {
             3 => Part::Probe,
             4 => Part::Answer,
             5 => Part::Piece,
+            6 => Part::Message,
             _ => return None,
         };
         Some(Self {

@@ -309,7 +309,7 @@ proptest! {
             let true_source = match from {
                 End::Pod(_) => s == pod(1, 2).ip4,
                 End::Host => s == OVERLAY4.node(1).unwrap().gateway(),
-                End::Names => false,
+                End::Names | End::Gateway => false,
                 End::Peer(PeerId(n)) => OVERLAY4.node(n).unwrap().contains(s),
             };
             prop_assert!(true_source);

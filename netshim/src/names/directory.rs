@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
 
@@ -24,6 +25,7 @@ pub struct Directory {
     pub apps: BTreeMap<(String, String), App>,
     /// The namespace of each local pod, for resolving short names.
     pub client_namespaces: BTreeMap<Ipv4Addr, String>,
+    pub sites: Arc<super::SiteNames>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

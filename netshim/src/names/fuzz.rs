@@ -29,6 +29,7 @@ fn directory() -> Directory {
         borrowed: false,
     };
     Directory {
+        sites: Default::default(),
         range: "10.0.0.0/10".parse().ok(),
         apps: [(("default".to_owned(), "web".to_owned()), app)].into(),
         ..Directory::default()

@@ -49,7 +49,7 @@ pub fn query(
 /// Where the name server takes its answer from.
 #[must_use]
 pub fn source(directory: &Directory, pod: Ipv4Addr, name: &str) -> &'static str {
-    match directory.resolve(pod, &Vec::from_iter(name.split('.')), A) {
+    match directory.sites.resolve(directory, pod, &Vec::from_iter(name.split('.')), A) {
         Resolution::Records(_) | Resolution::NxDomain => "the flock's own names",
         Resolution::Short => {
             "the node's search domains, since no app of the pod's namespace has this name"

@@ -387,7 +387,7 @@ pub(super) fn answer(
     }
     let labels: Vec<&str> = query.name.split('.').collect();
     let room = if whole { usize::from(u16::MAX) } else { query.udp_limit_bytes() };
-    match directory.resolve(client_ip, &labels, query.kind) {
+    match directory.sites.resolve(directory, client_ip, &labels, query.kind) {
         Resolution::Records(mut records) => {
             rotate(&mut records, bytes);
             Answer::Local(query.answer(Rcode::NoError, &records, room))

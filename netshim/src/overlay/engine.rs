@@ -14,6 +14,7 @@ use crate::pmtu::Paths;
 use crate::policy::{Policy, PolicyDenial};
 use crate::service::Services;
 use crate::session::{Bucket, DatagramContent, Output, PeerId, SealError, Sessions};
+use crate::sites::Filter;
 use crate::wire::{
     self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, Part,
     TAG_LEN, VnetHdr,
@@ -23,12 +24,15 @@ mod batch;
 mod local;
 mod path;
 mod pieces;
+mod sites;
 mod translate;
 
 use batch::Batch;
 pub(super) use batch::{BATCH_MAX_BYTES, BATCH_MAX_SEGMENTS};
 use path::Fit;
 use pieces::Pieces;
+pub(super) use sites::Border;
+use translate::Route;
 
 // Flags of TCP.
 const SYN: u8 = 0x02;
@@ -67,6 +71,10 @@ pub(super) struct Engine<R> {
     pub(super) sessions: Sessions,
     pub(super) services: Services,
     pub(super) policy: Policy,
+    /// `None` in a flock that is no site.
+    sites: Option<Box<Filter>>,
+    /// Set in the engine of a gateway's links.
+    pub(super) border: Option<Box<Border>>,
     counters: Arc<Counters>,
     rng: R,
     coalescer: Coalescer,
@@ -104,6 +112,8 @@ impl<R: Rng> Engine<R> {
             sessions,
             services: Services::default(),
             policy: Policy::default(),
+            sites: None,
+            border: None,
             counters,
             rng,
             coalescer: Coalescer::default(),
@@ -156,14 +166,22 @@ impl<R: Rng> Engine<R> {
             }
         };
         let open = header.needs_checksum;
-        let Some(way) = self.outward(now_us, from, &mut inner, packet, open, ports) else { return };
+        let way = match &self.border {
+            Some(border) => border.export(&mut inner, packet, open).map(Route::to),
+            None => self.outward(now_us, from, &mut inner, packet, open, ports),
+        };
+        let Some(way) = way else { return };
         let (len, is_large) = (packet.len(), large.is_some());
         let verdict = match way.to {
             Some(to) => self.path.pass(from, to, &inner, len, is_large),
-            None => {
-                let verdict = self.path.decide(from, &inner, len, is_large);
-                self.apply_policy(now_us, verdict, &inner, packet)
-            }
+            None => match self.route_across_sites(now_us, from, &mut inner, packet, open) {
+                Some(Verdict::Forward(to)) => self.path.pass(from, to, &inner, len, is_large),
+                Some(denial) => denial,
+                None => {
+                    let verdict = self.path.decide(from, &inner, len, is_large);
+                    self.apply_policy(now_us, verdict, &inner, packet)
+                }
+            },
         };
         match verdict {
             Verdict::Drop(why) => self.counters.dropped(why),
@@ -421,6 +439,35 @@ impl<R: Rng> Engine<R> {
         self.act(ports);
     }
 
+    fn route_from_peer(
+        &mut self,
+        now_us: u64,
+        peer: PeerId,
+        inner: &mut Inner,
+        packet: &mut [u8],
+        open: bool,
+    ) -> Verdict {
+        if let Some(border) = &self.border {
+            let to = border.import(peer, inner, packet, open);
+            return to.map_or(Verdict::Drop(DropReason::NotMine), Verdict::Forward);
+        }
+        let from = End::Peer(peer);
+        if let Some(verdict) = self.route_across_sites(now_us, from, inner, packet, open) {
+            return verdict;
+        }
+        let way = self.inbound(now_us, peer, inner, packet, open);
+        let verdict = match way {
+            Some(to) => self.path.pass(from, to, inner, packet.len(), false),
+            None => self.path.decide(from, inner, packet.len(), false),
+        };
+        // A reply to a local client needs no check, because its request passed the policy.
+        if way.is_none() || self.path.routes.is_outside(inner.source) {
+            self.apply_policy(now_us, verdict, inner, packet)
+        } else {
+            verdict
+        }
+    }
+
     /// An authentic inner packet at `range` of the receive buffer.
     fn peer_packet(
         &mut self,
@@ -441,17 +488,7 @@ impl<R: Rng> Engine<R> {
         self.coalescer.remember(None);
         self.following = None;
         self.clamp(peer, &inner, packet, meta.partial_checksum);
-        let way = self.inbound(now_us, peer, &mut inner, packet, meta.partial_checksum);
-        let verdict = match way {
-            Some(to) => self.path.pass(from, to, &inner, packet.len(), false),
-            None => self.path.decide(from, &inner, packet.len(), false),
-        };
-        // A reply to a local client needs no check, because its request passed the policy.
-        let verdict = if way.is_none() || self.path.routes.is_outside(inner.source) {
-            self.apply_policy(now_us, verdict, &inner, packet)
-        } else {
-            verdict
-        };
+        let verdict = self.route_from_peer(now_us, peer, &mut inner, packet, meta.partial_checksum);
         let to = match verdict {
             Verdict::Forward(to) => to,
             Verdict::Drop(why) => return self.counters.dropped(why),

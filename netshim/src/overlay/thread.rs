@@ -1,6 +1,6 @@
 //! The data thread: the event loop that reads and writes the TUNs and the UDP socket.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, UdpSocket};
@@ -16,8 +16,8 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use rand::TryRng;
 
-use super::engine::{Engine, Ports, SendResult};
-use super::{Command, Peer, SharedStatus};
+use super::engine::{Border, Engine, Ports, SendResult};
+use super::{Command, LinkPeer, OnMessage, Peer, SharedStatus};
 use crate::counters::{Counters, DropReason};
 use crate::forwarding::{End, OwnPrefixes, PeerPrefixes, PodId, Pods, Routes};
 use crate::gso::COALESCED_MAX;
@@ -28,6 +28,7 @@ pub(super) const WAKE: Token = Token(0);
 const UDP: Token = Token(1);
 const HOST: Token = Token(2);
 const NAMES: Token = Token(3);
+const GATEWAY: Token = Token(4);
 /// Pod tokens are this plus the pod's number.
 const PODS: usize = 256;
 const EVENTS_MAX: usize = 256;
@@ -53,6 +54,7 @@ struct Fds {
     udp: UdpSocket,
     host: Option<Tun>,
     names: Option<Tun>,
+    gateway: Option<Tun>,
     pods: Vec<Option<Tun>>,
     shared: Arc<SharedStatus>,
     registry: Registry,
@@ -71,6 +73,7 @@ pub(super) struct DataThread {
     counters: Arc<Counters>,
     /// The file that persists service connections across agent restarts.
     flows: Option<File>,
+    on_message: Option<OnMessage>,
     ready: VecDeque<Token>,
     start: Instant,
     tun_buffer: Vec<u8>,
@@ -97,6 +100,7 @@ impl DataThread {
             udp: parts.udp,
             host: None,
             names: None,
+            gateway: None,
             pods: std::iter::repeat_with(|| None).take(256).collect(),
             shared: parts.shared,
             registry,
@@ -111,6 +115,7 @@ impl DataThread {
             closed: parts.closed,
             counters: parts.counters,
             flows: None,
+            on_message: None,
             ready: VecDeque::new(),
             start: parts.start,
             tun_buffer: vec![0; TUN_BUFFER_BYTES],
@@ -221,6 +226,7 @@ impl DataThread {
             UDP => self.serve_udp(),
             HOST => self.serve_tun(End::Host),
             NAMES => self.serve_tun(End::Names),
+            GATEWAY => self.serve_tun(End::Gateway),
             Token(number) => match number.checked_sub(PODS).map(u8::try_from) {
                 Some(Ok(pod)) => self.serve_tun(End::Pod(PodId(pod))),
                 _ => true,
@@ -240,6 +246,11 @@ impl DataThread {
                     let from = received.from;
                     let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                     self.engine.udp_datagrams(now_us, from, bytes, received.segment, &mut self.fds);
+                    if let (Some(border), Some(deliver)) =
+                        (&mut self.engine.border, &self.on_message)
+                    {
+                        border.messages.drain(..).for_each(|(key, bytes)| deliver(key, bytes));
+                    }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
                 // An ICMP error of an earlier send, or an odd address family: the next call brings
@@ -310,6 +321,22 @@ impl DataThread {
                 }
                 Ok(Command::Rules(rules)) => self.engine.policy.set(*rules),
                 Ok(Command::Flows(file)) => self.take_flows(file),
+                Ok(Command::Sites(table)) => self.engine.set_sites(*table, &mut self.fds),
+                Ok(Command::Gateway(socket)) => {
+                    self.detach(End::Gateway);
+                    self.attach(End::Gateway, socket, true);
+                }
+                Ok(Command::Border { range4, on_message }) => {
+                    let (peers, next_hops) = (BTreeMap::new(), BTreeMap::new());
+                    let border = Border { range4, peers, next_hops, messages: Vec::new() };
+                    self.engine.border = Some(Box::new(border));
+                    self.engine.sessions.roaming = true;
+                    self.on_message = Some(on_message);
+                }
+                Ok(Command::LinkPeers(peers)) => self.set_link_peers(&peers),
+                Ok(Command::Message(to, message)) => {
+                    self.engine.send_message(self.now_us(), to, &message, &mut self.fds);
+                }
                 Ok(Command::Stop) | Err(crossbeam_channel::TryRecvError::Disconnected) => {
                     return false;
                 }
@@ -330,6 +357,18 @@ impl DataThread {
             })
             .collect();
         self.engine.path.routes = Routes::new(own, &prefixes);
+        self.engine.peers_changed();
+    }
+
+    fn set_link_peers(&mut self, peers: &[LinkPeer]) {
+        let keys: Vec<_> = peers.iter().map(|p| (p.public_key, p.endpoint)).collect();
+        let ids = self.engine.sessions.set_peers(&keys);
+        let listed = || peers.iter().zip(&ids).filter_map(|(peer, id)| Some((peer, (*id)?)));
+        if let Some(border) = &mut self.engine.border {
+            border.peers = listed().map(|(peer, id)| (id, (peer.public_key, peer.site))).collect();
+            let next_hops = listed().filter(|(peer, _)| peer.is_next_hop);
+            border.next_hops = next_hops.map(|(peer, id)| (peer.site, id)).collect();
+        }
         self.engine.peers_changed();
     }
 
@@ -365,6 +404,7 @@ fn token_of(end: End) -> Token {
     match end {
         End::Pod(PodId(id)) => Token(PODS + usize::from(id)),
         End::Names => NAMES,
+        End::Gateway => GATEWAY,
         End::Host | End::Peer(_) => HOST,
     }
 }
@@ -374,6 +414,7 @@ impl Fds {
         match end {
             End::Host => self.host.as_ref(),
             End::Names => self.names.as_ref(),
+            End::Gateway => self.gateway.as_ref(),
             End::Pod(PodId(id)) => self.pods.get(usize::from(id))?.as_ref(),
             End::Peer(_) => None,
         }
@@ -383,6 +424,7 @@ impl Fds {
         match end {
             End::Host => Some(&mut self.host),
             End::Names => Some(&mut self.names),
+            End::Gateway => Some(&mut self.gateway),
             End::Pod(PodId(id)) => self.pods.get_mut(usize::from(id)),
             End::Peer(_) => None,
         }

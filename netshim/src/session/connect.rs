@@ -173,6 +173,8 @@ impl Sessions {
             SessionParams { cipher, local_index: index, remote_index, initiator: true, split };
         let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.attempt = None;
+        // The listed endpoint has answered.
+        peer.roamed = None;
         peer.unanswered_since_us = None;
         let current = peer.current.replace(Box::new(session));
         // A session that the peer began meanwhile may still carry its packets.

@@ -43,6 +43,9 @@ impl Sessions {
             Fault::Replayed => DropReason::Replayed,
         })?;
         peer.unanswered_since_us = None;
+        if self.roaming {
+            peer.roamed = Some(from);
+        }
         let inner = DATA_HEADER_LEN + META_LEN..datagram.len() - TAG_LEN;
         let first_owed = !inner.is_empty() && peer.owed_since_us.is_none();
         if first_owed {

@@ -96,8 +96,8 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// Handles an authenticated probe, probe reply or piece. Returns the packet that a piece
-    /// completes.
+    /// Handles an authenticated probe, probe reply, message or piece. Returns the packet that a
+    /// piece completes.
     pub(super) fn control(
         &mut self,
         now_us: u64,
@@ -114,6 +114,11 @@ impl<R: Rng> Engine<R> {
                 self.send_alone(now_us, peer, answer, DATA_OVERHEAD, ports);
             }
             Part::Answer => self.paths.answered(now_us, peer, usize::from(meta.index)),
+            Part::Message => {
+                let start = DATA_HEADER_LEN + crate::wire::META_LEN;
+                let end = datagram.len().checked_sub(crate::wire::TAG_LEN)?;
+                self.message_received(peer, datagram.get(start..end)?);
+            }
             Part::Piece => {
                 let header = DataHeader::parse(datagram)?;
                 let piece = datagram.get(DATA_HEADER_LEN + crate::wire::META_LEN..)?;

@@ -9,6 +9,7 @@ use crate::counters::DropReason;
 use crate::forwarding::{End, icmp, reset};
 use crate::service::{self, Outward, Place, Reset, Table, TableUpdate};
 use crate::session::PeerId;
+use crate::sites;
 use crate::wire::{self, Inner, PROTOCOL_ICMP, PROTOCOL_TCP, Side, VnetHdr};
 
 /// The result of translation, before routing.
@@ -21,6 +22,10 @@ pub(super) struct Route {
 }
 
 impl Route {
+    pub(super) fn to(end: End) -> Self {
+        Self { to: Some(end), sent: None }
+    }
+
     /// Undoes the translation. An ICMP error quotes the packet, and the sender must recognise its
     /// connection in it (RFC 5508, 4).
     pub(super) fn restore(&self, packet: &mut [u8], inner: &mut Inner, open: bool) {
@@ -48,7 +53,7 @@ impl<R: Rng> Engine<R> {
         self.reset_clients(resets, ports);
     }
 
-    fn reset_clients(&mut self, resets: Vec<Reset>, ports: &mut impl Ports) {
+    pub(super) fn reset_clients(&mut self, resets: Vec<Reset>, ports: &mut impl Ports) {
         for told in resets {
             let bytes = reset::segment((told.from, told.to), told.sequence, None);
             self.local(told.client, VnetHdr::default(), &bytes, ports);
@@ -69,7 +74,7 @@ impl<R: Rng> Engine<R> {
         let routes = &self.path.routes;
         let is_pod = matches!(from, End::Pod(_));
         let to_machine = is_pod && routes.is_machine(inner.destination);
-        let asks = to_machine || routes.is_service(inner.destination);
+        let asks = to_machine || self.is_service(inner.destination);
         // Replies from the external backends of a service arrive through the host.
         let answers = (is_pod || from == End::Host) && self.services.in_use();
         // An invalid source is reported by the routing step.
@@ -102,8 +107,18 @@ impl<R: Rng> Engine<R> {
         let Some(service) = service.or((!to_machine).then_some((ip, port))) else {
             return Some(Route::default());
         };
-        let path = &self.path;
-        let end_of = |ip| path.end_of(ip);
+        let (path, filter) = (&self.path, self.sites.as_deref());
+        // The own site's alias of a service has its local backends only.
+        let pinned = sites::site_of(service.0) == Some(sites::LOCAL);
+        let local = pinned.then(|| sites::unalias(path.routes.range4(), service.0)).flatten();
+        let service = (local.unwrap_or(service.0), service.1);
+        let end_of = |ip| match sites::site_of(ip) {
+            Some(_) => {
+                let allowed = filter?.table.may_connect(sent?.0.0, (ip, service.1));
+                (allowed && !pinned).then_some(End::Gateway)
+            }
+            None => path.end_of(ip),
+        };
         match self.services.outward(now_us, from, (inner, packet), service, end_of) {
             Outward::To(backend, source) => {
                 wire::readdress(packet, inner, Side::Destination, backend, open);
@@ -130,8 +145,17 @@ impl<R: Rng> Engine<R> {
         }
     }
 
+    /// Whether an address is in the range of services, or the alias of one.
+    fn is_service(&self, address: IpAddr) -> bool {
+        let is_alias = |ip| match sites::site_of(ip) {
+            Some(site) => self.sites.is_some() && (site == sites::LOCAL || self.services.has(ip)),
+            None => false,
+        };
+        self.path.routes.is_service(address) || matches!(address, IpAddr::V4(ip) if is_alias(ip))
+    }
+
     /// If the packet is a reply to a local client, restores the addresses that the client used.
-    fn answer(
+    pub(super) fn answer(
         &mut self,
         now_us: u64,
         inner: &mut Inner,
@@ -183,7 +207,7 @@ impl<R: Rng> Engine<R> {
         let echo = inner.protocol == PROTOCOL_ICMP
             && !inner.fragment
             && packet.get(inner.header_len) == Some(&8);
-        if !self.path.routes.is_service(inner.destination) {
+        if !self.is_service(inner.destination) {
             return Some(Route::default());
         }
         if !known || !echo {
