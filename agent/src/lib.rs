@@ -23,6 +23,7 @@ pub mod clean;
 pub mod decompressor;
 mod event_loop;
 pub mod events;
+pub mod gateway;
 pub mod heaps;
 pub mod join;
 pub mod logging;

@@ -7,6 +7,7 @@
 //! quelead clean [--config FILE]     removes a stopped node's pods, mounts and links
 //! quelead shim ID                   one pod; started by the agent only
 //! quelead ingress                   the HTTPS proxy for apps; started by the agent only
+//! quelead exchange                  the gossip with one other site; started by the agent only
 //! ```
 //!
 //! As `/init` of a machine it is `quelead init`, whatever its arguments.
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
     }
     if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
         return code(agent::decompressor::main());
+    }
+    if all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
+        return code(agent::gateway::process::main());
     }
     // `modprobe`, `poweroff`, `reboot`: by the name it is called by.
     if let Some(status) = initd::machine::personality(all.iter().map(OsString::as_os_str)) {

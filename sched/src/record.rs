@@ -99,6 +99,9 @@ tagged! {
         53 => reaches_tiebreaker: bool,
         /// It is a member for the majority's sake and runs no pods, not even daemons.
         54 => tiebreaker: bool,
+        /// The UDP port of its links to other sites; 0 in a flock that is no site, and for builds
+        /// that cannot be a gateway.
+        60 => site_port: u16,
     }
 }
 

@@ -254,6 +254,8 @@ routes! {
         NetFlows, net_flows(): GET "/v1/net/flows", Operator, Never, "" => "[Flow]";
         /// Reports whether network policy lets a connection pass.
         NetTrace, net_trace(): GET "/v1/net/trace", Operator, Never, "?from ?to" => "Trace";
+        /// Lists the joined sites, with their links and apps.
+        Sites, sites(): GET "/v1/net/sites", Operator, Never, "" => "Sites";
         /// Lists published host names.
         Ingress, ingress(): GET "/v1/net/ingress", Operator, Never, "" => "[IngressRoute]";
         /// Returns the certificate of the flock's internal CA, in PEM.

@@ -6,6 +6,7 @@ mod images;
 mod network;
 mod nodes;
 mod pods;
+mod sites;
 mod usage;
 mod volumes;
 
@@ -16,6 +17,7 @@ pub use self::images::*;
 pub use self::network::*;
 pub use self::nodes::*;
 pub use self::pods::*;
+pub use self::sites::*;
 pub use self::usage::*;
 pub use self::volumes::*;
 

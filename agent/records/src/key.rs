@@ -17,6 +17,9 @@
 //! | `q/<ns>` | a namespace's quota | `node` | namespaces | until deleted |
 //! | `g/ingress` | ingress and ACME settings | `node` | one | forever |
 //! | `g/monitor` | log and alert destinations | `node` | one | forever |
+//! | `g/sites` | this site's name, the joined sites | `node` | one | forever |
+//! | `f/<node>/<site>` | a gateway's link | the node | 3 a site | while a gateway |
+//! | `f/<node>/<site>/<page>` | that site's apps | the node | 32 a link | as the link |
 //! | `e/<node>/<slot>` | ACME certificate or order | the node | 8 a host | until it expires |
 //! | `n/<node>` | description and capacity | the node | nodes | as the node's key |
 //! | `p/<node>` | claim to pod addresses | the node | nodes | as the node's key |
@@ -36,6 +39,8 @@ use crate::registry::RegistryRoute;
 pub const AUTHORITY: &str = "ca";
 /// Seats per node, and so the most pods that can run on it at once.
 pub const SEATS_MAX: u32 = 1024;
+/// The records over which a gateway spreads another site's apps.
+pub const IMPORT_PAGES: u32 = 32;
 /// Key prefixes whose tombstones never expire, so that no old disk can resurrect a deletion by an
 /// operator or the CA.
 pub const PERMANENT_TOMBSTONES: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
@@ -93,6 +98,12 @@ pub enum Key<'a> {
     Ingress,
     /// `g/monitor`
     Monitor,
+    /// `g/sites`
+    Sites,
+    /// `f/<node>/<site>`
+    Link(&'a str, &'a str),
+    /// `f/<node>/<site>/<page>`
+    Imports(&'a str, &'a str, u32),
     /// `e/<node>/<slot>`
     Certificate(&'a str, &'a str),
     /// `n/<node>`
@@ -128,6 +139,10 @@ impl<'a> Key<'a> {
             let (first, second) = rest.split_once('/')?;
             (!first.is_empty() && !second.is_empty()).then_some((first, second))
         };
+        // "07" would be a second record of seat 7.
+        let number = |text: &str, limit: u32| {
+            text.parse().ok().filter(|number: &u32| *number < limit && number.to_string() == text)
+        };
         Some(match kind {
             "k" => match two(rest)? {
                 ("n", node) => Key::NodeKey(one(node)?),
@@ -152,6 +167,14 @@ impl<'a> Key<'a> {
             "q" => Key::Quota(one(rest)?),
             "g" if rest == "ingress" => Key::Ingress,
             "g" if rest == "monitor" => Key::Monitor,
+            "g" if rest == "sites" => Key::Sites,
+            "f" => {
+                let (node, rest) = two(rest)?;
+                match two(rest) {
+                    Some((site, page)) => Key::Imports(node, site, number(page, IMPORT_PAGES)?),
+                    None => Key::Link(node, one(rest)?),
+                }
+            }
             "e" => {
                 let (node, slot) = two(rest)?;
                 Key::Certificate(node, one(slot)?)
@@ -160,10 +183,7 @@ impl<'a> Key<'a> {
             "p" => Key::Prefix(one(rest)?),
             "a" => {
                 let (node, seat) = two(rest)?;
-                let number: u32 = seat.parse().ok()?;
-                // "07" would be a second record of seat 7.
-                let is_canonical = number < SEATS_MAX && number.to_string() == seat;
-                is_canonical.then_some(Key::Claim(node, number))?
+                Key::Claim(node, number(seat, SEATS_MAX)?)
             }
             "r" => {
                 let (namespace, rest) = two(rest)?;
@@ -183,13 +203,15 @@ impl<'a> Key<'a> {
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
             Key::Sealed(namespace, _) => Writer::Operator(Verb::Secret, Some(namespace)),
-            Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor => {
+            Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor | Key::Sites => {
                 Writer::Operator(Verb::Node, None)
             }
             Key::Node(node)
             | Key::Prefix(node)
             | Key::Claim(node, _)
             | Key::Rollout(.., node)
+            | Key::Link(node, _)
+            | Key::Imports(node, ..)
             | Key::Certificate(node, _) => Writer::Node(node),
         }
     }
@@ -206,6 +228,7 @@ impl Key<'_> {
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
             Key::Quota(_) => sched::quota::Quota::decode(body).map(drop),
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
+            Key::Sites => crate::SiteSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
             Key::Labels(_) => {
                 let labels = NodeLabels::decode(body).map_err(|error| error.to_string())?.labels;
@@ -231,6 +254,7 @@ impl Key<'_> {
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
             Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
             Key::Monitor => (("set", "delete"), "monitor".into()),
+            Key::Sites => (("set", "delete"), "sites".into()),
             Key::Ingress => (("set", "delete"), "ingress".into()),
             Key::Labels(node) => (("label", "unlabel"), format!("node/{node}")),
             Key::NodeKey(name) => (("certify", "evict"), format!("node/{name}")),
@@ -239,6 +263,8 @@ impl Key<'_> {
             | Key::Prefix(_)
             | Key::Claim(..)
             | Key::Rollout(..)
+            | Key::Link(..)
+            | Key::Imports(..)
             | Key::Certificate(..) => return None,
         };
         Some((if deleted { gone } else { written }, what))
@@ -259,6 +285,9 @@ impl std::fmt::Display for Key<'_> {
             Key::Quota(namespace) => write!(f, "q/{namespace}"),
             Key::Monitor => write!(f, "g/monitor"),
             Key::Ingress => write!(f, "g/ingress"),
+            Key::Sites => write!(f, "g/sites"),
+            Key::Link(node, site) => write!(f, "f/{node}/{site}"),
+            Key::Imports(node, site, page) => write!(f, "f/{node}/{site}/{page}"),
             Key::Certificate(node, slot) => write!(f, "e/{node}/{slot}"),
             Key::Node(node) => write!(f, "n/{node}"),
             Key::Prefix(node) => write!(f, "p/{node}"),
@@ -284,6 +313,9 @@ mod tests {
             Key::Registry("ghcr.io/acme"),
             Key::Ingress,
             Key::Monitor,
+            Key::Sites,
+            Key::Link("n1", "oslo"),
+            Key::Imports("n1", "oslo", 7),
             Key::Certificate("n1", "0a-1"),
             Key::Labels("n1"),
             Key::Quota("shop"),
@@ -317,7 +349,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_parsed_key_is_canonical(text in "[knsatpxrcm]/[a-z0-9/]{0,12}") {
+        fn any_parsed_key_is_canonical(text in "[knsatpxrcmf]/[a-z0-9/]{0,12}") {
             if let Some(key) = Key::parse(&text) {
                 proptest::prop_assert_eq!(key.to_string(), text);
             }

@@ -30,18 +30,20 @@ mod label;
 mod monitor;
 pub mod registry;
 pub mod sealed;
+mod sites;
 
 pub use app::{DOCUMENT_BYTES_MAX, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError};
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
 pub use key::{
-    AUTHORITY, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, PERMANENT_TOMBSTONES, SEATS_MAX,
-    Writer, check_labels,
+    AUTHORITY, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, PERMANENT_TOMBSTONES,
+    SEATS_MAX, Writer, check_labels,
 };
 pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{check_named, check_not_misplaced_setting, parse_label, trimmed};
 pub use monitor::MonitorSettings;
+pub use sites::{Contact, PEER_SITES_MAX, PeerSite, SiteSettings};
 
 /// Bounds of the map for a flock of 1,000 nodes with 250 pods each.
 #[must_use]

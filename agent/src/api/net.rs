@@ -13,7 +13,7 @@ use records::Grants;
 use serde::Deserialize;
 
 use super::server::{Answer, ApiError, ServerState};
-use crate::node::{Cluster, Network, Services, ingress_authority};
+use crate::node::{Cluster, Network, Services, Sites, ingress_authority};
 
 pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
     let read = |network: &Network| (network.overlay().peers(), network.overlay().narrow_paths());
@@ -27,6 +27,16 @@ pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPe
         session,
     };
     Ok(Json(peers.into_iter().map(view).collect()))
+}
+
+pub(super) async fn sites(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<client::types::Sites> {
+    let list = move |sites: &Sites, cluster: &Cluster, network: &Network| {
+        sites.list(&grants, cluster, network)
+    };
+    Ok(Json(shared.core.read(list).await?))
 }
 
 /// The flock's host names, with this node's state of each.

@@ -62,6 +62,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::NetPeers => on(method, net::peers),
         Route::NetFlows => on(method, net::flows),
         Route::NetTrace => on(method, net::trace),
+        Route::Sites => on(method, net::sites),
         Route::Ingress => on(method, net::ingress),
         Route::IngressAuthority => on(method, net::authority),
         Route::Events => on(method, events::list),

@@ -107,9 +107,10 @@ impl Node {
     /// Routes a changed record other than an app's. Without a body it is deleted or void. Gossip
     /// has verified that its signer may write it.
     fn record_changed(&mut self, key: &str, body: Option<&[u8]>) {
-        let Self { cluster, network, pods, images, services, machine, out, .. } = self;
+        let Self { cluster, network, pods, images, services, sites, machine, out, .. } = self;
         let key = Key::parse(key);
         services.record_changed(key.as_ref());
+        sites.record_changed(key.as_ref(), cluster);
         match key {
             Some(Key::ImageName(reference)) => images.name_changed(reference, body, cluster, out),
             Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
@@ -144,6 +145,8 @@ impl Node {
                 | Key::Rollout(..)
                 | Key::Monitor
                 | Key::Ingress
+                | Key::Link(..)
+                | Key::Imports(..)
                 | Key::Certificate(..),
             )
             | None => {}

@@ -9,6 +9,7 @@
 //! | `Images` | image records, fetching, garbage collection |
 //! | `Volumes` | local volumes, their moves and copies |
 //! | `Services` | DNS, service addresses, network policy, published ports, ingress |
+//! | `Sites` | the other sites: this node as a gateway, their names and routes |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
 //!
 //! A part changes only itself. It reads other parts through shared references, and asks for
@@ -30,6 +31,7 @@ mod outbox;
 mod pages;
 mod pods;
 mod services;
+mod sites;
 #[cfg(test)]
 pub(crate) mod tests;
 mod usage;
@@ -64,6 +66,7 @@ use self::pods::PodHost;
 pub use self::pods::recovery::{SurvivingPod, find_pods};
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 pub(crate) use self::services::{Services, ingress_authority};
+pub(crate) use self::sites::Sites;
 use self::usage::Usage;
 pub(crate) use self::volumes::{CopyTarget, MoveTarget, Volumes};
 use crate::event_loop::{GOSSIP, Handler};
@@ -118,6 +121,7 @@ pub struct Node {
     images: Images,
     volumes: Volumes,
     services: Services,
+    sites: Sites,
     machine: Machine,
     out: Outbox,
 }
@@ -138,7 +142,7 @@ macro_rules! parts {
 }
 
 parts!(cluster: Cluster, network: Network, pods: LocalPods, images: Images, volumes: Volumes);
-parts!(services: Services, machine: Machine, out: Outbox);
+parts!(services: Services, sites: Sites, machine: Machine, out: Outbox);
 
 /// A read-only function of the parts that its parameters name, such as
 /// `|pods: &LocalPods, cluster: &Cluster| …`.
@@ -203,6 +207,7 @@ impl Node {
             images: Images::new(store, channels.orders),
             volumes: Volumes::open(cluster.name(), &cluster.config.state, channels.moves),
             services: Services::default(),
+            sites: Sites::default(),
             cluster,
             machine,
             out,
@@ -289,7 +294,7 @@ impl Node {
     /// Recomputes derived state, once a turn however many changes there were.
     fn update_derived(&mut self) {
         self.apply_effects();
-        let Self { cluster, network, pods, services, out, .. } = self;
+        let Self { cluster, network, pods, services, sites, out, .. } = self;
         network.update_peers(cluster, out);
         services.apps_changed(network.check_claims(cluster));
         pods.update_peer_files(cluster, network, out);
@@ -298,6 +303,7 @@ impl Node {
         if out.is_empty() {
             services.assert_current(cluster, network, pods, out);
         }
+        sites.update(cluster, network, pods, services, out);
         if self.out.is_record_stale() {
             self.publish_record();
         }
@@ -312,6 +318,7 @@ impl Node {
         self.network.describe(&self.cluster.config, &mut record);
         self.pods.host.describe(&mut record);
         self.images.describe(&mut record);
+        self.sites.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
         record.conditions = self.out.conditions().collect();
         self.cluster.publish(record, &mut self.out);
@@ -329,6 +336,7 @@ impl Handler for Node {
             self.network.next_deadline(),
             self.pods.next_deadline(),
             self.services.next_deadline(self.cluster.clock.now_us()),
+            self.sites.next_deadline(self.cluster.clock.now_us()),
             Some(self.machine.next_deadline()),
             (self.out.is_record_stale() || !self.out.is_empty()).then_some(0),
         ];
@@ -363,7 +371,8 @@ impl Handler for Node {
     }
 
     fn job_done(&mut self, result: JobResult) {
-        let Self { cluster, network, pods, usage, images, volumes, services, machine, out } = self;
+        let Self { cluster, network, pods, usage, images, volumes, services, machine, out, .. } =
+            self;
         match result {
             JobResult::Prepared { claim, result, conditions } => {
                 conditions.into_iter().for_each(|condition| out.condition(condition));

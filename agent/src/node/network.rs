@@ -85,6 +85,16 @@ impl Network {
         &self.overlay
     }
 
+    /// The settings of a gateway's links, which use the node's certified overlay key.
+    pub(super) fn links_config(
+        &self,
+        bind: SocketAddr,
+        cluster: &Cluster,
+    ) -> anyhow::Result<Config> {
+        let credentials = &cluster.credentials;
+        Ok(overlay_config(bind, credentials.overlay_key()?, credentials, &self.ipam))
+    }
+
     pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
         // Without addresses no pod can run here.
         if self.addresses.is_some() {

@@ -73,6 +73,7 @@ pub(super) enum Alert {
     Devices,
     Discovery,
     DiskFull,
+    Gateway,
     GossipLog,
     HostNetwork,
     Maintenance,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use netshim::addr::{Prefix4, Prefix6};
-use netshim::names::{Directory, Server, SharedDirectory};
+use netshim::names::{Directory, Server, SharedDirectory, SiteNames};
 use netshim::policy::Rules;
 use netshim::service::{Table, TableUpdate};
 use pods::worker::POD_MTU;
@@ -26,6 +26,7 @@ use wiring::ports::{Conflicts, Firewall};
 use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
 use self::policy::Policy;
+pub(super) use self::policy::{effective, labels_of};
 pub(super) use self::ports::unpublished;
 use super::cluster::AppKey;
 use super::{Cluster, LocalPods, Network, Outbox};
@@ -60,6 +61,8 @@ pub(crate) struct Services {
     backlog: Backlog,
     /// No update runs before this time.
     paused_until_us: u64,
+    /// Counts the updates.
+    pub(super) updates: u64,
     /// As last given to the data thread.
     table: Table,
     /// As last given to the data thread.
@@ -87,6 +90,10 @@ impl Services {
 
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.shelf.get()
+    }
+
+    pub(super) fn set_site_names(&self, names: SiteNames) {
+        self.shelf.update(|directory| directory.sites = Arc::new(names));
     }
 
     pub(super) fn dns_stats(&self) -> netshim::names::Stats {
@@ -121,7 +128,7 @@ impl Services {
             Some(Key::App(namespace, app)) => {
                 self.apps_changed([((*namespace).to_owned(), (*app).to_owned())]);
             }
-            Some(Key::Config(_, Allow::DEFAULTS)) => {
+            Some(Key::Config(_, Allow::DEFAULTS) | Key::Sites) => {
                 self.policy = None;
                 self.changed();
             }
@@ -190,6 +197,7 @@ impl Services {
         self.update_ports(cluster, pods, out);
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
         self.backlog.is_due = false;
+        self.updates += 1;
     }
 
     fn update_apps(

@@ -12,6 +12,7 @@ use crate::userns::IdMap;
 pub enum Helper {
     Ingress,
     Decompressor,
+    Exchange,
 }
 
 /// A profile of these calls; all others fail with ENOSYS. Names of other architectures are skipped.

@@ -29,7 +29,7 @@ This page is printed from `agent/client/src/routes.rs` by
 `UPDATE_DOCS=1 cargo test -p client page`.
 ";
 
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     include_str!("../types.rs"),
     include_str!("../types/apps.rs"),
     include_str!("../types/pods.rs"),
@@ -37,6 +37,7 @@ const SOURCES: [&str; 11] = [
     include_str!("../types/volumes.rs"),
     include_str!("../types/nodes.rs"),
     include_str!("../types/network.rs"),
+    include_str!("../types/sites.rs"),
     include_str!("../types/usage.rs"),
     include_str!("../history.rs"),
     include_str!("../invited.rs"),

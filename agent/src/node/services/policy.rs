@@ -50,8 +50,8 @@ impl Source {
     }
 }
 
-pub(super) struct EffectiveRules {
-    pub(super) allow: Allow,
+pub(in crate::node) struct EffectiveRules {
+    pub(in crate::node) allow: Allow,
     /// Whether `from`, and whether `to`, come from the namespace's default.
     pub(super) by_default: [bool; 2],
 }
@@ -91,12 +91,20 @@ impl Policy {
     }
 }
 
-/// The labels that selectors match: an app's own, plus `app` and `namespace`.
-fn labels_of((namespace, app): &AppKey, cluster: &Cluster) -> BTreeMap<String, String> {
+/// The labels that selectors match: an app's own, plus `app` and `namespace`, and `site` unless the
+/// app has such a label.
+pub(in crate::node) fn labels_of(
+    (namespace, app): &AppKey,
+    site: &str,
+    cluster: &Cluster,
+) -> BTreeMap<String, String> {
     let spec = cluster.sched.spec_of(namespace, app);
     let mut labels = spec.map(|spec| spec.labels.clone()).unwrap_or_default();
     labels.insert("app".into(), app.clone());
     labels.insert("namespace".into(), namespace.clone());
+    if !site.is_empty() {
+        labels.entry(sites::SITE_LABEL.into()).or_insert_with(|| site.to_owned());
+    }
     labels
 }
 
@@ -117,7 +125,8 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
         .zip(0..)
         .filter_map(|(app, number)| Some((app.clone(), (number, Source::of(app, cluster)?))));
     let numbered: BTreeMap<_, _> = numbered.collect();
-    let labels: Vec<_> = apps.iter().map(|app| labels_of(app, cluster)).collect();
+    let site = crate::node::sites::settings(cluster).name;
+    let labels: Vec<_> = apps.iter().map(|app| labels_of(app, &site, cluster)).collect();
     let index = Index::new(&labels);
     let selected = apps.iter().filter(for_others).map(|app| {
         let named = serve(app).into_iter().flat_map(|serve| &serve.apps);
@@ -157,7 +166,7 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
 
 /// An app's own rules, with its namespace's default for a direction that has none. An unreadable
 /// default denies everything.
-pub(super) fn effective((namespace, app): &AppKey, cluster: &Cluster) -> EffectiveRules {
+pub(in crate::node) fn effective((namespace, app): &AppKey, cluster: &Cluster) -> EffectiveRules {
     let own = cluster.sched.spec_of(namespace, app).map(|spec| spec.allow.clone());
     let Allow { from, to } = own.unwrap_or_default();
     let key = Key::Config(namespace, Allow::DEFAULTS).to_string();

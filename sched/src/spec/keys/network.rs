@@ -107,7 +107,7 @@ pub const ALLOW: Section = Section {
     keys: &[
         key(
             "from",
-            "Allowed clients: apps of the namespace by label or by `app`, apps of another namespace with `and namespace == NAME`, or addresses outside of the flock. A final ` on 80,443` limits the ports. `[]`: none. Default: all.",
+            "Allowed clients: apps of the namespace by label or by `app`, apps of another namespace with `and namespace == NAME`, or addresses outside of the flock. `site == NAME` opens the app to another site: see sites.md. A final ` on 80,443` limits the ports. `[]`: none. Default: all but other sites.",
             "from = [\"app == web on 5432\", \"tier == front and namespace == shop\"]",
         ),
         key(
