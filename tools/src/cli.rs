@@ -45,6 +45,15 @@ pub struct Global {
     /// Name of a flock created by `quelea up`, or the directory of a bundle (your keys)
     #[arg(long, global = true, env = "QUELEA_FLOCK", value_name = "DIR")]
     pub flock: Option<PathBuf>,
+    /// Run at these sites, or at `all`, instead of at one flock
+    #[arg(
+        long,
+        visible_alias = "sites",
+        global = true,
+        value_name = "NAMES",
+        value_delimiter = ','
+    )]
+    pub site: Vec<String>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
@@ -197,6 +206,11 @@ pub enum Command {
     /// Inspect the pod network, DNS and network policies
     #[command(subcommand)]
     Net(Net),
+    /// List the other sites that this flock has joined
+    Sites,
+    /// Join flocks as sites that reach each other's apps
+    #[command(subcommand)]
+    Site(crate::cmd::site::SiteAction),
 
     /// Manage images
     #[command(subcommand)]

@@ -100,7 +100,7 @@ impl Context {
         self.bundle.is_some()
     }
 
-    fn bundle_dir(&self) -> Result<&Path> {
+    pub(crate) fn bundle_dir(&self) -> Result<&Path> {
         self.bundle.as_deref().with_context(|| {
             format!("no operator key found in {LOCAL_BUNDLE}: pass the flock's bundle with --flock DIR or $QUELEA_FLOCK")
         })
@@ -117,13 +117,20 @@ impl Context {
         Bundle::open(dir).with_context(|| format!("{} is not a flock bundle", dir.display()))
     }
 
+    /// Returns the public key of the flock's CA.
+    ///
+    /// # Errors
+    /// No bundle was found.
+    pub fn authority(&self) -> Result<[u8; 32]> {
+        Ok(identity::tls::authority(self.bundle_dir()?)?)
+    }
+
     /// Returns the keys that the flock's CA has certified, for verifying records from nodes.
     ///
     /// # Errors
     /// There is no bundle, or the node does not answer.
     pub async fn trust(&self) -> Result<records::Keyring> {
-        let authority = identity::tls::authority(self.bundle_dir()?)?;
-        let trust = records::Keyring::new(authority, records::Signatures::ed25519(None));
+        let trust = records::Keyring::new(self.authority()?, records::Signatures::ed25519(None));
         for record in self.fetch("k/").await?.0.iter().filter(|record| trust.admits(record)) {
             trust.learn(record);
         }

@@ -60,14 +60,25 @@ pub fn name(namespace: &str, name: &str) -> String {
 
 /// A table without borders.
 pub fn table<T>(rows: &[T], columns: &[Column<T>], all: bool) -> String {
+    grouped_table(None, rows.iter().map(|row| ("", row)), columns, all)
+}
+
+/// A table whose first column, if it has a `heading`, names each row's group.
+pub fn grouped_table<'a, T: 'a>(
+    heading: Option<&str>,
+    rows: impl Iterator<Item = (&'a str, &'a T)>,
+    columns: &[Column<T>],
+    all: bool,
+) -> String {
     let columns: Vec<&Column<T>> = columns.iter().filter(|c| all || !c.wide).collect();
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
-    table.set_header(columns.iter().map(|c| c.heading));
-    for row in rows {
-        table.add_row(columns.iter().map(|c| (c.cell)(row)));
+    table.set_header(heading.into_iter().chain(columns.iter().map(|c| c.heading)));
+    for (group, row) in rows {
+        let group = heading.map(|_| group.to_owned());
+        table.add_row(group.into_iter().chain(columns.iter().map(|c| (c.cell)(row))));
     }
-    let last = columns.len().saturating_sub(1);
+    let last = (columns.len() + usize::from(heading.is_some())).saturating_sub(1);
     for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, if at == last { 0 } else { 2 }));
     }

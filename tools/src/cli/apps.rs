@@ -43,6 +43,9 @@ pub struct Apps {
     pub pull: Pull,
     #[command(flatten)]
     pub gate: super::Gate,
+    /// The site that this run is for, if the command line or the spec names sites.
+    #[arg(skip)]
+    pub at_site: Option<String>,
 }
 
 impl Apps {

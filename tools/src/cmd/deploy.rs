@@ -92,6 +92,7 @@ async fn one(context: &Context, args: &cli::Apps) -> Result<Source> {
     if from_image::is_spec(&name) {
         from_image::reject_image_options(args)?;
         let document = specs::read(Path::new(&name))?;
+        let document = super::site::several::for_site(document, args.at_site.as_deref())?;
         let spec = parse(&document).map_err(|error| match from_image::as_image(&name) {
             Some(image) => error.context(format!(
                 "{name} is a local file; to run the image of that name, use {image}"

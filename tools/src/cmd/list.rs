@@ -1,5 +1,7 @@
 //! Read-only commands: `nodes`, `ps`, `why`, `events` and `status`.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use client::only;
 use client::routes;
@@ -101,7 +103,7 @@ const POD_COLUMNS: &[Column<Pod>] = &[
 ];
 
 #[derive(Serialize)]
-struct PsView {
+pub(super) struct PsView {
     apps: Vec<App>,
     pods: Vec<Pod>,
 }
@@ -116,6 +118,19 @@ pub(super) async fn ps(
     if watch {
         return ps_watch(context, format, app).await;
     }
+    let PsView { apps, pods } = ps_view(context, app).await?;
+    if let Some((namespace, name)) = app.map(split_namespace)
+        && apps.is_empty()
+        && pods.is_empty()
+    {
+        return Err(missing(format!(
+            "no app {namespace}/{name} in this flock; `quelea ps` lists them all"
+        )));
+    }
+    show(format, apps, pods)
+}
+
+pub(super) async fn ps_view(context: &Context, app: Option<&str>) -> Result<PsView> {
     let path = |path: &str| match app.map(split_namespace) {
         Some((namespace, name)) => only(path, namespace, name),
         None => path.to_owned(),
@@ -126,13 +141,25 @@ pub(super) async fn ps(
         let (namespace, name) = split_namespace(wanted);
         apps.retain(|a| a.namespace == namespace && a.app == name);
         pods.retain(|p| p.namespace == namespace && p.app == name);
-        if apps.is_empty() && pods.is_empty() {
-            return Err(missing(format!(
-                "no app {namespace}/{name} in this flock; `quelea ps` lists them all"
-            )));
-        }
     }
-    show(format, apps, pods)
+    Ok(PsView { apps, pods })
+}
+
+/// `quelea --site all ps`.
+pub(super) fn show_by_site(format: Format, sites: &BTreeMap<String, PsView>) -> Result<()> {
+    if format == Format::Json {
+        return output::json(&BTreeMap::from([("sites", sites)]));
+    }
+    let apps = sites.iter().flat_map(|(site, of)| of.apps.iter().map(move |app| (&**site, app)));
+    let pods = sites.iter().flat_map(|(site, of)| of.pods.iter().map(move |pod| (&**site, pod)));
+    if format == Format::Name {
+        pods.for_each(|(site, pod)| println!("{site} {}", output::name(&pod.namespace, &pod.name)));
+        return Ok(());
+    }
+    let all = format == Format::Wide;
+    println!("{}", output::grouped_table(Some("SITE"), apps, APP_COLUMNS, all));
+    println!("\n{}", output::grouped_table(Some("SITE"), pods, POD_COLUMNS, all));
+    Ok(())
 }
 
 /// `quelea ps --watch`.

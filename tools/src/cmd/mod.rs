@@ -16,6 +16,7 @@ pub mod node;
 mod pod;
 mod registry;
 pub mod remove;
+pub mod site;
 pub mod up;
 mod upgrade;
 
@@ -43,6 +44,13 @@ use crate::context::Context;
 /// The error says what was attempted, why it failed and what to do.
 pub fn run(mut cli: Cli) -> Result<ExitCode> {
     cli.global.flock = cli.global.flock.map(crate::flocks::resolve);
+    match site::several::selected(&mut cli)?.as_slice() {
+        [] => run_at_one_flock(cli),
+        sites => site::several::run(cli, sites),
+    }
+}
+
+fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
     match cli.command {
         Command::Up(up) => {
             up::run(&up, &cli.global)?;
@@ -171,6 +179,8 @@ pub fn run(mut cli: Cli) -> Result<ExitCode> {
             }
             Command::Registry(action) => registry::run(&context, format, &action).await?,
             Command::Net(action) => net::run(&context, format, &action).await?,
+            Command::Sites => site::list(&context, format).await?,
+            Command::Site(action) => site::run(&context, format, action).await?,
             Command::Ingress(action) => ingress::run(&context, format, &action).await?,
             Command::Volume(action) => volume::run(&context, format, &action).await?,
             Command::Backup { dir } => backup::backup(&context, format, &dir).await?,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Selects the dev flock if several run on one machine.
 pub const NAME_VARIABLE: &str = "QUELEA_DEV";
+const RUN_ROOT: &str = "/run/quelea-dev";
 
 /// Returns the dev flock's name: `$QUELEA_DEV` if it is a valid name, otherwise `dev`.
 pub fn name() -> String {
@@ -15,7 +16,7 @@ pub fn name() -> String {
 
 /// The directory for sockets, keys and logs, which need not outlive the flock.
 pub fn run_dir() -> PathBuf {
-    Path::new("/run/quelea-dev").join(name())
+    Path::new(RUN_ROOT).join(name())
 }
 
 /// The nodes' disks: images and records.
@@ -50,6 +51,9 @@ pub struct DevNode {
     pub rack: String,
     /// The name of its cgroup.
     pub cgroup: String,
+    /// The run directory of its flock; `None` for the selected flock.
+    #[serde(skip)]
+    pub run_dir: Option<PathBuf>,
 }
 
 impl DevFlock {
@@ -67,7 +71,7 @@ impl DevFlock {
 impl DevNode {
     /// The node's directory for data that a reboot clears.
     pub fn dir(&self) -> PathBuf {
-        run_dir().join("nodes").join(&self.name)
+        self.run_dir.clone().unwrap_or_else(run_dir).join("nodes").join(&self.name)
     }
 
     /// The node's state directory.
@@ -100,6 +104,18 @@ impl DevNode {
 
 /// The dev flock of this machine, if one is registered.
 pub fn read() -> Option<DevFlock> {
-    let bytes = std::fs::read(run_dir().join("flock.json")).ok()?;
-    serde_json::from_slice(&bytes).ok()
+    read_from(&run_dir())
+}
+
+/// All dev flocks of this machine.
+pub fn all() -> Vec<DevFlock> {
+    let entries = std::fs::read_dir(RUN_ROOT).into_iter().flatten().flatten();
+    entries.filter_map(|entry| read_from(&entry.path())).collect()
+}
+
+fn read_from(dir: &Path) -> Option<DevFlock> {
+    let mut flock: DevFlock =
+        serde_json::from_slice(&std::fs::read(dir.join("flock.json")).ok()?).ok()?;
+    flock.nodes.iter_mut().for_each(|node| node.run_dir = Some(dir.to_owned()));
+    Some(flock)
 }

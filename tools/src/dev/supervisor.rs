@@ -78,6 +78,7 @@ impl Plan {
                 address: format!("10.77.{}.{n}", self.subnet),
                 rack: format!("r{}", (n - 1) % self.racks + 1),
                 cgroup: agent::runtime::cgroup_name(flock, &format!("n{n}")),
+                run_dir: None,
             })
             .collect()
     }

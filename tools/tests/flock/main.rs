@@ -30,6 +30,7 @@ mod registry;
 mod scheduling;
 mod sessions;
 mod several;
+mod sites;
 mod support;
 mod systemd;
 mod trust;
