@@ -17,12 +17,23 @@ pub(crate) struct Flock {
 impl Flock {
     /// Starts nodes from binaries in `built` and returns when they are up.
     pub(crate) fn start(built: &Path, nodes: u8) -> Result<Self> {
-        let name = format!("bench-{}", std::process::id());
+        Self::start_on_subnet(built, nodes, 0)
+    }
+
+    /// The same for one of several flocks, whose nodes are numbered from 10.77.SUBNET.1.
+    pub(crate) fn start_on_subnet(built: &Path, nodes: u8, subnet: u8) -> Result<Self> {
+        let name = format!("bench-{}-{subnet}", std::process::id());
         let dir = std::env::temp_dir().join(&name);
         std::fs::create_dir_all(&dir)?;
         let flock = Self { quelea: built.join("quelea"), name, dir };
-        flock.quelea(&["dev", "--nodes", &nodes.to_string(), "--detach"])?;
+        let (nodes, subnet) = (nodes.to_string(), subnet.to_string());
+        flock.quelea(&["dev", "--nodes", &nodes, "--subnet", &subnet, "--detach"])?;
         Ok(flock)
+    }
+
+    /// Returns the PID of the supervisor, whose network namespace has the flock's bridge.
+    pub(crate) fn supervisor(&self) -> Result<String> {
+        Ok(std::fs::read_to_string(self.run_dir().join("supervisor.pid"))?)
     }
 
     /// Imports the example workload as the image `hello`.

@@ -18,6 +18,7 @@ mod map;
 mod net;
 mod peers;
 mod sched;
+mod sites;
 mod soak;
 mod volume;
 
@@ -59,6 +60,7 @@ const BENCHES: &[Bench] = &[
     Bench { name: "net", parts: || net::NAMES.to_vec(), run: net::run },
     Bench { name: "peers", parts: Vec::new, run: peers::run },
     Bench { name: "sched", parts: || sched::NAMES.to_vec(), run: sched::run },
+    Bench { name: "sites", parts: || sites::NAMES.to_vec(), run: sites::run },
     Bench { name: "soak", parts: Vec::new, run: soak::run },
     Bench { name: "volume", parts: || volume::NAMES.to_vec(), run: volume::run },
 ];
