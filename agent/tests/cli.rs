@@ -103,7 +103,7 @@ fn a_layer_larger_than_the_shared_memory_passes_through_the_sandbox() {
     std::fs::write(root.join("lines"), &lines).unwrap();
     let options = imagefs::PackOptions { reference: "large".into(), ..Default::default() };
     imagefs::pack(&root, &layout, &options).unwrap();
-    let store = imagefs::Store::open(&dir.join("store")).unwrap().with_sandbox(|| {
+    let store = imagefs::Store::open(dir.join("store")).unwrap().with_sandbox(|| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quelead"));
         command.arg("decompress");
         command
