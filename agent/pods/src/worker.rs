@@ -56,7 +56,7 @@ pub enum Job {
         /// The overlay and the pod's address in it.
         network: Option<(Arc<Overlay>, std::net::Ipv4Addr)>,
     },
-    /// Write new versions of a pod's secrets and configs; answer with [`JobResult::Given`].
+    /// Write new versions of a pod's secrets and configs; answer with [`JobResult::ValuesWritten`].
     WriteValues { claim: String, dir: PathBuf, values: Vec<Value> },
     /// List the images; answer with [`JobResult::Surveyed`].
     Survey,
@@ -69,7 +69,7 @@ pub enum Job {
     },
     /// Update the last-used time of images.
     Used { digests: Vec<String> },
-    /// Rewrite pods' `peers.json`; answer with [`JobResult::Told`].
+    /// Rewrite pods' `peers.json`; answer with [`JobResult::PeerFilesWritten`].
     WritePeerFiles {
         /// Claims, the files and their new texts.
         files: Vec<(String, PathBuf, Text)>,
@@ -95,7 +95,7 @@ pub enum JobResult {
         /// What could not be removed, one line each; nothing is in use any more.
         left: Vec<String>,
     },
-    /// [`Job::Give`].
+    /// [`Job::WriteValues`].
     ValuesWritten {
         claim: String,
         /// The containers to notify and their reload signals, or the write error.
@@ -107,7 +107,7 @@ pub enum JobResult {
     Collected(Result<u64, String>),
     /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
-    /// [`Job::Tell`].
+    /// [`Job::WritePeerFiles`].
     PeerFilesWritten {
         /// Claims whose files could not be written.
         failed: Vec<String>,
