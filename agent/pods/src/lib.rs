@@ -157,7 +157,7 @@ pub enum Action {
         /// The time until its processes are killed.
         grace_ms: u64,
     },
-    /// Remove everything of the pod, by force where needed; answer with [`Input::TornDown`], or with
+    /// Remove all of the pod, by force where needed; answer with [`Input::TornDown`], or with
     /// [`Input::QueueFull`].
     Teardown {
         claim: String,

@@ -1,5 +1,5 @@
 //! Quelea beside Nomad and Kubernetes: the same web server on three nodes, one system after the
-//! other. docs/comparison.md has the method.
+//! other. SPECIFICATION.md has the method.
 
 mod kubernetes;
 mod nomad;
