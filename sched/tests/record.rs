@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use sched::record::BODY_MAX;
 use sched::{ClaimRecord, ClaimState, Error, NodeRecord, RolloutRecord};
 
-/// A field of a future build: tag 60, four bytes.
-const FUTURE: [u8; 6] = [60, 4, 1, 2, 3, 4];
+/// A field of a future build: the last tag that may be skipped, four bytes.
+const FUTURE: [u8; 6] = [95, 4, 1, 2, 3, 4];
 
 #[test]
 fn a_newer_builds_record_is_read() {
