@@ -75,6 +75,7 @@ struct History {
     copies: BTreeSet<u64>,
     /// The autoscaled app's replica count, without repetitions.
     replicas: Vec<u64>,
+    failed_samples: u64,
 }
 
 impl Soak {
@@ -137,19 +138,24 @@ impl Soak {
                     image = \"soak:0\"\nargs = [\"get\", \"http://ticks:8080/visits\"]\n";
         self.apply("cron", cron)?;
         let (start, done) = (Instant::now(), AtomicBool::new(false));
-        let (history, (sent, answered)) = thread::scope(|scope| {
+        let agents = self.flock.agents()?;
+        let (history, failed_releases, (sent, answered)) = thread::scope(|scope| {
             let client = scope.spawn(|| self.request_until(&done));
             let releases = scope.spawn(|| self.release_until(start + duration));
             let history = self.observe(start + duration);
             done.store(true, Ordering::Relaxed);
-            releases.join().map_err(|_| anyhow!("a release panicked"))??;
-            anyhow::Ok((history?, client.join().map_err(|_| anyhow!("the client panicked"))?))
+            let failed = releases.join().map_err(|_| anyhow!("a release panicked"))?;
+            let requests = client.join().map_err(|_| anyhow!("the client panicked"))?;
+            anyhow::Ok((history, failed, requests))
         })?;
         let elapsed_s = start.elapsed().as_secs();
         let mut add = |name: &str, value: u64, unit: String| {
             report.add(Figure::new("soak", name, Some(value as f64), unit, Better::Lower).goal(0.0))
         };
         add("requests_lost", sent - answered, format!("of {sent}"))?;
+        let new = self.flock.agents()?.into_iter().filter(|pid| !agents.contains(pid));
+        add("agents_restarted", new.count() as u64, String::new())?;
+        add("commands_failed", history.failed_samples + failed_releases, String::new())?;
         let written = self.count_of("db")?;
         add("writes_lost", answered.saturating_sub(written), format!("of {answered}"))?;
         // The last one of each may still be under way.
@@ -187,34 +193,46 @@ impl Soak {
         (sent, answered)
     }
 
-    fn release_until(&self, end: Instant) -> Result<()> {
-        let (start, period) = (Instant::now(), Duration::from_secs(RELEASE_EVERY_S));
+    /// Returns the number of failed releases.
+    fn release_until(&self, end: Instant) -> u64 {
+        let (start, period, mut failed) = (Instant::now(), Duration::from_secs(RELEASE_EVERY_S), 0);
         for (due, version) in (1..).map(|n| start + period * n).zip(2..) {
             if due + period / 2 > end {
                 break;
             }
             thread::sleep(due.saturating_duration_since(Instant::now()));
-            self.release(version)?;
+            if let Err(error) = self.release(version) {
+                eprintln!("after {:.0?}: {error}", start.elapsed());
+                failed += 1;
+            }
         }
-        Ok(())
+        failed
     }
 
-    fn observe(&self, end: Instant) -> Result<History> {
+    fn observe(&self, end: Instant) -> History {
         let (start, mut history) = (Instant::now(), History::default());
         while Instant::now() < end {
             thread::sleep(SAMPLE_EVERY);
-            history.usage.push(Usage::of(&self.flock)?);
-            let volumes = self.json(&["volume", "ls"])?;
-            let volumes = volumes.as_array().context("no list of volumes")?.iter();
-            history.copies.extend(volumes.filter_map(|v| v["copied"]["dump"]["at_ms"].as_u64()));
-            // The autoscaler first has to find its count.
-            if start.elapsed() > Duration::from_secs(120) {
-                let desired = self.json(&["ps", "web"])?["apps"][0]["desired"].as_u64();
-                history.replicas.push(desired.context("no replica count")?);
-                history.replicas.dedup();
+            if let Err(error) = self.sample(start.elapsed(), &mut history) {
+                eprintln!("after {:.0?}: {error}", start.elapsed());
+                history.failed_samples += 1;
             }
         }
-        Ok(history)
+        history
+    }
+
+    fn sample(&self, elapsed: Duration, history: &mut History) -> Result<()> {
+        history.usage.push(Usage::of(&self.flock)?);
+        let volumes = self.json(&["volume", "ls"])?;
+        let volumes = volumes.as_array().context("no list of volumes")?.iter();
+        history.copies.extend(volumes.filter_map(|v| v["copied"]["dump"]["at_ms"].as_u64()));
+        // The autoscaler first has to find its count.
+        if elapsed > Duration::from_secs(120) {
+            let desired = self.json(&["ps", "web"])?["apps"][0]["desired"].as_u64();
+            history.replicas.push(desired.context("no replica count")?);
+            history.replicas.dedup();
+        }
+        Ok(())
     }
 }
 
