@@ -25,7 +25,7 @@ pub struct Options {
     pub profile: Option<String>,
     /// Where kernels are kept.
     pub cache: Option<PathBuf>,
-    /// Seed of losses in the fabric.
+    /// Seed of losses in the fabric, and of the faults of `debian_chaos`.
     pub seed: u64,
     /// Keep every test's directory.
     pub keep: bool,
@@ -35,6 +35,8 @@ pub struct Options {
     pub oldest: bool,
     /// The steps to run, in scenarios that have steps; all if empty.
     pub only: Vec<String>,
+    /// How long `debian_chaos` injects faults.
+    pub minutes: u64,
 }
 
 /// Shared by the tests of a run.

@@ -15,7 +15,8 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   NAME            run these (a prefix is enough); all when none is given
   --smoke         run the short set; what is skipped in it counts as failed
   --list          list the scenarios
-  --only STEP     run only this step of debian_servers; may be repeated
+  --only STEP     run only this step of debian_servers or fault of debian_chaos; may be repeated
+  --minutes N     how long debian_chaos injects faults (default 5)
   --quelead FILE  the node binary (default: cargo build --release -p quelead)
   --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
   --hello FILE    the example workload (default: cargo build --release -p hello)
@@ -23,7 +24,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --stand-in      the test helper is PID 1 and keeps quelead's agent running
   --profile NAME  cargo profile of what is built (default release)
   --cache DIR     where kernel packages are kept (default: beside cargo's output)
-  --seed N        seed of the fabric's losses
+  --seed N        seed of the fabric's losses and of debian_chaos
   --json          figures alone on stdout; the rest on stderr
   --keep          keep the directory of tests that pass, too
 ";
@@ -53,13 +54,14 @@ fn parse() -> Result<Option<Args>> {
         smoke: false,
         list: false,
         json: false,
-        options: Options { seed: 1, ..Options::default() },
+        options: Options { seed: 1, minutes: 5, ..Options::default() },
     };
     let mut parser = lexopt::Parser::from_env();
     while let Some(arg) = parser.next()? {
         match arg {
             Value(name) => args.names.push(name.string()?),
             Long("only") => args.options.only.push(parser.value()?.string()?),
+            Long("minutes") => args.options.minutes = parser.value()?.parse()?,
             Long("smoke") => args.smoke = true,
             Long("list") => args.list = true,
             Long("json") => args.json = true,

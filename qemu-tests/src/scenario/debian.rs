@@ -1,5 +1,6 @@
 //! Three Debian 13 servers with systemd, from `quelea up` to `apt purge`.
 
+mod chaos;
 mod load;
 mod servers;
 mod wireguard;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
+pub(super) use self::chaos::run as chaos;
 use self::servers::{ALL, OPERATOR, Servers, login, output};
 pub(super) use self::wireguard::compare as wireguard;
 use super::Outcome;

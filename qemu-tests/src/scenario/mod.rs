@@ -330,6 +330,12 @@ pub const ALL: &[Scenario] = &[
         smoke: false,
         run: debian::wireguard,
     },
+    Scenario {
+        name: "debian_chaos",
+        about: "web, cache, database and cron under load and seeded faults: no write or request is lost",
+        smoke: false,
+        run: debian::chaos,
+    },
 ];
 
 /// Removes the directory of a test that passed.

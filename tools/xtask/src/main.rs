@@ -85,6 +85,8 @@ enum Task {
     },
     /// Run the tests on QEMU machines, each with a kernel of its own
     Qemu(qemu::Options),
+    /// Run a stack on three Debian machines under load and seeded faults; prints JSON
+    Chaos(qemu::Chaos),
 }
 
 fn main() -> Result<()> {
@@ -106,5 +108,6 @@ fn main() -> Result<()> {
         Task::Escape(options) => escape::escape(&options),
         Task::Compat { only } => run::compat(&only),
         Task::Qemu(asked) => qemu::qemu(&asked),
+        Task::Chaos(options) => qemu::chaos(options),
     }
 }

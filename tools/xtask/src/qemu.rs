@@ -47,6 +47,35 @@ pub(crate) struct Options {
     /// Where Debian's kernel packages are kept [default: target/kernels]
     #[arg(long)]
     cache: Option<std::path::PathBuf>,
+    #[arg(skip)]
+    minutes: Option<u64>,
+}
+
+/// Options of `cargo xtask chaos`.
+#[derive(Args)]
+pub(crate) struct Chaos {
+    /// How long to inject faults; 15 minutes cover every kind
+    #[arg(long, default_value_t = 30)]
+    minutes: u64,
+    /// Decides the order of the faults, their machines and their durations
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Inject only these faults, such as power_cut or disk_full
+    #[arg(long, value_name = "FAULT", value_delimiter = ',')]
+    only: Vec<String>,
+}
+
+/// Prints the figures, and writes the timeline to target/chaos-SEED.svg.
+pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
+    qemu(&Options {
+        names: vec!["debian_chaos".into()],
+        profile: "release".into(),
+        json: true,
+        minutes: Some(minutes),
+        seed,
+        only,
+        ..Options::default()
+    })
 }
 
 /// Runs the smoke set as CI does, reusing the demo's build.
@@ -81,6 +110,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         command.args(wanted.then_some(flag));
     }
     command.args(options.only.iter().flat_map(|step| ["--only", step]));
+    command.args(options.minutes.map(|minutes| format!("--minutes={minutes}")));
     if options.list {
         return run::check(&mut command);
     }
@@ -94,6 +124,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
             ("ssh", "openssh-client"),
             ("busybox", "busybox-static"),
             ("ip", "iproute2"),
+            ("redis-check-rdb", "redis-tools"),
         ])?;
     }
     command.args(["--profile", &options.profile, "--seed", &options.seed.to_string()]);

@@ -135,12 +135,27 @@ impl Servers {
 
     pub(super) fn reboot(&self, n: usize) -> Result<()> {
         self.on(n, "(sleep 1; systemctl reboot) >/dev/null 2>&1 &")?;
-        let mut machine = self.machines[n].borrow_mut();
         pace::eventually(Duration::from_secs(120), "it goes down", || {
-            machine.try_wait()?.context("QEMU runs")
+            self.machines[n].borrow_mut().try_wait()?.context("QEMU runs")
         })?;
-        *machine = self.power_on(n)?;
+        self.start_again(n)
+    }
+
+    pub(super) fn power_off(&self, n: usize) -> Result<()> {
+        let mut machine = self.machines[n].borrow_mut();
+        machine.kill()?;
+        Ok(machine.wait().map(drop)?)
+    }
+
+    /// Boots a server that is off.
+    pub(super) fn start_again(&self, n: usize) -> Result<()> {
+        self.machines[n].replace(self.power_on(n)?);
         pace::eventually(Duration::from_secs(240), "sshd answers", || self.on(n, "true")).map(drop)
+    }
+
+    /// The operator's home directory.
+    pub(super) fn home(&self) -> &Path {
+        &self.dir
     }
 }
 
