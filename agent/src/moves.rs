@@ -212,7 +212,7 @@ impl Mover {
         let volume = Some(copy.volume.clone().unwrap_or_default());
         let taken = CopySource { volume, by_hand: copy.by_hand, bytes: None };
         let snapshot = if runs && !copy.whole && copy.run.is_empty() {
-            Some(self.snapshot(owner, home.clone(), cgroup).await?)
+            Some(snapshot(&self.state, owner, cgroup).await?)
         } else {
             None
         };
@@ -263,25 +263,6 @@ impl Mover {
         Ok(format!("{to} has a copy of its files, {}{still}", show_size(bytes)))
     }
 
-    async fn snapshot(
-        &self,
-        owner: &Owner,
-        home: PathBuf,
-        cgroup: Option<PathBuf>,
-    ) -> Result<Snapshot, String> {
-        let state = self.state.clone();
-        let taken = tokio::task::spawn_blocking(move || {
-            let cgroup = cgroup.ok_or_else(|| io::Error::other("the machine has no cgroups"))?;
-            Snapshot::take(&state, &home, &cgroup)
-        });
-        let taken = taken.await.map_err(|error| error.to_string())?;
-        taken.map_err(|error| {
-            format!(
-                "{owner} runs, and files that are written meanwhile make no copy; its disk takes no snapshots ({error}): stop it, or have it write a dump into a volume of its own and copy that: `quelea volume copy {owner} --volume NAME -- COMMAND`, or `copy.run` in its spec"
-            )
-        })
-    }
-
     /// Runs the pre-copy hook in the slot's pod and waits for it.
     async fn run_before(&self, owner: &Owner, volume: &str, run: &[String]) -> Result<(), String> {
         let program = run.first().map_or("", String::as_str);
@@ -325,14 +306,7 @@ impl Mover {
     ) -> Result<(Sender, PassSummary), String> {
         let (give, pieces) = mpsc::channel::<std::io::Result<Bytes>>(PIECES_MAX);
         let read = tokio::task::spawn_blocking(move || {
-            let gone = |_| std::io::Error::other("the other node takes no more");
-            let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
-            let passed = sender.pass(&dir, still, &mut each);
-            if let Err(error) = &passed {
-                // The receiver must not mistake an aborted stream for a complete one.
-                let _ = give.blocking_send(Err(std::io::Error::other(error.to_string())));
-            }
-            passed.map(|passed| (sender, passed))
+            send_pass(&mut sender, &dir, still, &give).map(|passed| (sender, passed))
         });
         let step = if still { routes::send_last_files } else { routes::send_files };
         let path = path(owner, step, epoch);
@@ -392,6 +366,40 @@ impl Mover {
             }
         }
     }
+}
+
+/// Snapshots the volumes of a running pod.
+pub(crate) async fn snapshot(
+    state: &Path,
+    owner: &Owner,
+    cgroup: Option<PathBuf>,
+) -> Result<Snapshot, String> {
+    let (state, home) = (state.to_owned(), owner.places(state).home());
+    let taken = tokio::task::spawn_blocking(move || {
+        let cgroup = cgroup.ok_or_else(|| io::Error::other("the machine has no cgroups"))?;
+        Snapshot::take(&state, &home, &cgroup)
+    });
+    let taken = taken.await.map_err(|error| error.to_string())?;
+    taken.map_err(|error| {
+            format!(
+                "{owner} runs, and files that are written meanwhile make no copy; its disk takes no snapshots ({error}): stop it, or have it write a dump into a volume of its own and copy that: `quelea volume copy {owner} --volume NAME -- COMMAND`, or `copy.run` in its spec"
+            )
+        })
+}
+
+/// Sends one pass into a channel, from a thread that may block.
+pub(crate) fn send_pass(
+    sender: &mut Sender,
+    dir: &Path,
+    quiescent: bool,
+    give: &mpsc::Sender<io::Result<Bytes>>,
+) -> io::Result<PassSummary> {
+    let gone = |_| io::Error::other("the other node takes no more");
+    let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
+    // The receiver must not mistake an aborted stream for a complete one.
+    let abort =
+        |error: &io::Error| drop(give.blocking_send(Err(io::Error::other(error.to_string()))));
+    sender.pass(dir, quiescent, &mut each).inspect_err(abort)
 }
 
 fn read_mark(home: &Path) -> Result<Mark, String> {

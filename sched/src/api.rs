@@ -1,6 +1,6 @@
 //! What goes into and comes out of [`Sched`](crate::Sched).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::autoscale::Load;
@@ -151,6 +151,8 @@ pub enum Input<'a> {
     Quota { namespace: &'a str, quota: Option<(u64, Quota)> },
     /// This node's measurement of an app that has `[scale]`.
     Load { namespace: &'a str, app: &'a str, load: Load },
+    /// The joined sites that no gateway reaches.
+    LostSites(BTreeSet<String>),
     /// A tiebreaker address answered [`Output::ProbeTiebreaker`].
     TiebreakerReplied,
     /// [`Sched::next_deadline`](crate::Sched::next_deadline) came.

@@ -45,6 +45,8 @@ pub(crate) struct Replicas {
     pub(crate) current: u32,
     pub(crate) ready: u32,
     pub(crate) updating: bool,
+    /// [`Scale::floor`].
+    pub(crate) floor: u32,
 }
 
 /// A change of the replica count.
@@ -79,8 +81,12 @@ impl Autoscaler {
         let scale = spec.scale.as_ref()?;
         self.reports.retain(|_, (at, _)| now_us < *at + REPORT_TTL_US);
         let current = app.current;
-        let (wanted, reason) = self.wanted(now_us, spec, scale, app);
-        let wanted = wanted.clamp(scale.min, scale.max);
+        let (wanted, reason) = match self.wanted(now_us, spec, scale, app) {
+            (count, _) if count < app.floor && app.floor > scale.min => (app.floor, "a lost site"),
+            (count, "") => (count, "all sites reachable"),
+            wanted => wanted,
+        };
+        let wanted = wanted.clamp(app.floor, scale.max);
         if wanted == current || (app.updating && current > 0) {
             self.trend = None;
             return None;
@@ -156,7 +162,7 @@ impl Autoscaler {
         let idle = requests == 0 && self.sum(|l| l.is_active.into()) == 0;
         match most.unwrap_or((0, "")) {
             (..=1, _) if idle && scale.min == 0 => (0, "no requests"),
-            _ if current == 0 => (1, "a request"),
+            _ if current == 0 && !idle => (1, "a request"),
             (count, name) => (count.max(1), name),
         }
     }
@@ -176,7 +182,8 @@ mod tests {
 
     const S: u64 = 1_000_000;
 
-    /// Feeds one report a second and returns the changes as (second, replicas).
+    /// Feeds one report a second and returns the changes as (second, replicas). The site oslo is
+    /// unreachable from second 20 to 50.
     fn run(
         scale: &str,
         start: u32,
@@ -191,7 +198,9 @@ mod tests {
         let (mut scaler, mut current, mut changes) = (Autoscaler::default(), start, Vec::new());
         for second in 100..100 + seconds {
             scaler.report(second * S, "n1", load(second - 100, current));
-            let app = Replicas { current, ready: current, updating: false };
+            let lost = (20..50).contains(&(second - 100)).then(|| "oslo".to_owned());
+            let floor = spec.scale.as_ref().unwrap().floor(&lost.into_iter().collect());
+            let app = Replicas { current, ready: current, updating: false, floor };
             if let Some(decision) = scaler.decide(second * S, &spec, app) {
                 current = decision.replicas;
                 changes.push((second - 100, current));
@@ -213,6 +222,14 @@ mod tests {
             _ => cpu(pods, 400),
         };
         assert_eq!(run("cpu = \"50%\"", 2, 200, load), [(13, 8), (80, 3), (141, 1)]);
+    }
+
+    #[test]
+    fn a_lost_site_raises_the_minimum_within_the_range() {
+        let run = |scale: &str| run(scale, 2, 200, |_, pods| cpu(pods, 1000));
+        assert_eq!(run("min = 2\nspill_over = { oslo = 3, rome = 1 }"), [(23, 5), (110, 2)]);
+        assert_eq!(run("min = 2\nspill_over = { oslo = 30 }"), [(23, 10), (110, 2)]);
+        assert_eq!(run("cpu = \"50%\"\nspill_over = { oslo = 1 }"), []);
     }
 
     #[test]

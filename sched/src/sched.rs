@@ -280,6 +280,7 @@ impl Sched {
                     turn.send(coordinator, Message::Load { namespace, app, load });
                 }
             }
+            Input::LostSites(sites) => self.view.lost_sites = sites,
             Input::TiebreakerReplied => self.tiebreaker.replied(now_us),
             Input::Timer => {}
         }

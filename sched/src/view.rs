@@ -203,6 +203,7 @@ pub(crate) struct View {
     gone_order: VecDeque<u128>,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
+    pub(crate) lost_sites: BTreeSet<String>,
     live: usize,
     roster: usize,
     /// When each recently departed node left.
@@ -222,6 +223,7 @@ impl View {
             gone_order: VecDeque::new(),
             changes: Changes::default(),
             catalog: Catalog::default(),
+            lost_sites: BTreeSet::new(),
             live: 1,
             roster: 1,
             departed: BTreeMap::new(),

@@ -104,6 +104,7 @@ fn scale_has_defaults_and_reads_every_target() {
         latency_ms: None,
         metric: None,
         down_after_ms: 300_000,
+        spill_over: [].into(),
     };
     assert_eq!(spec("[scale]\nmax = 5").scale, Some(defaults));
     let full = spec(&format!(
@@ -115,6 +116,7 @@ memory = "80%"
 requests = 0.5
 latency = "200ms"
 metric = {{ http = ":9100", name = "queue_length", target = 30 }}
+spill_over = {{ oslo = 2 }}
 down_after = "1m""#
     ));
     let (path, name) = ("/metrics".into(), "queue_length".into());
@@ -127,6 +129,7 @@ down_after = "1m""#
         latency_ms: Some(200),
         metric: Some(ScaleMetric { port: 9100, path, name, target_milli: 30_000 }),
         down_after_ms: 60_000,
+        spill_over: [("oslo".into(), 2)].into(),
     };
     assert_eq!((full.scale, full.replicas), (Some(wanted), 1));
     assert_eq!(spec("[scale]\nmin = 3\nmax = 5").replicas, 3);
@@ -190,6 +193,7 @@ fn errors_name_the_way_out() {
         ("", "[scale]\nmax = 3\nrequests = 5", "add [[publish]]"),
         ("", "[scale]\nmax = 3\nlatency = \"1s\"", "add [[publish]]"),
         ("", "[scale]\nmax = 3\nmin = 0", "add [[publish]]"),
+        ("", "[scale]\nmax = 3\nspill_over = { oslo = -1 }", "a number of replicas"),
         ("", "[scale]\nmax = 3\ndown_after = \"0s\"", "between 1s and 24h"),
         ("", &metric("http = \":80\", name = \"q\""), "target = 30"),
         ("", &metric("http = \":80\", name = \"q\", target = 0"), "from 0.001"),

@@ -194,6 +194,16 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
             Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),
             "CopyFiles" => "";
+        /// Streams a consistent copy of a slot's volumes, for another site.
+        ExportVolume, export_volume(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/export",
+            Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{app}.{slot}"),
+            "CopyFiles" => "a stream of files";
+        /// Keeps such a stream as a copy on this node.
+        ImportVolume, import_volume(namespace, app, slot):
+            PUT "/v1/volumes/{namespace}/{app}/{slot}/import",
+            Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{app}.{slot}"),
+            "?from ?volume ?bytes a stream of files" => "";
         /// Restores a slot's volumes from a copy on this node.
         RestoreVolume, restore_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/restore",

@@ -21,7 +21,7 @@ use crate::node::command::{ExpectFiles, TakeFiles};
 use crate::node::{Cluster, Volumes};
 
 /// Chunks queued between the network and the writing thread.
-const PIECES_MAX: usize = 8;
+pub(super) const PIECES_MAX: usize = 8;
 /// The most copies of one slot that another node may keep here.
 const KEEP_MAX: u32 = 100;
 
@@ -120,7 +120,7 @@ async fn receive_pass(
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(transfer): Query<Transfer>,
-    mut body: Body,
+    body: Body,
     last: bool,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
@@ -135,9 +135,8 @@ async fn receive_pass(
     let places = places.ok_or_else(|| {
         ApiError(409, format!("{} expects no files of {owner} from {from}", shared.name))
     })?;
-    let (give, pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
-    let written = tokio::task::spawn_blocking(move || {
-        let (dir, pieces) = (places.arriving(), Pieces { from: pieces, piece: Bytes::new() });
+    let written = consume(body, move |pieces| {
+        let dir = places.arriving();
         if last {
             receive::receive_last(&dir, pieces)?;
             return mark::arrived(&Real, &places, transfer.epoch, &from, host::wall_ms());
@@ -146,6 +145,18 @@ async fn receive_pass(
         // Syncing now leaves little to write back while the pod is stopped.
         mark::Disk::sync_all(&Real, &dir)
     });
+    written.await?.map(Json).map_err(|error| {
+        ApiError(507, format!("{} cannot keep the files of {owner}: {error}", shared.name))
+    })
+}
+
+/// Hands a request body to a reader on a thread that may block.
+pub(super) async fn consume(
+    mut body: Body,
+    reader: impl FnOnce(Pieces) -> io::Result<()> + Send + 'static,
+) -> Result<io::Result<()>, ApiError> {
+    let (give, from) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
+    let written = tokio::task::spawn_blocking(move || reader(Pieces { from, piece: Bytes::new() }));
     while let Some(frame) = body.frame().await {
         let piece = match frame.map(|frame| frame.into_data()) {
             Ok(Ok(piece)) => Ok(piece),
@@ -157,14 +168,11 @@ async fn receive_pass(
         }
     }
     drop(give);
-    let written = written.await.map_err(failed)?;
-    written.map(Json).map_err(|error| {
-        ApiError(507, format!("{} cannot keep the files of {owner}: {error}", shared.name))
-    })
+    written.await.map_err(failed)
 }
 
 /// Reads the chunks of a channel as one stream.
-struct Pieces {
+pub(super) struct Pieces {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
 }

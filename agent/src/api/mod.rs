@@ -28,6 +28,7 @@ pub(crate) mod router;
 mod scheduling;
 pub mod server;
 mod shares;
+mod site_copies;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;

@@ -8,7 +8,7 @@ use client::routes::{Access, Route};
 use super::server::{ApiError, ServerState};
 use super::{
     access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
-    pods, programs, pulls, records, relay, restore, shares, usage, volumes, watch,
+    pods, programs, pulls, records, relay, restore, shares, site_copies, usage, volumes, watch,
 };
 
 /// `None` for the routes that a node does not serve.
@@ -45,6 +45,8 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::DeleteVolume => on(method, volumes::remove),
         Route::MoveVolume => on(method, volumes::move_on),
         Route::CopyVolume => on(method, volumes::copy),
+        Route::ExportVolume => on(method, site_copies::export),
+        Route::ImportVolume => on(method, site_copies::import),
         Route::RestoreVolume => on(method, volumes::restore),
         Route::NodeVolumes => on(method, volumes::only_on),
         Route::Nodes => on(method, machine::nodes),

@@ -27,7 +27,9 @@ use tokio::sync::{oneshot, watch};
 
 use super::cluster::AppKey;
 use super::pods::sessions::Answer;
-use super::{AttachSession, ExecRequest, ExecSession, MoveTarget, Node, Refusal, admission};
+use super::{
+    AttachSession, CopyTarget, ExecRequest, ExecSession, MoveTarget, Node, Refusal, admission,
+};
 use crate::api::access::AuditAction;
 use crate::moves::Copy;
 
@@ -153,6 +155,10 @@ commands! { n:
         = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods);
     CopyFiles { owner: Owner, copy: Copy } -> Result<(), String>
         = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
+    /// Keeps a slot's volumes here while a client reads them.
+    BeginExport { owner: Owner, to: String } -> Result<CopyTarget, String>
+        = n.volumes.begin_export(&owner, &to, &n.pods);
+    EndExport { owner: Owner } -> () = n.volumes.end_export(&owner);
     /// Releases a slot's volumes for deletion.
     ReleaseFiles { owner: Owner } -> Result<Places, String>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);

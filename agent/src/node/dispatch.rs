@@ -41,6 +41,7 @@ impl Node {
                 }
                 Effect::Drain(drain) => cluster.step_sched(sched::Input::Drain(drain), out),
                 Effect::Devices(names) => cluster.step_sched(sched::Input::Devices(names), out),
+                Effect::LostSites(sites) => cluster.step_sched(sched::Input::LostSites(sites), out),
                 Effect::Write { key, body } => cluster.write(&key, body, out),
                 Effect::Pod(input) => pods.step(input, out),
                 Effect::Note { claim, topic, text } => pods.note(&claim, topic, text, out),

@@ -33,6 +33,8 @@ pub(super) enum Effect {
     Drain(bool),
     /// The counted devices of this machine: names by kind.
     Devices(BTreeMap<String, Vec<String>>),
+    /// The joined sites that no gateway reaches.
+    LostSites(BTreeSet<String>),
     /// Writes a record of this node to the map; `None` deletes it.
     Write {
         key: String,

@@ -1,7 +1,7 @@
 //! This flock as a site: feeds [`sites::Site`], and hands its results to the gateway thread, the
 //! map, the data thread and the DNS server. In a flock without a site name it does nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 
@@ -167,6 +167,9 @@ impl Sites {
                 _ => {}
             }
         }
+        if lost(&view) != lost(&self.view) {
+            out.push(Effect::LostSites(lost(&view)));
+        }
         self.view = view;
     }
 
@@ -188,6 +191,10 @@ impl Sites {
         let sites = self.view.sites.iter().map(|site| summary(site, grants)).collect();
         types::Sites { name: self.name.clone(), gateways: gateways.collect(), sites }
     }
+}
+
+fn lost(view: &View) -> BTreeSet<String> {
+    view.sites.iter().filter(|site| site.links.is_empty()).map(|site| site.name.clone()).collect()
 }
 
 fn report_failure(reason: &str, out: &mut Outbox) {

@@ -33,7 +33,7 @@ pub(crate) struct MoveTarget {
 
 #[derive(Debug)]
 pub(crate) struct CopyTarget {
-    /// `None` for a copy to a host directory.
+    /// `None` unless the copy goes to another node.
     pub(crate) api: Option<SocketAddr>,
     pub(crate) epoch: u64,
     /// Whether a pod is using the volumes.
@@ -232,8 +232,31 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> Result<CopyTarget, String> {
-        let epoch = self.files.get(&owner.hash()).ok_or("its files are gone")?.epoch;
         let api = if to.starts_with('/') { None } else { Some(cluster.api_of(to)?) };
+        self.copy_target(owner, api, pods)
+    }
+
+    pub(super) fn begin_export(
+        &mut self,
+        owner: &Owner,
+        to: &str,
+        pods: &LocalPods,
+    ) -> Result<CopyTarget, String> {
+        self.slots().order_copy(owner, to)?;
+        self.copy_target(owner, None, pods)
+    }
+
+    pub(super) fn end_export(&mut self, owner: &Owner) {
+        self.slots().cancel(owner);
+    }
+
+    fn copy_target(
+        &self,
+        owner: &Owner,
+        api: Option<SocketAddr>,
+        pods: &LocalPods,
+    ) -> Result<CopyTarget, String> {
+        let epoch = self.files.get(&owner.hash()).ok_or("its files are gone")?.epoch;
         let claim = claim_of(owner, pods);
         let cgroup = claim.as_ref().and_then(|claim| pods.host.pod_cgroup(claim));
         Ok(CopyTarget { api, epoch, runs: claim.is_some(), cgroup })

@@ -18,6 +18,7 @@ use crate::disk::{self, QuotaMode};
 
 mod directory;
 mod fill;
+mod import;
 pub mod mark;
 pub mod receive;
 pub mod retention;
@@ -28,6 +29,7 @@ mod wire;
 
 pub use directory::{copy_to, restore_from};
 use fill::Roots;
+pub use import::import;
 pub use snapshot::Snapshot;
 
 /// Below the state directory.
@@ -147,10 +149,11 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
 }
 
 /// Runs at the agent's start: finishes moves that a power cut interrupted and removes stale
-/// snapshots. Returns the errors.
+/// snapshots and imports. Returns the errors.
 pub fn recover(state: &Path) -> Vec<String> {
     let mut errors = Vec::new();
     snapshot::forget_all(state);
+    import::forget_all(state);
     for (owner, _) in below(&state.join(DIR).join(mark::ARRIVING)) {
         if let Err(error) = mark::settle(&Real, &owner.places(state), identity::wall_ms()) {
             errors.push(format!("files of {owner} that came from another node: {error}"));

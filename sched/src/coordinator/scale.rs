@@ -31,6 +31,7 @@ impl Turn<'_> {
             current: spec.replicas,
             ready: running.iter().filter(|r| self.view.is_ready(r)).count() as u32,
             updating: app.on_trial() || running.iter().any(|r| !app.is_current(r)),
+            floor: spec.scale.as_ref().map_or(0, |scale| scale.floor(&self.view.lost_sites)),
         };
         let autoscaler = coordination.autoscaler.get_or_insert_default();
         let Some(decision) = autoscaler.decide(self.now_us, spec, replicas) else { return };

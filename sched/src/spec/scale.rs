@@ -1,8 +1,10 @@
 //! `[scale]`: the range and the targets of autoscaling.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
-/// Autoscaling of a service without local volumes. At least one target is set.
+/// Autoscaling of a service without local volumes. It has a target, or `spill_over`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scale {
     /// Fewest replicas. 0 only for an app that publishes a host name: a request wakes it.
@@ -20,6 +22,17 @@ pub struct Scale {
     pub metric: Option<ScaleMetric>,
     /// How long the load must stay low before replicas are removed.
     pub down_after_ms: u64,
+    /// By site, the replicas that are added to `min` while that site is unreachable.
+    #[serde(default)]
+    pub spill_over: BTreeMap<String, u32>,
+}
+
+impl Scale {
+    /// The fewest replicas while these sites are unreachable.
+    pub(crate) fn floor(&self, lost_sites: &BTreeSet<String>) -> u32 {
+        let spilled = self.spill_over.iter().filter(|(site, _)| lost_sites.contains(*site));
+        spilled.fold(self.min, |sum, (_, count)| sum.saturating_add(*count)).min(self.max)
+    }
 }
 
 /// A metric that each pod exports in the Prometheus text format.

@@ -213,9 +213,9 @@ pub enum VolumeAction {
     Copy {
         /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
-        /// Destination: a node, which keeps the last three copies, or a granted host directory on
-        /// the replica's node
-        #[arg(long, value_name = "NODE|DIRECTORY")]
+        /// A node, which keeps the last three copies; site:NAME or site:NAME/NODE for a node of
+        /// another site; or a granted host directory on the replica's node
+        #[arg(long, value_name = "DESTINATION")]
         to: String,
         /// Copy only this volume
         #[arg(long, value_name = "NAME")]
@@ -355,6 +355,14 @@ pub enum Image {
         /// Output file [default: standard output]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+    },
+    /// Copy an image to another site
+    Copy {
+        /// Image name
+        image: String,
+        /// Destination
+        #[arg(long, value_name = "site:NAME")]
+        to: String,
     },
     /// Check an image for disk corruption on every node that stores it
     Verify {

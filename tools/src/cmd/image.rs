@@ -188,9 +188,14 @@ pub(super) async fn import(
     if let Some(tag) = tag {
         target.push_str(&format!("&reference={}", escape(tag)));
     }
+    import_archive(context, format, file, &target).await
+}
+
+/// Uploads an archive to the import route `target`, and signs the image's name.
+async fn import_archive(context: &Context, format: Format, file: File, target: &str) -> Result<()> {
     // Fail on a missing key before the long upload.
     let operator = context.operator()?;
-    let image: Image = context.endpoint.json(Method::POST, &target, upload(file)?).await?;
+    let image: Image = context.endpoint.json(Method::POST, target, upload(file)?).await?;
     let key = records::Key::ImageName(&image.reference).to_string();
     let last = context.record(&key).await?;
     let record = identity::hex::decode(&image.record);

@@ -182,7 +182,7 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             Command::Sites => site::list(&context, format).await?,
             Command::Site(action) => site::run(&context, format, action).await?,
             Command::Ingress(action) => ingress::run(&context, format, &action).await?,
-            Command::Volume(action) => volume::run(&context, format, &action).await?,
+            Command::Volume(action) => volume::run(&context, &typed, &action).await?,
             Command::Backup { dir } => backup::backup(&context, format, &dir).await?,
             Command::Restore(args) => restore::restore(&context, format, &args).await?,
             Command::Top(args) if args.since.is_some() => {
@@ -207,6 +207,9 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             }
             Command::Image(crate::cli::Image::Export { image, out }) => {
                 export::export(&context, &image, out.as_deref()).await?;
+            }
+            Command::Image(crate::cli::Image::Copy { image, to }) => {
+                export::copy_to_site(&context, &typed, &image, &to).await?;
             }
             Command::Image(crate::cli::Image::Scan(args)) => {
                 scan::scan(&context, format, &args).await?

@@ -1,5 +1,6 @@
 //! `quelea site` and `quelea sites`: joining flocks as sites, and their state.
 
+pub(super) mod destination;
 mod known;
 pub(super) mod several;
 mod token;

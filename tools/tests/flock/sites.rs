@@ -115,8 +115,11 @@ fn sites_reach_the_apps_that_name_them_and_fail_over() {
     let private = berlin.pods("n1", "shop/private")[0]["ip"].as_str().unwrap().parse().unwrap();
     fails(&oslo, "front", &netshim::sites::alias(1, private).to_string(), "cannot connect");
 
+    copies_reach_the_other_site(&berlin, &oslo);
+
     // One command deploys to both sites, and one lists them.
-    let spec = hello_spec(1, "").replace("replicas = 1", "sites = { oslo = 1, berlin = 2 }");
+    let spec = hello_spec(1, "")
+        .replace("replicas = 1", "sites = { oslo = 1, berlin = 2 }\nspill_over = true");
     oslo.ok(&["run", &oslo.file("both.toml", &spec)]);
     let listed = berlin.json(&["--site", "all", "ps", "hello"]);
     let ready = ["berlin", "oslo"].map(|site| listed["sites"][site]["apps"][0]["ready"].clone());
@@ -142,4 +145,30 @@ fn sites_reach_the_apps_that_name_them_and_fail_over() {
     berlin.ok(&["site", "leave", "oslo"]);
     eventually("berlin is down", || other_site(&oslo)["up"] == false);
     eventually("clients are refused", || get(&oslo, "front", "db.shop.berlin").contains("refused"));
+    eventually("oslo runs berlin's replicas", || {
+        oslo.json(&["ps", "hello"])["apps"][0]["ready"] == 3
+    });
+}
+
+fn copies_reach_the_other_site(berlin: &Flock, oslo: &Flock) {
+    let spec = "app = \"count\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"4Mi\"\n\
+                [[container]]\nname = \"c\"\nimage = \"hello\"\nenv = { DATA = \"/data\" }\n\
+                mounts = [{ volume = \"data\", path = \"/data\" }]\nready = { tcp = 8080 }\n";
+    let visit = ["exec", "count", "--", "/hello", "get", "http://127.0.0.1:8080/visits"];
+    oslo.ok(&["image", "rm", "hello"]);
+    berlin.ok(&["image", "copy", "hello", "--to", "site:oslo"]);
+    berlin.ok(&["run", &berlin.file("count.toml", spec)]);
+    assert_eq!(berlin.ok(&visit).trim(), "1");
+    for (to, words) in [("site:rome", "no bundle of a site rome"), ("site:berlin", "itself")] {
+        let said = berlin.say(&["volume", "copy", "count.0", "--to", to]);
+        assert!(said.err.contains(words), "{said:?}");
+    }
+    berlin.ok(&["stop", "count"]);
+    // Twice: the first export must release the volumes.
+    for _ in 0..2 {
+        oslo.ok(&["--site", "berlin", "volume", "copy", "count.0", "--to", "site:oslo/n2"]);
+    }
+    oslo.ok(&["volume", "restore", "count.0", "--from", "n2"]);
+    oslo.ok(&["run", &oslo.file("count.toml", spec)]);
+    assert_eq!(oslo.ok(&visit).trim(), "2");
 }

@@ -151,6 +151,11 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let copy = Copy { to, volume: None, run, whole, keep: 1, by_hand };
             let _ = rig.command(CopyFiles { owner, copy });
         }
+        "BeginExport" | "EndExport" => {
+            if rig.command(BeginExport { owner: owner.clone(), to }).is_ok() {
+                rig.command(EndExport { owner });
+            }
+        }
         "ReleaseFiles" => drop(rig.command(ReleaseFiles { owner })),
         "BeginMove" => drop(rig.command(BeginMove { owner, to: "n2".into() })),
         "MoveProgress" => rig.command(MoveProgress { owner, progress: "half of it".into() }),

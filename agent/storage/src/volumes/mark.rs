@@ -435,11 +435,22 @@ pub fn keep_copy(
     let none = || io::Error::new(io::ErrorKind::NotFound, "no such files have arrived");
     let state = State::Copy { from: from.to_owned(), taken };
     let own = Mark { state, since_ms, ..arrived.ok_or_else(none)? };
-    write(disk, &arriving, &own)?;
-    let own = group(disk, &arriving, &own);
+    retain(disk, places, &arriving, &own, keep)
+}
+
+/// Marks a synced directory as a copy, moves it to the others, and prunes those.
+pub(super) fn retain(
+    disk: &dyn Disk,
+    places: &Places,
+    dir: &Path,
+    own: &Mark,
+    keep: usize,
+) -> io::Result<()> {
+    write(disk, dir, own)?;
+    let own = group(disk, dir, own);
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    rename_synced(disk, &arriving, &places.kept().join(free.unwrap_or_default()))?;
+    rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))?;
     let mut copies = places.all_retained(disk);
     copies.retain(|(path, mark)| own.is_some() && group(disk, path, mark) == own);
     for (path, _) in outdated_copies(&copies, keep) {

@@ -111,6 +111,11 @@ pub const SCALE: Section = Section {
             "How long the load must stay low before replicas are removed, 1s to 24h. Default: 5m.",
             "down_after = \"10m\"",
         ),
+        key(
+            "spill_over",
+            "By site, the replicas that are added to `min` while that site is unreachable: see sites.md. It counts as a target.",
+            "spill_over = { oslo = 2 }",
+        ),
     ],
     later: &[],
 };

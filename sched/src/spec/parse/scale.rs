@@ -3,7 +3,7 @@
 use toml::Spanned;
 
 use super::{DAY_MS, duration, probe, required};
-use crate::spec::fields::{Cx, Table};
+use crate::spec::fields::{Cx, Table, integer};
 use crate::spec::{Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, keys, units};
 
 /// The target of a `[scale]` that names none.
@@ -14,7 +14,7 @@ const DOWN_AFTER_DEFAULT_MS: u64 = 5 * 60_000;
 /// Keeps a target times `REPLICAS_MAX` within 64 bits.
 const TARGET_MILLI_MAX: u64 = 1_000_000_000_000_000;
 const METRIC_NAME_BYTES_MAX: usize = 200;
-const TARGETS: [&str; 5] = ["cpu", "memory", "requests", "latency", "metric"];
+const TARGETS: [&str; 6] = ["cpu", "memory", "requests", "latency", "metric", "spill_over"];
 
 /// Reads `[scale]` into an otherwise complete spec, and sets the replicas that it starts with.
 pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
@@ -37,6 +37,15 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
     let latency_ms = duration(cx, &table, "latency", 1, 600_000);
     let metric = metric(cx, &table);
     let down_after_ms = duration(cx, &table, "down_after", 1000, DAY_MS);
+    let spill_over = table.map(cx, "spill_over", |cx, site, value| {
+        let count = integer(value.get_ref()).and_then(|count| u32::try_from(count).ok());
+        let count = count.filter(|count| *count <= REPLICAS_MAX);
+        if count.is_none() {
+            let message = format!("`spill_over` expects a number of replicas for the site {site}");
+            cx.error_help(value.span(), message, "write spill_over = { oslo = 2 }");
+        }
+        count
+    });
     let Some((min, max)) = range(cx, &table) else { return };
     let scale = Scale {
         min,
@@ -47,6 +56,7 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
         latency_ms,
         metric,
         down_after_ms: down_after_ms.unwrap_or(DOWN_AFTER_DEFAULT_MS),
+        spill_over,
     };
     check_measurable(cx, &table, &scale, spec);
     match top.get("replicas") {

@@ -8,13 +8,15 @@ use anyhow::{Context as _, Error, Result, bail};
 use client::routes;
 use client::types::{CopyFiles, FilesOf, MoveFiles, Nodes, Pod, RestoreFiles, Volume};
 use client::{escape, only};
+use http_body_util::BodyExt as _;
 use hyper::Method;
 use records::Submission;
 use sched::spec::units::{duration_ms, show_size};
 
-use crate::cli::{self, Format, VolumeAction};
+use crate::cli::{self, Format, Global, VolumeAction};
 use crate::cmd::deploy::submit::{newest, submit};
 use crate::cmd::node::print_result;
+use crate::cmd::site::destination::{self, Destination};
 use crate::context::{Context, split_namespace};
 use crate::exit::missing;
 use crate::output::{self, Column, column};
@@ -113,7 +115,8 @@ impl<'a> Slot<'a> {
 }
 
 /// `quelea volume`.
-pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<()> {
+pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
+    let format = typed.output;
     match action {
         VolumeAction::Ls => {
             let (found, unreachable) = all(context).await?;
@@ -129,7 +132,7 @@ pub(crate) async fn run(context: &Context, format: Format, action: &VolumeAction
         VolumeAction::Copy { name, to, volume, command } => {
             let wanted =
                 CopyFiles { to: to.clone(), volume: volume.clone(), whole: !command.is_empty() };
-            copy(context, format, name, &wanted, command).await
+            copy(context, typed, name, &wanted, command).await
         }
         VolumeAction::Restore { name, from, kept, path: Some(path), max_age: None } => {
             debug_assert!(kept.is_none());
@@ -300,12 +303,17 @@ async fn move_files(
 
 async fn copy(
     context: &Context,
-    format: Format,
+    typed: &Global,
     target: &str,
     wanted: &CopyFiles,
     command: &[String],
 ) -> Result<()> {
-    let slot = Slot::parse(target)?;
+    let (slot, format) = (Slot::parse(target)?, typed.output);
+    // Before the dump, which may take long.
+    let site = match wanted.to.starts_with(destination::PREFIX) {
+        true => Some(Destination::connect(context, typed, &wanted.to).await?),
+        false => None,
+    };
     if !command.is_empty() {
         let dump = cli::Exec {
             pod: target.to_owned(),
@@ -331,6 +339,23 @@ async fn copy(
         )));
     }
     let endpoint = context.reach(&from.node).await?;
+    if let Some(Destination { source, site, node, context: there }) = site {
+        let request = client::full(serde_json::to_vec(wanted)?);
+        let files = endpoint.send(Method::POST, &slot.path(routes::export_volume), request).await?;
+        let files = files.into_body().map_err(std::io::Error::other).boxed();
+        let volume = escape(wanted.volume.as_deref().unwrap_or_default());
+        // Only the size of all volumes is known.
+        let bytes = if wanted.volume.is_none() { from.bytes } else { 0 };
+        let path = slot.path(routes::import_volume);
+        let path = format!("{path}?from={source}&volume={volume}&bytes={bytes}");
+        let kept = there.endpoint.json::<()>(Method::PUT, &path, files).await;
+        kept.with_context(|| format!("{target} was not copied to {site}"))?;
+        let message = format!(
+            "has a copy on {node} in {site}: `quelea --site {site} volume restore {target} --from {node}` uses it"
+        );
+        let to = format!("{}{site}/{node}", destination::PREFIX);
+        return print_result(format, target, &message, &CopyFiles { to, ..wanted.clone() });
+    }
     endpoint.post::<()>(&slot.path(routes::copy_volume), wanted).await?;
     loop {
         let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;

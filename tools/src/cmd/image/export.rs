@@ -1,9 +1,9 @@
-//! `quelea image export` and `quelea image verify`.
+//! `quelea image export`, `copy` and `verify`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs::File;
-use std::io::{IsTerminal as _, Write};
+use std::io::{IsTerminal as _, Seek as _, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -18,7 +18,8 @@ use imagefs::oci::media;
 use imagefs::{BlobKind, BlobRef, Digest, ImageRecord};
 use serde_json::json;
 
-use crate::cli::Format;
+use crate::cli::{Format, Global};
+use crate::cmd::site::destination::Destination;
 use crate::context::Context;
 use crate::output;
 
@@ -89,6 +90,22 @@ pub(crate) async fn export(context: &Context, name: &str, out: Option<&Path>) ->
         let _ = std::fs::remove_file(&new);
     }
     written
+}
+
+/// `quelea image copy`.
+pub(crate) async fn copy_to_site(
+    context: &Context,
+    typed: &Global,
+    name: &str,
+    to: &str,
+) -> Result<()> {
+    let there = Destination::connect(context, typed, to).await?;
+    let mut archive = super::unnamed_file()?;
+    write(context, name, &mut archive).await?;
+    archive.rewind()?;
+    let target = format!("{}?reference={}", routes::import_image(), escape(name));
+    let imported = super::import_archive(&there.context, typed.output, archive, &target).await;
+    imported.context(there.site)
 }
 
 async fn write(context: &Context, name: &str, out: &mut impl Write) -> Result<()> {

@@ -65,7 +65,10 @@ fn read(bundle: &Path) -> Option<SiteFile> {
 /// Finds the named sites, in the given order. If a flock is selected, only it and the sites that it
 /// has joined count. Dev flocks and real ones are never mixed.
 pub(super) fn find(names: &[String], global: &Global) -> Result<Vec<KnownSite>> {
-    let dev = registry::read().filter(|_| global.flock.is_none());
+    let dev = match &global.flock {
+        Some(bundle) => registry::all().into_iter().find(|dev| dev.bundle == *bundle),
+        None => registry::read(),
+    };
     let selected = global.flock.clone().or(dev.as_ref().map(|dev| dev.bundle.clone()));
     let mut bundles: Vec<(PathBuf, Option<DevFlock>)> = match dev {
         Some(_) => registry::all().into_iter().map(|dev| (dev.bundle.clone(), Some(dev))).collect(),

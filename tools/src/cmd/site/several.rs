@@ -1,6 +1,7 @@
 //! `--site`, and `sites` in a spec: runs a command at each site, with that site's own keys.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -19,6 +20,8 @@ use crate::exit::{Code, Codes};
 
 /// The spec key with the replicas of each site. `quelea` replaces it, so nodes never see it.
 const KEY: &str = "sites";
+/// The key beside it that has the other sites make up for a lost one. It becomes `[scale]`.
+const SPILL_OVER: &str = "spill_over";
 
 fn apps(command: &mut Command) -> Option<&mut Apps> {
     match command {
@@ -50,7 +53,7 @@ pub(crate) fn selected(cli: &mut Cli) -> Result<Vec<String>> {
 }
 
 /// The replicas by site in the order of the text, and the span of that entry.
-type Counts = (Vec<(String, u32)>, std::ops::Range<usize>);
+type Counts = (Vec<(String, u32)>, Range<usize>);
 
 fn counts(document: &str) -> Result<Option<Counts>> {
     let Ok(top) = DeTable::parse(document) else { return Ok(None) };
@@ -80,11 +83,42 @@ fn counts(document: &str) -> Result<Option<Counts>> {
 /// A spec for one site, with `replicas` in place of `sites`.
 pub(crate) fn for_site(mut document: String, site: Option<&str>) -> Result<String> {
     let Some((replicas, span)) = counts(&document)? else { return Ok(document) };
-    let count = replicas.iter().find(|(name, _)| Some(name.as_str()) == site);
-    let (_, count) =
-        count.with_context(|| format!("a spec with `{KEY}` must be run from a file"))?;
-    document.replace_range(span, &format!("replicas = {count}"));
+    let own = replicas.iter().find(|(name, _)| Some(name.as_str()) == site);
+    let (site, count) =
+        own.with_context(|| format!("a spec with `{KEY}` must be run from a file"))?;
+    let mut edits = vec![(span, format!("replicas = {count}"))];
+    if let Some((is_on, span)) = spill_over(&document)? {
+        let scale = if is_on { scale_for(site, *count, &replicas)? } else { String::new() };
+        edits.push((span, scale));
+    }
+    edits.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
+    edits.into_iter().for_each(|(span, text)| document.replace_range(span, &text));
     Ok(document)
+}
+
+/// The value of `spill_over`, and the span of that entry.
+fn spill_over(document: &str) -> Result<Option<(bool, Range<usize>)>> {
+    let top = DeTable::parse(document)?;
+    let Some((key, value)) = top.get_ref().get_key_value(SPILL_OVER) else { return Ok(None) };
+    let is_on =
+        value.get_ref().as_bool().with_context(|| format!("write `{SPILL_OVER} = true`"))?;
+    ensure!(
+        !is_on || !top.get_ref().contains_key("scale"),
+        "this app has [scale]: write `{SPILL_OVER} = {{ berlin = 3, oslo = 2 }}` there"
+    );
+    Ok(Some((is_on, key.span().start..value.span().end)))
+}
+
+/// The surviving sites share a lost one's replicas equally, rounded up.
+fn scale_for(site: &str, min: u32, replicas: &[(String, u32)]) -> Result<String> {
+    let others: Vec<_> = replicas.iter().filter(|(name, _)| name != site).collect();
+    let survivors = u32::try_from(others.len())?;
+    ensure!(survivors > 0, "`{SPILL_OVER}` needs two sites or more in `{KEY}`");
+    let shares = others.iter().map(|(name, count)| (name, count.div_ceil(survivors)));
+    let max = shares.clone().fold(min, |max, (_, share)| max.saturating_add(share));
+    let shares: Vec<String> = shares.map(|(name, share)| format!("{name} = {share}")).collect();
+    let shares = shares.join(", ");
+    Ok(format!("scale = {{ min = {min}, max = {max}, {SPILL_OVER} = {{ {shares} }} }}"))
 }
 
 /// Whether a command can be repeated: it ends by itself and does not read standard input.
@@ -112,7 +146,7 @@ fn repeats(command: &mut Command) -> bool {
 
 /// Connects to a site. Without a list of its nodes a bundle leads to the local agent, which may be
 /// another site's, so the name is checked.
-async fn connect(site: &KnownSite, options: Global) -> Result<(Global, Context)> {
+pub(super) async fn connect(site: &KnownSite, options: Global) -> Result<(Global, Context)> {
     let options = crate::flocks::choose(options)?;
     let context = Context::find(&options)?;
     let Sites { name, .. } = context.endpoint.get(&routes::sites()).await?;
@@ -188,6 +222,24 @@ mod tests {
         let berlin = for_site(spec.into(), Some("berlin")).unwrap();
         assert_eq!(berlin, "app = \"web\"\nreplicas = 3 # both\n[update]\n");
         assert_eq!(for_site(berlin.clone(), None).unwrap(), berlin);
+    }
+
+    #[test]
+    fn the_surviving_sites_share_the_replicas_of_a_lost_one() {
+        let spec = "app = \"web\"\nspill_over = true\nsites = { oslo = 2, berlin = 3, rome = 1 }\n";
+        let scale = "scale = { min = 2, max = 5, spill_over = { berlin = 2, rome = 1 } }";
+        let oslo = for_site(spec.into(), Some("oslo")).unwrap();
+        assert_eq!(oslo, format!("app = \"web\"\n{scale}\nreplicas = 2\n"));
+        let off = for_site(spec.replace("true", "false"), Some("oslo")).unwrap();
+        assert_eq!(off, "app = \"web\"\n\nreplicas = 2\n");
+        for (text, words) in [
+            (spec.replace("true", "2"), "write `spill_over = true`"),
+            (spec.replace(", berlin = 3, rome = 1", ""), "two sites or more"),
+            (format!("{spec}[scale]\nmax = 9"), "this app has [scale]"),
+        ] {
+            let error = for_site(text, Some("oslo")).unwrap_err();
+            assert!(error.to_string().contains(words), "{error}");
+        }
     }
 
     #[test]

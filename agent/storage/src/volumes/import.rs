@@ -1,0 +1,77 @@
+//! Copies that come from another site. They are staged apart from moves, which they must not
+//! disturb.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::mark::{self, Disk as _, Mark, Places, Real, State};
+use super::receive::receive;
+use super::retention::CopySource;
+use super::{DIR, sweep};
+
+const STAGING: &str = ".importing";
+
+/// Receives one pass, and keeps it as the slot's newest manual copy.
+///
+/// # Errors
+/// The stream is incomplete or malformed, or the disk fails. Earlier copies are intact.
+pub fn import(
+    state: &Path,
+    places: &Places,
+    from: &str,
+    taken: CopySource,
+    stream: impl Read,
+) -> io::Result<()> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let dir = state.join(DIR).join(STAGING).join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
+    fs::create_dir_all(&dir)?;
+    let kept = receive(&dir, stream).and_then(|bytes| {
+        Real.sync_all(&dir)?;
+        let taken = CopySource { bytes: Some(bytes), ..taken };
+        let copy = State::Copy { from: from.to_owned(), taken };
+        let own = Mark { state: copy, since_ms: identity::wall_ms(), ..Mark::default() };
+        mark::retain(&Real, places, &dir, &own, mark::COPIES as usize)
+    });
+    if kept.is_err() {
+        // What remains is removed at the agent's next start.
+        let _ = fs::remove_dir_all(&dir);
+    }
+    kept.and_then(|()| sweep(state))
+}
+
+/// Removes the imports that the last agent left unfinished.
+pub(super) fn forget_all(state: &Path) {
+    let _ = fs::remove_dir_all(state.join(DIR).join(STAGING));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::send::Sender;
+    use super::*;
+
+    #[test]
+    fn only_whole_streams_are_kept_and_only_the_newest_three() {
+        let root = scratch::temp_dir("import");
+        let (source, state) = (&root.join("source"), &root.join("state"));
+        let places = Places::new(&state.join(DIR), "shop", "db", 0);
+        fs::create_dir_all(source.join("data")).unwrap();
+        let taken = CopySource { volume: Some(String::new()), by_hand: true, bytes: None };
+        for version in ["1", "2", "3", "4"] {
+            fs::write(source.join("data/rows"), version).unwrap();
+            let mut stream = Vec::new();
+            let sink = &mut |piece: Vec<u8>| io::Write::write_all(&mut stream, &piece);
+            Sender::default().pass(source, true, sink).unwrap();
+            import(state, &places, "site berlin", taken.clone(), &stream[..]).unwrap();
+            let cut = &stream[..stream.len() - 1];
+            import(state, &places, "site berlin", taken.clone(), cut).unwrap_err();
+            // Copies are ordered by their time in milliseconds.
+            std::thread::sleep(std::time::Duration::from_millis(2));
+        }
+        let rows = |(dir, _): (std::path::PathBuf, _)| fs::read_to_string(dir.join("data/rows"));
+        let kept: io::Result<Vec<_>> = places.all_retained(&Real).into_iter().map(rows).collect();
+        assert_eq!(kept.unwrap(), ["2", "3", "4"]);
+        assert_eq!(Real.names(&state.join(DIR).join(STAGING)), [""; 0]);
+    }
+}
