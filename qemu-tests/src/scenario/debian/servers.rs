@@ -149,7 +149,7 @@ impl Servers {
 
     /// Boots a server that is off.
     pub(super) fn start_again(&self, n: usize) -> Result<()> {
-        self.machines[n].replace(self.power_on(n)?);
+        *self.machines[n].borrow_mut() = self.power_on(n)?;
         pace::eventually(Duration::from_secs(240), "sshd answers", || self.on(n, "true")).map(drop)
     }
 
