@@ -334,7 +334,6 @@ impl Rig {
                 }
             }
         }
-        let until = Instant::now() + Duration::from_secs(1);
         for job in self.queues.jobs.try_iter().collect::<Vec<_>>() {
             busy = true;
             if let Some(done) = self.machine.work(job) {
@@ -353,7 +352,8 @@ impl Rig {
         busy |= self.machine.play();
         let began = thread_cpu();
         self.node.tick_gossip();
-        assert!(self.node.dispatch(until));
+        // The deadline only ends a livelock; a busy machine must not reach it.
+        assert!(self.node.dispatch(Instant::now() + Duration::from_secs(60)));
         self.node.tick();
         self.longest_tick = self.longest_tick.max(thread_cpu().saturating_sub(began));
         self.peers.values_mut().for_each(FakePeer::turn);
