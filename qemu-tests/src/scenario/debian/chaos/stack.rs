@@ -28,7 +28,7 @@ publish = [{ port = 6379 }]
 name = "redis"
 image = "redis"
 args = ["--protected-mode", "no", "--save", ""]
-ready = { tcp = 6379 }
+ready = { tcp = ":6379" }
 "#;
 
 const DATABASE: &str = r#"app = "db"
