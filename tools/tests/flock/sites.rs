@@ -152,11 +152,13 @@ fn sites_reach_the_apps_that_name_them_and_fail_over() {
 
 fn copies_reach_the_other_site(berlin: &Flock, oslo: &Flock) {
     let spec = "app = \"count\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"4Mi\"\n\
-                [[container]]\nname = \"c\"\nimage = \"hello\"\nenv = { DATA = \"/data\" }\n\
-                mounts = [{ volume = \"data\", path = \"/data\" }]\nready = { tcp = 8080 }\n";
+                [[container]]\nname = \"c\"\nimage = \"count:1\"\nenv = { DATA = \"/data\" }\n\
+                mounts = [{ volume = \"data\", path = \"/data\" }]\nready = { tcp = \":8080\" }\n";
     let visit = ["exec", "count", "--", "/hello", "get", "http://127.0.0.1:8080/visits"];
-    oslo.ok(&["image", "rm", "hello"]);
-    berlin.ok(&["image", "copy", "hello", "--to", "site:oslo"]);
+    let archive = berlin.file("hello.tar", "");
+    berlin.ok(&["image", "export", "hello", "--out", &archive]);
+    berlin.ok(&["image", "import", &archive, "--tag", "count:1"]);
+    berlin.ok(&["image", "copy", "count:1", "--to", "site:oslo"]);
     berlin.ok(&["run", &berlin.file("count.toml", spec)]);
     assert_eq!(berlin.ok(&visit).trim(), "1");
     for (to, words) in [("site:rome", "no bundle of a site rome"), ("site:berlin", "itself")] {
