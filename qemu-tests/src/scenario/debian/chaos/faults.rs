@@ -134,7 +134,7 @@ fn release(at: &Target<'_>) -> Result<()> {
 
 fn broken_release(at: &Target<'_>) -> Result<()> {
     ensure!(at.run_web("args = [\"--mistyped\"]").is_err(), "the broken release was accepted");
-    Ok(())
+    at.operator("quelea rollback web")
 }
 
 fn scale_down(at: &Target<'_>) -> Result<()> {

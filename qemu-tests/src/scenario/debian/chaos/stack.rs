@@ -15,8 +15,10 @@ use crate::pace;
 
 const POSTGRES_ROOT: &str = include_str!("../../../../../images/examples/postgres-root.sh");
 
-/// Debian's `redis-check-rdb` is the server under another name.
-const IMAGES: &str = r#"bin/quelea image pack pg --out pg.oci --tag pg
+/// The JIT compiler is two thirds of PostgreSQL's image. Debian's `redis-check-rdb` is the server
+/// under another name.
+const IMAGES: &str = r#"find pg -name '*LLVM*' -o -name 'libz3*' -o -name 'llvmjit*' -o -name bitcode | xargs rm -rf
+bin/quelea image pack pg --out pg.oci --tag pg
 mkdir redis; cp /usr/bin/redis-check-rdb redis/redis-server
 ldd redis/redis-server | grep -o '/[^ ]*' | xargs cp -L --parents -t redis
 bin/quelea image pack redis --out redis.oci --tag redis --entrypoint /redis-server"#;
