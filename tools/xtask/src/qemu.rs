@@ -78,9 +78,22 @@ pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
     })
 }
 
-/// Runs the smoke set as CI does, reusing the demo's build.
+const SMOKE_PROFILE: &str = "fast";
+
+/// Builds the smoke set's programs at the lowest priority. Errors are left to [`smoke`], which
+/// repeats these builds.
+pub(crate) fn build_ahead() {
+    // The nice value belongs to the calling thread, and its children inherit it.
+    let _ = rustix::process::nice(19);
+    for packages in [&["qemu-tests"][..], &["quelead", "quelea", "hello"]] {
+        let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", SMOKE_PROFILE]);
+        let _ = run::output(build.args(packages.iter().flat_map(|package| ["-p", package])));
+    }
+}
+
+/// Runs the smoke set as CI does.
 pub(crate) fn smoke() -> Result<()> {
-    qemu(&Options { smoke: true, profile: "fast".into(), seed: 1, ..Options::default() })
+    qemu(&Options { smoke: true, profile: SMOKE_PROFILE.into(), seed: 1, ..Options::default() })
 }
 
 /// Runs one scenario.

@@ -99,7 +99,12 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
     ])?;
     let (mut passed, mut failed) = (0, 0);
     let mut lines = Vec::new();
-    for stage in STAGES.iter().filter(|s| wanted.is_empty() || wanted.iter().any(|w| w == s.name)) {
+    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
+    for stage in STAGES.iter().filter(|stage| is_wanted(stage.name)) {
+        // This stage mostly waits. The next one waits for the build at cargo's lock.
+        if stage.name == "released" && is_wanted("qemu") {
+            std::thread::spawn(qemu::build_ahead);
+        }
         println!("\n==== {}: {}", stage.name, stage.what);
         let start = Instant::now();
         let word = match (stage.run)() {
