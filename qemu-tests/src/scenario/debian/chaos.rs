@@ -28,6 +28,8 @@ use crate::scenario::Outcome;
 
 /// The share of requests that may be lost while a replica lives.
 const LOST_PER_10_000_MAX: f64 = 1.0;
+/// The timeline has all of them.
+const FAILURES_SHOWN: usize = 30;
 /// Between the recovery from one fault and the next.
 const CALM: Duration = Duration::from_secs(5);
 
@@ -51,7 +53,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
         let path = env.cache.with_file_name(format!("chaos-{}.svg", env.seed));
         fs::write(&path, timeline::svg(&ledger)).context("write the timeline")?;
         eprintln!("     timeline: {}", path.display());
-        ledger.failures().iter().for_each(|line| eprintln!("     {line}"));
+        ledger.failures().iter().take(FAILURES_SHOWN).for_each(|line| eprintln!("     {line}"));
         survived?;
         let figures = figures(&ledger, &dir)?;
         if figures.iter().any(|figure| !figure.pass) {

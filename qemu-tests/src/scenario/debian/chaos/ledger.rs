@@ -56,7 +56,8 @@ impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let place = self.node.map(|node| format!(" on {}", name(node))).unwrap_or_default();
         let Range { start, end } = self.span;
-        write!(f, "{start:.1?} to {end:.1?}: {}{place}", self.fault)
+        let database = if self.stops_database { ", with the database" } else { "" };
+        write!(f, "{start:.1?} to {end:.1?}: {}{place}{database}", self.fault)
     }
 }
 
