@@ -217,8 +217,8 @@ impl Driver {
     ///
     /// # Errors
     /// [`Error::File`], once for each failure of the log. Gossip continues, a new log is tried
-    /// every minute, and [`Event::LogRestored`] reports success. Socket errors of single datagrams
-    /// are only counted.
+    /// every few seconds, and [`Event::LogRestored`] reports success. Socket errors of single
+    /// datagrams are only counted.
     pub fn readable(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), Error> {
         let start = Instant::now();
         let wall_ms = wall_ms();

@@ -285,19 +285,19 @@ fn full_disk_is_reported_and_the_log_recovers() {
     assert!(driver.gossip().get("s/default/app-11").is_some(), "it goes on without");
     put(driver, &mut events, 12, 3_000_000).expect("said once");
 
-    // A minute later the disk is still full: the error recurs, and the partial new log is removed.
+    // At the retry the disk is still full: the error recurs, and the partial new log is removed.
     driver.timer(4_000_000, &mut events).expect("not yet due");
-    let mut told = driver.timer(64_000_000, &mut events);
+    let mut told = driver.timer(7_000_000, &mut events);
     while told.is_ok() {
-        told = wait(driver, &mut events, 64_100_000);
+        told = wait(driver, &mut events, 7_100_000);
     }
     assert!(!dir.join("n0/log.new").exists(), "it would take what room there is");
     assert_eq!(durable(&events), before);
 
     std::fs::remove_file(&ballast).expect("room again");
-    driver.timer(130_000_000, &mut events).expect("no failure");
+    driver.timer(11_000_000, &mut events).expect("no failure");
     while !events.contains(&Event::LogRestored) || durable(&events) < 13 {
-        wait(driver, &mut events, 130_100_000).expect("no failure");
+        wait(driver, &mut events, 11_100_000).expect("no failure");
     }
     driver.flush().expect("nothing is left to do");
     let mut cfg = flock.config(0, true);

@@ -1,8 +1,8 @@
 //! The log's writer thread. An fsync behind another process's dirty pages can take seconds, and a
 //! node that blocked its event loop for so long would be declared dead.
 //!
-//! A failed log is never written again. A new one is started from a snapshot a minute later, and
-//! every minute until that succeeds. Nothing is reported as durable meanwhile.
+//! A failed log is never written again. A new one is started from a snapshot, which is tried every
+//! few seconds until it succeeds. Nothing is reported as durable meanwhile.
 
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,8 +21,9 @@ use crate::member::MemberInfo;
 /// Queued jobs. Beyond this the disk is minutes behind: further jobs are dropped, and the next
 /// snapshot includes their changes.
 const PENDING_MAX: u64 = 200_000;
-/// Delay before each attempt to replace a failed log.
-const RETRY_US: u64 = 60_000_000;
+/// Delay before each attempt to replace a failed log. A node refuses submissions meanwhile, so
+/// this is shorter than a client waits for one to be on disk.
+const RETRY_US: u64 = 3_000_000;
 
 enum Job {
     Append(Persist),

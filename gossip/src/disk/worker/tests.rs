@@ -34,7 +34,7 @@ fn nothing_is_acknowledged_after_a_dropped_job() {
     // There is room again.
     worker.append(Persist::Record { record: record("later"), local: true });
     assert!(worker.sync() > lost);
-    assert!(!worker.wants_snapshot(0), "a minute is given");
+    assert!(!worker.wants_snapshot(0), "not before the delay");
     assert!(worker.wants_snapshot(RETRY_US) && worker.durable() < lost);
     let records = ["lost", "later"].map(record).to_vec();
     worker.snapshot(9, records, Vec::new());
