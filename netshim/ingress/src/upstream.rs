@@ -28,8 +28,9 @@ const IDLE_MAX: usize = 256;
 const TRIES: u32 = 4;
 /// The pause before the last attempt, in case the app's only replica is restarting.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Long enough for SYN retransmissions to reach four replicas.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long enough for SYN retransmissions to reach four replicas, and to outlast a restart of the
+/// agent, which carries the packets. The fourth is sent after 15 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(16);
 /// Retries of a safe request whose connection broke before a response.
 const RETRIES_MAX: u32 = 2;
 
