@@ -17,7 +17,7 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::clients::Clients;
-use self::faults::{Effect, FAULTS, Target};
+use self::faults::{DATABASE_POWER_CUT, Effect, FAULTS, Target};
 use self::ledger::{Incident, Ledger, Service, Verdict};
 use super::servers::{ALL, Servers};
 use super::{operator_home, with_servers};
@@ -82,7 +82,9 @@ fn inject(
         }
         let fault = deck.pop().context("no fault")?;
         let (node, seconds) = (rng.random_range(0..ALL.len()), rng.random_range(5..25));
-        let has_database = stack::healthy(servers)? == name(node);
+        let database = stack::healthy(servers)?;
+        let database = ALL.into_iter().find(|n| name(*n) == database).context("no such node")?;
+        let node = if fault.name == DATABASE_POWER_CUT { database } else { node };
         // A load balancer stops sending to a machine that is gone.
         clients.avoid(matches!(fault.effect, Effect::Cut | Effect::Shutdown).then_some(node));
         let began = clients.now();
@@ -94,7 +96,7 @@ fn inject(
             node: (fault.effect != Effect::Everywhere).then_some(node),
             span: began..clients.now(),
             is_abrupt: fault.effect == Effect::Cut,
-            stops_database: fault.stops_database(has_database),
+            stops_database: fault.stops_database(node == database),
         };
         eprintln!("     {incident}");
         incidents.push(incident);

@@ -38,10 +38,13 @@ pub(super) struct Target<'a> {
     pub(super) seconds: u64,
 }
 
+/// Its target is not left to chance, so that every run can lose an acknowledged write.
+pub(super) const DATABASE_POWER_CUT: &str = "database_power_cut";
 const DELETE_DATABASE: &str = "delete_database";
 
-pub(super) const FAULTS: [Fault; 16] = [
+pub(super) const FAULTS: [Fault; 17] = [
     Fault { name: "power_cut", effect: Effect::Cut, inject: power_cut },
+    Fault { name: DATABASE_POWER_CUT, effect: Effect::Cut, inject: power_cut },
     Fault { name: "link_down", effect: Effect::Cut, inject: link_down },
     Fault { name: "reboot", effect: Effect::Shutdown, inject: |at| at.servers.reboot(at.node) },
     Fault { name: "disk_full", effect: Effect::Storage, inject: disk_full },
