@@ -175,18 +175,28 @@ fn bin_dir() -> Result<PathBuf> {
 /// recompile the dependencies.
 const SHIPPED: [&str; 3] = ["quelead", "quelea", "hello"];
 
+/// Cargo in the workspace's root.
+pub(crate) fn cargo() -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    // With the variables of `cargo run`, ring and all that depends on it would be built again.
+    for (name, _) in std::env::vars_os() {
+        let is_of = |prefix| name.to_string_lossy().starts_with(prefix);
+        if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    cargo
+}
+
 /// Builds a binary and returns its path.
 fn built(bin_dir: &Path, name: &str, package: &str, profile: &str) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
+    let mut build = cargo();
     build.args(["build", "--quiet", "--bin", name, "--profile", profile, "--package", package]);
     if SHIPPED.contains(&package) {
         build.args(SHIPPED.iter().flat_map(|other| ["--package", other]));
     }
-    let out = build
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .output()
-        .context("start cargo")?;
+    let out = build.output().context("start cargo")?;
     let dir = if profile == "dev" { "debug" } else { profile };
     let path = bin_dir.with_file_name(dir).join(name);
     if !out.status.success() {

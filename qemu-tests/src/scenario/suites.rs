@@ -60,18 +60,14 @@ fn build<'t>(
     tests: impl Iterator<Item = &'t str>,
     files: &mut Archive,
 ) -> Result<Vec<Program>> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let mut command = crate::env::cargo();
     command.args(["test", "--quiet", "--no-run", "--message-format=json", "--package", package]);
     let mut wanted = 0;
     for test in tests {
         command.args(["--test", test]);
         wanted += 1;
     }
-    let out = command
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .output()
-        .context("start cargo")?;
+    let out = command.output().context("start cargo")?;
     ensure!(out.status.success(), "cargo test: {}", String::from_utf8_lossy(&out.stderr));
     let mut programs = Vec::new();
     for line in String::from_utf8_lossy(&out.stdout).lines() {
