@@ -45,7 +45,7 @@ pub(crate) struct Replicas {
     pub(crate) current: u32,
     pub(crate) ready: u32,
     pub(crate) updating: bool,
-    /// [`Scale::floor`].
+    /// The minimum, raised by spill-over from lost sites.
     pub(crate) floor: u32,
 }
 
@@ -162,7 +162,7 @@ impl Autoscaler {
         let idle = requests == 0 && self.sum(|l| l.is_active.into()) == 0;
         match most.unwrap_or((0, "")) {
             (..=1, _) if idle && scale.min == 0 => (0, "no requests"),
-            _ if current == 0 && !idle => (1, "a request"),
+            _ if current == 0 => (1, "a request"),
             (count, name) => (count.max(1), name),
         }
     }
