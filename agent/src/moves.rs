@@ -381,10 +381,10 @@ pub(crate) async fn snapshot(
     });
     let taken = taken.await.map_err(|error| error.to_string())?;
     taken.map_err(|error| {
-            format!(
-                "{owner} runs, and files that are written meanwhile make no copy; its disk takes no snapshots ({error}): stop it, or have it write a dump into a volume of its own and copy that: `quelea volume copy {owner} --volume NAME -- COMMAND`, or `copy.run` in its spec"
-            )
-        })
+        format!(
+            "{owner} runs, and files that are written meanwhile make no copy; its disk takes no snapshots ({error}): stop it, or have it write a dump into a volume of its own and copy that: `quelea volume copy {owner} --volume NAME -- COMMAND`, or `copy.run` in its spec"
+        )
+    })
 }
 
 /// Sends one pass into a channel, from a thread that may block.

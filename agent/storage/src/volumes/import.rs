@@ -1,5 +1,4 @@
-//! Copies that come from another site. They are staged apart from moves, which they must not
-//! disturb.
+//! Imports volume copies from another site, in a staging directory that no move uses.
 
 use std::fs;
 use std::io::{self, Read};
