@@ -18,9 +18,9 @@ const PACKAGES: &[(&str, &str)] = &[
 /// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Scenarios to run, a prefix is enough; all of them (up to 30 minutes) when none is named
+    /// Scenarios to run, a prefix is enough; all of them (over an hour) when none is named
     pub(crate) names: Vec<String>,
-    /// Run the short set, 4 to 7 minutes
+    /// Run the short set, about 8 minutes
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
     /// Run only these steps of debian_servers: upgrades, reboots, faults, mtus, docker, removal
