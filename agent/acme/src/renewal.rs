@@ -197,7 +197,8 @@ impl Renewal {
         });
         self.replicas.truncate(CERTIFICATES_MAX);
         let done = self.trusted().map_or(0, |certificate| certificate.seq);
-        self.attempt.take_if(|(attempt, by, _)| attempt.seq <= done || cx.evicted.contains(by));
+        let is_done = |seq| seq <= done || self.replicas.iter().any(|r| r.certificate.seq == seq);
+        self.attempt.take_if(|(attempt, by, _)| is_done(attempt.seq) || cx.evicted.contains(by));
     }
 
     /// The certificate to serve, and its key.
@@ -377,7 +378,10 @@ impl Renewal {
         let mut changes = Vec::new();
         self.written.retain(|slot, entry| {
             let keep = match entry {
-                Entry::Attempt(_) => own.is_some(),
+                // It stands in for the certificate, whose larger record may spread more slowly.
+                Entry::Attempt(old) => {
+                    own.is_some() || (old.running && cx.now_s.abs_diff(old.at_s) < UNCERTAIN_S)
+                }
                 Entry::Certificate(old, _) => {
                     self.replicas.iter().any(|r| r.certificate.chain == old.chain)
                 }

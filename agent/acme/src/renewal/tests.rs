@@ -21,11 +21,14 @@ struct Node {
     ingress: bool,
     skew_s: i64,
     renewal: Renewal,
+    /// What a slow CA answers in the next step.
+    task: Option<Task>,
     map: Map,
 }
 
 #[derive(Default)]
 struct Ca {
+    slow: bool,
     orders: Vec<u64>,
     revoked: Vec<String>,
     /// Orders fail, with this `Retry-After`.
@@ -121,7 +124,11 @@ impl World {
             node.renewal.merge(&cx, writer, slot, &entry);
         }
         node.renewal.refresh(&cx);
-        if let Some(task) = node.renewal.next_task(&cx, true) {
+        let mut task = node.renewal.next_task(&cx, node.task.is_none());
+        if self.ca.slow {
+            std::mem::swap(&mut task, &mut node.task);
+        }
+        if let Some(task) = task {
             node.renewal.handle(&cx, self.ca.answer(self.now_s, node.skew_s, task));
             node.renewal.refresh(&cx);
         }
@@ -229,6 +236,26 @@ fn new_nodes_get_the_key_without_an_order() {
 }
 
 #[test]
+fn new_nodes_order_nothing_while_the_certificate_is_in_transit() {
+    let mut world = World::new(1);
+    (world.ca.slow, world.request_ms) = (true, START_S * 1000);
+    world.step(0);
+    world.step(0);
+    let mut early = world.nodes[0].map.clone();
+    early.retain(|_, (_, value)| !matches!(value, Some((Entry::Certificate(..), _))));
+    world.ca.slow = false;
+    (1..9).for_each(|number| world.add(number, number));
+    for index in 1..9 {
+        world.nodes[index].map = early.clone();
+        world.step(index);
+    }
+    world.run(2 * DAY_S);
+    assert_eq!((world.served(), world.ca.orders.len()), (vec!["certificate 1"], 1));
+    let mut records = world.nodes[0].map.values();
+    assert!(!records.any(|(_, value)| matches!(value, Some((Entry::Attempt(_), _)))));
+}
+
+#[test]
 fn a_new_node_orders_when_all_key_holders_are_gone() {
     let mut world = World::new(1);
     world.run(60);
@@ -254,6 +281,20 @@ fn eviction_replaces_then_revokes_every_certificate_that_the_node_could_read() {
         world.run(2 * HOUR_S);
         assert_eq!(world.served(), ["certificate 4"]);
         assert_eq!(world.ca.revoked, ["certificate 2", "certificate 1"]);
+    }
+}
+
+#[test]
+fn an_eviction_right_after_an_order_does_not_wait_for_that_order() {
+    for victim in 0..3 {
+        let mut world = World::new(3);
+        (world.ca.slow, world.request_ms) = (true, START_S * 1000);
+        world.run(5);
+        (world.ca.slow, world.request_ms) = (false, 0);
+        assert_eq!(world.served(), ["certificate 1"]);
+        world.evict(victim);
+        world.run(2 * SETTLE_S);
+        assert_eq!(world.served(), ["certificate 2"]);
     }
 }
 
