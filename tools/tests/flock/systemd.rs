@@ -67,7 +67,8 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
     // The pods are in the delegated cgroup, and systemd shows the agent's status.
     let list = "find /sys/fs/cgroup/machine.slice/quelea-pods.service/*/pods -mindepth 1 -maxdepth 1 -type d";
     assert_eq!(machines.on(2, list).lines().count(), 2);
-    assert_eq!(machines.on(2, "systemctl show -P StatusText quelea"), "2 pods\n");
+    let status = || machines.on(2, "systemctl show -P StatusText quelea");
+    eventually("the next heartbeat counts them", || status() == "2 pods\n");
 
     // An agent in a private mount namespace refuses to start and names the fix.
     let unit = "/run/systemd/system/quelea.service.d";
@@ -77,8 +78,8 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
         machines.on(2, &format!("{write}; systemctl daemon-reload; systemctl restart quelea"));
     };
     restart_with("PrivateTmp=yes");
-    let log = machines.on(2, "journalctl -u quelea -o cat");
-    assert!(log.contains("systemctl revert quelea"), "{log}");
+    let log = || machines.on(2, "journalctl -u quelea -o cat");
+    eventually("the journal has the fix", || log().contains("systemctl revert quelea"));
 
     // A hung agent is replaced. Its pods notice neither that nor a restart.
     restart_with("WatchdogSec=2");
@@ -86,6 +87,8 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
     let agent = main_pid();
     machines.on(2, &format!("kill -STOP {agent}"));
     eventually("another agent runs", || !["0\n", agent.as_str()].contains(&main_pid().as_str()));
+    // On a busy machine so short a watchdog would also end a healthy agent.
+    restart_with("");
     eventually("the same pods are ready", || machines.ready_pods("n2") == before);
 
     let (ended, target) = (AtomicBool::new(false), format!("{}:80", address(1)));
