@@ -185,7 +185,7 @@ impl Shell for Node {
             Event::Member(member) => {
                 network.member_changed(member, cluster);
                 pods.peers_changed();
-                services.ingress_changed();
+                services.member_changed(member, cluster);
             }
             Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
             Event::DeclaredDead => machine.report_absence("the flock took this node for dead", out),

@@ -40,6 +40,9 @@ const PAUSE_MAX_US: u64 = 500_000;
 /// Until then a new agent may not know all apps and replicas, so it resets no connection and stops
 /// no ingress for one that it lacks.
 const WARM_UP_US: u64 = 10_000_000;
+/// For this long after a node's death, clients of a service without replicas wait instead of being
+/// refused: the replicas are being replaced, or the node's agent is just restarting.
+const FAILOVER_US: u64 = 15_000_000;
 
 /// What the next update has to do.
 #[derive(Default)]
@@ -73,6 +76,7 @@ pub(crate) struct Services {
     publishing: BTreeMap<AppKey, Ipv4Addr>,
     /// The apps that have a fenced pod on a live node.
     fenced: BTreeSet<AppKey>,
+    failover_until_us: Option<u64>,
     firewall: Firewall,
     conflicts: Conflicts,
     ingress: Ingress,
@@ -123,6 +127,13 @@ impl Services {
         self.changed();
     }
 
+    pub(super) fn member_changed(&mut self, member: &gossip::Member, cluster: &Cluster) {
+        if member.state == gossip::State::Dead {
+            self.failover_until_us = Some(cluster.clock.now_us() + FAILOVER_US);
+        }
+        self.ingress_changed();
+    }
+
     pub(super) fn record_changed(&mut self, key: Option<&Key<'_>>) {
         match key {
             Some(Key::App(namespace, app)) => {
@@ -153,7 +164,7 @@ impl Services {
         let Table { services, complete, recovering, .. } = &self.table;
         let warming_up = !complete && (*recovering || !services.is_empty());
         let due = warming_up.then_some(WARM_UP_US).into_iter().chain(self.firewall.next_deadline());
-        due.min().map(|at| at.max(self.paused_until_us))
+        due.chain(self.failover_until_us).min().map(|at| at.max(self.paused_until_us))
     }
 
     /// Starts the DNS server at the gateway address of these prefixes, replacing the previous one.
@@ -191,6 +202,7 @@ impl Services {
             return;
         }
         let began = Instant::now();
+        self.failover_until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
         self.update_apps(cluster, network, pods, out);
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let pause_us = took_us.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_US, PAUSE_MAX_US);
@@ -281,7 +293,9 @@ impl Services {
             services: BTreeMap::new(),
             published: table::published_ports(&self.publishing, cluster, network),
             complete,
-            recovering: has_restarted || !self.fenced.is_empty(),
+            recovering: has_restarted
+                || !self.fenced.is_empty()
+                || self.failover_until_us.is_some(),
         }
     }
 

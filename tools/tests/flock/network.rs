@@ -157,6 +157,30 @@ fn published_port_works_on_every_node_and_fails_over_in_a_second() {
     assert!(seen["from"].as_object().unwrap().len() >= 2, "both had served: {seen}");
 }
 
+#[test]
+fn clients_wait_during_a_failover_and_are_refused_afterwards() {
+    let flock = Flock::up("failover", 3);
+    let more = "[[publish]]\nport = 80\nto = 8080\n[place]\nrequire = [\"home == yes\"]\n";
+    flock.ok(&["label", "n2", "home=yes"]);
+    flock.ok(&["run", &flock.file("web.toml", &named("web", 1, more))]);
+    let get = |connect_s| {
+        outside(&flock, &["curl", "-sv", "--connect-timeout", connect_s, "http://10.77.0.1/"])
+    };
+    eventually("n1 publishes it", || get("5").contains("hello from web."));
+
+    flock.ok(&["dev", "kill", "n2"]);
+    eventually("n2 is declared dead", || flock.ok(&["--node", "n1", "nodes"]).contains("dead"));
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| get("60"));
+        flock.ok(&["--node", "n1", "label", "n1", "home=yes"]);
+        let response = client.join().unwrap();
+        assert!(response.contains("hello from web.0 on n1"), "{response}");
+    });
+
+    flock.ok(&["--node", "n1", "scale", "web", "0"]);
+    eventually("clients are refused", || get("0.5").contains("refused"));
+}
+
 /// Replica 0 or 1 of the database is the primary: the one whose `lead-N` answers.
 #[test]
 fn a_service_follows_its_primary_and_names_others() {
