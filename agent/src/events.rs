@@ -2,14 +2,15 @@
 
 #[cfg(test)]
 mod page;
-
-use std::collections::VecDeque;
+mod ring;
 
 use client::types::Event;
 use records::Grants;
 use sched::ClaimRecord;
 use storage::journal::{Journal, NodeEvent};
 use tokio::sync::watch;
+
+use self::ring::Ring;
 
 /// The oldest events are dropped beyond this number.
 pub const EVENTS_MAX: usize = 1024;
@@ -55,8 +56,7 @@ pub(crate) fn namespace(about: &str) -> Option<&str> {
 
 #[derive(Default)]
 pub struct Events {
-    /// Each with its namespace.
-    ring: VecDeque<(Event, Option<String>)>,
+    ring: Ring,
     /// Persists events for the next agent, even across a power cut.
     journal: Option<Journal>,
     /// The cursor of the next event.
@@ -66,11 +66,9 @@ pub struct Events {
 impl Events {
     /// Continues after the events in the journal.
     pub fn after(journal: Journal) -> Self {
-        let before = journal.events();
-        let surplus = before.len().saturating_sub(EVENTS_MAX);
-        let ring: VecDeque<(Event, Option<String>)> =
-            before.into_iter().skip(surplus).map(|e| (e.event, e.namespace)).collect();
-        let next = ring.iter().map(|(event, _)| event.cursor + 1).max().unwrap_or(0);
+        let (before, mut ring) = (journal.events(), Ring::default());
+        before.iter().for_each(|event| ring.push(event));
+        let next = ring.since(0).map(|stored| stored.event.cursor + 1).max().unwrap_or(0);
         Self { ring, journal: Some(journal), next: watch::Sender::new(next) }
     }
 
@@ -80,13 +78,11 @@ impl Events {
         let About { text: about, namespace } = about.into();
         let event = Event { cursor, at_ms, about, message: message.into() };
         tracing::info!(about = %event.about, "{}", event.message);
+        let event = NodeEvent { event, namespace };
+        self.ring.push(&event);
         if let Some(journal) = &self.journal {
-            journal.event(NodeEvent { event: event.clone(), namespace: namespace.clone() });
+            journal.event(event);
         }
-        if self.ring.len() == EVENTS_MAX {
-            self.ring.pop_front();
-        }
-        self.ring.push_back((event, namespace));
         self.next.send_replace(cursor + 1);
     }
 
@@ -97,19 +93,17 @@ impl Events {
 
     /// The events of one namespace and of the flock that these grants show.
     pub fn within(&self, wanted: &str, grants: &Grants) -> Vec<Event> {
-        let shown = self.ring.iter().filter(|(_, namespace)| {
+        let shown = self.ring.since(0).filter(|NodeEvent { namespace, .. }| {
             namespace.as_ref().is_none_or(|name| name == wanted)
                 && grants.reads(namespace.as_deref())
         });
-        shown.map(|(event, _)| event.clone()).collect()
+        shown.map(|stored| stored.event).collect()
     }
 
     /// The events from a cursor on that these grants show, oldest first.
     pub fn since(&self, cursor: u64, grants: &Grants) -> Vec<Event> {
-        let shown = |(event, namespace): &&(Event, Option<String>)| {
-            event.cursor >= cursor && grants.reads(namespace.as_deref())
-        };
-        self.ring.iter().filter(shown).map(|(event, _)| event.clone()).collect()
+        let shown = |stored: &NodeEvent| grants.reads(stored.namespace.as_deref());
+        self.ring.since(cursor).filter(shown).map(|stored| stored.event).collect()
     }
 }
 
@@ -121,12 +115,13 @@ mod tests {
     fn old_events_are_dropped_and_cursors_continue() {
         let mut events = Events::default();
         for n in 0..EVENTS_MAX + 5 {
-            events.add(0, "x", n.to_string());
+            events.add(0, "x", "é".repeat(n % 300));
         }
         let everything = Grants::default();
         let all = events.since(0, &everything);
         assert_eq!(all.len(), EVENTS_MAX);
         assert_eq!(all.first().map(|e| e.cursor), Some(5));
+        assert!(all.iter().all(|e| e.message == "é".repeat(e.cursor as usize % 300)));
         assert_eq!(events.since(EVENTS_MAX as u64 + 4, &everything).len(), 1);
     }
 
@@ -144,7 +139,7 @@ mod tests {
             all.into_iter().map(|event| (event.cursor, event.message)).collect();
         assert_eq!(seen, [0, 1, 2, 3].map(|n| (n, n.to_string())));
         assert!(
-            next.ring.iter().take(3).all(|(_, namespace)| namespace.as_deref() == Some("shop"))
+            next.ring.since(0).take(3).all(|stored| stored.namespace.as_deref() == Some("shop"))
         );
         std::fs::remove_dir_all(dir).unwrap();
     }

@@ -14,7 +14,7 @@ use client::types::App;
 use fetch::registry::Wire;
 use setup::config::NodeConfig;
 
-use crate::api::server::ServerState;
+use crate::api::server::{ApiError, ServerState};
 use crate::node::command::Report;
 
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
@@ -28,6 +28,7 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
     let run = move || {
         drop(runtime.block_on(async {
             tokio::try_join!(
+                trim_heap(),
                 devices::run(&shared),
                 load::run(&shared),
                 tiebreaker::run(&shared),
@@ -38,6 +39,14 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
         }))
     };
     std::thread::Builder::new().name("monitor".into()).spawn(run).map(drop)
+}
+
+/// After a burst, glibc keeps the free pages in the middle of its heaps.
+async fn trim_heap() -> Result<(), ApiError> {
+    loop {
+        tokio::time::sleep(TICK).await;
+        imagefs::trim_heap();
+    }
 }
 
 pub(crate) fn is_degraded(app: &App) -> bool {

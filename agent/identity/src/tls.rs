@@ -9,7 +9,7 @@ use rustls::crypto::{
     CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::sign::SigningKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
@@ -80,6 +80,9 @@ pub fn caller(cert: &CertificateDer<'_>, from: SocketAddr) -> Option<Caller> {
     })
 }
 
+/// Resumable sessions. Each holds the client's certificates, and most are never resumed.
+const SESSIONS_MAX: usize = 16;
+
 /// The TLS configuration of a node's API. Clients without a certificate complete the handshake, so
 /// the server must authorize each request.
 pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
@@ -88,10 +91,12 @@ pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
         .build()
         .map_err(|e| Error::Certificate { reason: e.to_string() })?;
     let (chain, key) = identity(credentials, "node")?;
-    let config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
+    config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
+    config.send_tls13_tickets = 1;
     Ok(Arc::new(config))
 }
 

@@ -317,6 +317,8 @@ fn start(agent: &[OsString], mode: AgentMode, reason: &str) -> crate::Result<(u3
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     command.env(link::ENV, theirs.as_raw_fd().to_string());
+    // By default malloc's thread caches grow to 240 kB each. The systemd unit sets the same.
+    command.env("GLIBC_TUNABLES", "glibc.malloc.tcache_max=128");
     match mode {
         AgentMode::Full => {}
         AgentMode::Maintenance => drop(command.args(["--maintenance", "--reason", reason])),
