@@ -84,13 +84,13 @@ impl Env {
         let flavour = if options.oldest { Flavour::Oldest } else { Set::Qemu.flavour() };
         let kernel = Kernel::fetch(flavour, &cache)?;
         let profile = options.profile.as_deref().unwrap_or("release");
-        let guest = built(&bin_dir, "quelea-guest", "qemu-tests", profile)?;
-        let find = |given: &Option<PathBuf>, name: &str, package: &str| match given {
+        let guest = built(&bin_dir, "quelea-guest", profile)?;
+        let find = |given: &Option<PathBuf>, name: &str| match given {
             Some(path) => Ok(path.clone()),
-            None => built(&bin_dir, name, package, profile),
+            None => built(&bin_dir, name, profile),
         };
-        let quelead = find(&options.quelead, "quelead", "quelead");
-        let quelea = find(&options.quelea, "quelea", "quelea");
+        let quelead = find(&options.quelead, "quelead");
+        let quelea = find(&options.quelea, "quelea");
 
         let bare = Initramfs::build(Set::Qemu, &kernel, &guest, &[])?;
         let out = target.join(if options.oldest { "qemu-image-oldest" } else { "qemu-image" });
@@ -113,7 +113,7 @@ impl Env {
                         source: quelea.clone(),
                     });
                 }
-                if let Ok(hello) = find(&options.hello, "hello", "hello") {
+                if let Ok(hello) = find(&options.hello, "hello") {
                     extra.push(Extra { path: HELLO.into(), mode: 0o755, source: hello });
                 }
                 let mut image = Initramfs::build(Set::Qemu, &kernel, quelead, &extra)?;
@@ -171,9 +171,9 @@ fn bin_dir() -> Result<PathBuf> {
     Ok(dir.to_owned())
 }
 
-/// Built in one command, as the demo does. Separate builds would enable other features and
-/// recompile the dependencies.
-const SHIPPED: [&str; 3] = ["quelead", "quelea", "hello"];
+/// Built in one command, as `cargo xtask qemu` does. Separate builds would enable other features
+/// and recompile the dependencies.
+const PACKAGES: [&str; 4] = ["quelead", "quelea", "hello", "qemu-tests"];
 
 /// Cargo in the workspace's root.
 pub(crate) fn cargo() -> Command {
@@ -190,18 +190,16 @@ pub(crate) fn cargo() -> Command {
 }
 
 /// Builds a binary and returns its path.
-fn built(bin_dir: &Path, name: &str, package: &str, profile: &str) -> Result<PathBuf> {
+fn built(bin_dir: &Path, name: &str, profile: &str) -> Result<PathBuf> {
     let mut build = cargo();
-    build.args(["build", "--quiet", "--bin", name, "--profile", profile, "--package", package]);
-    if SHIPPED.contains(&package) {
-        build.args(SHIPPED.iter().flat_map(|other| ["--package", other]));
-    }
+    build.args(["build", "--quiet", "--bin", name, "--profile", profile]);
+    build.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
     let out = build.output().context("start cargo")?;
     let dir = if profile == "dev" { "debug" } else { profile };
     let path = bin_dir.with_file_name(dir).join(name);
     if !out.status.success() {
         let text = String::from_utf8_lossy(&out.stderr);
-        bail!("cargo build -p {package} --bin {name}: {}", text.lines().next().unwrap_or("failed"));
+        bail!("cargo build --bin {name}: {}", text.lines().next().unwrap_or("failed"));
     }
     if !path.exists() {
         bail!("cargo left no {}", path.display());

@@ -53,15 +53,11 @@ fn stripped(path: &Path) -> Result<Vec<u8>> {
     bytes.with_context(|| format!("read {}", path.display()))
 }
 
-/// Builds a package's test programs and the binaries that they start, in the profile of `cargo
-/// test`, so that an existing build is reused.
-fn build<'t>(
-    package: &str,
-    tests: impl Iterator<Item = &'t str>,
-    files: &mut Archive,
-) -> Result<Vec<Program>> {
+/// Builds test programs of `containers` and the binaries that they start. Profile and features are
+/// those of `cargo test --workspace`, so that its build is reused.
+fn build<'t>(tests: impl Iterator<Item = &'t str>, files: &mut Archive) -> Result<Vec<Program>> {
     let mut command = crate::env::cargo();
-    command.args(["test", "--quiet", "--no-run", "--message-format=json", "--package", package]);
+    command.args(["test", "--quiet", "--no-run", "--message-format=json", "--workspace"]);
     let mut wanted = 0;
     for test in tests {
         command.args(["--test", test]);
@@ -73,6 +69,10 @@ fn build<'t>(
     for line in String::from_utf8_lossy(&out.stdout).lines() {
         let Ok(message) = serde_json::from_str::<serde_json::Value>(line) else { continue };
         let Some(path) = message["executable"].as_str() else { continue };
+        if !message["manifest_path"].as_str().is_some_and(|p| p.ends_with("containers/Cargo.toml"))
+        {
+            continue;
+        }
         let name = message["target"]["name"].as_str().context("target")?;
         let bytes = stripped(Path::new(path))?;
         if message["target"]["kind"][0] == "test" {
@@ -89,7 +89,7 @@ fn build<'t>(
 /// be skipped.
 pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome> {
     let mut files = Archive::new();
-    let programs = build("containers", SUITES.iter().map(|(name, _)| *name), &mut files)?;
+    let programs = build(SUITES.iter().map(|(name, _)| *name), &mut files)?;
     for program in &programs {
         files.file(&format!("{SUITE}/{}", program.name), 0o755, program.bytes.clone())?;
     }

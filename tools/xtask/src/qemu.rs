@@ -1,5 +1,7 @@
 //! `cargo xtask qemu`: the tests that need a kernel of their own.
 
+use std::process::Command;
+
 use anyhow::Result;
 use clap::Args;
 
@@ -80,15 +82,15 @@ pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
 
 const SMOKE_PROFILE: &str = "fast";
 
-/// Builds the smoke set's programs at the lowest priority. Errors are left to [`smoke`], which
-/// repeats these builds.
+/// One build for the host's and the guests' programs, so that they share their dependencies.
+fn build(profile: &str) -> Result<run::Binaries> {
+    let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", profile]);
+    run::built(build.args(["-p", "quelead", "-p", "quelea", "-p", "hello", "-p", "qemu-tests"]))
+}
+
+/// Builds the smoke set's programs. Errors are left to [`smoke`], which repeats the build.
 pub(crate) fn build_ahead() {
-    // The nice value belongs to the calling thread, and its children inherit it.
-    let _ = rustix::process::nice(19);
-    for packages in [&["qemu-tests"][..], &["quelead", "quelea", "hello"]] {
-        let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", SMOKE_PROFILE]);
-        let _ = run::output(build.args(packages.iter().flat_map(|package| ["-p", package])));
-    }
+    let _ = build(SMOKE_PROFILE);
 }
 
 /// Runs the smoke set as CI does.
@@ -108,11 +110,11 @@ pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
 
 /// Builds what is needed and runs the scenarios.
 pub(crate) fn qemu(options: &Options) -> Result<()> {
-    let mut command = run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests"]);
-    if options.profile != "release" {
-        command.args(["--profile", &options.profile]);
-    }
-    command.arg("--").args(&options.names);
+    let mut command = match options.profile.as_str() {
+        "release" => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
+        profile => Command::new(build(profile)?.dir.join("qemu-tests")),
+    };
+    command.current_dir(run::root()).args(&options.names);
     for (wanted, flag) in [
         (options.smoke, "--smoke"),
         (options.list, "--list"),
@@ -145,7 +147,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     command.arg("--cache").arg(cache);
     if options.profile == "release" {
-        let built = run::build()?;
+        let built = run::build_release()?;
         for name in ["quelead", "quelea", "hello"] {
             command.arg(format!("--{name}")).arg(built.dir.join(name));
         }

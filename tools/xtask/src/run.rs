@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
@@ -122,9 +123,20 @@ pub(crate) fn build_quick() -> Result<Binaries> {
     build_as("fast")
 }
 
-/// Builds the binaries with the tests' profile, so that a new clone builds nothing twice.
+/// Builds the binaries with the tests' profile and features, so that nothing is built twice.
 pub(crate) fn build_plain() -> Result<Binaries> {
-    build_as("dev")
+    TESTED.get().map_or_else(|| build_as("dev"), |dir| Ok(Binaries { dir: dir.clone() }))
+}
+
+/// The directory of the binaries that were built with the tests.
+static TESTED: OnceLock<PathBuf> = OnceLock::new();
+
+/// Builds all tests. [`build_plain`] then returns their binaries.
+pub(crate) fn build_tests() -> Result<()> {
+    let args = ["test", "--workspace", "--locked", "--no-run"];
+    check(&mut cargo(&args))?;
+    let _ = TESTED.set(built(cargo(&args).arg("--quiet"))?.dir);
+    Ok(())
 }
 
 fn build_as(profile: &str) -> Result<Binaries> {

@@ -1,7 +1,5 @@
 //! The simulator's CI stage: the seed sets and their minimum coverage.
 
-use std::process::Stdio;
-
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
@@ -16,19 +14,8 @@ const LONG: &[&str] = &["--start", "5000", "--seeds", "204", "--seconds", "3600"
 const TWICE: &[&str] = &["--start", "700", "--seeds", "10", "--twice"];
 
 /// Gossip alone, in larger flocks and with enough faults that every kind is required to occur.
-const ALONE: &[&str] = &[
-    "--gossip",
-    "--nodes",
-    "50",
-    "--minutes",
-    "8",
-    "--wide",
-    "12",
-    "--seeds",
-    "3",
-    "--twice",
-    "--json",
-];
+const ALONE: &[&str] =
+    &["--gossip", "--nodes", "50", "--minutes", "8", "--wide", "12", "--seeds", "3", "--twice"];
 
 /// The minimum size of the long set.
 const SEEDS_MIN: f64 = 200.0;
@@ -47,33 +34,35 @@ struct Summary {
 }
 
 /// Runs all sets. Fails on a violation, an unreached coverage mark or a set that is too small.
-pub(crate) fn stage() -> Result<()> {
-    run::sim(&["--regressions", "--json"])?;
-    run::sim(&[DENSE, &["--json"]].concat())?;
-    let small = figures(&summary(LONG)?)?;
-    run::sim(&[TWICE, &["--json"]].concat())?;
-    run::sim(ALONE)?;
+/// The output goes to `log`, since other stages may be running.
+pub(crate) fn sets(log: &mut String) -> Result<()> {
+    run_set(&["--regressions"], log)?;
+    run_set(DENSE, log)?;
+    let line = run_set(LONG, log)?;
+    let summary =
+        serde_json::from_str(&line).with_context(|| format!("sim printed no summary: {line:?}"))?;
+    let small = figures(&summary, log)?;
+    run_set(TWICE, log)?;
+    run_set(ALONE, log)?;
     if !small.is_empty() {
         bail!("the set of seeds is too small: {}", small.join(", "));
     }
     Ok(())
 }
 
-/// Runs a set and passes its output on.
-fn summary(set: &[&str]) -> Result<Summary> {
-    let mut command = run::simulator();
-    let output = command.args(set).arg("--json").stderr(Stdio::inherit()).output()?;
+/// Runs a set and returns its last line.
+fn run_set(set: &[&str], log: &mut String) -> Result<String> {
+    let output = run::simulator().args(set).arg("--json").output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    print!("{text}");
+    log.extend([&*String::from_utf8_lossy(&output.stderr), &*text]);
     if !output.status.success() {
         bail!("sim {} failed: {}", set.join(" "), output.status);
     }
-    let line = text.lines().last().unwrap_or_default();
-    serde_json::from_str(line).with_context(|| format!("sim printed no summary: {line:?}"))
+    Ok(text.lines().last().unwrap_or_default().to_owned())
 }
 
-/// Prints the figures and returns those that are below their minimum.
-fn figures(set: &Summary) -> Result<Vec<String>> {
+/// Logs the figures and returns those that are below their minimum.
+fn figures(set: &Summary, log: &mut String) -> Result<Vec<String>> {
     let rate = set.node_hours / set.cpu_s.max(0.01);
     let (more, less) = (Better::Higher, Better::Lower);
     let rows = [
@@ -86,7 +75,7 @@ fn figures(set: &Summary) -> Result<Vec<String>> {
     let mut small = Vec::new();
     for (metric, value, unit, better, goal, must) in rows {
         let figure = Figure::new("sim", metric, Some(value), unit, better).goal(goal);
-        println!("{}", serde_json::to_string(&figure)?);
+        log.extend([&serde_json::to_string(&figure)?, "\n"]);
         if must && figure.pass == Some(false) {
             small.push(format!("{metric} {value:.0} of {goal:.0}"));
         }
@@ -101,7 +90,8 @@ mod tests {
     #[test]
     fn a_small_set_fails_and_a_slow_machine_does_not() {
         let set = |faults| Summary { seeds: 200.0, node_hours: 2_000.0, faults, cpu_s: 900.0 };
-        assert!(figures(&set(20_000.0)).expect("it prints").is_empty());
-        assert_eq!(figures(&set(19_999.0)).expect("it prints"), ["set_faults 19999 of 20000"]);
+        let small = |faults| figures(&set(faults), &mut String::new()).expect("figures");
+        assert!(small(20_000.0).is_empty());
+        assert_eq!(small(19_999.0), ["set_faults 19999 of 20000"]);
     }
 }

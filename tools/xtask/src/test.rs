@@ -1,8 +1,9 @@
 //! `cargo xtask test`: runs the CI stages and prints a summary.
 
+use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 
 use crate::{qemu, run};
 
@@ -24,11 +25,6 @@ const STAGES: &[Stage] = &[
     Stage { name: "doc", what: "the documentation builds without broken links", run: doc },
     Stage { name: "unit", what: "all tests, including those that need root", run: unit },
     Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
-    Stage {
-        name: "sim",
-        what: "whole clusters on virtual time, from fixed seeds",
-        run: crate::sim::stage,
-    },
     Stage { name: "demo", what: "the demo, with its checks", run: demo },
     Stage { name: "dashboard", what: "the page in a browser", run: crate::bench::dashboard::stage },
     Stage {
@@ -37,6 +33,7 @@ const STAGES: &[Stage] = &[
         run: crate::released::stage,
     },
     Stage { name: "qemu", what: "the smoke tests on QEMU machines", run: qemu::smoke },
+    Stage { name: "sim", what: "whole clusters on virtual time, from fixed seeds", run: sim },
 ];
 
 /// Lists the stages.
@@ -56,6 +53,7 @@ pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
 /// Runs the stages named, or all.
 pub(crate) fn test(wanted: &[String]) -> Result<()> {
     check_names(wanted)?;
+    let began = Instant::now();
     run::install(&[
         ("ip", "iproute2"),
         ("nft", "nftables"),
@@ -100,14 +98,21 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
     let (mut passed, mut failed) = (0, 0);
     let mut lines = Vec::new();
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
+    let mut background = None;
     for stage in STAGES.iter().filter(|stage| is_wanted(stage.name)) {
-        // This stage mostly waits. The next one waits for the build at cargo's lock.
-        if stage.name == "released" && is_wanted("qemu") {
-            std::thread::spawn(qemu::build_ahead);
+        // From here on the stages mostly wait. `qemu` waits for its build at cargo's lock.
+        if stage.name == "demo" && is_wanted("qemu") && is_wanted("sim") {
+            background = Some(thread::spawn(|| {
+                // The nice value belongs to the calling thread, and its children inherit it.
+                let _ = rustix::process::nice(19);
+                qemu::build_ahead();
+                simulate()
+            }));
         }
         println!("\n==== {}: {}", stage.name, stage.what);
         let start = Instant::now();
-        let word = match (stage.run)() {
+        let result = background.take_if(|_| stage.name == "sim").map_or_else(stage.run, finish);
+        let word = match result {
             Ok(()) => {
                 passed += 1;
                 "passed"
@@ -121,7 +126,10 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         lines.push(format!("{:8} {:7.1} s  {word}", stage.name, start.elapsed().as_secs_f64()));
     }
     println!("\n{}", lines.join("\n"));
-    println!("{passed} passed, {failed} failed");
+    println!(
+        "{passed} passed, {failed} failed in {:.1} minutes",
+        began.elapsed().as_secs_f64() / 60.0
+    );
     if failed > 0 {
         bail!("{failed} stages failed");
     }
@@ -148,9 +156,29 @@ fn unit() -> Result<()> {
         println!("installing cargo-nextest, which runs the tests");
         run::check(&mut run::cargo(&["install", "cargo-nextest", "--locked", "--quiet"]))?;
     }
+    run::build_tests()?;
     let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
     // A skipped test fails, except for the reasons that `initd/skip` lists.
     run::check(run::cargo(&args).env("QUELEA_NO_SKIP", "1"))
+}
+
+/// The simulator's output and result.
+type Simulation = (String, Result<()>);
+
+fn simulate() -> Simulation {
+    let mut log = String::new();
+    let result = crate::sim::sets(&mut log);
+    (log, result)
+}
+
+fn finish(simulation: JoinHandle<Simulation>) -> Result<()> {
+    let (log, result) = simulation.join().map_err(|_| anyhow!("the stage panicked"))?;
+    print!("{log}");
+    result
+}
+
+fn sim() -> Result<()> {
+    finish(thread::spawn(simulate))
 }
 
 fn demo() -> Result<()> {
