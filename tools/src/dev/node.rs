@@ -1,6 +1,7 @@
 //! One node of a dev flock: a thread that holds its namespaces and waits for its PID 1.
 
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -119,14 +120,21 @@ pub(super) fn die_with_parent(command: &mut Command) {
 /// Creates `eth0` here, with its peer in the supervisor's namespace.
 fn add_veth(node: &DevNode) -> Result<()> {
     let supervisor = std::process::id();
-    let (name, address) = (&node.name, &node.address);
+    let (name, address, mac) = (&node.name, &node.address, mac(node.address.parse()?));
     ip(&format!(
         "link set lo up\n\
-         link add eth0 type veth peer name {name} netns {supervisor}\n\
+         link add eth0 address {mac} type veth peer name {name} netns {supervisor}\n\
          addr add {address}/16 dev eth0\n\
          link set eth0 up\n"
     ))
     .with_context(|| format!("cannot connect {name} to the bridge"))
+}
+
+/// A fixed MAC address. By default a node gets a new one at each start and a bridge takes its lowest
+/// port's; the neighbours' ARP caches are then wrong for up to half a minute.
+pub(super) fn mac(address: Ipv4Addr) -> String {
+    let [a, b, c, d] = address.octets();
+    format!("02:71:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
 /// Runs `ip -batch` in the calling thread's network namespace.

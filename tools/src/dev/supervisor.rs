@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::UnixListener;
@@ -297,11 +297,12 @@ impl Supervisor {
         let machine = fs::File::open("/proc/thread-self/ns/net")?;
         // From here on, this thread cannot reach or affect the machine's own network.
         unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace")?;
+        let host = Ipv4Addr::new(10, 77, plan.subnet, 254);
         node::ip(&format!(
-            "link set lo up\nlink add {BRIDGE} type bridge\nlink set {BRIDGE} up\naddr add 10.77.{}.254/16 dev {BRIDGE}\n",
-            plan.subnet
+            "link set lo up\nlink add {BRIDGE} up address {} type bridge\naddr add {host}/16 dev {BRIDGE}\n",
+            node::mac(host)
         ))?;
-        let proxy = proxy.listen(SocketAddr::from(([10, 77, plan.subnet, 254], PROXY_PORT)))?;
+        let proxy = proxy.listen(SocketAddr::from((host, PROXY_PORT)))?;
         let bundle_dir = run_dir().join("flock");
         let bundle = match &plan.bundle {
             Some(given) => copy_bundle(given, &bundle_dir)?,

@@ -34,7 +34,8 @@ impl Machines {
     pub(crate) fn new(test: &str) -> Self {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         run("ip", "link set lo up");
-        run("ip", "link add machines type bridge");
+        // By default its MAC address changes with its ports, and the machines' ARP caches go stale.
+        run("ip", "link add machines address 02:00:00:00:00:fe type bridge");
         run("ip", "address add 10.45.0.1/24 dev machines");
         run("ip", "link set machines up");
         let machines = Self { flock: Flock::named(test), running: Vec::new() };
@@ -102,7 +103,8 @@ impl Machines {
         eventually("it has a network of its own", || {
             namespace("thread-self") != namespace(&pid.to_string())
         });
-        run("ip", &format!("link add m{number} type veth peer name eth0 netns {pid}"));
+        let peer = format!("name eth0 address 02:00:00:00:01:{number:02x} netns {pid}");
+        run("ip", &format!("link add m{number} type veth peer {peer}"));
         run("ip", &format!("link set m{number} master machines up"));
         child
     }

@@ -36,7 +36,9 @@ impl Rack {
         fs::create_dir_all(&dir)?;
         let rack = Self { name, dir, inits: Vec::new(), machines: Vec::new() };
         let switch = &rack.name;
-        shell(&format!("ip netns add {switch}; ip -n {switch} link add br0 up type bridge"))?;
+        shell(&format!(
+            "ip netns add {switch}; ip -n {switch} link add br0 up address 02:00:00:00:00:fe type bridge"
+        ))?;
         for n in 0..count {
             shell(&format!(
                 "ip netns add {switch}-{n}; ip -n {switch}-{n} link set lo up
