@@ -13,24 +13,28 @@ use std::{
 /// Which of Debian's builds of the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flavour {
-    /// `linux-image-6.12-cloud-amd64`: virtio, NVMe and ext4 built in, few drivers. Boots fastest
-    /// in QEMU.
+    /// 6.12 with virtio, NVMe and ext4 built in, and few drivers. Boots fastest in QEMU.
     Cloud,
-    /// `linux-image-6.12-amd64`: every server NIC and disk as a module. What racks boot.
+    /// 6.12 with every server NIC and disk as a module. What racks boot.
     Generic,
     /// `linux-image-amd64` of Debian 12, a 6.1: the oldest that nodes run on.
     Oldest,
 }
 
 impl Flavour {
-    /// The meta package, which depends on the newest image of the series.
-    #[must_use]
-    pub fn meta_package(self) -> &'static str {
+    /// The meta packages that depend on the newest image of the series: Debian 12's, then 13's.
+    fn meta_packages(self) -> &'static [&'static str] {
         match self {
-            Self::Cloud => "linux-image-6.12-cloud-amd64",
-            Self::Generic => "linux-image-6.12-amd64",
-            Self::Oldest => "linux-image-amd64",
+            Self::Cloud => &["linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64"],
+            Self::Generic => &["linux-image-6.12-amd64", "linux-image-amd64"],
+            Self::Oldest => &["linux-image-amd64"],
         }
+    }
+
+    /// The image among the dependencies that `apt-cache depends` printed.
+    fn image_in(self, depends: &str) -> Option<&str> {
+        let mut names = depends.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
+        names.find(|name| self.is_image(name))
     }
 
     fn is_image(self, package: &str) -> bool {
@@ -61,20 +65,16 @@ impl Kernel {
         if let Some(kernel) = Self::cached(flavour, cache)? {
             return Ok(kernel);
         }
-        let meta = flavour.meta_package();
-        let no_kernel = || Error::NoKernel { package: meta.into(), cache: cache.into() };
-        let depends =
-            run(Command::new("apt-cache").args(["depends", meta])).map_err(|e| match e {
-                Error::Tool { status, .. } if status.starts_with("exit") => no_kernel(),
-                other => other,
-            })?;
-        let package = depends
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("Depends: "))
-            .find(|name| flavour.is_image(name))
-            .ok_or_else(no_kernel)?
-            .to_owned();
-        Self::open(&deb::unpacked(&package, cache)?)
+        for meta in flavour.meta_packages() {
+            let depends = match run(Command::new("apt-cache").args(["depends", meta])) {
+                Err(Error::Tool { status, .. }) if status.starts_with("exit") => continue,
+                other => other?,
+            };
+            if let Some(package) = flavour.image_in(&depends) {
+                return Self::open(&deb::unpacked(package, cache)?);
+            }
+        }
+        Err(Error::NoKernel { package: flavour.meta_packages().join(" or "), cache: cache.into() })
     }
 
     /// The newest unpacked package of that flavour in `cache`.
@@ -147,6 +147,14 @@ mod tests {
         assert!(
             version_key("linux-image-6.12.9+deb12") < version_key("linux-image-6.12.117+deb12")
         );
+    }
+
+    #[test]
+    fn the_plain_meta_package_counts_only_where_it_leads_to_the_series() {
+        let depends = |image| format!("linux-image-amd64\n  Depends: {image}\n");
+        let trixie = "linux-image-6.12.122+deb13-amd64";
+        assert_eq!(Flavour::Generic.image_in(&depends(trixie)), Some(trixie));
+        assert_eq!(Flavour::Generic.image_in(&depends("linux-image-6.1.0-59-amd64")), None);
     }
 
     #[test]

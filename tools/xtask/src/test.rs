@@ -90,6 +90,7 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         ("busybox", "busybox-static"),
         // Machines for `quelea up`. This SSH server's package starts no service.
         ("/lib/systemd/systemd", "systemd"),
+        ("/lib/systemd/system/dbus.service", "dbus"),
         ("dropbear", "dropbear-bin"),
         ("sudo", "sudo"),
         ("ssh", "openssh-client"),
