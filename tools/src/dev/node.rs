@@ -130,8 +130,8 @@ fn add_veth(node: &DevNode) -> Result<()> {
     .with_context(|| format!("cannot connect {name} to the bridge"))
 }
 
-/// A fixed MAC address. By default a node gets a new one at each start and a bridge takes its lowest
-/// port's; the neighbours' ARP caches are then wrong for up to half a minute.
+/// A fixed MAC address. By default a node gets a new one at each start and a bridge takes its
+/// lowest port's; the neighbours' ARP caches are then wrong for up to half a minute.
 pub(super) fn mac(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
     format!("02:71:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
