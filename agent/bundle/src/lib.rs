@@ -242,6 +242,8 @@ impl Bundle {
             }
             other => vec![other],
         };
+        // Strict verifiers require it, such as Python's since 3.13.
+        params.use_authority_key_identifier_extension = true;
         never_expire(&mut params);
         params.signed_by(key, &issuer).map_err(certificate)
     }
