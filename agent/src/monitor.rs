@@ -1,4 +1,5 @@
-//! The monitor thread: history, alerts, log forwarding, and the scheduler's measurements.
+//! The monitor thread: history, alerts, log forwarding, the scheduler's measurements, and heap
+//! trimming.
 
 mod alerts;
 mod devices;

@@ -125,7 +125,8 @@ pub struct Table {
     /// Whether a missing replica is really gone. A freshly started agent does not know them all
     /// yet.
     pub complete: bool,
-    /// Replicas may be missing for a moment: the agent has just restarted, or a node is fenced.
+    /// Replicas may be missing for a moment: the agent has just restarted, or a node is fenced or
+    /// has just died.
     pub recovering: bool,
 }
 
