@@ -72,6 +72,15 @@ impl Replica {
             let start = below(ctx.rng, ranges.len());
             ranges.rotate_left(start);
         }
+        if let Some((first, last)) =
+            ranges.first_mut().filter(|_| self.store.len() > LIST_ITEMS_MAX)
+        {
+            // One range may fill the reply, with records that the peer refuses until it has their
+            // writers' keys from the rest of the range.
+            let end = *first + ctx.rng.next_u64() % (*last - *first);
+            let head = (std::mem::replace(first, end + 1), end);
+            ranges.push(head);
+        }
         let mut room = LIST_ITEMS_MAX;
         for (first, last) in ranges {
             if room == 0 {
