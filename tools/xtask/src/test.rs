@@ -54,6 +54,9 @@ pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
 pub(crate) fn test(wanted: &[String]) -> Result<()> {
     check_names(wanted)?;
     let began = Instant::now();
+    if wanted.is_empty() {
+        run::build_once();
+    }
     run::install(&[
         ("ip", "iproute2"),
         ("nft", "nftables"),
@@ -155,7 +158,10 @@ fn doc() -> Result<()> {
 fn unit() -> Result<()> {
     if !run::is_there("cargo-nextest") {
         println!("installing cargo-nextest, which runs the tests");
-        run::check(&mut run::cargo(&["install", "cargo-nextest", "--locked", "--quiet"]))?;
+        // It only starts processes; optimising it would take several minutes.
+        let mut install =
+            run::cargo(&["install", "cargo-nextest", "--locked", "--quiet", "--debug"]);
+        run::check(install.envs(run::ONE_OFF_BUILD))?;
     }
     run::build_tests()?;
     let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
