@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::frame::KeyRing;
+use crate::map::Codec;
 use crate::trust::{Trust, TrustAll};
 
 /// Largest UDP payload on a path of unknown MTU: 1,280 bytes (the IPv6 minimum, RFC 8200 section 5)
@@ -160,6 +161,8 @@ pub struct Config {
     /// must use the same group.
     pub discover: Option<SocketAddr>,
     pub trust: Arc<dyn Trust>,
+    /// Packs similar records in memory; `None` keeps all whole.
+    pub codec: Option<&'static dyn Codec>,
 }
 
 impl Config {
@@ -174,6 +177,7 @@ impl Config {
             limits,
             discover: None,
             trust: Arc::new(TrustAll),
+            codec: None,
         }
     }
 }

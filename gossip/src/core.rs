@@ -2,6 +2,7 @@
 
 mod members;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -69,7 +70,7 @@ impl Gossip {
     pub fn new(cfg: Config, me: Identity) -> Result<Gossip, Error> {
         crate::member::check_name(&me.name)?;
         let seeds: Vec<SocketAddr> = cfg.seeds.into_iter().filter(|s| *s != me.addr).collect();
-        let map = Replica::new(&me.name, cfg.timing, cfg.limits, cfg.trust.clone());
+        let map = Replica::new(&me.name, cfg.timing, cfg.limits, cfg.trust.clone(), cfg.codec);
         let me = Member {
             name: me.name.into(),
             addr: me.addr,
@@ -205,48 +206,44 @@ impl Gossip {
     }
 
     /// A record, unless absent or deleted.
-    pub fn get(&self, key: &str) -> Option<&Record> {
-        self.map.store().get(key).filter(|r| !r.is_tombstone())
+    pub fn get(&self, key: &str) -> Option<Record> {
+        self.record(key).filter(|r| !r.is_tombstone())
     }
 
     /// The version of a key, including a tombstone's.
     pub fn version(&self, key: &str) -> Option<Rev> {
-        self.map.store().get(key).map(Record::version)
+        self.map.store().get(key).map(|record| record.version())
     }
 
     /// As [`Gossip::get`], but returns tombstones too.
-    pub fn record(&self, key: &str) -> Option<&Record> {
-        self.map.store().get(key)
+    pub fn record(&self, key: &str) -> Option<Record> {
+        self.map.store().get(key).map(Cow::into_owned)
     }
 
     /// Records whose keys start with a prefix, in key order, without tombstones.
-    pub fn range<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Record> {
-        self.map.store().range(prefix).filter(|r| !r.is_tombstone())
-    }
-
-    /// Changes under a prefix after a cursor, oldest first. Each key appears once, with its current
-    /// version, tombstones included. Cursors are local to this node and boot, and start at 0.
-    pub fn changes<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: u64,
-    ) -> impl Iterator<Item = (u64, &'a Record)> {
-        self.map.store().changes(prefix, after)
-    }
-
-    /// The cursor of the latest change.
-    pub fn cursor(&self) -> u64 {
-        self.map.store().cursor()
+    pub fn range<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = Record> {
+        self.versions(prefix).filter(|r| !r.is_tombstone())
     }
 
     /// As [`Gossip::range`], with tombstones.
-    pub fn versions<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Record> {
-        self.map.store().range(prefix)
+    pub fn versions<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = Record> {
+        self.map.store().range(prefix, "").map(Cow::into_owned)
     }
 
-    /// All records and tombstones, for a snapshot.
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.versions("")
+    /// The record or tombstone with the next key after this one.
+    pub fn record_after(&self, key: &str) -> Option<Record> {
+        self.map.store().range("", key).find(|record| *record.key != *key).map(Cow::into_owned)
+    }
+
+    /// A copy of all records and tombstones, in key order. They are unpacked as they are read, which
+    /// another thread can do.
+    pub fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
+        self.map.store().snapshot()
+    }
+
+    /// The number of record versions that this node has stored since its start.
+    pub fn merged(&self) -> u64 {
+        self.map.store().merged()
     }
 
     /// The root hash of the map. Nodes with equal maps have equal roots.

@@ -258,11 +258,11 @@ impl Disk {
     }
 
     /// Replaces the log, even a broken one, with a snapshot of the current state.
-    pub(crate) fn snapshot<'a>(
+    pub(crate) fn snapshot(
         &mut self,
         wall_ms: u64,
-        records: impl Iterator<Item = &'a Record>,
-        roster: &'a [MemberInfo],
+        records: impl Iterator<Item = Record>,
+        roster: &[MemberInfo],
     ) -> Result<(), Error> {
         let unknown = self.unknown.clone();
         let later = unknown.clone().into_iter().map(Entry::Unknown);

@@ -428,9 +428,7 @@ impl Driver {
 
 /// Replaces the log with a snapshot of the current state.
 fn snapshot(disk: &mut Worker, gossip: &Gossip, wall_ms: u64) {
-    let records = gossip.records().cloned().collect();
-    let roster = gossip.roster().collect();
-    disk.snapshot(wall_ms, records, roster);
+    disk.snapshot(wall_ms, gossip.records(), gossip.roster().collect());
 }
 
 /// Milliseconds since the Unix epoch; 0 if the clock is set before it.

@@ -9,10 +9,14 @@
 //! Except for the first push, the receiver pulls every transfer, so each node bounds its own
 //! inbound traffic.
 
+mod interner;
+mod packed;
 mod record;
 mod replica;
 mod store;
+mod table;
 
+pub use packed::Codec;
 pub(crate) use record::check_key;
 pub use record::{Record, Rev};
 pub(crate) use replica::{MapCtx, Replica};

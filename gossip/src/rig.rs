@@ -97,6 +97,7 @@ impl MapFlock {
                 timing,
                 Limits::default(),
                 std::sync::Arc::new(crate::TrustAll),
+                None,
             );
             let mut net = Outbox::default();
             map.start(1);

@@ -50,11 +50,7 @@ pub trait Trust: fmt::Debug + Send + Sync {
     /// Decides when to merge a record, given a lookup of the stored ones, so that a value can span
     /// several records. Parts that become [`Delivery::Never`] when record `K` changes must have
     /// keys under `K/`, and are dropped.
-    fn delivery<'a>(
-        &self,
-        _record: &Record,
-        _held: &dyn Fn(&str) -> Option<&'a Record>,
-    ) -> Delivery {
+    fn delivery(&self, _record: &Record, _held: &dyn Fn(&str) -> Option<Record>) -> Delivery {
         Delivery::Now
     }
 }

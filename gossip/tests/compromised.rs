@@ -60,7 +60,7 @@ fn forge_to_all(
 /// A node's persisted state.
 fn disk(world: &World, node: usize) -> PersistedState {
     let gossip = &world.nodes[node].gossip;
-    let records: Vec<Record> = gossip.records().cloned().collect();
+    let records: Vec<Record> = gossip.records().collect();
     PersistedState { records, roster: gossip.roster().collect(), saved_ms: world.wall_ms(node) }
 }
 

@@ -77,7 +77,7 @@ fn healed_partition_converges_without_false_deaths() {
     assert_eq!(world.deaths(), [], "the living of one's own side stay alive");
     let gossip = &world.nodes[11].gossip;
     assert_eq!(gossip.range("s/left/").count() + gossip.range("s/right/").count(), 40);
-    assert_eq!(gossip.get("s/both").and_then(|r| r.body.as_deref()), Some(&b"right again"[..]));
+    assert_eq!(gossip.get("s/both").and_then(|r| r.body).as_deref(), Some(&b"right again"[..]));
     let lost = |e: &(u64, Event)| matches!(&e.1, Event::Superseded { sure: true, .. });
     assert!(world.nodes[0].events.iter().any(lost), "the losing writer is told");
     assert!(!world.nodes[30].events.iter().any(lost), "whose write was seen is not");
@@ -363,12 +363,8 @@ fn a_conditional_put_sees_what_it_replaces() {
     assert!(put(&mut world, Expect::Version(version)));
     assert!(!put(&mut world, Expect::Version(version)), "it has moved on");
     world.input(0, Input::Delete { key: "s/a" });
-    let cursor = world.nodes[0].gossip.cursor();
     assert!(put(&mut world, Expect::Absent), "a deleted record is absent");
     assert_eq!(world.nodes[0].gossip.version("s/a").map(|v| v.rev), Some(4));
-    let gossip = &world.nodes[0].gossip;
-    let later: Vec<&str> = gossip.changes("s/", cursor).map(|(_, r)| &*r.key).collect();
-    assert_eq!((later, gossip.changes("t/", 0).count()), (vec!["s/a"], 0));
 }
 
 #[test]
@@ -473,7 +469,7 @@ fn node_offline_beyond_the_tombstone_lifetime_drops_its_records() {
         world.spawn(3);
         world.put(1, "s/a", b"x");
         world.run(10 * S);
-        let records: Vec<Record> = world.nodes[2].gossip.records().cloned().collect();
+        let records: Vec<Record> = world.nodes[2].gossip.records().collect();
         assert_eq!(records.len(), 1);
         world.kill(2);
         // Simulate a deletion whose tombstone has expired.

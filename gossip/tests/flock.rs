@@ -119,7 +119,7 @@ fn records_reach_everybody_and_deletions_too() {
     let body = vec![7u8; gossip::BODY_MAX_BYTES];
     world.put(0, "i/big", &body);
     assert!(world.until(3 * S, World::roots_equal).is_some(), "in pieces");
-    assert_eq!(world.nodes[7].gossip.get("i/big").and_then(|r| r.body.as_deref()), Some(&body[..]));
+    assert_eq!(world.nodes[7].gossip.get("i/big").and_then(|r| r.body).as_deref(), Some(&body[..]));
 }
 
 #[test]

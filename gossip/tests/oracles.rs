@@ -200,7 +200,7 @@ fn our_map(seed: u64, nodes: usize, script: &[Write]) -> BTreeMap<String, String
     let view = |node: usize| -> BTreeMap<String, String> {
         let text = |r: &gossip::Record| String::from_utf8(r.body.as_deref()?.to_vec()).ok();
         let all = world.nodes[node].gossip.range("");
-        all.filter_map(|r| Some((r.key.to_string(), text(r)?))).collect()
+        all.filter_map(|r| Some((r.key.to_string(), text(&r)?))).collect()
     };
     for node in 1..nodes {
         assert_eq!(view(node), view(0), "seed {seed}: equal roots, equal maps");

@@ -126,7 +126,7 @@ fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
     world.spawn_with(3, |cfg| cfg.seeds = vec![addr(0)]);
     world.until(20 * S, World::agreed).expect("they join");
     world.run(3 * S);
-    let records = world.nodes[2].gossip.records().cloned().collect();
+    let records = world.nodes[2].gossip.records().collect();
     let kept = PersistedState { records, ..disk(&world, 2) };
     world.pause(0);
     world.until(20 * S, |w| w.state(1, 0) == Some(State::Suspect)).expect("it is suspected");

@@ -71,7 +71,7 @@ pub type PublishedPorts = BTreeMap<(bool, u16), Vec<(Machines, Place)>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
     /// All running replicas, including those that take no new connections.
-    pub backends: Vec<Backend>,
+    pub backends: Arc<[Backend]>,
     /// Session affinity: a client's connections go to the same replica while that one accepts any.
     pub sticky: bool,
 }
@@ -420,7 +420,7 @@ impl Services {
         let mut rank = u8::MAX;
         let (local, remote) = (self.table.services.get(&service), self.remote.get(&service));
         let service = local.or(remote)?;
-        let backends = local.into_iter().chain(remote).flat_map(|service| &service.backends);
+        let backends = local.into_iter().chain(remote).flat_map(|service| service.backends.iter());
         for backend in backends.filter(|b| b.takes || b.terminating || b.running) {
             let Some(end) = end_of(backend.ip) else { continue };
             let doubt = u8::from(backend.suspect || silent(end))

@@ -189,7 +189,7 @@ fn external_connections_respect_the_nodes_egress_mtu() {
         netshim::nft::apply(&[published]).unwrap();
     });
     node.overlay().set_egress(true).unwrap();
-    let backends = vec![Backend::new(pod.addr.ip4, true)];
+    let backends = [Backend::new(pod.addr.ip4, true)].into();
     let services = [(service, Service { backends, sticky: false })].into();
     node.overlay().set_services(Table { services, ..Table::default() }).unwrap();
 

@@ -612,7 +612,7 @@ fn pods_resolve_names_at_their_gateway() {
     let shelf = std::sync::Arc::new(SharedDirectory::default());
     let mut made = Directory::default();
     let replica = |n: u8| directory::Pod {
-        slot: n.to_string(),
+        slot: n.into(),
         ip: [10, 0, 0, n].into(),
         port: None,
         ready: true,

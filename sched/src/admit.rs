@@ -168,7 +168,7 @@ impl Admit {
         record.devices =
             self.devices.iter().map(|(kind, names)| (kind.clone(), names.len() as u32)).collect();
         let me = turn.me().to_owned();
-        let changed = turn.view.nodes.get(&me).and_then(|n| n.record.as_ref()) != Some(record);
+        let changed = turn.view.nodes.get(&me).and_then(|n| n.record.as_deref()) != Some(record);
         if changed {
             turn.view.node_record(turn.now_us, &me, Some(record.clone()));
             turn.out.push(Output::Put { key: node_key(&me), body: record.encode() });
@@ -256,7 +256,7 @@ impl Admit {
         observed: PodObservation,
     ) {
         let me = turn.me().to_owned();
-        if let Some(known) = turn.view.claim(id).map(|c| &c.record) {
+        if let Some(known) = turn.view.claim(id).map(|c| c.record) {
             record.seq = record.seq.max(known.seq);
             // The agent stored the record as admitted. The pod keeps the age and restart count that
             // the flock knows.
@@ -265,7 +265,7 @@ impl Admit {
                 (record.started_ms, record.restarts) = (known.started_ms, known.restarts);
             }
         }
-        let seat = turn.view.seats_of(&me).find(|(_, holder)| *holder == id).map(|(seat, _)| seat);
+        let seat = turn.view.seats_of(&me).find(|(_, holder)| holder == id).map(|(seat, _)| seat);
         record.seat = seat.unwrap_or_else(|| self.free_seat(turn.view));
         record.node = me;
         record.id = id.to_owned();
@@ -299,7 +299,7 @@ impl Admit {
         self.recovered = true;
         let me = turn.me().to_owned();
         let over =
-            turn.view.seats_of(&me).filter_map(|(seat, id)| Some((seat, turn.view.claim(id)?)));
+            turn.view.seats_of(&me).filter_map(|(seat, id)| Some((seat, turn.view.claim(&id)?)));
         let over: Vec<_> = over.map(|(seat, claim)| (seat, claim.record.clone())).collect();
         for (seat, record) in over {
             if !self.local_pods.contains_key(&record.id) {
@@ -309,7 +309,7 @@ impl Admit {
         let seats: Vec<(u32, bool)> = turn
             .view
             .seats_of(&me)
-            .map(|(seat, id)| (seat, self.local_pods.contains_key(id)))
+            .map(|(seat, id)| (seat, self.local_pods.contains_key(&id)))
             .collect();
         for (seat, _) in seats.into_iter().filter(|(_, here)| !here) {
             turn.out.push(Output::Delete { key: claim_key(&me, seat) });

@@ -57,13 +57,13 @@ pub(crate) struct App {
     /// The distribution of its pods when the current change began.
     pub(crate) spread: Option<Spread>,
     /// The rollout records of its current and recent coordinators.
-    pub(crate) rollouts: BTreeMap<String, RolloutRecord>,
+    pub(crate) rollouts: BTreeMap<String, Box<RolloutRecord>>,
     /// The live node that ranks highest, with its rank.
     pub(crate) winner: Option<(u64, String)>,
     /// Of a cron app.
     pub(crate) runs: Runs,
     /// Set while this node is the coordinator.
-    pub(crate) coordination: Option<CoordinatorState>,
+    pub(crate) coordination: Option<Box<CoordinatorState>>,
 }
 
 /// Slots that each node served alone.
@@ -201,7 +201,7 @@ impl App {
 
     /// The rollout record of the node that this one considers the coordinator.
     pub(crate) fn rollout(&self) -> Option<&RolloutRecord> {
-        self.winner.as_ref().and_then(|(_, winner)| self.rollouts.get(winner))
+        self.winner.as_ref().and_then(|(_, winner)| self.rollouts.get(winner)).map(Box::as_ref)
     }
 
     pub(crate) fn term_of(&self, coordinator: &str) -> u64 {

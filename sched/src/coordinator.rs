@@ -125,13 +125,13 @@ impl Turn<'_> {
             history.ready_since.is_some() && history.tries + history.lost > 0
         };
         let mut slots = BTreeSet::new();
-        let mut claims = self.view.claims_of(key).filter(|(_, c)| self.view.is_live(&c.record));
+        let mut claims = self.view.claims_of(key).filter(|c| self.view.is_live(&c.record));
         done && !timed
             && !waiting
             && !app.on_trial()
             && coordination.rewrite_at.is_none()
             && !coordination.slots.values().any(recovering)
-            && claims.all(|(_, c)| {
+            && claims.all(|c| {
                 let stays = !c.record.holds() || !self.view.must_leave(&c.record);
                 c.in_map && stays && slots.insert(c.record.slot)
             })
@@ -143,12 +143,12 @@ impl Turn<'_> {
         let due: Vec<(String, String)> = self
             .view
             .claims_of(key)
-            .filter(|(id, c)| {
+            .filter(|c| {
                 !c.in_map
                     && c.acked_us.is_none_or(|at| at < since)
-                    && !coordination.asks.contains_key(*id)
+                    && !coordination.asks.contains_key(&c.record.id)
             })
-            .map(|(id, c)| (id.to_owned(), c.record.node.clone()))
+            .map(|c| (c.record.id.clone(), c.record.node.clone()))
             .collect();
         for (claim, node) in due {
             let again = self.after(RESEND_MS);
@@ -164,7 +164,7 @@ impl Turn<'_> {
         let all: Vec<(String, String)> = self
             .view
             .claims_of(key)
-            .map(|(id, c)| (id.to_owned(), c.record.node.clone()))
+            .map(|c| (c.record.id.clone(), c.record.node.clone()))
             .collect();
         for (id, node) in all {
             self.stop(key, coordination, &id, &node);
@@ -220,8 +220,7 @@ impl Turn<'_> {
         }
         if tie_broken.is_some() && self.view.catalog.quotas.contains_key(&key.namespace) {
             // The other half may be spending the same quota: only replace.
-            let known: BTreeSet<u32> =
-                self.view.claims_of(key).map(|(_, c)| c.record.slot).collect();
+            let known: BTreeSet<u32> = self.view.claims_of(key).map(|c| c.record.slot).collect();
             slots.retain(|slot, _| known.contains(slot));
         } else if held && tie_broken.is_none() {
             slots.retain(|slot, _| {
@@ -238,8 +237,8 @@ impl Turn<'_> {
     /// Drops offers that were answered through the map or whose node died; repeats the unanswered.
     fn retry_offers(&mut self, key: &AppKey, app: &App, coordination: &mut CoordinatorState) {
         let numbers: Vec<u32> = coordination.offers.keys().copied().collect();
-        let claims = self.view.claims_of(key).filter(|(_, c)| numbers.contains(&c.record.slot));
-        let answered: BTreeSet<u64> = claims.map(|(_, c)| c.record.offer).collect();
+        let claims = self.view.claims_of(key).filter(|c| numbers.contains(&c.record.slot));
+        let answered: BTreeSet<u64> = claims.map(|c| c.record.offer).collect();
         for slot in numbers {
             let Some(p) = coordination.offers.get(&slot) else { continue };
             let (id, node) = (p.id, p.node.clone());

@@ -61,10 +61,8 @@ impl Sched {
     fn failover(&mut self, node: String) -> Failover {
         let quorum = self.quorum_without(&node);
         let mut by_app: BTreeMap<AppKey, Vec<ClaimRecord>> = BTreeMap::new();
-        for claim in self.view.seats_of(&node).filter_map(|(_, id)| self.view.claim(id)) {
-            if claim.record.holds() && !claim.record.daemon {
-                by_app.entry(AppKey::of(&claim.record)).or_default().push(claim.record.clone());
-            }
+        for record in self.view.claims_on(&node).filter(|r| r.holds() && !r.daemon) {
+            by_app.entry(AppKey::of(&record)).or_default().push(record.clone());
         }
         let (mut failover, mut reserved) = (Failover::default(), Vec::new());
         for (key, pods) in by_app {

@@ -48,7 +48,7 @@ impl Sched {
         let spec = app.wanted().map_or(spec, |scaled| scaled);
         let mut plan = Plan { quota, ..Plan::default() };
         let (mut staying, mut ending) = (Vec::new(), Vec::new());
-        for (_, claim) in self.view.claims_of(&key) {
+        for claim in self.view.claims_of(&key) {
             let r = &claim.record;
             if !r.holds() || r.state == ClaimState::Stopping || !self.view.is_live(r) {
                 continue;

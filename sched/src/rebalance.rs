@@ -78,14 +78,14 @@ impl Sched {
         if self.view.catalog.with_affinity().any(attracts) {
             return None;
         }
-        let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
+        let claims = self.view.claims_of(key).map(|claim| claim.record);
         let pods = claims.filter(|r| r.holds() && self.view.is_live(r)).map(|r| {
-            (r.ready && !r.moving && app.is_current(r)).then(|| Pod {
+            (r.ready && !r.moving && app.is_current(&r)).then(|| Pod {
                 claim: r.id.clone(),
                 name: r.pod_name(),
                 slot: r.slot,
                 node: r.node.clone(),
-                amounts: Amounts::of(r),
+                amounts: Amounts::of(&r),
             })
         });
         let pods: Vec<Pod> = pods.collect::<Option<_>>()?;

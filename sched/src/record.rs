@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -72,13 +73,13 @@ tagged! {
         /// The state of PID 1: `running`, `degraded: ...`; empty under another init.
         21 => phase: String,
         /// Where each label came from.
-        22 => label_from: BTreeMap<String, String>,
+        22 => label_from: Arc<BTreeMap<String, String>>,
         /// What boot image it runs, as an upgrade named it; empty for another.
         23 => image: String,
         /// It has been healthy for long enough since its boot to stay with this kernel.
         24 => kernel_confirmed: bool,
         /// Its features and their amounts: see [`Demand`](crate::spec::Demand).
-        40 => features: BTreeMap<String, u64>,
+        40 => features: Arc<BTreeMap<String, u64>>,
         /// [`data_hash`] of each slot whose files are on its disk, sorted.
         41 => data: Vec<u64>,
         /// The epoch of each entry of `data`: see [`Files`].
@@ -190,6 +191,16 @@ pub struct Files {
 }
 
 impl NodeRecord {
+    /// Takes over the other record's copies of what machines of one kind have in common.
+    pub(crate) fn share_with(&mut self, other: &Self) {
+        if self.features == other.features {
+            self.features = other.features.clone();
+        }
+        if self.label_from == other.label_from {
+            self.label_from = other.label_from.clone();
+        }
+    }
+
     /// What this node has of the slot with this [`data_hash`].
     #[must_use]
     pub fn files(&self, data: u64) -> Option<Files> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use crate::api::{Event, Output};
 use crate::app::{App, CoordinatorState};
@@ -11,7 +12,7 @@ use crate::record::{ClaimState, RolloutRecord, rollout_key};
 use crate::sched::{AppStatus, Sched};
 use crate::spec::{Kind, Spec};
 use crate::turn::Turn;
-use crate::view::{AppKey, View};
+use crate::view::{AppKey, ClaimRef, View};
 
 /// Changes of the counts alone are written at most this often, microseconds.
 const COUNTS_US: u64 = 1_000_000;
@@ -27,26 +28,26 @@ pub(crate) struct Counts {
 }
 
 pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
-    let mut slots: BTreeMap<(u32, &str), bool> = BTreeMap::new();
+    let mut slots: BTreeMap<(u32, String), bool> = BTreeMap::new();
     let mut counts = Counts { desired: app.slots().len() as u32, ..Counts::default() };
     let daemon = app.is_daemon();
     let job = app.spec.as_ref().is_some_and(|spec| spec.kind == Kind::Job);
     if let Some(spec) = app.wanted().filter(|s| s.kind == Kind::Daemon) {
         counts.desired = daemon_nodes(view, spec);
     }
-    for (_, claim) in view.claims_of(key) {
+    for claim in view.claims_of(key) {
         let r = &claim.record;
         if is_done(view, app, r) && (daemon || app.has_slot(r.slot)) {
             let broken = r.state == ClaimState::Broken;
             counts.over = (counts.over.0 + 1, counts.over.1 + u32::from(broken));
-            let slot = (r.slot, if daemon { r.node.as_str() } else { "" });
+            let slot = (r.slot, if daemon { r.node.clone() } else { String::new() });
             *slots.entry(slot).or_default() |= !broken;
         }
         if !r.holds() || !view.is_live(r) {
             continue;
         }
         counts.running += 1;
-        let slot = (r.slot, if daemon { r.node.as_str() } else { "" });
+        let slot = (r.slot, if daemon { r.node.clone() } else { String::new() });
         // A job is ready when it is done.
         let good = view.is_ready(r) && app.is_current(r) && r.state != ClaimState::Stopping && !job;
         if daemon || app.has_slot(r.slot) {
@@ -151,7 +152,7 @@ impl Turn<'_> {
         coordination.written_us = self.now_us;
         coordination.rewrite_at = None;
         self.view.changes.touch(key);
-        app.rollouts.insert(me, record);
+        app.rollouts.insert(me, record.into());
         true
     }
 
@@ -335,8 +336,8 @@ impl Sched {
         })
     }
 
-    /// All claims known, `(claim id, record)`, in order of id: those of dead nodes too.
-    pub fn claims(&self) -> impl Iterator<Item = (&str, &crate::ClaimRecord)> {
+    /// All claims known, in order of id: those of dead nodes too.
+    pub fn claims(&self) -> impl Iterator<Item = ClaimRef<'_>> {
         self.claims_after(None)
     }
 
@@ -359,17 +360,14 @@ impl Sched {
     }
 
     /// The same from the first id after this one on: a long list can be made in pieces.
-    pub fn claims_after(
-        &self,
-        after: Option<&str>,
-    ) -> impl Iterator<Item = (&str, &crate::ClaimRecord)> {
-        self.view.claims_after(after)
+    pub fn claims_after(&self, after: Option<&str>) -> impl Iterator<Item = ClaimRef<'_>> {
+        self.view.claims_after(after.unwrap_or_default()).map(|claim| claim.record)
     }
 
     /// One claim, by its id.
     #[must_use]
-    pub fn claim(&self, id: &str) -> Option<&crate::ClaimRecord> {
-        self.view.claim(id).map(|claim| &claim.record)
+    pub fn claim(&self, id: &str) -> Option<ClaimRef<'_>> {
+        self.view.claim(id).map(|claim| claim.record)
     }
 
     /// The claims of one app, from the first id after this one on.
@@ -378,14 +376,21 @@ impl Sched {
         namespace: &str,
         app: &str,
         after: Option<&str>,
-    ) -> impl Iterator<Item = (&str, &crate::ClaimRecord)> {
-        let claims = self.view.claims_of_after(&AppKey::new(namespace, app), after);
-        claims.map(|(id, claim)| (id, &claim.record))
+    ) -> impl Iterator<Item = ClaimRef<'_>> {
+        let claims =
+            self.view.claims_of_after(&AppKey::new(namespace, app), after.unwrap_or_default());
+        claims.map(|claim| claim.record)
     }
 
     /// The claims that the map has of one node.
-    pub fn claims_on(&self, node: &str) -> impl Iterator<Item = &crate::ClaimRecord> {
-        self.view.seats_of(node).filter_map(|(_, id)| self.claim(id))
+    pub fn claims_on(&self, node: &str) -> impl Iterator<Item = ClaimRef<'_>> {
+        self.view.claims_on(node)
+    }
+
+    /// A node's record, for callers that would otherwise keep a copy.
+    #[must_use]
+    pub fn record_of(&self, node: &str) -> Option<&Arc<crate::NodeRecord>> {
+        self.view.nodes.get(node)?.record.as_ref()
     }
 
     /// The counted devices that the claims of a node hold, by kind.

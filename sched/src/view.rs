@@ -1,12 +1,19 @@
 //! This node's view of the flock: members, their records, and every claim.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Bound;
+use std::sync::Arc;
 
+pub use self::claims::ClaimRef;
+pub(crate) use self::claims::ClaimView;
+use self::claims::{Claims, Tracked};
 use crate::api::MemberState;
 use crate::catalog::Catalog;
 use crate::changes::Changes;
+use crate::packed::ClaimId;
 use crate::record::{ClaimRecord, NodeRecord};
 use crate::spec::{Spec, TAINT_PREFIX};
 
@@ -94,7 +101,7 @@ pub(crate) struct Node {
     pub(crate) silent_us: u64,
     /// Since when it is live, or (no member) since when there are records of it, as seen here.
     pub(crate) since_us: u64,
-    pub(crate) record: Option<NodeRecord>,
+    pub(crate) record: Option<Arc<NodeRecord>>,
     /// Its labels include a taint. Few nodes have one, and placement asks each.
     pub(crate) is_tainted: bool,
     /// Held by its claims.
@@ -102,8 +109,8 @@ pub(crate) struct Node {
     pub(crate) devices_used: BTreeMap<String, u32>,
     /// Asked for by offers of this node that are not answered yet.
     pub(crate) reserved: Amounts,
-    /// Its claim records `a/<node>/<seat>` in the map: the claim id by seat.
-    seats: BTreeMap<u32, String>,
+    /// Its claim records `a/<node>/<seat>` in the map: the claim ids, sorted by seat.
+    seats: Vec<(u32, ClaimId)>,
 }
 
 impl Node {
@@ -153,7 +160,7 @@ impl Node {
     }
 
     pub(crate) fn in_maintenance(&self) -> bool {
-        self.record.as_ref().is_some_and(NodeRecord::in_maintenance)
+        self.record.as_deref().is_some_and(NodeRecord::in_maintenance)
     }
 
     /// Its agent said that it leaves and its pods stay.
@@ -166,41 +173,19 @@ impl Node {
     }
 }
 
-/// A claim id as an integer with the same order. Claims are looked up for every incoming record,
-/// and an integer compares without a pointer chase. `None`: too long for an id.
-fn number(id: &str) -> Option<u128> {
-    let mut bytes = [0; 16];
-    bytes.get_mut(..id.len())?.copy_from_slice(id.as_bytes());
-    Some(u128::from_be_bytes(bytes))
-}
-
-#[derive(Debug)]
-pub(crate) struct ClaimView {
-    pub(crate) record: ClaimRecord,
-    /// When its node last confirmed it directly.
-    pub(crate) acked_us: Option<u64>,
-    /// When this node first heard of it.
-    pub(crate) seen_us: u64,
-    /// The map has it. A claim known only from messages is valid while its node keeps confirming
-    /// it.
-    pub(crate) in_map: bool,
-}
-
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) me: String,
     /// The time of this step.
     pub(crate) now_us: u64,
     pub(crate) nodes: BTreeMap<String, Node>,
-    /// By the [`number`] of their ids, as all that follow.
-    claims: BTreeMap<u128, Box<ClaimView>>,
-    by_app: BTreeMap<AppKey, BTreeSet<u128>>,
+    claims: Claims,
     /// Claims that the map does not have (yet).
-    unconfirmed: BTreeSet<u128>,
+    unconfirmed: BTreeSet<ClaimId>,
     /// Claims that are gone, and whether the map says so, too.
-    gone: BTreeMap<u128, bool>,
+    gone: BTreeMap<ClaimId, bool>,
     /// The same, oldest first.
-    gone_order: VecDeque<u128>,
+    gone_order: VecDeque<ClaimId>,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
     pub(crate) lost_sites: BTreeSet<String>,
@@ -216,8 +201,7 @@ impl View {
             me: me.to_owned(),
             now_us: 0,
             nodes: BTreeMap::new(),
-            claims: BTreeMap::new(),
-            by_app: BTreeMap::new(),
+            claims: Claims::default(),
             unconfirmed: BTreeSet::new(),
             gone: BTreeMap::new(),
             gone_order: VecDeque::new(),
@@ -295,7 +279,7 @@ impl View {
         let (live, known) = (node.live(), node.on_roster());
         if live != was_live {
             // Its pods are shown as lost, or are there again.
-            let claims = node.seats.values().filter_map(|id| self.claims.get(&number(id)?));
+            let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
             claims.for_each(|claim| self.changes.touch(&AppKey::of(&claim.record)));
         }
         self.live = self.live + usize::from(live) - usize::from(was_live);
@@ -303,9 +287,20 @@ impl View {
         Ok(old)
     }
 
-    pub(crate) fn node_record(&mut self, now_us: u64, name: &str, record: Option<NodeRecord>) {
+    pub(crate) fn node_record(&mut self, now_us: u64, name: &str, mut record: Option<NodeRecord>) {
         if record.is_none() && !self.nodes.contains_key(name) {
             return;
+        }
+        if let Some(record) = &mut record {
+            // Machines with neighbouring names tend to be alike.
+            let mut before =
+                self.nodes.range::<str, _>((Bound::Unbounded, Bound::Excluded(name))).rev();
+            let mut after = self.nodes.range::<str, _>((Bound::Included(name), Bound::Unbounded));
+            let (before, after) = (
+                before.find_map(|(_, node)| node.record.as_ref()),
+                after.find_map(|(_, node)| node.record.as_ref()),
+            );
+            before.into_iter().chain(after).for_each(|other| record.share_with(other));
         }
         if self.nodes.contains_key(name) || self.nodes.len() < NODES_MAX {
             let new = || Node { since_us: now_us, ..Node::default() };
@@ -313,10 +308,10 @@ impl View {
             let was = node.in_maintenance();
             let mut labels = record.iter().flat_map(|record| record.labels.keys());
             node.is_tainted = labels.any(|label| label.starts_with(TAINT_PREFIX));
-            node.record = record;
+            node.record = record.map(Arc::new);
             if node.in_maintenance() != was {
                 // Its pods are not ready any more, or again.
-                let claims = node.seats.values().filter_map(|id| self.claims.get(&number(id)?));
+                let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
                 claims.for_each(|claim| self.changes.touch(&AppKey::of(&claim.record)));
             }
         }
@@ -332,35 +327,43 @@ impl View {
         !self.nodes.get(node).is_some_and(Node::in_maintenance)
     }
 
-    pub(crate) fn claim(&self, id: &str) -> Option<&ClaimView> {
-        self.claims.get(&number(id)?).map(Box::as_ref)
+    pub(crate) fn claim(&self, id: &str) -> Option<ClaimView<'_>> {
+        self.claims.get(ClaimId::parse(id)?)
     }
 
     /// Whether there is such a claim, or was among the last that ended.
     pub(crate) fn knew_claim(&self, id: &str) -> bool {
-        number(id).is_some_and(|id| self.claims.contains_key(&id) || self.gone.contains_key(&id))
+        ClaimId::parse(id).is_some_and(|id| self.claims.contains(id) || self.gone.contains_key(&id))
     }
 
     /// Whether such a claim was among the last that ended.
     pub(crate) fn dropped(&self, id: &str) -> bool {
-        number(id).is_some_and(|id| self.gone.contains_key(&id))
+        ClaimId::parse(id).is_some_and(|id| self.gone.contains_key(&id))
     }
 
     /// All claims from the first id after this one on, in order of id.
-    pub(crate) fn claims_after(
-        &self,
-        after: Option<&str>,
-    ) -> impl Iterator<Item = (&str, &ClaimRecord)> {
-        let claims = self.claims.range(later_than(after));
-        claims.map(|(_, c)| (c.record.id.as_str(), &c.record))
+    pub(crate) fn claims_after<'a>(
+        &'a self,
+        after: &str,
+    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
+        self.claims.all(after)
     }
 
     /// The claims of an app, in order of id.
     pub(crate) fn claims_of<'a>(
         &'a self,
         key: &AppKey,
-    ) -> impl Iterator<Item = (&'a str, &'a ClaimView)> + 'a {
-        self.claims_of_after(key, None)
+    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
+        self.claims.of(key, "")
+    }
+
+    /// The claims of an app from the first id after this one on, in order of id.
+    pub(crate) fn claims_of_after<'a>(
+        &'a self,
+        key: &AppKey,
+        after: &str,
+    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
+        self.claims.of(key, after)
     }
 
     /// The apps that have claims, from the first one after this one on.
@@ -368,19 +371,7 @@ impl View {
         &'a self,
         after: Option<&AppKey>,
     ) -> impl Iterator<Item = &'a AppKey> + use<'a> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_app.range((from, Bound::Unbounded)).map(|(key, _)| key)
-    }
-
-    /// The claims of an app from the first id after this one on, in order of id.
-    pub(crate) fn claims_of_after<'a>(
-        &'a self,
-        key: &AppKey,
-        after: Option<&str>,
-    ) -> impl Iterator<Item = (&'a str, &'a ClaimView)> + use<'a> {
-        let ids = self.by_app.get(key).map(|ids| ids.range(later_than(after)));
-        let claims = ids.into_iter().flatten().filter_map(|id| self.claims.get(id));
-        claims.map(|claim| (claim.record.id.as_str(), &**claim))
+        self.claims.apps_after(after)
     }
 
     /// Whether the claim's node is alive or suspect.
@@ -393,10 +384,24 @@ impl View {
         record.moving || self.nodes.get(&record.node).is_some_and(Node::draining)
     }
 
-    /// The seats of a node that have a record, in order.
-    pub(crate) fn seats_of<'a>(&'a self, node: &str) -> impl Iterator<Item = (u32, &'a str)> + 'a {
-        let seats = self.nodes.get(node).into_iter().flat_map(|n| n.seats.iter());
-        seats.map(|(seat, id)| (*seat, id.as_str()))
+    /// The seats of a node that have a record, in order, with their claim ids.
+    pub(crate) fn seats_of<'a>(
+        &'a self,
+        node: &str,
+    ) -> impl Iterator<Item = (u32, String)> + use<'a> {
+        self.seats(node).iter().map(|(seat, id)| (*seat, id.to_string()))
+    }
+
+    /// The claims on those seats.
+    pub(crate) fn claims_on<'a>(
+        &'a self,
+        node: &str,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        self.seats(node).iter().filter_map(|(_, id)| Some(self.claims.get(*id)?.record))
+    }
+
+    fn seats(&self, node: &str) -> &[(u32, ClaimId)] {
+        self.nodes.get(node).map_or(&[], |node| &node.seats)
     }
 
     /// Sets or clears the claim on a seat. Returns the previous claim if this removed it.
@@ -415,16 +420,23 @@ impl View {
             self.nodes.insert(node.to_owned(), Node { since_us: now_us, ..Node::default() });
         }
         let seats = &mut self.nodes.get_mut(node)?.seats;
-        let old = match id {
-            Some(id) if seats.get(&seat).is_some_and(|old| old == id) => return None,
-            Some(id) => seats.insert(seat, id.to_owned()),
-            None => seats.remove(&seat),
+        let place = seats.binary_search_by_key(&seat, |(seat, _)| *seat);
+        let left = match (place, id.and_then(ClaimId::parse)) {
+            (Ok(at), Some(id)) if seats[at].1 == id => return None,
+            (Ok(at), Some(id)) => std::mem::replace(&mut seats[at].1, id),
+            (Ok(at), None) => seats.remove(at).1,
+            (Err(at), Some(id)) => {
+                seats.insert(at, (seat, id));
+                return None;
+            }
+            (Err(_), None) => return None,
         };
         // A pod that moved to another seat is still there.
-        let moved = |old: &String| self.claim(old).is_some_and(|claim| claim.record.seat != seat);
-        let left = old.filter(|old| !moved(old))?;
-        let claim = self.drop_claim(&left, for_good);
-        if let Some(in_map) = number(&left).and_then(|id| self.gone.get_mut(&id)) {
+        if self.claims.get(left).is_some_and(|claim| claim.record.seat != seat) {
+            return None;
+        }
+        let claim = self.drop_claim(&left.to_string(), for_good);
+        if let Some(in_map) = self.gone.get_mut(&left) {
             *in_map = true;
         }
         claim
@@ -432,9 +444,9 @@ impl View {
 
     /// Claims known only from messages and not confirmed since `before_us`.
     pub(crate) fn stale_unconfirmed(&self, before_us: u64) -> Vec<String> {
-        let stale = |c: &ClaimView| c.acked_us.is_none_or(|at| at < before_us);
-        let claims = self.unconfirmed.iter().filter_map(|id| self.claims.get(id));
-        claims.filter(|c| stale(c)).map(|c| c.record.id.clone()).collect()
+        let stale = |c: &ClaimView<'_>| c.acked_us.is_none_or(|at| at < before_us);
+        let claims = self.unconfirmed.iter().filter_map(|id| self.claims.get(*id));
+        claims.filter(stale).map(|c| c.record.id.clone()).collect()
     }
 
     pub(crate) fn has_unconfirmed(&self) -> bool {
@@ -444,7 +456,7 @@ impl View {
     /// Takes a claim's record, from the map or (with `acked_us`) from its node itself. Older ones
     /// are ignored. True when anything that decisions look at changed.
     pub(crate) fn put_claim(&mut self, record: ClaimRecord, acked_us: Option<u64>) -> bool {
-        let Some(id) = number(&record.id) else { return false };
+        let Some(id) = ClaimId::parse(&record.id) else { return false };
         match self.gone.get(&id) {
             // Its node rewrote it after losing to a tombstone from before its clock was set back.
             Some(true) if acked_us.is_none() => {
@@ -455,32 +467,34 @@ impl View {
             None => {}
         }
         let in_map = acked_us.is_none() || record.node == self.me;
-        if let Some(have) = self.claims.get_mut(&id) {
-            let same_app =
-                have.record.app == record.app && have.record.namespace == record.namespace;
-            if have.record.node != record.node || !same_app {
-                return false;
-            }
-            have.acked_us = have.acked_us.max(acked_us);
-            if in_map && !have.in_map {
-                have.in_map = true;
-                self.unconfirmed.remove(&id);
-            }
-            if have.record.seq > record.seq {
-                return false;
-            }
-            let status = |r: &ClaimRecord| (r.state, r.ready, r.moving);
-            let changed = status(&have.record) != status(&record);
-            self.changes.touch(&AppKey::of(&record));
-            if let Some(node) = self.nodes.get_mut(&record.node) {
-                node.refund(&have.record);
-                node.charge(&record);
-            }
-            let old = std::mem::replace(&mut have.record, record);
-            if have.record.devices.is_empty() {
-                have.record.devices = old.devices;
-            }
-            return changed;
+        let key = AppKey::of(&record);
+        if self.claims.contains(id) {
+            let update = |have: &mut Tracked<ClaimRecord>| {
+                if have.record.node != record.node || !key.owns(&have.record) {
+                    return false;
+                }
+                have.acked_us = have.acked_us.max(acked_us);
+                if in_map && !have.in_map {
+                    have.in_map = true;
+                    self.unconfirmed.remove(&id);
+                }
+                if have.record.seq > record.seq {
+                    return false;
+                }
+                let status = |r: &ClaimRecord| (r.state, r.ready, r.moving);
+                let changed = status(&have.record) != status(&record);
+                self.changes.touch(&key);
+                if let Some(node) = self.nodes.get_mut(&record.node) {
+                    node.refund(&have.record);
+                    node.charge(&record);
+                }
+                let old = std::mem::replace(&mut have.record, record);
+                if have.record.devices.is_empty() {
+                    have.record.devices = old.devices;
+                }
+                changed
+            };
+            return self.claims.update(id, update) == Some(true);
         }
         if self.claims.len() >= CLAIMS_MAX
             || (!self.nodes.contains_key(&record.node) && self.nodes.len() >= NODES_MAX)
@@ -488,19 +502,17 @@ impl View {
             return false;
         }
         self.nodes.entry(record.node.clone()).or_default().charge(&record);
-        self.changes.touch(&AppKey::of(&record));
-        self.by_app.entry(AppKey::of(&record)).or_default().insert(id);
+        self.changes.touch(&key);
         if !in_map {
             self.unconfirmed.insert(id);
         }
-        let claim = ClaimView { record, acked_us, seen_us: self.now_us, in_map };
-        self.claims.insert(id, Box::new(claim));
+        self.claims.insert(id, &key, Tracked { record, acked_us, seen_us: self.now_us, in_map });
         true
     }
 
     /// Drops a claim. If its own node reported it gone, an older record cannot revive it.
     pub(crate) fn drop_claim(&mut self, id: &str, for_good: bool) -> Option<ClaimRecord> {
-        let id = number(id)?;
+        let id = ClaimId::parse(id)?;
         if for_good && !self.gone.contains_key(&id) {
             self.gone.insert(id, false);
             self.gone_order.push_back(id);
@@ -510,20 +522,13 @@ impl View {
                 self.gone.remove(&oldest);
             }
         }
-        let claim = self.claims.remove(&id)?;
+        let record = self.claims.remove(id)?;
         self.unconfirmed.remove(&id);
-        let key = AppKey::of(&claim.record);
-        self.changes.touch(&key);
-        if let Some(ids) = self.by_app.get_mut(&key) {
-            ids.remove(&id);
-            if ids.is_empty() {
-                self.by_app.remove(&key);
-            }
+        self.changes.touch(&AppKey::of(&record));
+        if let Some(node) = self.nodes.get_mut(&record.node) {
+            node.refund(&record);
         }
-        if let Some(node) = self.nodes.get_mut(&claim.record.node) {
-            node.refund(&claim.record);
-        }
-        Some(claim.record)
+        Some(record)
     }
 
     pub(crate) fn reserve(&mut self, node: &str, ask: Amounts) {
@@ -539,136 +544,9 @@ impl View {
     }
 }
 
-/// The claims behind an id, in order.
-fn later_than(after: Option<&str>) -> (Bound<u128>, Bound<u128>) {
-    // A cursor longer than any id cannot be compared, so the range is unbounded.
-    let from = |id| number(id).map_or(Bound::Unbounded, Bound::Excluded);
-    (after.map_or(Bound::Unbounded, from), Bound::Unbounded)
-}
-
 fn held(record: &ClaimRecord) -> Amounts {
     if record.holds() { Amounts::of(record) } else { Amounts::default() }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::record::ClaimState;
-
-    fn claim(node: &str, seq: u64, state: ClaimState) -> ClaimRecord {
-        let (namespace, app) = ("d".to_owned(), "a".to_owned());
-        let (id, node) = ("c".to_owned(), node.to_owned());
-        ClaimRecord {
-            namespace,
-            app,
-            id,
-            node,
-            seq,
-            state,
-            cpu_milli: 10,
-            ..ClaimRecord::default()
-        }
-    }
-
-    #[test]
-    fn usage_follows_claims_in_any_order() {
-        let mut v = View::new("me");
-        assert!(v.put_claim(claim("n", 2, ClaimState::Running), None));
-        assert!(!v.put_claim(claim("n", 1, ClaimState::Admitted), None), "older");
-        assert_eq!(v.nodes["n"].used.cpu_milli, 10);
-        assert!(v.put_claim(claim("n", 3, ClaimState::Failed), None));
-        assert_eq!(v.nodes["n"].used, Amounts::default(), "failed holds nothing");
-        v.put_claim(claim("n", 4, ClaimState::Running), None);
-        v.drop_claim("c", true);
-        assert_eq!(v.nodes["n"].used, Amounts::default());
-        assert!(!v.put_claim(claim("n", 9, ClaimState::Running), None), "gone for good");
-        assert_eq!(v.claims_of(&AppKey::new("d", "a")).count(), 0);
-    }
-
-    #[test]
-    fn a_seat_that_is_used_again_drops_its_last_claim() {
-        let mut v = View::new("me");
-        let named = |id: &str, seat| {
-            let id = id.to_owned();
-            ClaimRecord { id, seat, ..claim("n", 1, ClaimState::Running) }
-        };
-        let has = |v: &View| v.claims_after(None).map(|(id, _)| id.to_owned()).collect::<Vec<_>>();
-        v.set_seat(0, "n", 0, Some("x"), true);
-        v.put_claim(named("x", 0), None);
-        // The next pod of the seat is heard of before the map says so.
-        v.put_claim(named("y", 0), Some(5));
-        assert_eq!(
-            (has(&v), v.stale_unconfirmed(6)),
-            (vec!["x".into(), "y".into()], vec!["y".into()])
-        );
-        let left = v.set_seat(0, "n", 0, Some("y"), true).unwrap();
-        v.put_claim(named("y", 0), None);
-        assert_eq!((left.id, has(&v)), ("x".into(), vec!["y".into()]));
-        assert!(!v.put_claim(named("x", 0), Some(9)), "a late word of it");
-        assert!(!v.has_unconfirmed());
-        v.set_seat(0, "n", 0, None, true);
-        assert_eq!(has(&v), Vec::<String>::new());
-    }
-
-    #[test]
-    fn a_claim_that_the_map_has_again_counts_again() {
-        let mut v = View::new("me");
-        let running = |seq| claim("n", seq, ClaimState::Running);
-        v.set_seat(0, "n", 0, Some("c"), true);
-        assert!(v.put_claim(running(1), None));
-        // Its node says that it is gone, and an older record arrives.
-        v.drop_claim("c", true);
-        assert!(!v.put_claim(running(2), None));
-        // So does the map; a late message changes nothing, a record that is newer than the deletion
-        // does.
-        v.set_seat(0, "n", 0, None, true);
-        assert!(!v.put_claim(running(3), Some(5)));
-        v.set_seat(0, "n", 0, Some("c"), true);
-        assert!(v.put_claim(running(3), None));
-        assert!(v.claim("c").is_some());
-    }
-
-    #[test]
-    fn departed_nodes_count_towards_the_majority_once_others_are_lost() {
-        let mut v = View::new("me");
-        for name in ["a", "b", "c"] {
-            v.member(0, name, MemberState::Alive).unwrap();
-        }
-        v.member(0, "a", MemberState::Left).unwrap();
-        assert_eq!((v.live(), v.voters()), (3, 3), "one machine starts anew: the others go on");
-        v.member(0, "b", MemberState::Dead).unwrap();
-        assert_eq!((v.live(), v.voters()), (2, 4), "or both are on the other side");
-        assert_eq!(v.voters_until(), Some(DEPARTED_US));
-        v.now_us = DEPARTED_US;
-        assert_eq!((v.live(), v.voters(), v.voters_until()), (2, 3, None));
-    }
-
-    #[test]
-    fn a_leave_that_was_not_witnessed_still_counts_for_the_majority() {
-        let mut v = View::new("me");
-        for (name, state) in [
-            ("a", MemberState::Dead),
-            ("b", MemberState::Dead),
-            ("b", MemberState::Left),
-            ("c", MemberState::Left),
-        ] {
-            v.member(0, name, state).unwrap();
-        }
-        assert_eq!((v.roster(), v.voters()), (2, 4));
-    }
-
-    #[test]
-    fn roster_shrinks_only_by_leave_and_forget() {
-        let mut v = View::new("me");
-        for name in ["a", "b"] {
-            v.member(0, name, MemberState::Alive).unwrap();
-        }
-        v.member(0, "a", MemberState::Dead).unwrap();
-        assert_eq!((v.live(), v.roster()), (2, 3));
-        v.member(0, "a", MemberState::Forgotten).unwrap();
-        assert_eq!((v.live(), v.roster()), (2, 2));
-        v.member(0, "b", MemberState::Left).unwrap();
-        assert_eq!((v.live(), v.roster()), (1, 1));
-        assert!(v.member(0, "b", MemberState::Left).is_err(), "unchanged");
-    }
-}
+mod tests;

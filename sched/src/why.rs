@@ -172,13 +172,13 @@ impl Sched {
         why.held = self.held().unwrap_or_else(|| Sched::trouble(app)).to_owned();
         // Unready pods are listed by slot below.
         let tells = |r: &ClaimRecord| r.holds() && (app.stopped || r.ready) && !r.said().is_empty();
-        let claims = self.view.claims_of(&key).map(|(_, claim)| &claim.record);
+        let claims = self.view.claims_of(&key).map(|claim| claim.record);
         let line = |r: &ClaimRecord| {
             let (pod, state, times) = (r.pod_name(), r.state.as_str(), r.restarts);
             let again = if times > 0 { format!(", {times} restarts") } else { String::new() };
             format!("{pod} {state} on {}{again}: {}", r.node, r.said())
         };
-        why.notes = claims.filter(|r| tells(r)).take(SLOTS_MAX).map(line).collect();
+        why.notes = claims.filter(|r| tells(r)).take(SLOTS_MAX).map(|r| line(&r)).collect();
         let Some(spec) = app.wanted() else { return why };
         let missing = if spec.kind == Kind::Daemon {
             self.missing_daemons(&key, app, spec)
@@ -195,18 +195,17 @@ impl Sched {
     }
 
     fn missing_slots(&self, key: &AppKey, app: &App, spec: &Spec) -> Vec<SlotWhy> {
-        let mut best: BTreeMap<u32, &ClaimView> = BTreeMap::new();
-        let order = |c: &ClaimView| {
+        let mut best: BTreeMap<u32, ClaimView<'_>> = BTreeMap::new();
+        let order = |c: &ClaimView<'_>| {
             let r = &c.record;
             (r.holds(), r.template == app.template, r.ready, r.created_ms)
         };
-        for (_, claim) in self.view.claims_of(key) {
+        for claim in self.view.claims_of(key) {
             if !self.view.is_live(&claim.record) {
                 continue;
             }
-            let kept = best.entry(claim.record.slot).or_insert(claim);
-            if order(claim) > order(kept) {
-                *kept = claim;
+            if best.get(&claim.record.slot).is_none_or(|kept| order(&claim) > order(kept)) {
+                best.insert(claim.record.slot, claim);
             }
         }
         let tally = Tally::new(&self.view, key, spec, &|_| false);
@@ -515,8 +514,8 @@ impl Sched {
             if !node.live() || !meant {
                 continue;
             }
-            let claim = self.view.claims_of(key).find(|(_, c)| c.record.node == *name);
-            let (state, reason) = match claim.map(|(_, c)| &c.record) {
+            let claim = self.view.claims_of(key).find(|c| c.record.node == *name);
+            let (state, reason) = match claim.as_ref().map(|c| &c.record) {
                 Some(r) if self.view.is_ready(r) && r.template == app.template => continue,
                 Some(r) if r.state == ClaimState::Failed => ("failed".to_owned(), r.reason.clone()),
                 Some(r) => (r.state.as_str().to_owned(), r.reason.clone()),

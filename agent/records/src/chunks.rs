@@ -78,18 +78,18 @@ impl Index {
     }
 
     /// Reassembles the body if all chunks are present.
-    fn join<'a>(&self, of: &str, find: impl Fn(&str) -> Option<&'a Record>) -> Option<Vec<u8>> {
+    fn join(&self, of: &str, find: impl Fn(&str) -> Option<Record>) -> Option<Vec<u8>> {
         let len = self.bytes as usize;
         if !(1..=BODY_MAX_BYTES).contains(&len) {
             return None;
         }
         // This runs for every arriving chunk, so decode nothing until all are present.
         let set = self.set();
-        let chunks = (1..=self.count()).map(|n| find(&key(of, &set, n))?.body.as_deref());
-        let chunks: Vec<&[u8]> = chunks.collect::<Option<_>>()?;
+        let chunks = (1..=self.count()).map(|n| find(&key(of, &set, n))?.body);
+        let chunks: Vec<_> = chunks.collect::<Option<_>>()?;
         let mut whole = Vec::with_capacity(len);
         for chunk in chunks {
-            let chunk = Chunk::decode(chunk).ok().filter(|chunk| chunk.digest == self.digest)?;
+            let chunk = Chunk::decode(&chunk).ok().filter(|chunk| chunk.digest == self.digest)?;
             whole.extend(chunk.bytes);
         }
         (whole.len() == len && sha256(&whole) == self.digest).then_some(whole)
@@ -137,14 +137,14 @@ pub fn parse(key: &str) -> Option<(&str, &str, usize)> {
 
 /// Decides when a node merges a record; `held` looks up stored records.
 #[must_use]
-pub fn delivery<'a>(record: &Record, held: impl Fn(&str) -> Option<&'a Record>) -> Delivery {
+pub fn delivery(record: &Record, held: impl Fn(&str) -> Option<Record>) -> Delivery {
     let Some((of, set, _)) = parse(&record.key) else {
         let index = record.body.as_deref().and_then(Index::of);
         let whole = index.is_none_or(|index| index.join(&record.key, held).is_some());
         return if whole { Delivery::Now } else { Delivery::Later };
     };
     // Chunks have the revision of their index.
-    let outdated = |present: &Record| {
+    let outdated = |present: Record| {
         let index = present.body.as_deref().and_then(Index::of);
         record.rev < present.rev && index.is_none_or(|index| index.set() != set)
     };
@@ -156,7 +156,7 @@ pub fn delivery<'a>(record: &Record, held: impl Fn(&str) -> Option<&'a Record>) 
 #[must_use]
 pub fn whole<'a>(
     record: &'a Record,
-    find: impl Fn(&str) -> Option<&'a Record>,
+    find: impl Fn(&str) -> Option<Record>,
 ) -> Option<Cow<'a, Record>> {
     let Some(index) = record.body.as_deref().and_then(Index::of) else {
         return Some(Cow::Borrowed(record));
@@ -183,7 +183,7 @@ pub fn join(records: Vec<Record>) -> Option<Vec<Record>> {
     let (chunks, records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_chunk);
     let chunks: BTreeMap<&str, &Record> = chunks.iter().map(|chunk| (&*chunk.key, chunk)).collect();
     let joined = records.into_iter().map(|record| {
-        let whole = whole(&record, |key| chunks.get(key).copied())?;
+        let whole = whole(&record, |key| chunks.get(key).copied().cloned())?;
         Some(whole.into_owned())
     });
     joined.collect()
@@ -270,7 +270,7 @@ mod tests {
         let (old, new) = (stored(7, &body(40_000)), stored(9, &[7; 40_000]));
         let mut map = BTreeMap::new();
         let mut take = |record: &Record| {
-            let due = delivery(record, |key| map.get(key));
+            let due = delivery(record, |key| map.get(key).cloned());
             if due == Delivery::Now {
                 map.insert(record.key.to_string(), record.clone());
             }

@@ -174,7 +174,7 @@ impl Trust for Keyring {
         (old != new || new.is_none()).then_some(name)
     }
 
-    fn delivery<'a>(&self, record: &Record, held: &dyn Fn(&str) -> Option<&'a Record>) -> Delivery {
+    fn delivery(&self, record: &Record, held: &dyn Fn(&str) -> Option<Record>) -> Delivery {
         chunks::delivery(record, held)
     }
 }

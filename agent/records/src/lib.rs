@@ -20,6 +20,7 @@
 
 mod app;
 pub mod chunks;
+mod codec;
 mod config;
 pub mod hex;
 mod ingress;
@@ -33,6 +34,7 @@ pub mod sealed;
 mod sites;
 
 pub use app::{DOCUMENT_BYTES_MAX, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError};
+pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
 pub use key::{

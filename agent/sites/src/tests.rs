@@ -113,7 +113,7 @@ fn an_app_fails_over_to_the_sites_that_it_names_nearest_first() {
     let web = app("shop/web", &["site in [berlin, oslo, paris]"]);
     let remote = [("oslo", 80, &web), ("paris", 20, &web), ("rome", 5, &web)];
     let table = view(vec![web.clone()], &remote).table;
-    let mut backends = table.services[&ADDRESS].backends.clone();
+    let mut backends = table.services[&ADDRESS].backends.to_vec();
     backends.sort_by_key(|backend| backend.distance);
     let order: Vec<_> = backends.iter().map(|backend| backend.ip).collect();
     assert_eq!(order, [alias(2, POD), alias(1, POD)]);

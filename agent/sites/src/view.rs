@@ -156,7 +156,8 @@ impl View {
             let service = self.table.services.entry(address).or_default();
             service.sticky |= import.sticky;
             let backends = replicas.iter().map(|(_, ip, ready)| Backend::new(*ip, *ready));
-            service.backends.extend(backends.map(|backend| Backend { distance, ..backend }));
+            let backends = backends.map(|backend| Backend { distance, ..backend });
+            service.backends = service.backends.iter().copied().chain(backends).collect();
         }
         self.table.replicas.extend(replicas.iter().map(|(_, ip, _)| (*ip, address)));
         let name = format!("{}.{}.{}", import.app, import.namespace, site.name);

@@ -92,18 +92,18 @@ pub(super) async fn list(
         return Err(ApiError(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
     }
     let read = move |cluster: &Cluster| {
-        let shown = |record: &&gossip::Record| shows(&grants, &record.key);
+        let shown = |record: &gossip::Record| shows(&grants, &record.key);
         let found = cluster.gossip().versions(&prefix);
         let (mut found, hidden): (Vec<_>, Vec<_>) =
             found.filter(|record| *record.key > *after).partition(shown);
         let (all, mut bytes) = (found.len(), 0);
-        let room = |record: &&gossip::Record| {
+        let room = |record: &gossip::Record| {
             let fits = bytes < RECORDS_BYTES_MAX;
             bytes += record.size_bytes();
             fits
         };
         let found = found.drain(..).take(RECORDS_MAX).take_while(room);
-        let found: Vec<gossip::Record> = found.cloned().collect();
+        let found: Vec<gossip::Record> = found.collect();
         let cut = found.len() < all;
         (found, cut, !hidden.is_empty())
     };

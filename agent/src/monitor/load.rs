@@ -46,12 +46,12 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
     let target = |spec: &sched::Spec| {
         let key = (spec.namespace.clone(), spec.app.clone());
         let claims = cluster.sched.claims_of(&spec.namespace, &spec.app, None);
-        let ready = claims.filter(|(_, pod)| pod.ready && pod.node == cluster.name());
+        let ready = claims.filter(|pod| pod.ready && pod.node == cluster.name());
         Target {
             metric: spec.scale.as_ref().and_then(|scale| scale.metric.clone()),
             is_asleep: spec.replicas == 0,
             pods: ready
-                .map(|(id, pod)| (id.into(), pod.pod_name(), pods.host.pod_cgroup(id)))
+                .map(|pod| (pod.id.clone(), pod.pod_name(), pods.host.pod_cgroup(&pod.id)))
                 .collect(),
             traffic: services.ingress_traffic(&key).unwrap_or_default(),
             key,

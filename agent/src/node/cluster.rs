@@ -67,7 +67,7 @@ pub(crate) struct Cluster {
     /// The public keys of nodes and operators.
     pub(crate) trust: Arc<Keyring>,
     pub(crate) sched: Sched,
-    pub(crate) nodes: BTreeMap<String, NodeRecord>,
+    pub(crate) nodes: BTreeMap<String, Arc<NodeRecord>>,
     pub(crate) apps: Apps,
     /// Wakes the task that pings the tiebreaker addresses.
     pub(crate) tiebreaker_probes: Arc<Notify>,
@@ -200,7 +200,7 @@ impl Cluster {
     ) -> Result<oneshot::Receiver<()>, Refusal> {
         let key = record.key.to_string();
         let (sender, receiver) = oneshot::channel();
-        if self.gossip().versions(&key).next() == Some(&record) {
+        if self.gossip().record(&key).as_ref() == Some(&record) {
             // A client that lost the answer retries.
             super::reply(sender, ());
             return Ok(receiver);
@@ -289,10 +289,12 @@ impl Cluster {
         };
         let old = self.nodes.get(name);
         let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
-        let same =
-            |old: &NodeRecord| old.labels == record.labels && old.addresses == record.addresses;
+        let same = |old: &Arc<NodeRecord>| {
+            old.labels == record.labels && old.addresses == record.addresses
+        };
         let placement = maintenance || !old.is_some_and(same);
-        self.nodes.insert(name.to_owned(), record);
+        let shared = self.sched.record_of(name).filter(|shared| ***shared == record).cloned();
+        self.nodes.insert(name.to_owned(), shared.unwrap_or_else(|| record.into()));
         Some(NodeChange { placement, maintenance })
     }
 
@@ -307,7 +309,7 @@ impl Cluster {
         let about = format!("app/{namespace}/{name}");
         let key = (namespace.to_owned(), name.to_owned());
         let by = &record.writer;
-        let needs_of = |old: Option<AppRecord>| old.map(|old| old.needs).unwrap_or_default();
+        let needs_of = |old: Option<AppRecord>| old.map(AppRecord::into_needs).unwrap_or_default();
         let wiring::App { submission, images, fallback, .. } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
@@ -321,18 +323,11 @@ impl Cluster {
             }
         };
         let digest = |image: &ImageRecord| image.manifest_digest.to_string();
-        let digests = images.iter().map(|(name, image)| (name.clone(), digest(image))).collect();
         let previous = fallback.map(|(_, images)| images).unwrap_or_default();
         let images: Vec<ImageRecord> = images.into_values().chain(previous.into_values()).collect();
         let needs: BTreeSet<String> =
             images.iter().flat_map(ImageRecord::platforms).map(digest).collect();
-        let app = AppRecord {
-            submission,
-            operator: by.to_string(),
-            rev: record.rev,
-            images: digests,
-            needs: needs.clone(),
-        };
+        let app = AppRecord::new(record, submission, &needs);
         Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, images })
     }
 
@@ -361,7 +356,7 @@ impl Cluster {
         NodeRecord {
             boot: self.boot(),
             labels,
-            label_from,
+            label_from: label_from.into(),
             api: self.config.api_addr().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
             tiebreaker: self.config.capacity.pods == Some(0),
@@ -506,19 +501,19 @@ impl Cluster {
     pub(super) fn drained_spec(&self, namespace: &str, app: &str) -> Option<&sched::Spec> {
         let stored = self.apps.get(&(namespace.to_owned(), app.to_owned()))?;
         let spec = self.sched.spec_of(namespace, app)?;
-        let wanted = !stored.submission.stopped && spec.replicas > 0 && spec.drain_ms > 0;
+        let wanted = !stored.envelope.stopped && spec.replicas > 0 && spec.drain_ms > 0;
         // No other replica can take over from the only one that has the volumes.
         (wanted && (!spec.has_data() || spec.replicas > 1)).then_some(spec)
     }
 
     /// The signed records under a key prefix, including tombstones.
     pub(super) fn signed_records(&self, prefix: &str) -> Vec<gossip::Record> {
-        self.gossip().versions(prefix).cloned().collect()
+        self.gossip().versions(prefix).collect()
     }
 
     /// The newest version of a key, which may be a tombstone.
     pub(crate) fn signed_record(&self, key: &str) -> Option<gossip::Record> {
-        self.gossip().versions(key).find(|record| *record.key == *key).cloned()
+        self.gossip().record(key)
     }
 
     /// A record with its chunks joined; `None` while chunks are missing.

@@ -140,7 +140,7 @@ impl Images {
     /// Drops an image's record unless a name, an app or the local store refers to it.
     fn forget_if_unused(&mut self, digest: &str, cluster: &Cluster) {
         let named = self.index.is_named(digest);
-        let used = || cluster.apps.values().any(|s| s.needs.contains(digest));
+        let used = || cluster.apps.values().any(|s| s.needs(digest));
         if !self.index.contains(digest) && !named && !used() {
             self.records.remove(digest);
         }
@@ -270,7 +270,7 @@ impl Images {
 
 /// The apps that need an image and are not stopped.
 fn users_of(digest: &str, cluster: &Cluster) -> Vec<String> {
-    let uses = |s: &AppRecord| !s.submission.stopped && s.needs.contains(digest);
+    let uses = |s: &AppRecord| !s.envelope.stopped && s.needs(digest);
     let apps = cluster.apps.iter().filter(|(_, stored)| uses(stored));
     apps.map(|((namespace, app), _)| format!("{namespace}/{app}")).collect()
 }

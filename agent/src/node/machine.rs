@@ -4,6 +4,7 @@ mod operations;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use initd::init::link::{AgentEnd, ToAgent, ToInit};
@@ -372,7 +373,7 @@ impl Machine {
     fn check_uuid(&self, cluster: &Cluster, out: &mut Outbox) {
         let uuid = &self.boot.uuid;
         let me = &cluster.config.name;
-        let same = |(name, record): &(&String, &NodeRecord)| {
+        let same = |(name, record): &(&String, &Arc<NodeRecord>)| {
             *name != me && !uuid.is_empty() && record.uuid == *uuid && cluster.is_live(name)
         };
         let names: Vec<&str> =

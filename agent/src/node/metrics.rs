@@ -29,7 +29,8 @@ impl PodState {
 /// One pod per name: during an update, the ready one.
 pub(crate) fn pods(cluster: &Cluster, pods: &LocalPods) -> Vec<PodState> {
     let pods = pods.iter().map(|(claim, local)| {
-        let record = cluster.sched.claim(claim).unwrap_or(local.record());
+        let known = cluster.sched.claim(claim);
+        let record = known.as_deref().unwrap_or(local.record());
         PodState {
             claim: claim.clone(),
             namespace: record.namespace.clone(),

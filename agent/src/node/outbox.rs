@@ -12,6 +12,9 @@ use storage::journal::Journal;
 
 use crate::events::{About, Events};
 
+/// The capacity that the queue of outputs keeps while it is empty.
+const OUTPUTS_KEPT: usize = 64;
+
 /// A change that one part asks of another. Effects are applied in order when the part's method has
 /// returned, and before the next [`Output`].
 pub(super) enum Effect {
@@ -143,6 +146,10 @@ impl Outbox {
     }
 
     pub(super) fn next_output(&mut self) -> Option<Output> {
+        if self.outputs.is_empty() {
+            // A join or a restart queues thousands.
+            self.outputs.shrink_to(OUTPUTS_KEPT);
+        }
         self.outputs.pop_front()
     }
 

@@ -1,6 +1,7 @@
 //! How apps are reached: DNS, service addresses, network policy, published ports and the ingress.
 //! All of it is derived from the cluster's records, and updated for the apps that have changed.
 
+mod backlog;
 pub(super) mod conflicts;
 mod directory;
 mod ingress;
@@ -23,6 +24,7 @@ use records::Key;
 use sched::spec::Allow;
 use wiring::ports::{Conflicts, Firewall};
 
+use self::backlog::Backlog;
 use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
 use self::policy::Policy;
@@ -43,18 +45,6 @@ const WARM_UP_US: u64 = 10_000_000;
 /// For this long after a node's death, clients of a service without replicas wait instead of being
 /// refused: the replicas are being replaced, or the node's agent is just restarting.
 const FAILOVER_US: u64 = 15_000_000;
-
-/// What the next update has to do.
-#[derive(Default)]
-struct Backlog {
-    is_due: bool,
-    /// A change may concern any app.
-    all_apps: bool,
-    /// Changed apps besides those in the scheduler's change log.
-    apps: BTreeSet<AppKey>,
-    /// How far that log has been read.
-    cursor: u64,
-}
 
 #[derive(Default)]
 pub(crate) struct Services {
@@ -109,9 +99,9 @@ impl Services {
         self.backlog.is_due = true;
     }
 
-    /// Schedules an update of all apps.
+    /// Schedules a sweep over all apps.
     pub(super) fn changed(&mut self) {
-        self.backlog.all_apps = true;
+        self.backlog.needs_sweep = true;
         self.schedule_update();
     }
 
@@ -131,6 +121,8 @@ impl Services {
         if member.state == gossip::State::Dead {
             self.failover_until_us = Some(cluster.clock.now_us() + FAILOVER_US);
         }
+        let claims = cluster.sched.claims_on(&member.name);
+        self.apps_changed(claims.map(|claim| (claim.namespace.clone(), claim.app.clone())));
         self.ingress_changed();
     }
 
@@ -208,7 +200,7 @@ impl Services {
         let pause_us = took_us.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_US, PAUSE_MAX_US);
         self.update_ports(cluster, pods, out);
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
-        self.backlog.is_due = false;
+        self.backlog.is_due = self.backlog.is_sweeping();
         self.updates += 1;
     }
 
@@ -256,18 +248,23 @@ impl Services {
 
     /// Returns the apps to update, and whether those are all. Drops the policy if it is outdated.
     fn take_backlog(&mut self, cluster: &Cluster) -> (BTreeSet<AppKey>, bool) {
-        let next = Backlog { cursor: cluster.sched.changes(), ..Backlog::default() };
-        let Backlog { all_apps, mut apps, cursor, .. } = std::mem::replace(&mut self.backlog, next);
+        let mut apps = std::mem::take(&mut self.backlog.apps);
+        let cursor = std::mem::replace(&mut self.backlog.cursor, cluster.sched.changes());
         match cluster.sched.changed(cursor) {
             Some(changed) => apps.extend(changed),
             None => self.policy = None,
         }
         self.policy.take_if(|policy| apps.iter().any(|app| policy.is_outdated_by(app, cluster)));
-        let all_apps = all_apps || self.policy.is_none();
+        let directory = self.shelf.get();
+        let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.fenced);
+        // Rules must not be built from a new policy and old entries.
+        let all_apps = self.policy.is_none();
         if all_apps {
-            let directory = self.shelf.get();
-            let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.fenced);
+            self.backlog.cancel_sweep();
             apps.extend(known.cloned());
+        } else {
+            let pods = |app: &AppKey| directory.apps.get(app).map_or(0, |entry| entry.pods.len());
+            apps.extend(self.backlog.continue_sweep(known, pods));
         }
         (apps, all_apps)
     }
@@ -280,7 +277,7 @@ impl Services {
             None => self.publishing.remove(key),
         };
         let mut claims = cluster.sched.claims_of(&key.0, &key.1, None);
-        match claims.any(|(_, pod)| pod.fenced && cluster.is_live(&pod.node)) {
+        match claims.any(|pod| pod.fenced && cluster.is_live(&pod.node)) {
             true => self.fenced.insert(key.clone()),
             false => self.fenced.remove(key),
         };
@@ -325,7 +322,8 @@ impl Services {
         match network.overlay().update_services(update.clone()) {
             Ok(()) => self.table.apply(update),
             Err(error) => {
-                self.backlog.all_apps = true;
+                // The next update then covers all apps.
+                self.policy = None;
                 out.condition(format!("services: {error}"));
             }
         }
@@ -340,7 +338,7 @@ impl Services {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
-        if self.backlog.is_due || self.backlog.all_apps || self.policy.is_none() {
+        if self.backlog.is_due || self.policy.is_none() {
             return;
         }
         let state = |this: &Self| {

@@ -96,7 +96,7 @@ impl Sites {
             site: &self.name,
             peers: &self.peers,
             candidates: candidates(cluster, network),
-            records: cluster.gossip().range("f/").cloned().collect(),
+            records: cluster.gossip().range("f/").collect(),
             apps: apps(&self.name, cluster, pods, services),
             key_record: &|node| cluster.signed_record(&Key::NodeKey(node).to_string()),
         };
@@ -225,7 +225,7 @@ fn summary(site: &SiteSummary, grants: &Grants) -> types::Site {
 fn candidates(cluster: &Cluster, network: &Network) -> Vec<Candidate> {
     let candidate = |name: String| {
         let record = cluster.nodes.get(&name).filter(|record| record.site_port != 0)?;
-        let key = cluster.gossip().get(&Key::NodeKey(&name).to_string())?.clone();
+        let key = cluster.gossip().get(&Key::NodeKey(&name).to_string())?;
         let label = record.labels.get(sites::LABEL);
         let at_port = |ip: IpAddr| SocketAddr::new(ip, record.site_port);
         let public = label.and_then(|text| text.parse().ok().or(text.parse().ok().map(at_port)));
@@ -264,7 +264,7 @@ fn apps(site: &str, cluster: &Cluster, pods: &LocalPods, services: &Services) ->
             allow: effective(key, cluster).allow,
             ingress_ports: hosts.map(|publish| publish.to).collect(),
             sticky: spec.serve.sticky,
-            replicas: replicas.map(|pod| (pod.slot.clone(), pod.ip, takes(pod))).collect(),
+            replicas: replicas.map(|pod| (entry.label_of(pod), pod.ip, takes(pod))).collect(),
             local_pods: local_pods.remove(&(namespace.as_str(), name.as_str())).unwrap_or_default(),
         })
     });

@@ -1,11 +1,13 @@
 //! Nodes, apps, pods and the node's status as the API shows them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use client::types::{App, AppDetail, FilesOf, Node as NodeView, Only, Pod, PodUsage, Status, Why};
 use records::Grants;
 use sched::spec::{Schedule, schedule};
-use sched::{AppStatus, ClaimRecord, NodeRecord, Sched};
+use sched::{AppStatus, ClaimRecord, ClaimRef, NodeRecord, Sched};
 use storage::volumes::Owner;
 
 use super::pods::LocalPod;
@@ -37,7 +39,7 @@ pub(crate) fn nodes_page(
 pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<NodeView> {
     let member = cluster.gossip().member(name)?;
     let blank = NodeRecord::default();
-    let record = cluster.nodes.get(name).unwrap_or(&blank);
+    let record = cluster.nodes.get(name).map_or(&blank, Arc::as_ref);
     let (cpu, memory, pods) = cluster.sched.used(name);
     Some(NodeView {
         name: member.name.to_string(),
@@ -57,7 +59,7 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         conditions: visible(cluster, record.conditions.iter().cloned(), grants),
         wish: record.availability.clone(),
         boot: record.boot,
-        label_from: record.label_from.clone(),
+        label_from: BTreeMap::clone(&record.label_from),
         uuid: record.uuid.clone(),
         kernel: record.kernel.clone(),
         boot_state: record.state.clone(),
@@ -137,7 +139,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
         next_run: spec.schedule.as_ref().filter(|_| !status.stopped).and_then(next_run),
         desired: if status.stopped { 0 } else { status.desired },
         ready: status.ready,
-        generation: stored.map_or(0, |s| s.submission.generation),
+        generation: stored.map_or(0, |s| s.envelope.generation),
         rev: stored.map_or(0, |s| s.rev),
         stopped: status.stopped,
         on_trial: status.on_trial,
@@ -150,7 +152,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
         },
         coordinator: status.coordinator,
         operator: stored.map(|s| s.operator.clone()).unwrap_or_default(),
-        address: stored.map(|s| s.submission.address.clone()).unwrap_or_default(),
+        address: stored.map(|s| s.envelope.address.clone()).unwrap_or_default(),
         namespace: key.0,
         app: key.1,
     })
@@ -160,11 +162,10 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
 pub(crate) fn app(cluster: &Cluster, namespace: &str, app: &str) -> Option<AppDetail> {
     let summary = summary(cluster, cluster.sched.status(namespace, app)?)?;
     let stored = cluster.apps.get(&(namespace.to_owned(), app.to_owned()))?;
-    Some(AppDetail {
-        summary,
-        document: stored.submission.document.clone(),
-        images: stored.images.clone(),
-    })
+    let submission = stored.whole();
+    let images = submission.image_records().unwrap_or_default().into_iter();
+    let images = images.map(|(name, image)| (name, image.manifest_digest.to_string())).collect();
+    Some(AppDetail { summary, document: submission.document, images })
 }
 
 /// Explains why an app is not in its desired state.
@@ -177,7 +178,7 @@ pub(crate) fn why(
     let mut why = cluster.sched.why(namespace, app);
     // Users count submissions, not revisions of the map.
     if let Some(stored) = cluster.apps.get(&(namespace.to_owned(), app.to_owned())) {
-        why.generation = stored.submission.generation;
+        why.generation = stored.envelope.generation;
     }
     let mut text = why.to_string();
     for line in services.explain(namespace, app, cluster) {
@@ -247,7 +248,7 @@ pub(crate) fn status(
     let stats = network.overlay().stats();
     let drops = stats.drops.iter().map(|(why, n)| (format!("drop_{}", why.name()), *n));
     let counts = stats.counts.iter().map(|(what, n)| (what.name().to_owned(), *n));
-    let nowhere = cluster.apps.iter().filter(|(_, stored)| !stored.submission.stopped);
+    let nowhere = cluster.apps.iter().filter(|(_, stored)| !stored.envelope.stopped);
     let nowhere = nowhere.flat_map(|((namespace, app), _)| {
         let ports = unpublished(namespace, app, cluster).into_iter();
         ports.map(move |port| format!("{namespace}/{app}: {port}"))
@@ -287,7 +288,7 @@ fn claims_page(
     after: Option<&str>,
     is_live: impl Fn(&str) -> bool,
 ) -> Page<Pod> {
-    let view = |(claim, record): (&str, &ClaimRecord)| Pod {
+    let view = |record: &ClaimRecord| Pod {
         namespace: record.namespace.clone(),
         app: record.app.clone(),
         name: record.pod_name(),
@@ -302,17 +303,18 @@ fn claims_page(
         reason: record.said(),
         generation: sched.version_of(record),
         started_ms: record.started_ms,
-        claim: claim.to_owned(),
+        claim: record.id.clone(),
         devices: record.devices.clone(),
     };
-    if let (Some(namespace), Some(app)) = (&only.namespace, &only.app) {
-        let claims = sched.claims_of(namespace, app, after);
-        return Page::take(claims.map(|claim| (claim.0, Some(view(claim)))), str::to_owned);
-    }
-    let entries = |claim: (&str, &ClaimRecord)| {
-        only.means(&claim.1.namespace, &claim.1.app).then(|| view(claim))
+    let entry = |record: ClaimRef<'_>| {
+        (record.id.clone(), only.means(&record.namespace, &record.app).then(|| view(&record)))
     };
-    Page::take(sched.claims_after(after).map(|claim| (claim.0, entries(claim))), str::to_owned)
+    match (&only.namespace, &only.app) {
+        (Some(namespace), Some(app)) => {
+            Page::take(sched.claims_of(namespace, app, after).map(entry), |id| id)
+        }
+        _ => Page::take(sched.claims_after(after).map(entry), |id| id),
+    }
 }
 
 #[cfg(test)]

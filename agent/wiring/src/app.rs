@@ -81,6 +81,8 @@ fn decode(
             .ok_or_else(|| format!("the image {} is not pinned to a digest", container.image))?;
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
+    // Every node keeps every spec, and a container takes a kilobyte.
+    spec.containers.shrink_to_fit();
     Ok((submission, spec, images))
 }
 

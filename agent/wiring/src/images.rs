@@ -14,6 +14,7 @@ mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use inventory::Inventory;
 use sched::NodeRecord;
@@ -37,13 +38,14 @@ const COPY_RETRY_US: u64 = 60_000_000;
 pub struct Flock<'a> {
     pub me: &'a str,
     /// The node records.
-    pub nodes: &'a BTreeMap<String, NodeRecord>,
+    pub nodes: &'a BTreeMap<String, Arc<NodeRecord>>,
     pub is_live: &'a dyn Fn(&str) -> bool,
 }
 
 impl Flock<'_> {
     fn live(&self) -> impl Iterator<Item = (&String, &NodeRecord)> {
-        self.nodes.iter().filter(|(name, _)| (self.is_live)(name))
+        let live = self.nodes.iter().filter(|(name, _)| (self.is_live)(name));
+        live.map(|(name, record)| (name, &**record))
     }
 
     /// Whether this node is among the first live holders by name, which keep their copies.
@@ -307,7 +309,7 @@ mod tests {
     /// A flock with only images, whose node records propagate at once.
     struct World {
         images: BTreeMap<String, Images>,
-        nodes: BTreeMap<String, NodeRecord>,
+        nodes: BTreeMap<String, Arc<NodeRecord>>,
         dead: BTreeSet<String>,
     }
 
@@ -320,7 +322,11 @@ mod tests {
             };
             Self {
                 images: names.iter().map(|name| (name.clone(), Images::default())).collect(),
-                nodes: names.iter().enumerate().map(|(at, n)| (n.clone(), record(at))).collect(),
+                nodes: names
+                    .iter()
+                    .enumerate()
+                    .map(|(at, n)| (n.clone(), record(at).into()))
+                    .collect(),
                 dead: BTreeSet::new(),
             }
         }
@@ -331,7 +337,7 @@ mod tests {
 
         fn say(&mut self) {
             for (node, images) in &self.images {
-                let record = self.nodes.get_mut(node).unwrap();
+                let record = Arc::make_mut(self.nodes.get_mut(node).unwrap());
                 (record.images, record.more_images) = (images.hashes(), images.more());
             }
         }

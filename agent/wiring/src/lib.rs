@@ -17,6 +17,8 @@ pub mod images;
 pub mod ports;
 pub mod shutdown;
 
+use std::sync::Arc;
+
 use gossip::{Event, Expect, Gossip, Record, State};
 use netshim::ipam;
 use records::{Key, chunks};
@@ -197,16 +199,17 @@ pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
 /// Replays the persisted records, tombstones and members into the scheduler. The caller then
 /// reports the node's capacity and surviving pods, and sends [`sched::Input::Recovered`].
 pub fn remember(shell: &mut impl Shell) {
-    // Chunks are found from the records that they belong to.
-    let is_chunk = |record: &&Record| chunks::parse(&record.key).is_some();
-    let records = shell.gossip().range("").filter(|record| !is_chunk(record));
-    let records: Vec<Record> = records.cloned().collect();
-    for record in &records {
-        record_changed(shell, record);
+    // One by one: unpacked all at once, a large flock's claims would double the agent's memory.
+    let mut key = Arc::from("");
+    while let Some(record) = shell.gossip().record_after(&key) {
+        if !record.is_tombstone() {
+            record_changed(shell, &record);
+        }
+        key = record.key;
     }
     // Pods of deleted apps may have been left here when the agent ended.
     let deleted = shell.gossip().versions("s/").filter(|record| record.is_tombstone());
-    let deleted: Vec<Record> = deleted.cloned().collect();
+    let deleted: Vec<Record> = deleted.collect();
     for record in &deleted {
         if let Some(Key::App(namespace, app)) = Key::parse(&record.key) {
             spec(shell, (namespace, app), record.rev, None);
@@ -249,8 +252,9 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
     match Key::parse(key) {
         Some(Key::App(namespace, app)) => app_changed(shell, (namespace, app), record),
         Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
-            shell.record(record);
+            // The scheduler comes first, so that the shell can share what it has decoded.
             shell.feed_sched(sched::Input::Record { key, body, writer: &record.writer });
+            shell.record(record);
         }
         Some(Key::Quota(namespace)) => {
             let quota = body.and_then(|body| Some((record.rev, Quota::decode(body).ok()?)));

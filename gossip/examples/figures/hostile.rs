@@ -27,7 +27,7 @@ impl Effects {
     fn feed(&mut self, gossip: &mut Gossip, now_us: u64, (from, bytes): (usize, &[u8])) {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
         let summary =
-            |g: &Gossip| (g.view(), g.root(), g.cursor(), g.members().count(), g.next_deadline());
+            |g: &Gossip| (g.view(), g.root(), g.merged(), g.members().count(), g.next_deadline());
         let before = summary(gossip);
         let mut out = Vec::new();
         let input = Input::Datagram { from: addr(from), bytes };

@@ -339,7 +339,7 @@ fn boot(model: &Model, history: &mut History) -> Result<(), Error> {
         if round == 2 {
             disk.write()?;
             let records: Vec<Record> = now.iter().map(|(key, rev)| record(key, *rev)).collect();
-            disk.snapshot(9, records.iter(), &[])?;
+            disk.snapshot(9, records.iter().cloned(), &[])?;
         } else {
             disk.sync()?;
         }
@@ -506,7 +506,7 @@ fn run_through_errors(model: &Model, history: &mut History, end: u64) -> Result<
         }
         let anew = write == 3 || (write > 5 && !disk.is_healthy());
         let done =
-            if anew { disk.snapshot(9, [record("a", rev)].iter(), &[]) } else { disk.sync() };
+            if anew { disk.snapshot(9, [record("a", rev)].into_iter(), &[]) } else { disk.sync() };
         if done.is_ok() && disk.is_healthy() {
             history.acknowledged = now.clone();
         }

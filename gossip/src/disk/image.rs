@@ -20,7 +20,7 @@ impl LogImage {
     pub fn new(name: &str, durable: &PersistedState, tail: &[Persist]) -> LogImage {
         let (mut bytes, wall_ms) = (Vec::new(), durable.saved_ms);
         Entry::Header { name, wall_ms }.write(&mut bytes);
-        durable.records.iter().for_each(|record| Entry::Record(record).write(&mut bytes));
+        durable.records.iter().cloned().for_each(|record| Entry::Record(record).write(&mut bytes));
         durable.roster.iter().for_each(|info| Entry::Member(info).write(&mut bytes));
         let mut ends = vec![bytes.len()];
         Entry::Mark { durable: bytes.len() as u64, wall_ms }.write(&mut bytes);

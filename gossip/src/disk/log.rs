@@ -20,7 +20,7 @@ use crate::core::PersistedState;
 use crate::error::Error;
 use crate::map::Record;
 use crate::member::MemberInfo;
-use crate::message::{Update, put_record, read_record};
+use crate::message::{RecordView, Update, put_record};
 use crate::wire::{Reader, put_text, put_varint};
 
 const MAGIC: u16 = 0x51e1;
@@ -46,7 +46,7 @@ pub(super) enum Entry<'a> {
         name: &'a str,
         wall_ms: u64,
     },
-    Record(&'a Record),
+    Record(Record),
     Dropped(&'a str),
     Member(&'a MemberInfo),
     Forgotten(&'a str),
@@ -62,7 +62,7 @@ impl<'a> Entry<'a> {
     /// The log entry for a change; `None` for the generation, which has its own file.
     pub(super) fn of(what: &'a Persist) -> Option<Entry<'a>> {
         Some(match what {
-            Persist::Record { record, .. } => Entry::Record(record),
+            Persist::Record { record, .. } => Entry::Record(record.clone()),
             Persist::Dropped { key } => Entry::Dropped(key),
             Persist::Member(info) => Entry::Member(info),
             Persist::Forgotten { name } => Entry::Forgotten(name),
@@ -202,16 +202,18 @@ fn durable_beyond(rest: &[u8], at: u64) -> bool {
 }
 
 #[derive(Default)]
-struct Replay {
-    records: std::collections::BTreeMap<String, Record>,
+struct Replay<'a> {
+    /// Copied out of the log only at the end, in key order. In the log's order, the records that
+    /// are packed next would leave holes between all others.
+    records: std::collections::BTreeMap<&'a str, RecordView<'a>>,
     roster: std::collections::BTreeMap<String, MemberInfo>,
     saved_ms: u64,
     durable: u64,
     unknown: Vec<Vec<u8>>,
 }
 
-impl Replay {
-    fn apply(&mut self, content: &[u8], name: &str) -> Result<(), &'static str> {
+impl<'a> Replay<'a> {
+    fn apply(&mut self, content: &'a [u8], name: &str) -> Result<(), &'static str> {
         const BAD: &str = "malformed entry";
         let mut r = Reader::new(content);
         match r.u8().ok_or(BAD)? {
@@ -225,8 +227,8 @@ impl Replay {
                 self.saved_ms = r.varint().ok_or(BAD)?;
             }
             kind::RECORD => {
-                let record = read_record(&mut r).ok_or(BAD)?;
-                self.records.insert(record.key.to_string(), record);
+                let record = RecordView::read(&mut r).ok_or(BAD)?;
+                self.records.insert(record.key, record);
             }
             kind::DROPPED => {
                 self.records.remove(r.text().ok_or(BAD)?);
@@ -257,7 +259,7 @@ impl Replay {
 
     fn finish(self) -> PersistedState {
         PersistedState {
-            records: self.records.into_values().collect(),
+            records: self.records.into_values().map(RecordView::to_record).collect(),
             roster: self.roster.into_values().collect(),
             saved_ms: self.saved_ms,
         }

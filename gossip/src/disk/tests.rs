@@ -68,7 +68,7 @@ fn reopening_restores_state_and_increments_the_generation() {
     assert_eq!(keys, [("a", 3), ("b1", 1), ("b3", 1)]);
     assert_eq!(restored.roster, [member("peer")]);
     disk.append(&Persist::Generation(77)).unwrap();
-    disk.snapshot(9, restored.records.iter(), &restored.roster).unwrap();
+    disk.snapshot(9, restored.records.iter().cloned(), &restored.roster).unwrap();
     disk.append(&persist("later", 1, b"y")).unwrap();
     disk.sync().unwrap();
     drop(disk);
@@ -88,7 +88,7 @@ fn unknown_entries_are_skipped_and_preserved() {
     for _ in 0..2 {
         let (mut disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
         assert_eq!((restored.records.len(), &restored.roster[..]), (3, &[member("peer")][..]));
-        disk.snapshot(9, restored.records.iter(), &restored.roster).unwrap();
+        disk.snapshot(9, restored.records.iter().cloned(), &restored.roster).unwrap();
     }
     let log = fs::read(dir.log()).unwrap();
     assert!(
@@ -149,7 +149,7 @@ fn leftover_temporary_files_are_ignored() {
     }
     let (mut disk, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
     assert_eq!((restored.records.len(), generation), (3, 2));
-    disk.snapshot(9, restored.records.iter(), &[]).unwrap();
+    disk.snapshot(9, restored.records.iter().cloned(), &[]).unwrap();
     drop(disk);
     let (_, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
     assert_eq!((restored.records.len(), generation), (3, 3));
@@ -177,7 +177,7 @@ fn directory_is_locked_against_a_second_process() {
     filled(&dir);
     let (mut disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
     // The lock outlives a snapshot, which replaces the file.
-    disk.snapshot(9, restored.records.iter(), &[]).unwrap();
+    disk.snapshot(9, restored.records.iter().cloned(), &[]).unwrap();
     let error = Disk::open(&dir.0, "me", 5).expect_err("somebody has it");
     assert!(matches!(error, Error::InUse { .. }), "{error}");
     assert!(error.to_string().contains("is in use by another process: end that one first"));

@@ -35,7 +35,7 @@ enum Job {
     Snapshot {
         ticket: u64,
         wall_ms: u64,
-        records: Vec<Record>,
+        records: Box<dyn Iterator<Item = Record> + Send>,
         roster: Vec<MemberInfo>,
     },
 }
@@ -114,7 +114,13 @@ impl Worker {
         self.ticket
     }
 
-    pub(crate) fn snapshot(&mut self, wall_ms: u64, records: Vec<Record>, roster: Vec<MemberInfo>) {
+    pub(crate) fn snapshot(
+        &mut self,
+        wall_ms: u64,
+        records: impl Iterator<Item = Record> + Send + 'static,
+        roster: Vec<MemberInfo>,
+    ) {
+        let records = Box::new(records);
         self.ticket += 1;
         let sent = self.send(Job::Snapshot { ticket: self.ticket, wall_ms, records, roster });
         self.sent_snapshots += u64::from(sent);
@@ -213,7 +219,7 @@ fn run(mut disk: Disk, inbox: &Receiver<Job>, progress: &Progress, mut wake: pip
                 Job::Snapshot { ticket: t, wall_ms, records, roster } => {
                     snapshots += 1;
                     ticket = Some(t);
-                    disk.snapshot(wall_ms, records.iter(), &roster)
+                    disk.snapshot(wall_ms, records, &roster)
                 }
             });
         }

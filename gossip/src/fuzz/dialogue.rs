@@ -392,10 +392,10 @@ impl Session {
         let stale = self.gossip.member(NAMES[peer + 1]).is_some_and(|m| m.generation > generation);
         for again in 0..2 {
             let before = self.gossip.stats();
-            let summary = (self.gossip.view(), self.gossip.root(), self.gossip.cursor());
+            let summary = (self.gossip.view(), self.gossip.root(), self.gossip.merged());
             self.step(Input::Datagram { from: addr(5), bytes: &frame });
             let after = self.gossip.stats();
-            assert_eq!((self.gossip.view(), self.gossip.root(), self.gossip.cursor()), summary);
+            assert_eq!((self.gossip.view(), self.gossip.root(), self.gossip.merged()), summary);
             let may = u64::from(stale && again == 0);
             assert!(after.accepted <= before.accepted + may, "a replay was taken");
             assert!(after.sent <= before.sent + may, "a replay was answered");
@@ -404,7 +404,7 @@ impl Session {
 
     /// The persisted state must equal the state in memory, and survive a round trip through a log.
     fn restart(self) {
-        let held = |g: &Gossip| g.records().cloned().collect::<Vec<_>>();
+        let held = |g: &Gossip| g.records().collect::<Vec<_>>();
         let names = |g: &Gossip| g.members().map(|m| m.name.to_string()).collect::<Vec<_>>();
         let restored = PersistedState {
             records: self.disk.records.into_values().collect(),

@@ -4,6 +4,7 @@ mod anti_entropy;
 mod broadcast;
 mod pull;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,8 +14,10 @@ use rand::Rng;
 use crate::api::{Event, Expect, Output, Persist};
 use crate::config::{Limits, Timing};
 use crate::error::Error;
+use crate::map::packed::Codec;
 use crate::map::record::{self, Record};
 use crate::map::store::{MergeOutcome, Store, key_hash};
+use crate::message::Item;
 use crate::outbox::{Dest, Outbox};
 use crate::swim::table::Table;
 use crate::timers::Timers;
@@ -112,8 +115,8 @@ pub(crate) struct Replica {
     skipped: u32,
     serve_slot: u64,
     served_bytes: usize,
-    /// Records up to this cursor were restored after an absence longer than the tombstone lifetime.
-    too_old: Option<u64>,
+    /// The versions that were restored after an absence longer than the tombstone lifetime.
+    too_old: Vec<Item>,
     /// Writers already reported as over quota.
     over_quota: BTreeSet<Arc<str>>,
     trust: Arc<dyn Trust>,
@@ -132,11 +135,17 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(me: &str, timing: Timing, limits: Limits, trust: Arc<dyn Trust>) -> Replica {
+    pub(crate) fn new(
+        me: &str,
+        timing: Timing,
+        limits: Limits,
+        trust: Arc<dyn Trust>,
+        codec: Option<&'static dyn Codec>,
+    ) -> Replica {
         let mut timers = Timers::new();
         timers.set(0, Timer::Expire);
         Replica {
-            store: Store::new(limits),
+            store: Store::new(limits, codec),
             me: me.into(),
             timing,
             timers,
@@ -153,7 +162,7 @@ impl Replica {
             skipped: 0,
             serve_slot: 0,
             served_bytes: 0,
-            too_old: None,
+            too_old: Vec::new(),
             over_quota: BTreeSet::new(),
             trust,
             deferred: BTreeMap::new(),
@@ -221,7 +230,7 @@ impl Replica {
             let _ = self.store.merge(record);
         }
         if too_old {
-            self.too_old = Some(self.store.cursor());
+            self.too_old = self.store.list(0, u64::MAX).collect();
         }
     }
 
@@ -229,16 +238,15 @@ impl Replica {
     /// restored records are dropped in favour of the peer's. After an outage of the whole flock no
     /// peer has a long uptime, so everything is kept.
     pub(crate) fn on_peer_uptime(&mut self, up_s: u64, ctx: &mut MapCtx<'_>) {
-        let Some(cursor) = self.too_old.filter(|_| up_s >= SETTLED_S) else { return };
-        self.too_old = None;
-        let restored = self.store.changes("", 0).take_while(|(place, _)| *place <= cursor);
-        let keys: Vec<u64> = restored
-            // Tombstones of these keys never expire, so no deletion can have been missed.
-            .filter(|(_, record)| !self.store.has_permanent_tombstone(&record.key))
-            .map(|(_, record)| key_hash(&record.key))
-            .collect();
-        for key in keys {
-            self.drop_record(key, ctx);
+        if up_s < SETTLED_S {
+            return;
+        }
+        for Item { key, hash, .. } in std::mem::take(&mut self.too_old) {
+            let restored = self.store.by_hash(key).filter(|record| record.hash == hash);
+            // If a key's tombstones never expire, no deletion can have been missed.
+            if restored.is_some_and(|record| !self.store.has_permanent_tombstone(&record.key)) {
+                self.drop_record(key, ctx);
+            }
         }
     }
 
@@ -253,7 +261,7 @@ impl Replica {
     /// Drops the records that a writer's current key did not sign.
     fn revalidate_writer(&mut self, writer: &str, ctx: &mut MapCtx<'_>) {
         for key in self.store.written_by(writer) {
-            let void = self.store.by_hash(key).is_some_and(|r| !self.trust.admits(r));
+            let void = self.store.by_hash(key).is_some_and(|r| !self.trust.admits(&r));
             if void {
                 self.drop_record(key, ctx);
             }
@@ -271,7 +279,7 @@ impl Replica {
         record::check_key(key)?;
         record::check_body(key, &body)?;
         let found = self.store.get(key);
-        let live = found.filter(|r| !r.is_tombstone()).map(Record::version);
+        let live = found.filter(|r| !r.is_tombstone()).map(|r| r.version());
         let as_expected = match expect {
             Expect::Any => true,
             Expect::Absent => live.is_none(),
@@ -320,7 +328,7 @@ impl Replica {
     pub(crate) fn submit(&mut self, record: Record, ctx: &mut MapCtx<'_>) -> Result<(), Error> {
         record::check_body(&record.key, record.body.as_deref().unwrap_or_default())?;
         let (hash, version) = (key_hash(&record.key), record.hash);
-        if self.store.by_hash(hash) == Some(&record) {
+        if self.store.by_hash(hash).as_deref() == Some(&record) {
             return Ok(());
         }
         let (key, writer) = (record.key.clone(), record.writer.clone());
@@ -334,7 +342,7 @@ impl Replica {
                 Ok(())
             }
             AcceptOutcome::Known => {
-                let found = self.store.by_hash(hash).map(Record::version);
+                let found = self.store.version(hash);
                 Err(Error::Stale { key: names().0, found })
             }
             AcceptOutcome::Full => {
@@ -401,7 +409,7 @@ impl Replica {
     }
 
     fn delivery(&self, record: &Record) -> Delivery {
-        self.trust.delivery(record, &|key| self.store.get(key))
+        self.trust.delivery(record, &|key| self.store.get(key).map(Cow::into_owned))
     }
 
     /// Merges deferred records whose dependencies have arrived.
@@ -417,8 +425,8 @@ impl Replica {
 
     /// Drops the records under a prefix that [`Trust::delivery`] considers obsolete.
     fn drop_outdated(&mut self, prefix: &str, ctx: &mut MapCtx<'_>) {
-        let outdated = |record: &&Record| self.delivery(record) == Delivery::Never;
-        let outdated = self.store.range(prefix).filter(outdated);
+        let outdated = |record: &Cow<'_, Record>| self.delivery(record) == Delivery::Never;
+        let outdated = self.store.range(prefix, "").filter(outdated);
         let outdated: Vec<u64> = outdated.map(|record| key_hash(&record.key)).collect();
         for key in outdated {
             self.drop_record(key, ctx);
@@ -441,7 +449,7 @@ impl Replica {
         }
         let local = matches!(source, Source::Local | Source::Submitted);
         let changed = self.trust.learn(&record);
-        self.broadcast(key, source, ctx);
+        self.broadcast(key, &record, source, ctx);
         ctx.out.push(Output::Persist(Persist::Record { record: record.clone(), local }));
         ctx.out.push(Output::Event(Event::Changed(record)));
         if let Some(writer) = changed {

@@ -1,12 +1,14 @@
 //! One node's records, with their bucket hashes and quotas.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::config::Limits;
-use crate::map::record::Record;
+use crate::map::packed::Codec;
+use crate::map::record::{Record, Rev};
+use crate::map::table::Table;
 use crate::message::{Item, MAP_BUCKETS, RecordView};
 use crate::wire::{hash64, mix};
 
@@ -55,11 +57,9 @@ impl Usage {
     }
 }
 
-/// Records, indexed by key hash and by key.
 #[derive(Debug)]
 pub(crate) struct Store {
-    records: BTreeMap<u64, Record>,
-    keys: BTreeMap<Arc<str>, u64>,
+    records: Table,
     buckets: [u64; MAP_BUCKETS],
     root: u64,
     writers: BTreeMap<Arc<str>, Usage>,
@@ -69,10 +69,8 @@ pub(crate) struct Store {
     /// keep nodes with skewed clocks from passing them back and forth.
     floor_ms: u64,
     limits: Limits,
-    /// The change log: key hash by cursor, with `cursors` as its inverse. Each key appears once.
-    changes: BTreeMap<u64, u64>,
-    cursors: BTreeMap<u64, u64>,
-    cursor: u64,
+    /// Counts the stored versions.
+    merged: u64,
 }
 
 /// The hash of a key, which orders version lists.
@@ -81,10 +79,9 @@ pub(crate) fn key_hash(key: &str) -> u64 {
 }
 
 impl Store {
-    pub(crate) fn new(limits: Limits) -> Store {
+    pub(crate) fn new(limits: Limits, codec: Option<&'static dyn Codec>) -> Store {
         Store {
-            records: BTreeMap::new(),
-            keys: BTreeMap::new(),
+            records: Table::new(codec),
             buckets: [0; MAP_BUCKETS],
             root: 0,
             writers: BTreeMap::new(),
@@ -92,9 +89,7 @@ impl Store {
             tombstones: BTreeSet::new(),
             floor_ms: 0,
             limits,
-            changes: BTreeMap::new(),
-            cursors: BTreeMap::new(),
-            cursor: 0,
+            merged: 0,
         }
     }
 
@@ -102,37 +97,40 @@ impl Store {
         self.limits.tombstone_ms
     }
 
-    pub(crate) fn get(&self, key: &str) -> Option<&Record> {
-        self.by_hash(*self.keys.get(key)?)
+    pub(crate) fn get(&self, key: &str) -> Option<Cow<'_, Record>> {
+        self.records.get(key)
     }
 
-    pub(crate) fn by_hash(&self, key: u64) -> Option<&Record> {
-        self.records.get(&key)
+    pub(crate) fn by_hash(&self, key: u64) -> Option<Cow<'_, Record>> {
+        self.records.by_hash(key)
+    }
+
+    /// Cheaper than [`Store::by_hash`], which may have to unpack the record.
+    pub(crate) fn version(&self, key: u64) -> Option<Rev> {
+        self.records.version(key)
     }
 
     /// Whether this exact record or a newer one is stored, so that the view need not be decoded.
     pub(crate) fn holds(&self, hash: u64, view: &RecordView<'_>) -> bool {
-        self.by_hash(hash).is_some_and(|ours| {
-            let same = || {
-                (ours.rev, ours.at_ms, ours.prev) == (view.rev, view.at_ms, view.prev)
-                    && *ours.key == *view.key
-                    && *ours.writer == *view.writer
-                    && ours.body.as_deref() == view.body
-            };
-            ours.rev > view.rev || same()
-        })
+        self.records.holds(hash, view)
     }
 
     pub(crate) fn len(&self) -> usize {
         self.records.len()
     }
 
-    pub(crate) fn range<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Record> {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        self.keys
-            .range::<str, _>(from)
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .filter_map(|(_, hash)| self.records.get(hash))
+    /// The records under a prefix, in key order, from the key `first` on.
+    pub(crate) fn range<'a>(
+        &'a self,
+        prefix: &'a str,
+        first: &str,
+    ) -> impl Iterator<Item = Cow<'a, Record>> + use<'a> {
+        self.records.range(prefix, first)
+    }
+
+    /// A copy of all records, which another thread can unpack.
+    pub(crate) fn snapshot(&self) -> impl Iterator<Item = Record> + Send + use<> {
+        self.records.clone().into_records()
     }
 
     /// Records and bytes that the quotas count.
@@ -143,19 +141,8 @@ impl Store {
         (self.all.records, self.all.bytes)
     }
 
-    pub(crate) fn cursor(&self) -> u64 {
-        self.cursor
-    }
-
-    pub(crate) fn changes<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: u64,
-    ) -> impl Iterator<Item = (u64, &'a Record)> {
-        let later = self.changes.range((Bound::Excluded(after), Bound::Unbounded));
-        later
-            .filter_map(|(at, hash)| Some((*at, self.by_hash(*hash)?)))
-            .filter(move |(_, record)| record.key.starts_with(prefix))
+    pub(crate) fn merged(&self) -> u64 {
+        self.merged
     }
 
     pub(crate) fn root(&self) -> u64 {
@@ -189,9 +176,10 @@ impl Store {
     /// Versions between two key hashes, in order.
     pub(crate) fn list(&self, first: u64, last: u64) -> impl Iterator<Item = Item> {
         let last = last.max(first);
-        self.records.range(first..=last).filter_map(|(hash, record)| {
-            let part = self.is_replicated(record);
-            part.then_some(Item { key: *hash, number: record.rev, hash: record.hash })
+        let versions = self.records.versions(first).take_while(move |(key, ..)| *key <= last);
+        versions.filter_map(|(key, Rev { rev, hash }, tombstone)| {
+            let is_replicated = tombstone.is_none_or(|record| self.is_replicated(record));
+            is_replicated.then_some(Item { key, number: rev, hash })
         })
     }
 
@@ -209,8 +197,9 @@ impl Store {
     /// Whether a record would be stored, quota permitting. Called before the costly signature
     /// check.
     pub(crate) fn is_newer(&self, hash: u64, record: &Record) -> bool {
-        match self.by_hash(hash) {
-            Some(old) => old.key == record.key && old.order(record) == Ordering::Less,
+        match self.version(hash) {
+            Some(old) if old.rev != record.rev => old.rev < record.rev,
+            Some(_) => self.by_hash(hash).is_some_and(|old| old.order(record) == Ordering::Less),
             None => self.is_replicated(record),
         }
     }
@@ -220,13 +209,12 @@ impl Store {
         if !self.writers.contains_key(writer) {
             return Vec::new();
         }
-        let theirs = self.records.iter().filter(|(_, record)| &*record.writer == writer);
-        theirs.map(|(hash, _)| *hash).collect()
+        self.records.written_by(writer).collect()
     }
 
     /// Whether this version should be pulled.
     pub(crate) fn lacks(&self, item: &Item) -> bool {
-        match self.by_hash(item.key) {
+        match self.version(item.key) {
             None => true,
             Some(ours) => {
                 item.number > ours.rev || (item.number == ours.rev && item.hash != ours.hash)
@@ -241,35 +229,27 @@ impl Store {
 
     /// As [`Store::merge`], with a precomputed key hash.
     pub(crate) fn merge_at(&mut self, hash: u64, mut record: Record) -> MergeOutcome {
-        let old = self.by_hash(hash);
-        match old {
+        let old = self.by_hash(hash).map(Cow::into_owned);
+        match &old {
             Some(old) if old.key != record.key => return MergeOutcome::Refused,
             Some(old) if old.order(&record) != Ordering::Less => return MergeOutcome::Known,
             // An expired tombstone for a key that we do not have.
             None if !self.is_replicated(&record) => return MergeOutcome::Known,
             _ => {}
         }
-        if !self.has_room(old, &record) {
+        if !self.has_room(old.as_ref(), &record) {
             return MergeOutcome::Refused;
         }
         if let Some((writer, _)) = self.writers.get_key_value(&record.writer) {
             record.writer = writer.clone();
         }
-        let Some(held) = self.records.get_mut(&hash) else {
-            self.insert(hash, record);
-            return MergeOutcome::New(None);
-        };
-        // Share the allocation that the key index holds.
-        record.key = held.key.clone();
-        let old = std::mem::replace(held, record.clone());
-        self.discount(hash, &old);
-        self.count(hash, &record);
-        self.cursor += 1;
-        self.changes.insert(self.cursor, hash);
-        if let Some(before) = self.cursors.insert(hash, self.cursor) {
-            self.changes.remove(&before);
+        if let Some(old) = &old {
+            self.discount(hash, old);
         }
-        MergeOutcome::New(Some(old))
+        self.count(hash, &record);
+        self.records.put(hash, &record);
+        self.merged += 1;
+        MergeOutcome::New(old)
     }
 
     /// Whether the quotas allow the write. Live records and tombstones have separate quotas, so
@@ -296,22 +276,9 @@ impl Store {
             && fits(self.all, true, self.limits.records, self.limits.bytes)
     }
 
-    fn insert(&mut self, hash: u64, record: Record) {
-        self.count(hash, &record);
-        self.cursor += 1;
-        self.changes.insert(self.cursor, hash);
-        self.cursors.insert(hash, self.cursor);
-        self.keys.insert(record.key.clone(), hash);
-        self.records.insert(hash, record);
-    }
-
     /// Removes a record without leaving a tombstone.
     pub(crate) fn remove(&mut self, hash: u64) -> Option<Record> {
-        let record = self.records.remove(&hash)?;
-        self.keys.remove(&record.key);
-        if let Some(at) = self.cursors.remove(&hash) {
-            self.changes.remove(&at);
-        }
+        let record = self.records.remove(hash)?;
         self.discount(hash, &record);
         Some(record)
     }
@@ -366,7 +333,7 @@ impl Store {
         // bucket hashes.
         self.floor_ms = low;
         for hash in crossed {
-            if let Some(record) = self.by_hash(hash).cloned() {
+            if let Some(record) = self.by_hash(hash).map(Cow::into_owned) {
                 self.toggle_hash(hash, &record);
             }
         }

@@ -25,7 +25,7 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
 }
 
 fn merged<'a>(records: impl IntoIterator<Item = &'a Record>) -> Store {
-    let mut store = Store::new(Limits::default());
+    let mut store = Store::new(Limits::default(), None);
     for record in records {
         store.merge(record.clone());
     }
@@ -33,7 +33,7 @@ fn merged<'a>(records: impl IntoIterator<Item = &'a Record>) -> Store {
 }
 
 fn dump(store: &Store) -> Vec<Record> {
-    store.range("").cloned().collect()
+    store.range("", "").map(|record| record.into_owned()).collect()
 }
 
 fn digest(store: &Store) -> [u8; 4 * MAP_BUCKETS] {
@@ -92,7 +92,7 @@ proptest! {
                 let theirs: Vec<_> = b.list(first, last).collect();
                 let lacking: Vec<_> = theirs.into_iter().filter(|item| a.lacks(item)).collect();
                 for item in lacking {
-                    a.merge(b.by_hash(item.key).expect("listed").clone());
+                    a.merge(b.by_hash(item.key).expect("listed").into_owned());
                 }
             }
             std::mem::swap(&mut a, &mut b);
@@ -109,7 +109,6 @@ proptest! {
         }
         let left = dump(&store);
         prop_assert_eq!(merged(&left).root(), store.root());
-        prop_assert_eq!(store.changes("", 0).count(), left.len());
         for record in left {
             store.remove(key_hash(&record.key));
         }
@@ -121,7 +120,7 @@ proptest! {
 #[test]
 fn quotas_hold_and_deletions_pass() {
     let limits = Limits { writer_records: 2, records: 3, ..Limits::default() };
-    let mut store = Store::new(limits);
+    let mut store = Store::new(limits, None);
     let put = |key: &str, rev, writer: &str, body: Option<&[u8]>| {
         Record::new(key, rev, 0, writer.into(), 0, body.map(Into::into))
     };
@@ -139,7 +138,7 @@ fn quotas_hold_and_deletions_pass() {
 /// With a shared quota, 243 ended pods a day would block a node's new claims within a month.
 #[test]
 fn tombstones_do_not_block_live_records() {
-    let mut store = Store::new(Limits::default());
+    let mut store = Store::new(Limits::default(), None);
     let (life, end) = (Some([1].as_slice().into()), None);
     for pod in 0..8_192 {
         for (rev, body) in [(1, &life), (2, &end)] {
@@ -160,7 +159,7 @@ fn permanent_tombstones_ignore_expiry_and_quota() {
     const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
     let limits =
         Limits { permanent_tombstones: &["s/"], writer_tombstones: 2, ..Limits::default() };
-    let mut store = Store::new(limits);
+    let mut store = Store::new(limits, None);
     let record = |app: usize, rev, body: Option<&[u8]>| {
         Record::new(&format!("s/{app}"), rev, 1, "alice".into(), 0, body.map(Into::into))
     };
@@ -177,7 +176,7 @@ fn permanent_tombstones_ignore_expiry_and_quota() {
 #[test]
 fn bytes_are_quotas_too() {
     let limits = Limits { writer_bytes: 10, bytes: 15, ..Limits::default() };
-    let mut store = Store::new(limits);
+    let mut store = Store::new(limits, None);
     let put = |key: &str, rev, writer: &str, len: usize| {
         Record::new(key, rev, 0, writer.into(), 0, Some(vec![0; len].into()))
     };
@@ -199,7 +198,7 @@ const TOMBSTONE_MS: u64 = 8_000;
 
 /// A record that was deleted at one second.
 fn deleted() -> (Store, Record) {
-    let mut store = Store::new(Limits { tombstone_ms: TOMBSTONE_MS, ..Limits::default() });
+    let mut store = Store::new(Limits { tombstone_ms: TOMBSTONE_MS, ..Limits::default() }, None);
     store.merge(Record::new("s/a", 1, 500, "w".into(), 0, Some([1].as_slice().into())));
     let tombstone = Record::new("s/a", 2, 1_000, "w".into(), 0, None);
     assert!(matches!(store.merge(tombstone.clone()), MergeOutcome::New(Some(_))));
@@ -236,29 +235,6 @@ fn clock_skew_does_not_bounce_tombstones() {
     // The deleted record is not resurrected either.
     let old = Record::new("s/a", 1, 500, "w".into(), 0, Some([1].as_slice().into()));
     assert_eq!(fast.merge(old), MergeOutcome::Known);
-}
-
-/// Each key appears once, at its latest change, filtered by cursor and prefix.
-#[test]
-fn changes_start_after_the_cursor() {
-    let mut store = Store::new(Limits::default());
-    let mut put = |key: &str, rev| {
-        store.merge(Record::new(key, rev, 0, "w".into(), 0, Some([1].as_slice().into())));
-        store.cursor()
-    };
-    let (first, second) = (put("s/a", 1), put("s/b", 1));
-    let (third, fourth) = (put("t/a", 1), put("s/a", 2));
-    assert_eq!(put("s/a", 1), fourth, "an older version is no change");
-    let changes = |prefix: &str, after| -> Vec<(u64, String, u64)> {
-        let changes = store.changes(prefix, after);
-        changes.map(|(at, r)| (at, r.key.to_string(), r.rev)).collect()
-    };
-    let (b, a) = ((second, "s/b".to_owned(), 1), (fourth, "s/a".to_owned(), 2));
-    assert_eq!(changes("s/", 0), [b.clone(), a.clone()]);
-    assert_eq!(changes("s/", first), [b, a.clone()]);
-    assert_eq!(changes("s/", second), std::slice::from_ref(&a));
-    assert_eq!(changes("", second), [(third, "t/a".to_owned(), 1), a]);
-    assert_eq!(changes("", fourth), []);
 }
 
 #[test]

@@ -37,14 +37,39 @@ pub struct App {
     pub labels: BTreeMap<String, String>,
     /// Its replicas on live nodes.
     pub pods: Vec<Pod>,
+    /// The DNS labels of its pods, unless those are their slots. A daemon's are its nodes.
+    pub pod_labels: Vec<String>,
     /// The replicas belong to other apps, or are external addresses.
     pub borrowed: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+impl App {
+    /// The first label of a pod's name.
+    #[must_use]
+    pub fn label_of(&self, pod: &Pod) -> String {
+        self.pod_labels.get(pod.slot as usize).cloned().unwrap_or_else(|| pod.slot.to_string())
+    }
+
+    /// Adds a pod under a label. Either all pods of an app have one, or none.
+    pub fn push_labelled(&mut self, label: String, pod: Pod) {
+        self.pods.push(Pod { slot: self.pod_labels.len() as u32, ..pod });
+        self.pod_labels.push(label);
+    }
+
+    /// The pods with this label. While a slot moves, two replicas may have it.
+    pub fn pods_labelled<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a Pod> {
+        let slot = label.parse().ok().filter(|slot: &u32| slot.to_string() == label);
+        self.pods.iter().filter(move |pod| match self.pod_labels.get(pod.slot as usize) {
+            Some(own) => own == label,
+            None => Some(pod.slot) == slot,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pod {
-    /// Its slot, or for a daemon its node.
-    pub slot: String,
+    /// Its slot, or the index of its label in [`App::pod_labels`].
+    pub slot: u32,
     pub ip: Ipv4Addr,
     /// Its port, if that differs from the requested one.
     pub port: Option<u16>,
@@ -167,7 +192,7 @@ impl Directory {
                 return Some(format!("{name}.{namespace}.{DOMAIN}"));
             }
             let pod = app.pods.iter().find(|pod| pod.ip == ip && !app.borrowed)?;
-            Some(format!("{}.{name}.{namespace}.{DOMAIN}", pod.slot))
+            Some(format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod)))
         });
         match found {
             Some(name) => records(kind, PTR, || vec![(REPLICA_TTL_S, RecordData::Ptr(name))]),
@@ -179,7 +204,7 @@ impl Directory {
 /// A slot name exists only while a replica has that slot.
 fn exists((_, app, whom): &(&(String, String), &App, Selector<'_>)) -> bool {
     match whom {
-        Selector::Slot(slot) => app.pods.iter().any(|pod| pod.slot == *slot),
+        Selector::Slot(slot) => app.pods_labelled(slot).next().is_some(),
         Selector::All | Selector::Best => true,
     }
 }
@@ -200,9 +225,8 @@ fn answer(
             let best = app.pods.iter().filter_map(Pod::rank).min();
             app.pods.iter().filter(|pod| best.is_some() && pod.rank() == best).collect()
         }
-        // While a slot moves, two replicas may have it.
         Selector::Slot(slot) => {
-            let of_slot = app.pods.iter().filter(|pod| pod.slot == slot);
+            let of_slot = app.pods_labelled(slot);
             of_slot.min_by_key(|pod| pod.rank().unwrap_or(u8::MAX)).into_iter().collect()
         }
     };
@@ -212,7 +236,7 @@ fn answer(
             return Resolution::NxDomain;
         };
         let target = |pod: &&Pod| {
-            let target = format!("{}.{name}.{namespace}.{DOMAIN}", pod.slot);
+            let target = format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod));
             let port = pod.port.unwrap_or(*port);
             (REPLICA_TTL_S, RecordData::Srv { port, target, ip: pod.ip })
         };
@@ -241,10 +265,10 @@ fn answer(
 mod tests {
     use super::*;
 
-    fn pod(slot: &str, last: u8, ready: bool) -> Pod {
+    fn pod(slot: u32, last: u8, ready: bool) -> Pod {
         let ip = [10, 1, 0, last].into();
         Pod {
-            slot: slot.into(),
+            slot,
             ip,
             port: None,
             ready,
@@ -266,16 +290,17 @@ mod tests {
             address: Some([10, 60, 0, 1].into()),
             ports: [("http".to_owned(), 80)].into(),
             labels: [("shard".to_owned(), "7".to_owned())].into(),
-            pods: vec![pod("0", 2, true), pod("1", 3, false), pod("2", 4, true)],
-            borrowed: false,
+            pods: vec![pod(0, 2, true), pod(1, 3, false), pod(2, 4, true)],
+            ..App::default()
         };
         let read = App {
             address: Some([10, 60, 0, 2].into()),
-            pods: vec![pod("web-0", 2, true), pod("web-2", 4, true)],
+            pods: vec![pod(0, 2, true), pod(1, 4, true)],
+            pod_labels: vec!["web-0".into(), "web-2".into()],
             borrowed: true,
             ..App::default()
         };
-        let db = App { pods: vec![pod("0", 5, false), pod("0", 6, true)], ..App::default() };
+        let db = App { pods: vec![pod(0, 5, false), pod(0, 6, true)], ..App::default() };
         directory.apps.insert(("shop".into(), "web".into()), web);
         directory.apps.insert(("shop".into(), "read".into()), read);
         directory.apps.insert(("dev".into(), "db".into()), db);
@@ -313,10 +338,10 @@ mod tests {
         };
         let pods = |directory: &mut Directory, ready| {
             let web = directory.apps.get_mut(&("shop".into(), "web".into())).unwrap();
-            let leaving = Pod { running: false, ..pod("1", 4, false) };
-            let terminating = Pod { terminating: true, ..leaving.clone() };
+            let leaving = Pod { running: false, ..pod(1, 4, false) };
+            let terminating = Pod { terminating: true, ..leaving };
             web.pods =
-                vec![Pod { ip: [10, 1, 0, 2].into(), ..terminating }, pod("0", 3, ready), leaving];
+                vec![Pod { ip: [10, 1, 0, 2].into(), ..terminating }, pod(0, 3, ready), leaving];
         };
         pods(&mut directory, false);
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 2].into())]);
@@ -352,6 +377,8 @@ mod tests {
             ("1.web", A, "10.1.0.3"),
             ("1.web.shop", A, "10.1.0.3"),
             ("9.web", A, "outside"),
+            ("01.web", A, "outside"),
+            ("1.read", A, "outside"),
             ("9.web.shop.quelea", A, "nothing"),
             ("_http._tcp.web", SRV, "80 0.web.shop.quelea 80 2.web.shop.quelea"),
             ("_smtp._tcp.web", SRV, "nothing"),

@@ -11,7 +11,7 @@ use super::server::{Answer, answer};
 
 fn directory() -> Directory {
     let pod = |n: u8| Pod {
-        slot: n.to_string(),
+        slot: n.into(),
         ip: Ipv4Addr::new(10, 0, 0, n),
         port: None,
         ready: n != 3,
@@ -26,7 +26,7 @@ fn directory() -> Directory {
         ports: [("http".to_owned(), 80)].into(),
         labels: [("shard".to_owned(), "7".to_owned())].into(),
         pods: (0..120).map(pod).collect(),
-        borrowed: false,
+        ..App::default()
     };
     Directory {
         sites: Default::default(),

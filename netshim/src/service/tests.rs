@@ -87,7 +87,7 @@ fn connections_are_balanced_and_keep_their_replica() {
     assert!(count.len() == 6 && count.values().all(|n| *n == 100), "{count:?}");
     // Two replicas stop taking new connections, but keep their existing ones.
     let mut changed = table(0..6);
-    let backends = &mut changed.services.get_mut(&FRONT.0).unwrap().backends;
+    let backends = Arc::make_mut(&mut changed.services.get_mut(&FRONT.0).unwrap().backends);
     backends.iter_mut().take(2).for_each(|b| b.takes = false);
     assert!(rig.0.set(changed).is_empty());
     for (port, to) in (0..).zip(&at) {
@@ -324,8 +324,8 @@ fn near_replicas_are_preferred_and_sticky_clients_stay() {
             |n: u8| Backend { distance: distance(n), ..Backend::new(replica(n), takes(n)) };
         (0..6).map(backend).collect::<Vec<_>>()
     };
-    let set = |rig: &mut Rig, backends, sticky| {
-        let services = [(FRONT.0, Service { backends, sticky })].into();
+    let set = |rig: &mut Rig, backends: Vec<Backend>, sticky| {
+        let services = [(FRONT.0, Service { backends: backends.into(), sticky })].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
     set(&mut rig, backends(|n| n / 2, |n| n > 1), false);
@@ -348,7 +348,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
     let mut rig = Rig::new([]);
     let terminating = |n| Backend { terminating: true, ..Backend::new(replica(n), false) };
     let set = |rig: &mut Rig, backends: &[Backend]| {
-        let service = Service { backends: backends.to_vec(), sticky: false };
+        let service = Service { backends: backends.into(), sticky: false };
         let services = [(FRONT.0, service)].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
@@ -373,7 +373,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
 fn a_replica_may_have_a_port_of_its_own() {
     let mut rig = Rig::new(0..6);
     let backend = Backend { port: Some(3307), ..Backend::new(replica(4), true) };
-    let service = Service { backends: vec![backend], sticky: false };
+    let service = Service { backends: [backend].into(), sticky: false };
     rig.0.set(Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() });
     assert_eq!(chosen(&mut rig, 1), (replica(4), 3307));
     let (inner, bytes) = packet(PROTOCOL_TCP, (replica(4), 3307), client(1), SYN | ACK, 9);

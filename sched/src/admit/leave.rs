@@ -119,14 +119,13 @@ impl Admit {
     pub(crate) fn surplus_duplicates(&self, view: &View) -> Vec<(AppKey, String)> {
         let surplus = |id: &String, local_pod: &LocalPod| {
             let (key, m) = (AppKey::of(&local_pod.record), &local_pod.record);
-            let before = |c: &ClaimView| {
+            let before = |c: &ClaimView<'_>| {
                 let r = &c.record;
                 let same = r.slot == m.slot && r.template == m.template && r.node != m.node;
                 let older = (r.created_ms, &r.id) < (m.created_ms, id);
                 same && older && r.holds() && r.state != ClaimState::Stopping && view.is_live(r)
             };
-            let nodes =
-                view.claims_of(&key).filter(|(_, c)| before(c)).map(|(_, c)| &c.record.node);
+            let nodes = view.claims_of(&key).filter(before).map(|c| c.record.node.clone());
             nodes.collect::<BTreeSet<_>>().len() >= 2
         };
         let services =
@@ -180,10 +179,10 @@ impl Admit {
             (leave.asked_us, leave.ask_at) = (0, until);
             return;
         }
-        let others = turn.view.claims_of(key).filter(|(other, c)| {
-            *other != id && turn.view.is_ready(&c.record) && turn.view.is_live(&c.record)
+        let others = turn.view.claims_of(key).filter(|c| {
+            c.record.id != id && turn.view.is_ready(&c.record) && turn.view.is_live(&c.record)
         });
-        leave.answers = others.map(|(_, c)| (c.record.node.clone(), None)).collect();
+        leave.answers = others.map(|c| (c.record.node.clone(), None)).collect();
         leave.round = turn.rng.next_u64();
         leave.asked_us = turn.now_us;
         leave.ask_at = turn.after(ASK_AGAIN_MS);
@@ -205,8 +204,8 @@ impl Admit {
         round: u64,
     ) {
         // Only the node of a known pod may ask.
-        let known = |c: &ClaimView| c.record.node == from && key.owns(&c.record);
-        if !turn.view.claim(claim).is_some_and(known) {
+        let known = |c: &ClaimView<'_>| c.record.node == from && key.owns(&c.record);
+        if !turn.view.claim(claim).is_some_and(|c| known(&c)) {
             return;
         }
         let mut slots = Vec::new();
@@ -319,13 +318,13 @@ fn serves(record: &ClaimRecord) -> bool {
 
 /// Whether another live node serves the slot of this pod as well.
 fn is_duplicated(view: &View, key: &AppKey, local_pod: &LocalPod) -> bool {
-    let late = |c: &ClaimView| {
+    let late = |c: &ClaimView<'_>| {
         let since_us = view.nodes.get(&c.record.node).map_or(0, |n| n.since_us);
         c.seen_us > local_pod.since_us + LATE_US && c.seen_us > since_us + LATE_US
     };
-    view.claims_of(key).any(|(_, c)| {
+    view.claims_of(key).any(|c| {
         let other = c.record.slot == local_pod.record.slot && c.record.node != view.me;
-        other && serves(&c.record) && view.is_live(&c.record) && !late(c)
+        other && serves(&c.record) && view.is_live(&c.record) && !late(&c)
     })
 }
 
@@ -401,16 +400,16 @@ fn promise_cap<'a>(
         s.generation != app.generation || passed || before
     };
     if app.spread.as_ref().is_none_or(old) {
-        let mut by_slot: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
-        for (_, c) in turn.view.claims_of(key).filter(|(_, c)| serves(&c.record)) {
-            by_slot.entry(c.record.slot).or_default().insert(&c.record.node);
+        let mut by_slot: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
+        for c in turn.view.claims_of(key).filter(|c| serves(&c.record)) {
+            by_slot.entry(c.record.slot).or_default().insert(c.record.node.clone());
         }
         let mut alone: BTreeMap<String, usize> = BTreeMap::new();
         // After a partition both sides may serve a slot. Otherwise, claiming another node's slot
         // gains nothing.
         let both = healed.is_some_and(|at| turn.now_us >= at && turn.now_us < at + SPREAD_US);
         for nodes in by_slot.values().filter(|nodes| both || nodes.len() == 1) {
-            nodes.iter().for_each(|node| *alone.entry((*node).to_owned()).or_default() += 1);
+            nodes.iter().for_each(|node| *alone.entry(node.clone()).or_default() += 1);
         }
         let (generation, taken_us) = (app.generation, turn.now_us);
         app.spread = Some(Spread { generation, taken_us, alone });

@@ -293,7 +293,7 @@ impl Admit {
 /// whoever offers it.
 fn taken(turn: &Turn<'_>, app: &App, offer: &Offer) -> bool {
     let key = AppKey::new(&offer.namespace, &offer.app);
-    turn.view.claims_of(&key).any(|(_, c)| {
+    turn.view.claims_of(&key).any(|c| {
         let r = &c.record;
         if is_done(turn.view, app, r) && r.slot == offer.slot {
             return true;

@@ -170,7 +170,7 @@ fn replaced(turn: &Turn<'_>, record: &ClaimRecord) -> bool {
         r.slot == record.slot && r.node != record.node && r.ready && r.state == ClaimState::Running
     };
     let mut others = turn.view.claims_of(&AppKey::of(record));
-    !record.daemon && others.any(|(_, c)| serves(&c.record) && turn.view.is_live(&c.record))
+    !record.daemon && others.any(|c| serves(&c.record) && turn.view.is_live(&c.record))
 }
 
 fn exit_text(code: Option<i32>, signal: Option<i32>, oom: bool, reason: &str) -> String {

@@ -84,7 +84,7 @@ impl Turn<'_> {
         let claims: Vec<(u32, bool)> = self
             .view
             .claims_of(key)
-            .map(|(_, claim)| (claim.record.slot, claim.record.state.is_over()))
+            .map(|claim| (claim.record.slot, claim.record.state.is_over()))
             .filter(|(slot, _)| schedule::is_run(*slot))
             .collect();
         for record in app.rollouts.values() {

@@ -79,8 +79,9 @@ impl Turn<'_> {
                 coordination.wake = coordination.wake.min(not_before);
                 continue;
             }
-            let moved = self.view.claim(&old.id).map(|c| &c.record).filter(|r| r.moving);
-            if let Some(to) = moved.map(|r| &r.move_to).filter(|to| !to.is_empty()) {
+            let moved = self.view.claim(&old.id).filter(|c| c.record.moving);
+            let moved = moved.map(|c| c.record.move_to.clone());
+            if let Some(to) = moved.as_ref().filter(|to| !to.is_empty()) {
                 coordination.slots.entry(*number).or_default().preferred = Some(to.clone());
             }
             let except = moved.map(|_| old.node.as_str());
@@ -120,7 +121,7 @@ impl Turn<'_> {
 
     fn moving(&mut self, key: &AppKey, slot: u32, old: &RankedClaim) {
         let drains = old.current || old.draining;
-        let reason = match self.view.claim(&old.id).map(|claim| &claim.record) {
+        let reason = match self.view.claim(&old.id).map(|claim| claim.record) {
             Some(r) if r.moving && r.move_to.is_empty() => "an affinity rule",
             Some(r) if r.moving => "a rebalance",
             _ if drains => "its node drains",

@@ -18,7 +18,7 @@ impl Turn<'_> {
             coordination.autoscaler = None;
             return;
         }
-        let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
+        let claims = self.view.claims_of(key).map(|claim| claim.record);
         let running = claims.filter(|r| r.holds() && r.state != ClaimState::Stopping);
         let running: Vec<_> = running.filter(|r| self.view.is_live(r)).collect();
         if coordination.autoscaler.is_none() {

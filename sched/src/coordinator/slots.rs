@@ -72,8 +72,8 @@ pub(crate) fn gather(
 ) -> BTreeMap<u32, Slot> {
     let mut slots: BTreeMap<u32, Slot> = app.slots().map(|n| (n, Slot::default())).collect();
     let replace_us = app.spec.as_ref().map_or(0, |s| s.partition.replace_after_ms) * 1000;
-    for (id, claim) in turn.view.claims_of(key) {
-        let r = &claim.record;
+    for claim in turn.view.claims_of(key) {
+        let (r, id) = (&*claim.record, claim.record.id.as_str());
         let slot = slots.entry(r.slot).or_default();
         let node = turn.view.nodes.get(&r.node);
         if r.state.is_over() && !coordination.stops.contains_key(id) {

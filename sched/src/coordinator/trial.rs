@@ -73,7 +73,7 @@ impl Turn<'_> {
             let said = if said.is_empty() { said } else { format!(": {said}") };
             format!("{} on {} {what}{said}", r.pod_name(), r.node)
         };
-        for (_, claim) in self.view.claims_of(key) {
+        for claim in self.view.claims_of(key) {
             let r = &claim.record;
             let proven = coordination.slots.get(&r.slot).is_some_and(|history| history.proven);
             if r.template != newest.template || !self.view.is_live(r) || r.ready || proven {

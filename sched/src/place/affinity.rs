@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::record::{ClaimRecord, ClaimState};
 use crate::spec::{Affinity, Kind, Spec};
-use crate::view::{AppKey, View};
+use crate::view::{AppKey, ClaimRef, View};
 
 /// One rule, resolved against the pods that exist now.
 #[derive(Clone, Debug)]
@@ -69,13 +69,13 @@ fn relations<'a>(view: &'a View, key: &AppKey, spec: &'a Spec) -> Vec<Relation<'
 }
 
 impl Relation<'_> {
-    fn pods<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a ClaimRecord> {
+    fn pods<'a>(&'a self, view: &'a View) -> impl Iterator<Item = ClaimRef<'a>> {
         self.others.iter().flat_map(|other| pods(view, other))
     }
 }
 
-fn pods<'a>(view: &'a View, key: &AppKey) -> impl Iterator<Item = &'a ClaimRecord> + use<'a> {
-    let claims = view.claims_of_after(key, None).map(|(_, claim)| &claim.record);
+fn pods<'a>(view: &'a View, key: &AppKey) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+    let claims = view.claims_of(key).map(|claim| claim.record);
     claims.filter(|r| r.holds() && r.state != ClaimState::Stopping && view.is_live(r))
 }
 
@@ -137,13 +137,13 @@ pub(crate) fn is_misplaced(view: &View, spec: &Spec, pod: &ClaimRecord) -> bool 
     };
     relations(view, &key, spec).iter().any(|relation| {
         let by = relation.affinity.by.as_deref();
-        let near = |r: &&ClaimRecord| domain(view, by, &r.node) == domain(view, by, &pod.node);
+        let near = |r: &ClaimRef<'_>| domain(view, by, &r.node) == domain(view, by, &pod.node);
         if relation.attracts {
             let mut ready = relation.pods(view).filter(|r| r.ready);
             return !relation.pods(view).any(|r| near(&r)) && ready.any(|r| !r.moving);
         }
         let own = relation.owner.is_none() && relation.affinity.selects(&spec.namespace, spec);
         let siblings = pods(view, &key).filter(|r| own && r.slot != pod.slot);
-        relation.pods(view).chain(siblings).filter(near).any(prevails)
+        relation.pods(view).chain(siblings).filter(near).any(|r| prevails(&r))
     })
 }

@@ -91,10 +91,11 @@ impl Placement<'_> {
             let name: &String = name;
             filter.eligible(name, node).and_then(|()| filter.permits(name, node)).ok()?;
             self.check_skew(node, &floors).ok().filter(|()| !(self.avoid)(name))?;
-            let claims = self.view.seats_of(name).filter_map(|(_, id)| self.view.claim(id));
+            let claims = self.view.claims_on(name).collect::<Vec<_>>();
             let devices = need.devices.keys().map(|kind| (kind.clone(), node.free_devices(kind)));
             let free = Resources { amounts: node.free(), devices: devices.collect() };
-            let victims = victims(self.view, claims.map(|c| &c.record), priority, free, &need)?;
+            let victims =
+                victims(self.view, claims.iter().map(|record| &**record), priority, free, &need)?;
             let highest = victims.last().map(|(priority, _)| *priority);
             Some((nominee != Some(name), highest, self.tally.on(name), victims.len(), name))
         };

@@ -36,13 +36,13 @@ impl Tally {
             planned: BTreeMap::new(),
             rules: affinity::rules(view, key, spec),
         };
-        for (id, claim) in view.claims_of(key) {
+        for claim in view.claims_of(key) {
             let r = &claim.record;
             if !r.holds() || !view.is_live(r) {
                 continue;
             }
             tally.occupied.insert(r.node.clone());
-            if r.state != ClaimState::Stopping && !leaving(id) {
+            if r.state != ClaimState::Stopping && !leaving(&r.id) {
                 tally.restore(view, spec, &r.node);
             }
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{Quota, Usage};
 use crate::app::App;
 use crate::coordinator::is_done;
-use crate::record::{ClaimRecord, ClaimState};
+use crate::record::ClaimState;
 use crate::spec::{Kind, Spec};
 use crate::status::daemon_nodes;
 use crate::view::{AppKey, View};
@@ -42,7 +42,15 @@ struct Account<'a> {
     /// Pods at a time that its spec asks for.
     pods: u32,
     /// One claim for each slot in use, lowest slot first, with what it counts for.
-    claims: Vec<(&'a ClaimRecord, Usage)>,
+    claims: Vec<(SlotHolder, Usage)>,
+}
+
+/// What the calculation needs of a claim.
+struct SlotHolder {
+    id: String,
+    slot: u32,
+    generation: u64,
+    is_current: bool,
 }
 
 impl<'a> Account<'a> {
@@ -53,7 +61,7 @@ impl<'a> Account<'a> {
             Kind::Daemon => daemon_nodes(view, spec),
             Kind::Cron => 1,
             Kind::Job => {
-                let done = view.claims_of(key).filter(|(_, c)| is_done(view, app, &c.record));
+                let done = view.claims_of(key).filter(|c| is_done(view, app, &c.record));
                 let left = spec.replicas.saturating_sub(done.count() as u32);
                 left.min(spec.parallelism.unwrap_or(u32::MAX))
             }
@@ -64,17 +72,27 @@ impl<'a> Account<'a> {
     /// Claims on dead nodes count: their slots are about to be filled again.
     fn read_claims(&mut self, view: &'a View) {
         let mut slots = BTreeMap::new();
-        for (_, claim) in view.claims_of(self.key) {
+        for claim in view.claims_of(self.key) {
             let r = &claim.record;
             let wanted = self.spec.kind != Kind::Service || r.slot < self.pods;
             if r.holds() && r.state != ClaimState::Stopping && wanted {
                 let mut revisions = self.app.newest.iter().chain(&self.app.fallback);
                 let revision = revisions.find(|revision| revision.template == r.template);
                 let usage = revision.map_or_else(|| Usage::of_claim(r), |v| Usage::of_pod(&v.spec));
-                let slot = (r.slot, if r.daemon { r.node.as_str() } else { "" });
-                let (kept, most) = slots.entry(slot).or_insert((r, Usage::default()));
+                let slot = (r.slot, if r.daemon { r.node.clone() } else { String::new() });
+                let is_current = self.app.is_current(r);
+                let holder = || SlotHolder {
+                    id: r.id.clone(),
+                    slot: r.slot,
+                    generation: r.generation,
+                    is_current,
+                };
+                let (kept, most) =
+                    slots.entry(slot).or_insert_with(|| (holder(), Usage::default()));
                 most.at_least(&usage);
-                *kept = if self.app.is_current(r) { kept } else { r };
+                if !is_current {
+                    *kept = holder();
+                }
             }
         }
         self.claims = slots.into_values().collect();
@@ -155,7 +173,7 @@ impl Ledger {
 
     /// Reserves what an app wants beyond its running pods, or as much of it as it may have.
     fn grant(&mut self, account: &Account<'_>, quota: &Quota) -> Option<Restriction> {
-        let Account { spec, app, claims, pods, .. } = account;
+        let Account { spec, claims, pods, .. } = account;
         self.reserved.subtract(&account.in_use());
         let missing = quota.missing_limit(spec).filter(|_| *pods > 0);
         let shortfall = |pods: u32| quota.shortfall(&self.reserved, &account.peak(pods));
@@ -163,7 +181,7 @@ impl Ledger {
             self.reserved.add(&account.peak(*pods), 1);
             return None;
         };
-        let updating = claims.iter().any(|(claim, _)| !app.is_current(claim));
+        let updating = claims.iter().any(|(claim, _)| !claim.is_current);
         let in_use = claims.last().map_or(0, |(claim, _)| claim.slot + 1);
         let has_run = in_use > 0 || spec.version > 1;
         let slots = match spec.kind {

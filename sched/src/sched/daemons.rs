@@ -1,5 +1,7 @@
 //! Daemons: every node decides by itself that it runs one, and when it is its turn to update it.
 
+use std::collections::BTreeSet;
+
 use rand::Rng;
 
 use super::Sched;
@@ -54,15 +56,15 @@ impl Sched {
         };
         let nodes: Vec<&String> =
             self.view.nodes.iter().filter(|(_, n)| eligible(n)).map(|(name, _)| name).collect();
-        let done: Vec<&str> = self
+        let done: BTreeSet<String> = self
             .view
             .claims_of(key)
-            .filter(|(_, c)| c.record.template == app.template && self.view.is_ready(&c.record))
-            .map(|(_, c)| c.record.node.as_str())
+            .filter(|c| c.record.template == app.template && self.view.is_ready(&c.record))
+            .map(|c| c.record.node.clone())
             .collect();
         let budget = spec.update.max_unavailable.of(nodes.len() as u32).max(1) as usize;
         let before =
-            nodes.iter().filter(|n| rank(n) > local_pod && !done.contains(&n.as_str())).count();
+            nodes.iter().filter(|n| rank(n) > local_pod && !done.contains(n.as_str())).count();
         before < budget
     }
 }

@@ -16,8 +16,8 @@ impl Sched {
             .filter(|app| app.coordination.is_some() && app.wanted().is_some())?;
         let newest = app.newest.as_ref().filter(|newest| !newest.spec.before.is_empty())?;
         // A rollout that has begun continues.
-        let begun = |c: &ClaimView| c.record.template == newest.template;
-        if app.undone || self.view.claims_of(key).any(|(_, claim)| begun(claim)) {
+        let begun = |c: ClaimView<'_>| c.record.template == newest.template;
+        if app.undone || self.view.claims_of(key).any(begun) {
             return None;
         }
         newest.spec.before.iter().find_map(|name| self.lacks(&AppKey::new(&key.namespace, name)))
@@ -30,12 +30,12 @@ impl Sched {
             return Some(format!("there is no app {name} (`before`): submit it"));
         };
         let Some(spec) = app.wanted() else { return Some(format!("{name} (`before`) is stopped")) };
-        let claims = self.view.claims_of(key).filter(|(_, claim)| {
+        let claims = self.view.claims_of(key).filter(|claim| {
             claim.record.template == app.template && claim.record.slot < spec.replicas
         });
         let (mut done, mut failed) = (BTreeSet::new(), String::new());
         let mut ready = false;
-        for (_, claim) in claims {
+        for claim in claims {
             match claim.record.state {
                 ClaimState::Completed => drop(done.insert(claim.record.slot)),
                 ClaimState::Broken => failed = format!(": {}", claim.record.said()),

@@ -110,12 +110,12 @@ impl Sched {
         if local_pod && app.coordination.is_none() && app.generation > 0 {
             let settle_until = joined.max(vacant_us + settle_us);
             let wake = now_us.max(settle_until);
-            app.coordination = Some(CoordinatorState {
+            app.coordination = Some(Box::new(CoordinatorState {
                 since_us: now_us,
                 settle_until,
                 wake,
                 ..CoordinatorState::default()
-            });
+            }));
             self.coordinated.insert(key.clone());
             self.mark(key, now_us);
         } else if !local_pod {
@@ -163,7 +163,7 @@ impl Sched {
                 now => now == generation,
             };
             let fault = |last: &RolloutRecord| !last.fault.is_empty() && counts(last.generation);
-            if !spoken && app.rollouts.get(&me).is_some_and(fault) {
+            if !spoken && app.rollouts.get(&me).is_some_and(|record| fault(record)) {
                 self.stepped_down.insert(key);
                 continue;
             }

@@ -267,7 +267,7 @@ impl Sched {
             app.scale_to(scaled);
         }
         match record {
-            Some(record) => app.rollouts.insert(node.to_owned(), record),
+            Some(record) => app.rollouts.insert(node.to_owned(), record.into()),
             None => app.rollouts.remove(node),
         };
         if local_pod {

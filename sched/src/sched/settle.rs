@@ -111,7 +111,8 @@ impl Sched {
     pub(super) fn contradict(&self, key: &AppKey, coordinator: &str, out: &mut Vec<Output>) {
         let Some(app) = self.apps.get(key).filter(|app| app.settled) else { return };
         let undone = |said: &&RolloutRecord| said.undone == app.generation;
-        if coordinator == self.config.node || app.rollouts.get(coordinator).filter(undone).is_none()
+        if coordinator == self.config.node
+            || app.rollouts.get(coordinator).map(Box::as_ref).filter(undone).is_none()
         {
             return;
         }
@@ -143,12 +144,12 @@ impl Sched {
                 app.coordination.as_ref().map_or(now_us, |coordination| coordination.since_us);
             now_us < since.max(self.held_us).max(self.joined_us) + LEARN_US
         } else {
-            app.rollouts.get(coordinator).filter(now).is_none()
+            app.rollouts.get(coordinator).map(Box::as_ref).filter(now).is_none()
         };
         // Claims of dead nodes count too: they record the past.
-        let claims = self.view.claims_of(key).map(|(_, claim)| &claim.record);
-        let told = claims.filter(|r| r.settled == app.generation).map(|r| r.node.as_str());
-        let told: BTreeSet<&str> = told.chain(app.witnesses.iter().map(String::as_str)).collect();
+        let claims = self.view.claims_of(key).map(|claim| claim.record);
+        let told = claims.filter(|r| r.settled == app.generation).map(|r| r.node.clone());
+        let told: BTreeSet<String> = told.chain(app.witnesses.iter().cloned()).collect();
         let heard = |node: &str| learns || node == me || self.may_coordinate(node, key);
         if told.len() >= WITNESSES_MIN || told.iter().any(|node| heard(node)) {
             return self.settled(now_us, wall_ms, key, rng, out);
@@ -156,7 +157,8 @@ impl Sched {
         if !app.fault.is_empty() {
             return;
         }
-        let said = app.rollouts.iter().filter(|(_, said)| now(said) && !said.fault.is_empty());
+        let said =
+            app.rollouts.iter().filter(|(_, said)| now(&said.as_ref()) && !said.fault.is_empty());
         // The highest-ranked reporter wins.
         let rank = |(node, _): &(&String, _)| hash::rank(&key.namespace, &key.app, node);
         let said = said.filter(|(node, _)| heard(node)).max_by_key(rank);
@@ -178,13 +180,13 @@ impl Sched {
 
 /// Whether each slot has a ready pod of a revision.
 fn is_whole(view: &View, key: &AppKey, revision: &Revision, replicas: u32) -> bool {
-    let ready = |r: &&ClaimRecord| {
+    let ready = |r: &ClaimRecord| {
         r.template == revision.template
             && r.ready
             && r.state == ClaimState::Running
             && view.is_live(r)
     };
-    let claims = view.claims_of(key).map(|(_, claim)| &claim.record);
-    let slots: BTreeSet<u32> = claims.filter(ready).map(|r| r.slot).collect();
+    let claims = view.claims_of(key).map(|claim| claim.record);
+    let slots: BTreeSet<u32> = claims.filter(|r| ready(r)).map(|r| r.slot).collect();
     slots.range(..replicas).count() >= replicas as usize
 }

@@ -18,10 +18,9 @@ const APPS: usize = 600;
 fn main() -> Result<(), String> {
     let figures = match std::env::args().nth(1).as_deref() {
         Some("placement") => placement(),
-        Some("memory") => memory(),
         Some("pair") => pair()?,
         Some("contention") => contention(),
-        _ => return Err("name one of: placement, memory, pair, contention".into()),
+        _ => return Err("name one of: placement, pair, contention".into()),
     };
     println!("{figures}");
     Ok(())
@@ -65,7 +64,7 @@ fn node_record(number: usize) -> NodeRecord {
         memory_bytes: 128 << 30,
         pods: 110,
         labels: labels.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
-        features: sched::spec::built_in_features(),
+        features: sched::spec::built_in_features().into(),
         ..NodeRecord::default()
     }
 }
@@ -216,33 +215,7 @@ fn placement() -> Value {
     })
 }
 
-/// Resident memory of the signed records and the scheduler for 100 pods on each node. An agent has
-/// the index of its map and its service and name tables on top.
-fn memory() -> Value {
-    let (before, mut coordinator, mut records) = (rss_kb(), Coordinator::new(), Vec::new());
-    for number in 0..NODES {
-        let node: Arc<str> = node_name(number).into();
-        for seat in 0..100 {
-            let body = claim(&node, seat, number as u64 * 100 + u64::from(seat)).encode();
-            let key = &claim_key(&node, seat);
-            coordinator.step(Input::Record { key, body: Some(&body), writer: &node });
-            let record = gossip::Record::new(key, 1, 1, node.clone(), 0, Some(body.into()));
-            records.push(sim::keys::sign(record));
-        }
-    }
-    let scheduler = rss_kb() - before;
-    std::hint::black_box(&records);
-    json!({ "memory_claims_mib": scheduler / 1024 })
-}
-
 fn cpu_ns() -> u64 {
     let text = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|ns| ns.parse().ok()).expect("the kernel counts CPU time")
-}
-
-fn rss_kb() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|kb| kb.split_whitespace().next()?.parse().ok())
-        .expect("the kernel counts memory")
 }

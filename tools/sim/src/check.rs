@@ -78,7 +78,8 @@ pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Resul
         }
     }
     let mut wanted: Vec<(&str, &str, u64, Option<Arc<Spec>>)> = Vec::new();
-    for record in first.node.gossip.versions("s/") {
+    let specs: Vec<gossip::Record> = first.node.gossip.versions("s/").collect();
+    for record in &specs {
         let Some(Key::App(namespace, name)) = Key::parse(&record.key) else { continue };
         let whole = chunks::whole(record, |key| first.node.gossip.record(key));
         let whole = whole.ok_or_else(|| format!("{} lacks a chunk", record.key))?;
@@ -187,7 +188,7 @@ fn without_place(flock: &[NodeSnapshot<'_>], spec: &Spec) -> usize {
     let mut domains: BTreeMap<String, u32> = BTreeMap::new();
     for seen in flock {
         let key = Key::Node(seen.name).to_string();
-        let body = seen.node.gossip.versions(&key).next().and_then(|record| record.body.clone());
+        let body = seen.node.gossip.get(&key).and_then(|record| record.body);
         let record = body.and_then(|body| NodeRecord::decode(&body).ok()).unwrap_or_default();
         *domains.entry(record.labels.get(&spread.by).cloned().unwrap_or_default()).or_default() +=
             1;
@@ -232,7 +233,7 @@ fn claims(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
 fn differing(ours: &gossip::Gossip, theirs: &gossip::Gossip) -> String {
     let versions = |gossip: &gossip::Gossip| -> BTreeMap<String, (u64, u64, bool)> {
         let version = |r: &gossip::Record| (r.rev, r.hash, r.is_tombstone());
-        gossip.records().map(|r| (r.key.to_string(), version(r))).collect()
+        gossip.records().map(|r| (r.key.to_string(), version(&r))).collect()
     };
     let (ours, theirs) = (versions(ours), versions(theirs));
     let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();

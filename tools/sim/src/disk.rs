@@ -123,7 +123,8 @@ impl Disk {
     #[must_use]
     pub fn spec(&self, key: &str) -> u64 {
         let record = self.records.get(key);
-        let whole = record.and_then(|record| chunks::whole(record, |key| self.records.get(key)));
+        let whole =
+            record.and_then(|record| chunks::whole(record, |key| self.records.get(key).cloned()));
         whole.map_or(0, |record| record.rev)
     }
 

@@ -165,6 +165,7 @@ impl Node {
         let name = boot.identity.name.clone();
         let config = gossip::Config {
             trust: keys::trust(&name),
+            codec: Some(&records::ClaimCodec),
             limits: gossip::Limits {
                 permanent_tombstones: records::PERMANENT_TOMBSTONES,
                 ..boot.gossip.limits
@@ -358,7 +359,7 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) -> u64 {
         let key = spec_key(&submitted.namespace, &submitted.app);
-        let last = self.gossip.versions(&key).find(|record| *record.key == *key);
+        let last = self.gossip.version(&key);
         let rev = last.map_or(0, |last| last.rev + 1).max(wall_ms);
         let prev = last.map_or(0, |last| last.hash);
         let body = (!submitted.deleted).then(|| submitted.encode());

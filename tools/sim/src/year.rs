@@ -197,7 +197,7 @@ impl Year {
                 cpu_milli: 64_000,
                 memory_bytes: 64 << 30,
                 pods: 250,
-                features: sched::spec::built_in_features(),
+                features: sched::spec::built_in_features().into(),
                 labels: [("real".to_owned(), (node < REAL).to_string())].into(),
                 ..NodeRecord::default()
             };
@@ -470,6 +470,7 @@ impl Real {
         let mut config =
             gossip::Config::new(KeyRing::new(&SecretKey::new(1, [7; 32])), Profile::Lan);
         config.trust = keys::trust(&name);
+        config.codec = Some(&records::ClaimCodec);
         config.limits = records::limits();
         let addr = ([10, 0, 0, node as u8 + 1], 7400).into();
         let me = Identity { name: name.clone(), generation: 1, addr };

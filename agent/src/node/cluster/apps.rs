@@ -3,20 +3,53 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use records::Submission;
 use wiring::addresses::{AppKey, ServiceAddresses};
 
 /// An app as an operator submitted it.
 pub(crate) struct AppRecord {
-    pub(crate) submission: Submission,
+    /// The submission without document, images and fallback; see [`AppRecord::whole`].
+    pub(crate) envelope: Box<Submission>,
     pub(crate) operator: String,
     /// The revision of the record, which the scheduler calls the generation.
     pub(crate) rev: u64,
-    /// The manifest digest of each image reference.
-    pub(crate) images: BTreeMap<String, String>,
     /// The digests of all images that its pods may need, including the previous revision's.
-    pub(crate) needs: BTreeSet<String>,
+    needs: Box<[String]>,
+    /// Shared with the map.
+    body: Arc<[u8]>,
+}
+
+impl AppRecord {
+    pub(super) fn new(
+        record: &gossip::Record,
+        whole: Submission,
+        needs: &BTreeSet<String>,
+    ) -> Self {
+        let (document, images, fallback) = Default::default();
+        Self {
+            envelope: Box::new(Submission { document, images, fallback, ..whole }),
+            operator: record.writer.to_string(),
+            rev: record.rev,
+            needs: needs.iter().cloned().collect(),
+            body: record.body.clone().unwrap_or_default(),
+        }
+    }
+
+    /// The whole submission.
+    pub(crate) fn whole(&self) -> Submission {
+        // It was read before this was made.
+        Submission::from_body(&self.body).unwrap_or_default()
+    }
+
+    pub(crate) fn needs(&self, digest: &str) -> bool {
+        self.needs.iter().any(|needed| needed == digest)
+    }
+
+    pub(super) fn into_needs(self) -> BTreeSet<String> {
+        self.needs.into_iter().collect()
+    }
 }
 
 /// Reads as a map; changes go through its methods, which keep the index.
@@ -38,13 +71,13 @@ impl Apps {
     /// Returns the app's previous record.
     pub(super) fn insert(&mut self, key: AppKey, app: AppRecord) -> Option<AppRecord> {
         let old = self.remove(&key);
-        self.addresses.insert(&key, &app.submission);
+        self.addresses.insert(&key, &app.envelope);
         self.records.insert(key, app);
         old
     }
 
     pub(super) fn remove(&mut self, key: &AppKey) -> Option<AppRecord> {
-        self.records.remove(key).inspect(|old| self.addresses.remove(key, &old.submission))
+        self.records.remove(key).inspect(|old| self.addresses.remove(key, &old.envelope))
     }
 
     pub(crate) fn addresses(&self) -> &ServiceAddresses {
@@ -53,6 +86,6 @@ impl Apps {
 
     /// The service address that an app owns.
     pub(crate) fn address_of(&self, key: &AppKey) -> Option<Ipv4Addr> {
-        self.addresses.owned(key, &self.records.get(key)?.submission)
+        self.addresses.owned(key, &self.records.get(key)?.envelope)
     }
 }

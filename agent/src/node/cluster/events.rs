@@ -87,7 +87,7 @@ pub(in crate::node) fn report_sched(event: &sched::Event, cluster: &Cluster, out
         Event::Phase { app, phase } => (format!("app/{app}"), phase.clone()),
         Event::Failed { claim, pod, reason } => {
             let record = cluster.sched.claim(claim);
-            let about = record.map_or_else(|| format!("pod/{pod}").into(), About::pod);
+            let about = record.map_or_else(|| format!("pod/{pod}").into(), |r| About::pod(&r));
             return out.event(about, reason.clone());
         }
         Event::Disobeyed { from, app, dropped } => (

@@ -82,7 +82,7 @@ impl Cluster {
             .map(own)
             .collect::<Result<BTreeMap<_, _>, identity::Error>>()?;
         let operators = self.gossip().range("k/o/").take(OPERATORS_MAX);
-        let keyring: Vec<String> = std::iter::once(record)
+        let keyring: Vec<String> = std::iter::once(record.clone())
             .chain(operators)
             .map(|record| hex::encode(&record.encode()))
             .collect();

@@ -24,6 +24,7 @@ pub(super) fn open(
     gossip.discover = config.discover_group();
     gossip.limits = records::limits();
     gossip.trust = trust;
+    gossip.codec = Some(&records::ClaimCodec);
     let mut wanted = DriverConfig {
         name: config.name.clone(),
         bind: config.gossip_addr(),

@@ -25,7 +25,7 @@ pub(crate) fn access(image: &ImageRecord, cluster: &Cluster) -> RegistryAccess {
     routes.retain(|route| {
             matches!(Key::parse(&route.key), Some(Key::Registry(p)) if covers(p, &image.origin))
         });
-    let users = cluster.apps.iter().filter(|(_, stored)| stored.needs.contains(&digest));
+    let users = cluster.apps.iter().filter(|(_, stored)| stored.needs(&digest));
     let users: BTreeSet<&str> = users
         .map(|((namespace, _), _)| namespace.as_str())
         .filter(|n| *n != SHARED_NAMESPACE)
@@ -93,7 +93,7 @@ impl Images {
             return None;
         }
         let others = cluster.apps.iter().filter(|((other, _), stored)| {
-            other != namespace && other != SHARED_NAMESPACE && stored.needs.contains(digest)
+            other != namespace && other != SHARED_NAMESPACE && stored.needs(digest)
         });
         // The origin comes from the other namespaces' specs: this one could claim any.
         let theirs: BTreeMap<String, &str> = others
@@ -112,7 +112,7 @@ impl Images {
 
 /// The registry and repository that an app gives for an image.
 fn origin(stored: &AppRecord, digest: &str) -> Option<String> {
-    let images = stored.submission.image_records().ok()?;
+    let images = stored.whole().image_records().ok()?;
     let mut images = images.values().flat_map(ImageRecord::platforms);
     let image = images.find(|image| image.manifest_digest.to_string() == digest)?;
     Some(image.origin.clone()).filter(|origin| !origin.is_empty())

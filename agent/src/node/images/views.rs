@@ -1,6 +1,7 @@
 //! Images as the API shows them.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use client::types::{GONE, Image};
 use imagefs::ImageRecord;
@@ -31,7 +32,8 @@ impl Images {
 
     fn view(&self, reference: &str, digest: &str, cluster: &Cluster) -> Image {
         let record = self.records.get(digest);
-        let holds = |(name, node): &(&String, &NodeRecord)| match **name == cluster.config.name {
+        let holds = |(name, node): &(&String, &Arc<NodeRecord>)| match **name == cluster.config.name
+        {
             true => self.index.contains(digest),
             false => node.has_image(digest),
         };
@@ -63,7 +65,7 @@ impl Images {
     /// When nodes will remove an image; empty if they keep it.
     fn expiry(&self, digest: &str, cluster: &Cluster) -> String {
         let used = !users_of(digest, cluster).is_empty();
-        let has = |(name, node): (&String, &NodeRecord)| {
+        let has = |(name, node): (&String, &Arc<NodeRecord>)| {
             let own = *name == cluster.config.name && self.index.contains(digest);
             own || node.has_image(digest) || node.may_have_more_images()
         };
@@ -110,7 +112,7 @@ impl Images {
     /// A named image is visible to everybody; another one only to readers of an app that needs it.
     pub(crate) fn is_visible(&self, digest: &str, grants: &Grants, cluster: &Cluster) -> bool {
         let needed = |((namespace, _), stored): (&(String, String), &AppRecord)| {
-            grants.reads(Some(namespace)) && stored.needs.contains(digest)
+            grants.reads(Some(namespace)) && stored.needs(digest)
         };
         grants.reads(None) || self.index.is_named(digest) || cluster.apps.iter().any(needed)
     }

@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 use gossip::State;
 use netshim::ipam::PodAddr;
 use pods::plan::PodCheckpoint;
-use sched::ClaimRecord;
 use sched::record::STAYS_MS;
+use sched::{ClaimRecord, ClaimRef};
 
 use super::Network;
 use crate::events::About;
@@ -20,7 +20,7 @@ const FREE_NAME: &str = "addresses";
 
 /// A pod that has an address.
 pub(crate) struct AddressOwner<'a> {
-    pub(crate) record: &'a ClaimRecord,
+    pub(crate) record: ClaimRef<'a>,
     /// Its node is suspected, but not declared dead.
     pub(crate) suspect: bool,
     /// Its node's agent restarts, and carries no packets meanwhile. Its connections are kept.
@@ -94,7 +94,7 @@ impl Network {
         cluster: &'a Cluster,
     ) -> BTreeMap<Ipv4Addr, AddressOwner<'a>> {
         let gossip = cluster.gossip();
-        let owner = |record: &'a ClaimRecord| {
+        let owner = |record: ClaimRef<'a>| {
             // This node carries its pods' packets until it exits, also after it has left.
             let is_own = record.node == cluster.name();
             let state = if is_own { State::Alive } else { gossip.member(&record.node)?.state };
@@ -102,11 +102,11 @@ impl Network {
             let is_unreachable = !is_own && self.restarting.contains_key(&record.node);
             let owns = record.holds() && (state.is_live() || is_unreachable) && prefix.contains(ip);
             let suspect = state != State::Alive;
-            (owns && !self.stale_claims.contains(record))
+            (owns && !self.stale_claims.contains(&record))
                 .then_some((ip, AddressOwner { record, suspect, is_unreachable }))
         };
         let claims = cluster.sched.claims_of(namespace, app, None);
-        claims.filter_map(|(_, record)| owner(record)).collect()
+        claims.filter_map(owner).collect()
     }
 
     pub(crate) fn allocate_address(&mut self, cluster: &Cluster) -> Result<PodAddr, String> {
@@ -140,8 +140,8 @@ impl Network {
     pub(crate) fn restore_free_addresses(&mut self, cluster: &Cluster) {
         let text = std::fs::read_to_string(cluster.config.run.join(FREE_NAME)).unwrap_or_default();
         let free = text.lines().filter_map(|line| line.parse().ok());
-        let own = cluster.sched.claims().filter(|(_, record)| record.node == cluster.config.name);
-        let claimed = own.filter_map(|(_, record)| record.ip.parse().ok());
+        let own = cluster.sched.claims().filter(|record| record.node == cluster.config.name);
+        let claimed = own.filter_map(|record| record.ip.parse().ok());
         let before: Vec<Ipv4Addr> = free.chain(claimed).collect();
         if let Some(addresses) = &mut self.addresses {
             before.into_iter().for_each(|ip| addresses.give_last(ip));

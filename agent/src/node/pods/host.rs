@@ -56,7 +56,7 @@ impl PodHost {
     }
 
     pub(crate) fn describe(&self, record: &mut NodeRecord) {
-        record.features = self.features.clone();
+        record.features = self.features.clone().into();
     }
 
     /// Offers these devices to the scheduler. Running pods keep theirs.

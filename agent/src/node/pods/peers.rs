@@ -78,7 +78,7 @@ fn peer_lists(
         pod: record.pod_name(),
         node: record.node.clone(),
         ip: record.ip.clone(),
-        ready: !is_unreachable && cluster.sched.is_ready(record),
+        ready: !is_unreachable && cluster.sched.is_ready(&record),
     };
     let text = |app: &App| {
         let owners = network.address_owners(app, cluster).into_values();

@@ -131,10 +131,10 @@ impl LocalPods {
         let lost: Vec<(String, sched::ClaimRecord, String)> = cluster
             .sched
             .claims()
-            .filter(|(id, record)| record.node == *me && !self.pods.contains_key(*id))
-            .filter_map(|(id, record)| {
-                let reason = lost_reason(me, record.state, remains.iter().any(|r| r == id))?;
-                Some((id.to_owned(), record.clone(), reason))
+            .filter(|record| record.node == *me && !self.pods.contains_key(&record.id))
+            .filter_map(|record| {
+                let reason = lost_reason(me, record.state, remains.contains(&record.id))?;
+                Some((record.id.clone(), record.clone(), reason))
             })
             .collect();
         let unwritten = remains.iter().filter_map(|id| {
@@ -158,8 +158,8 @@ impl LocalPods {
         let record = serde_json::from_slice::<PodCheckpoint>(&checkpoint).ok()?.record;
         let key = sched::record::claim_key(&cluster.config.name, record.seat);
         // A later write to its seat, for its end or for another pod, means that it is over.
-        let seat = cluster.gossip().versions(&key).next();
-        let ended = seat.is_some_and(|seat| *seat.key == *key && seat.at_ms > record.created_ms);
+        let seat = cluster.gossip().record(&key);
+        let ended = seat.is_some_and(|seat| seat.at_ms > record.created_ms);
         (!ended).then_some(record)
     }
 }

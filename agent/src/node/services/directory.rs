@@ -41,16 +41,15 @@ pub(super) fn changed_entries(
     let entry = |key: &AppKey| {
         cluster.apps.get(key)?;
         let spec = cluster.sched.spec_of(&key.0, &key.1);
-        let fronted = policy.selected.get(key).zip(spec);
+        let backends = match policy.selected.get(key).zip(spec) {
+            Some((served, spec)) => selected_backends(served, spec, cluster, network),
+            None => replicas(key, cluster, network),
+        };
         Some(App {
             address: cluster.apps.address_of(key),
             ports: spec.map(sched::Spec::ports).unwrap_or_default(),
             labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
-            pods: match fronted {
-                Some((served, spec)) => selected_backends(served, spec, cluster, network),
-                None => replicas(key, cluster, network),
-            },
-            borrowed: fronted.is_some(),
+            ..backends
         })
     };
     let entries = apps.iter().map(|key| (key, entry(key)));
@@ -58,13 +57,13 @@ pub(super) fn changed_entries(
     changed.map(|(key, entry)| (key.clone(), entry)).collect()
 }
 
-/// The replicas of an app that own an address.
-fn replicas(key: &AppKey, cluster: &Cluster, network: &Network) -> Vec<Pod> {
+/// An entry with nothing but the replicas of an app that own an address.
+fn replicas(key: &AppKey, cluster: &Cluster, network: &Network) -> App {
     let rack = |node: &str| cluster.nodes.get(node).and_then(|record| record.labels.get("rack"));
     let own_rack = rack(cluster.name());
     let drains = cluster.drained_spec(&key.0, &key.1).is_some();
-    let pod = |(ip, AddressOwner { record, suspect, is_unreachable })| Pod {
-        slot: if record.daemon { record.node.clone() } else { record.slot.to_string() },
+    let pod = |ip, &AddressOwner { ref record, suspect, is_unreachable }: &AddressOwner<'_>| Pod {
+        slot: record.slot,
         ip,
         port: None,
         ready: !is_unreachable && cluster.sched.is_ready(record),
@@ -78,32 +77,48 @@ fn replicas(key: &AppKey, cluster: &Cluster, network: &Network) -> Vec<Pod> {
             _ => 2,
         },
     };
-    network.address_owners(key, cluster).into_iter().map(pod).collect()
+    let owners = network.address_owners(key, cluster);
+    let mut app = App { pods: Vec::with_capacity(owners.len()), ..App::default() };
+    // An app has both kinds of pods while it changes from one to the other.
+    let has_daemons = owners.values().any(|owner| owner.record.daemon);
+    for (ip, owner @ AddressOwner { record, .. }) in &owners {
+        match has_daemons {
+            true if record.daemon => app.push_labelled(record.node.clone(), pod(*ip, owner)),
+            true => app.push_labelled(record.slot.to_string(), pod(*ip, owner)),
+            false => app.pods.push(pod(*ip, owner)),
+        }
+    }
+    app
 }
 
-/// The backends of a service that fronts other apps or external addresses.
+/// The same for a service that fronts other apps or external addresses.
 fn selected_backends(
     served: &[AppKey],
     spec: &sched::Spec,
     cluster: &Cluster,
     network: &Network,
-) -> Vec<Pod> {
-    let mut pods = Vec::new();
-    for other in served {
-        // The slot must be a single DNS label, and unique within the service.
-        let named = |pod: Pod| Pod { slot: format!("{}-{}", other.1, pod.slot), ..pod };
-        pods.extend(replicas(other, cluster, network).into_iter().map(named));
+) -> App {
+    let mut app = App { borrowed: true, ..App::default() };
+    for key in served {
+        let other = replicas(key, cluster, network);
+        for pod in &other.pods {
+            // A single DNS label that is unique within the service.
+            app.push_labelled(format!("{}-{}", key.1, other.label_of(pod)), *pod);
+        }
     }
-    pods.extend((0..).zip(&spec.serve.external).map(|(at, (ip, port))| Pod {
-        slot: format!("external-{at}"),
-        ip: *ip,
-        port: *port,
-        ready: true,
-        terminating: false,
-        running: true,
-        primary: true,
-        suspect: false,
-        distance: 2,
-    }));
-    pods
+    for (at, (ip, port)) in spec.serve.external.iter().enumerate() {
+        let pod = Pod {
+            slot: 0,
+            ip: *ip,
+            port: *port,
+            ready: true,
+            terminating: false,
+            running: true,
+            primary: true,
+            suspect: false,
+            distance: 2,
+        };
+        app.push_labelled(format!("external-{at}"), pod);
+    }
+    app
 }

@@ -145,7 +145,7 @@ impl super::Services {
 /// The ingress settings and their revision.
 fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
     let record = cluster.gossip().record(&Key::Ingress.to_string());
-    let settings = record.and_then(|r| IngressSettings::decode(r.body.as_deref()?).ok());
+    let settings = record.as_ref().and_then(|r| IngressSettings::decode(r.body.as_deref()?).ok());
     (settings.unwrap_or_default(), record.map_or(0, |record| record.rev))
 }
 

@@ -34,7 +34,7 @@ impl Services {
         let Some(labels) = cluster.published_labels() else { return };
         let apps = self.publishing.keys().filter_map(|key| {
             let (key, app) = cluster.apps.get_key_value(key)?;
-            Some((key, &app.submission, cluster.sched.spec_of(&key.0, &key.1)?))
+            Some((key, &*app.envelope, cluster.sched.spec_of(&key.0, &key.1)?))
         });
         let Allocation { ports, hosts, mut conflicts } = allocate(apps, &self.publishing, labels);
         for (app, reasons) in
@@ -165,7 +165,7 @@ pub(crate) fn unpublished(namespace: &str, app: &str, cluster: &Cluster) -> Vec<
 fn why_unpublished(port: &Publish, cluster: &Cluster) -> Option<String> {
     let live = cluster.nodes.iter().filter(|(name, _)| cluster.is_live(name));
     let chosen = |record: &&NodeRecord| port.nodes.iter().all(|e| e.holds(&record.labels));
-    let mut chosen = live.map(|(_, record)| record).filter(chosen).peekable();
+    let mut chosen = live.map(|(_, record)| &**record).filter(chosen).peekable();
     if chosen.peek().is_none() {
         return Some("no node has the labels that its `nodes` names".into());
     }

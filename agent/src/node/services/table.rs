@@ -64,8 +64,9 @@ fn publishers(publish: &Publish, cluster: &Cluster, network: &Network) -> Machin
     if publish.nodes.is_empty() && publish.address.is_none() {
         return None;
     }
-    let publishes = |record: &&NodeRecord| publish.nodes.iter().all(|e| e.holds(&record.labels));
-    let of_machine = |record: &NodeRecord| {
+    let publishes =
+        |record: &&Arc<NodeRecord>| publish.nodes.iter().all(|e| e.holds(&record.labels));
+    let of_machine = |record: &Arc<NodeRecord>| {
         let overlay: SocketAddr = record.overlay.parse().ok()?;
         match overlay.ip() {
             IpAddr::V4(ip) => Some(ip),

@@ -24,6 +24,7 @@ impl Services {
         network: &Network,
     ) -> Result<Endpoint, String> {
         let directory = self.directory();
+        let label = |app: &AppKey, pod| directory.apps[app].label_of(pod);
         let pods = directory
             .apps
             .iter()
@@ -43,15 +44,15 @@ impl Services {
                 name.split_once('.').map_or((name, None), |(app, slot)| (app, Some(slot)));
             let mut of_app =
                 pods.clone().filter(|((n, a), _)| n.as_str() == namespace && a.as_str() == app);
-            of_app.find(|(_, pod)| slot.is_none_or(|slot| pod.slot == slot))
+            of_app.find(|(key, pod)| slot.is_none_or(|slot| label(key, pod) == slot))
         };
-        let ((namespace, app), pod) = found.ok_or_else(|| {
+        let (key @ (namespace, app), pod) = found.ok_or_else(|| {
             format!("no replica of that name runs: {text:?}. It reads [NAMESPACE/]APP[.SLOT], or an IPv4 address")
         })?;
-        let owners = network.address_owners(&(namespace.clone(), app.clone()), cluster);
+        let owners = network.address_owners(key, cluster);
         let node = owners.get(&pod.ip).map(|owner| owner.record.node.clone());
-        let name = format!("{namespace}/{app}.{}", pod.slot);
-        Ok((name, pod.ip, Some((node.unwrap_or_default(), (namespace.clone(), app.clone())))))
+        let name = format!("{namespace}/{app}.{}", label(key, pod));
+        Ok((name, pod.ip, Some((node.unwrap_or_default(), key.clone()))))
     }
 
     /// Traces a connection. For an app that the grants do not show, only the verdict is given.

@@ -21,7 +21,7 @@ fn an_app_has_its_address_and_its_replicas() {
     let web = entry(&rig, "web");
     let submitted = rig.submission(&spec("web", "")).address;
     assert_eq!(web.address.unwrap().to_string(), submitted);
-    let mut slots: Vec<&str> = web.pods.iter().map(|pod| pod.slot.as_str()).collect();
+    let mut slots: Vec<String> = web.pods.iter().map(|pod| web.label_of(pod)).collect();
     slots.sort_unstable();
     assert_eq!(slots, ["0", "1"]);
     // Only queries from a pod's address have a namespace.
@@ -76,7 +76,7 @@ fn a_service_fronts_the_replicas_that_it_selects() {
     rig.until("it has all three", |rig| entry(rig, "shop").pods.len() == 3);
     let shop = entry(&rig, "shop");
     assert!(shop.borrowed);
-    let mut slots: Vec<String> = shop.pods.iter().map(|pod: &Pod| pod.slot.clone()).collect();
+    let mut slots: Vec<String> = shop.pods.iter().map(|pod: &Pod| shop.label_of(pod)).collect();
     slots.sort();
     assert_eq!(slots, ["blue-0", "external-0", "green-0"]);
 }

@@ -91,7 +91,7 @@ fn a_chunked_spec_keeps_its_rollback_across_a_restart() {
     rig.put("s/default/web", Some(now.to_body().unwrap())).unwrap();
     let mut rig = rig.restart(|_| {});
     rig.settle();
-    let known = &rig.cluster().apps[&("default".to_owned(), "web".to_owned())].submission;
+    let known = rig.cluster().apps[&("default".to_owned(), "web".to_owned())].whole();
     assert_eq!(known.fallback().unwrap().unwrap().document, before.document);
     assert!(known.document.contains(&"b".repeat(60_000)));
 }

@@ -526,7 +526,7 @@ impl Slots<'_> {
         let same = |r: &ClaimRecord| {
             r.ready && r.node != self.name && Owner::of(r) == owner && view.is_live(&r.node)
         };
-        let (_, other) = view.sched().claims().find(|(_, r)| same(r))?;
+        let other = view.sched().claims_of(&owner.namespace, &owner.app, None).find(|r| same(r))?;
         let files = view.sched().files_on(&other.node, place(&owner), owner.slot)?;
         if files.epoch != local.epoch {
             return None;
@@ -626,7 +626,8 @@ impl Slots<'_> {
             };
             let under_way =
                 self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash);
-            if under_way || !view.sched().claims().any(|(_, r)| serves(r)) {
+            let mut claims = view.sched().claims_of(&owner.namespace, &owner.app, None);
+            if under_way || !claims.any(|r| serves(&r)) {
                 *ready_us = None;
             } else if now_us >= *ready_us.get_or_insert(now_us) + OLD_COPY_RETENTION_US {
                 gone.push((*hash, owner.clone()));

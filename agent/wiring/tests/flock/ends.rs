@@ -34,7 +34,7 @@ fn completed_slots_do_not_run_again() {
     assert_eq!(f.nodes["n0"].sched.used("n0").0 + f.nodes["n0"].sched.used("n1").0, 0);
     // Neither a drain nor the death of its node makes it run again.
     let claims = f.nodes["n0"].sched.claims_of("default", "job", None);
-    let did: Vec<String> = claims.map(|(_, record)| record.node.clone()).collect();
+    let did: Vec<String> = claims.map(|record| record.node.clone()).collect();
     f.drain(&did[0], true);
     f.run(20 * S);
     f.drain(&did[0], false);
@@ -72,7 +72,7 @@ fn permanent_failure_is_reported_and_kept() {
     end(&mut f, "job", false);
     f.run(60 * S);
     assert_eq!((f.starts.len(), phase(&f, "n0", "job")), (1, (0, "failed".into())));
-    let claim = f.nodes["n0"].sched.claims().next().unwrap().1;
+    let claim = f.nodes["n0"].sched.claims().next().unwrap().clone();
     assert_eq!((claim.state, claim.reason.as_str()), (ClaimState::Broken, "exited"));
     // Deleted, nothing of it is left.
     f.delete("default", "job");

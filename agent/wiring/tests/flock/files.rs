@@ -273,7 +273,8 @@ fn update_of_an_app_that_writes_to_its_node_ends_the_old_pod_first() {
     };
     let mut f = Flock::new(1, 1);
     let node = f.up()[0].clone();
-    f.nodes.get_mut(&node).unwrap().record.features.insert("path./srv/".into(), 1);
+    std::sync::Arc::make_mut(&mut f.nodes.get_mut(&node).unwrap().record.features)
+        .insert("path./srv/".into(), 1);
     let record = f.nodes[&node].record.clone();
     f.step(&node, Input::SelfRecord(record));
     f.submit(&store("store:1", ""), false);

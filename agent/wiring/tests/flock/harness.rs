@@ -154,7 +154,7 @@ impl Flock {
                 memory_bytes: 4 << 30,
                 pods: 100,
                 labels: labels(&[("rack", &rack), ("row", "a")]),
-                features: sched::spec::built_in_features(),
+                features: sched::spec::built_in_features().into(),
                 ..NodeRecord::default()
             };
             flock.boot(&format!("n{i}"), record, &[]);
@@ -571,8 +571,7 @@ impl Flock {
     pub(crate) fn ready(&self, app: &str) -> u32 {
         let mut ready = 0;
         for (name, node) in self.nodes.iter().filter(|(_, n)| n.up) {
-            let mine =
-                node.sched.claims().filter(|(_, r)| r.node == *name && r.app == app && r.ready);
+            let mine = node.sched.claims().filter(|r| r.node == *name && r.app == app && r.ready);
             ready += mine.count() as u32;
         }
         ready

@@ -86,7 +86,7 @@ fn one_of_three_starts_nothing() {
     }
     f.run(5 * S);
     f.whole("hello", 6);
-    assert!(!f.nodes["n2"].sched.claims().any(|(_, r)| r.node != "n2"));
+    assert!(!f.nodes["n2"].sched.claims().any(|r| r.node != "n2"));
 }
 
 /// A machine with an empty disk may be told of records before it is told of the member that wrote
@@ -455,7 +455,7 @@ fn an_exit_is_the_shims_business() {
     f.observe("n1", &id, exit);
     f.run(20 * S);
     assert_eq!(f.starts.len(), 3, "nothing moves");
-    let r = f.nodes["n0"].sched.claims().find(|(i, _)| *i == id).unwrap().1;
+    let r = f.nodes["n0"].sched.claim(&id).unwrap();
     assert_eq!((r.reason.as_str(), r.restarts, r.ready), ("exited with code 1", 1, false));
     let text = f.why("hello").to_string();
     assert!(text.contains("exited on n1"), "{text}");
@@ -613,7 +613,7 @@ fn a_node_that_was_away_for_a_moment_goes_on() {
     let before = f.starts.len();
     let running = |f: &Flock| {
         let sched = &f.nodes["n0"].sched;
-        sched.claims().filter(|(_, r)| r.node == "n1" && sched.is_running(r)).count()
+        sched.claims().filter(|r| r.node == "n1" && sched.is_running(r)).count()
     };
     assert_eq!(running(&f), 2);
     f.step("n1", Input::Away);

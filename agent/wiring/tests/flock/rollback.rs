@@ -73,7 +73,7 @@ fn each_pod_tells_the_version_that_it_runs() {
     };
     let versions = |f: &Flock| -> Vec<u64> {
         let sched = &f.nodes["n0"].sched;
-        let mut all: Vec<u64> = sched.claims().map(|(_, pod)| sched.version_of(pod)).collect();
+        let mut all: Vec<u64> = sched.claims().map(|pod| sched.version_of(&pod)).collect();
         all.sort_unstable();
         all.dedup();
         all

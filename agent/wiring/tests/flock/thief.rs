@@ -96,7 +96,7 @@ fn claims_of_all_slots_since_1970_stop_nobody() {
     for coordinates in [false, true] {
         let (mut f, thief) = robbed(coordinates, "");
         let (before, starts) = (ready(&f), f.starts.len());
-        let now = f.nodes[&f.honest()[0]].sched.claims().next().unwrap().1.clone();
+        let now = f.nodes[&f.honest()[0]].sched.claims().next().unwrap().clone();
         for _ in 0..60 {
             claim_all(&mut f, &thief, now.template, now.generation);
             stop_all(&mut f, &thief, 1 << 40);

@@ -37,7 +37,7 @@ fn nothing_is_acknowledged_after_a_dropped_job() {
     assert!(!worker.wants_snapshot(0), "not before the delay");
     assert!(worker.wants_snapshot(RETRY_US) && worker.durable() < lost);
     let records = ["lost", "later"].map(record).to_vec();
-    worker.snapshot(9, records, Vec::new());
+    worker.snapshot(9, records.into_iter(), Vec::new());
     assert!(!worker.is_failing());
     worker.finish().unwrap();
     assert!(worker.durable() > lost);

@@ -1,5 +1,6 @@
 //! Broadcasting new records: one push, then a few rounds of adverts.
 
+use crate::map::Record;
 use crate::map::store::key_hash;
 use crate::message::{ITEM_MAX_BYTES, Item, RecordView, put_record, tag};
 use crate::outbox::{Dest, ROOM_BYTES};
@@ -42,14 +43,20 @@ impl Broadcast {
 
 impl Replica {
     /// Queues a record for broadcast.
-    pub(super) fn broadcast(&mut self, key: u64, source: Source, ctx: &mut MapCtx<'_>) {
+    pub(super) fn broadcast(
+        &mut self,
+        key: u64,
+        record: &Record,
+        source: Source,
+        ctx: &mut MapCtx<'_>,
+    ) {
         let repaired = source == Source::Repair;
         // Records pulled while catching up are new only to this node.
         let catching_up = repaired && !self.waiting.is_empty();
         if catching_up || self.broadcasts.len() >= BROADCASTS_MAX {
             return;
         }
-        let push = !repaired && self.store.by_hash(key).is_some_and(|r| r.size_bytes() < 900);
+        let push = !repaired && record.size_bytes() < 900;
         self.broadcasts.insert(key, Broadcast { push, adverts: ADVERT_ROUNDS, duplicates: 0 });
         if push {
             self.fresh.push_back(key);
@@ -106,7 +113,7 @@ impl Replica {
                 continue;
             };
             encoded.clear();
-            put_record(&mut encoded, record);
+            put_record(&mut encoded, &record);
             if encoded.len() > budget {
                 break;
             }
@@ -136,8 +143,8 @@ impl Replica {
             if broadcast.adverts == 0 {
                 done.push(*key);
             }
-            if let Some(record) = self.store.by_hash(*key) {
-                items.push(Item { key: *key, number: record.rev, hash: record.hash });
+            if let Some(version) = self.store.version(*key) {
+                items.push(Item { key: *key, number: version.rev, hash: version.hash });
             }
         }
         for key in done {
@@ -150,7 +157,7 @@ impl Replica {
 
     pub(crate) fn on_advert(&mut self, dest: Dest, items: &[Item], ctx: &mut MapCtx<'_>) {
         for item in items {
-            if self.store.by_hash(item.key).is_some_and(|r| r.hash == item.hash) {
+            if self.store.version(item.key).is_some_and(|r| r.hash == item.hash) {
                 self.count_duplicate(item.key);
             }
             self.want(dest, item, Source::Broadcast, ctx);
@@ -164,7 +171,7 @@ impl Replica {
         // Most broadcasts are duplicates, so avoid copying and hashing them.
         if !self.store.holds(key, record) {
             self.accept(key, record.to_record(), source, ctx);
-        } else if self.store.by_hash(key).is_some_and(|ours| ours.rev == record.rev) {
+        } else if self.store.version(key).is_some_and(|ours| ours.rev == record.rev) {
             self.count_duplicate(key);
         }
     }

@@ -100,7 +100,7 @@ impl Replica {
         self.timers.cancel(pull.due_us, Timer::Pull(key));
         while self.pulls.len() < PULLS_MAX {
             let Some((next, wanted)) = self.waiting.pop_first() else { break };
-            if self.store.by_hash(next).is_none_or(|r| r.hash != wanted.hash) {
+            if self.store.version(next).is_none_or(|r| r.hash != wanted.hash) {
                 self.pull(next, wanted, ctx);
             }
         }
@@ -117,7 +117,7 @@ impl Replica {
         for item in items {
             let Some(record) = self.store.by_hash(item.key) else { continue };
             encoded.clear();
-            put_record(&mut encoded, record);
+            put_record(&mut encoded, &record);
             let whole = encoded.len() + 3 <= ROOM_BYTES;
             let offset = usize::try_from(item.number).unwrap_or(usize::MAX);
             let from = if whole { 0 } else { offset };

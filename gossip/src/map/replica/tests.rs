@@ -9,8 +9,9 @@ use super::*;
 use crate::config::Profile;
 use crate::frame::Binding;
 use crate::member::{Member, Nid, State};
-use crate::message::Item;
+use crate::message::Message;
 use crate::trust::TrustAll;
+use crate::wire::Reader;
 
 /// A replica with one peer and a virtual clock.
 struct Fixture {
@@ -38,7 +39,7 @@ impl Fixture {
         table.insert(Nid::of("peer"), member("peer"), false, 0);
         let limits = Limits { writer_records: 60_000, ..Limits::default() };
         let mut one = Fixture {
-            map: Replica::new("me", Timing::of(Profile::Lan), limits, Arc::new(TrustAll)),
+            map: Replica::new("me", Timing::of(Profile::Lan), limits, Arc::new(TrustAll), None),
             now_us: 1_000_000,
             rng: Xoshiro256PlusPlus::seed_from_u64(1),
             net: Outbox::default(),
@@ -110,6 +111,24 @@ fn serving_pulls_is_rate_limited() {
 }
 
 #[test]
+fn a_peer_that_stores_nothing_is_still_offered_every_record() {
+    let (mut one, mut listed) = (Fixture::new(), BTreeSet::new());
+    let record = |n| Record::new(&format!("s/{n}"), 1, 1, "w".into(), 0, Some([1].into()));
+    one.map.restore((0..10_000).map(record).collect(), false);
+    for _ in 0..30 {
+        one.act(|map, ctx| map.on_digest(peer(), &[0; 1024], ctx));
+        for bytes in one.net.drain() {
+            let Some(Message::MapList { items, .. }) = Message::next(&mut Reader::new(&bytes))
+            else {
+                panic!("not a list");
+            };
+            listed.extend(Item::read_all(items).iter().map(|item| item.key));
+        }
+    }
+    assert_eq!(listed.len(), 10_000);
+}
+
+#[test]
 fn broadcast_queue_and_round_size_are_bounded() {
     let mut one = Fixture::new();
     for n in 0..10_000 {
@@ -134,6 +153,7 @@ fn a_writer_beyond_its_quota_is_reported_once() {
         Timing::of(Profile::Lan),
         Limits { writer_records: 2, ..Limits::default() },
         Arc::new(TrustAll),
+        None,
     );
     for n in 0..50 {
         let record =
@@ -169,7 +189,7 @@ fn pieces_with_a_wrong_hash_are_dropped() {
     assert_eq!(send(&mut one, record.hash, &damaged), 0, "other bytes");
     assert!(one.map.pulls.is_empty());
     assert_eq!(send(&mut one, record.hash, &bytes), 1);
-    assert_eq!(one.map.store().get("s/a"), Some(&record));
+    assert_eq!(one.map.store().get("s/a").as_deref(), Some(&record));
 }
 
 /// A faulty writer must not make a key unwritable: a higher revision exists, or the error is
@@ -252,6 +272,7 @@ fn records_of_an_evicted_writer_are_dropped_and_its_key_name_can_be_used_again()
         Timing::of(Profile::Lan),
         Limits { permanent_tombstones: &["k/"], ..Limits::default() },
         Arc::new(FakeKeys::default()),
+        None,
     );
     let take = |one: &mut Fixture, record: Record| {
         one.act(|map, ctx| {

@@ -19,8 +19,8 @@ impl Flock {
     }
 
     pub(super) fn value(gossip: &Gossip, key: usize) -> u64 {
-        let body = gossip.get(&format!("t/n{key}")).and_then(|r| r.body.as_deref());
-        body.and_then(|b| b.try_into().ok()).map_or(0, u64::from_be_bytes)
+        let body = gossip.get(&format!("t/n{key}")).and_then(|r| r.body);
+        body.and_then(|b| (*b).try_into().ok()).map_or(0, u64::from_be_bytes)
     }
 
     pub(super) fn acknowledge(&mut self, key: usize, value: u64) {

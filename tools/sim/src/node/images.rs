@@ -1,6 +1,7 @@
 //! A simulated node's images, managed by the shipped code.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use imagefs::ImageRecord;
 use records::Key;
@@ -13,7 +14,7 @@ use super::{Effect, InjectedBug, Node, Turn};
 #[derive(Default)]
 pub(super) struct Library {
     pub(super) own: Images,
-    nodes: BTreeMap<String, NodeRecord>,
+    nodes: BTreeMap<String, Arc<NodeRecord>>,
 }
 
 impl Turn<'_> {
@@ -29,7 +30,7 @@ impl Turn<'_> {
             }
             Some(Key::Node(name)) => match body.map(NodeRecord::decode) {
                 Some(record) => {
-                    library.nodes.insert(name.to_owned(), record.expect("a node's record"));
+                    library.nodes.insert(name.to_owned(), record.expect("a node's record").into());
                 }
                 None => drop(library.nodes.remove(name)),
             },

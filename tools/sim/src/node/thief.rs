@@ -23,8 +23,8 @@ impl Node {
         let claims: Vec<ClaimRecord> = self
             .sched
             .claims()
-            .filter(|(_, r)| r.node != me && !r.daemon)
-            .map(|(_, r)| r.clone())
+            .filter(|r| r.node != me && !r.daemon)
+            .map(|r| r.clone())
             .take(LIES_MAX)
             .collect();
         for (at, r) in claims.into_iter().enumerate() {

@@ -58,7 +58,7 @@ pub fn churn(seed: u64, nodes: usize, minutes: u64) -> Churn {
         }
         world.update(nodes * REPLICAS, version);
         world.advance(world.now + UPDATE_US);
-        let held = |m: &super::Machine| m.node.as_ref().map_or(0, |n| n.gossip.records().count());
+        let held = |m: &super::Machine| m.node.as_ref().map_or(0, |n| n.gossip.stats().records);
         let held = world.machines.iter().map(held).max().unwrap_or(0);
         let largest = if world.now <= first_tenth { &mut tenth } else { &mut most };
         *largest = held.max(*largest);

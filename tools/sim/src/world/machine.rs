@@ -167,7 +167,7 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
             cpu_milli: 4_000,
             memory_bytes: 4 << 30,
             pods: 64,
-            features: sched::spec::built_in_features(),
+            features: sched::spec::built_in_features().into(),
             labels: labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect(),
             ..NodeRecord::default()
         },

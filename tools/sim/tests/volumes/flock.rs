@@ -243,7 +243,7 @@ impl Flock {
             cpu_milli: 4_000,
             memory_bytes: 4 << 30,
             pods: 64,
-            features: sched::spec::built_in_features(),
+            features: sched::spec::built_in_features().into(),
             availability: if self.machines[node].drains { sched::record::DRAIN } else { "" }.into(),
             data: files.keys().copied().collect(),
             epochs: files.values().map(|held| held.epoch).collect(),

@@ -25,11 +25,7 @@ pub(super) fn build(
     if hosts.is_empty() {
         // This node's own records remain to be deleted when they expire.
         let own = Key::Certificate(&cluster.config.name, "").to_string();
-        return View {
-            records: gossip.range(&own).cloned().collect(),
-            settings,
-            ..View::default()
-        };
+        return View { records: gossip.range(&own).collect(), settings, ..View::default() };
     }
     let mut selections: Vec<(&[Expr], Arc<[Peer]>)> = Vec::new();
     let hosts = hosts.iter().map(|(name, (selector, submitted_ms))| {
@@ -45,7 +41,7 @@ pub(super) fn build(
     let addresses = cluster.nodes.values().flat_map(|node| &node.addresses);
     View {
         hosts: hosts.collect(),
-        records: gossip.range("e/").cloned().collect(),
+        records: gossip.range("e/").collect(),
         evicted: ended.filter_map(|r| r.key.strip_prefix("k/n/").map(str::to_owned)).collect(),
         settings,
         settings_ms: revision,

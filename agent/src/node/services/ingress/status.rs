@@ -71,7 +71,7 @@ impl Services {
         let (settings, live) = (settings(cluster).0, cluster.live_nodes());
         let mut routes = Vec::new();
         for ((namespace, app), stored) in cluster.apps.iter() {
-            let shown = grants.reads(Some(namespace)) && !stored.submission.stopped;
+            let shown = grants.reads(Some(namespace)) && !stored.envelope.stopped;
             let spec = cluster.sched.spec_of(namespace, app).filter(|_| shown);
             for publish in spec.iter().flat_map(|spec| &spec.publish) {
                 let Some(web) = &publish.web else { continue };

@@ -1,0 +1,111 @@
+use super::*;
+use crate::record::ClaimState;
+
+const C: &str = "00000000000c";
+const X: &str = "000000000001";
+const Y: &str = "000000000002";
+
+fn claim(node: &str, seq: u64, state: ClaimState) -> ClaimRecord {
+    let (namespace, app) = ("d".to_owned(), "a".to_owned());
+    let (id, node) = (C.to_owned(), node.to_owned());
+    ClaimRecord { namespace, app, id, node, seq, state, cpu_milli: 10, ..ClaimRecord::default() }
+}
+
+#[test]
+fn usage_follows_claims_in_any_order() {
+    let mut v = View::new("me");
+    assert!(v.put_claim(claim("n", 2, ClaimState::Running), None));
+    assert!(!v.put_claim(claim("n", 1, ClaimState::Admitted), None), "older");
+    assert_eq!(v.nodes["n"].used.cpu_milli, 10);
+    assert!(v.put_claim(claim("n", 3, ClaimState::Failed), None));
+    assert_eq!(v.nodes["n"].used, Amounts::default(), "failed holds nothing");
+    v.put_claim(claim("n", 4, ClaimState::Running), None);
+    v.drop_claim(C, true);
+    assert_eq!(v.nodes["n"].used, Amounts::default());
+    assert!(!v.put_claim(claim("n", 9, ClaimState::Running), None), "gone for good");
+    assert_eq!(v.claims_of(&AppKey::new("d", "a")).count(), 0);
+}
+
+#[test]
+fn a_seat_that_is_used_again_drops_its_last_claim() {
+    let mut v = View::new("me");
+    let named = |id: &str, seat| {
+        let id = id.to_owned();
+        ClaimRecord { id, seat, ..claim("n", 1, ClaimState::Running) }
+    };
+    let has = |v: &View| v.claims_after("").map(|c| c.record.id.clone()).collect::<Vec<_>>();
+    v.set_seat(0, "n", 0, Some(X), true);
+    v.put_claim(named(X, 0), None);
+    // The next pod of the seat is heard of before the map says so.
+    v.put_claim(named(Y, 0), Some(5));
+    assert_eq!((has(&v), v.stale_unconfirmed(6)), (vec![X.into(), Y.into()], vec![Y.into()]));
+    let left = v.set_seat(0, "n", 0, Some(Y), true).unwrap();
+    v.put_claim(named(Y, 0), None);
+    assert_eq!((left.id, has(&v)), (X.into(), vec![Y.into()]));
+    assert!(!v.put_claim(named(X, 0), Some(9)), "a late word of it");
+    assert!(!v.has_unconfirmed());
+    v.set_seat(0, "n", 0, None, true);
+    assert_eq!(has(&v), Vec::<String>::new());
+}
+
+#[test]
+fn a_claim_that_the_map_has_again_counts_again() {
+    let mut v = View::new("me");
+    let running = |seq| claim("n", seq, ClaimState::Running);
+    v.set_seat(0, "n", 0, Some(C), true);
+    assert!(v.put_claim(running(1), None));
+    // Its node says that it is gone, and an older record arrives.
+    v.drop_claim(C, true);
+    assert!(!v.put_claim(running(2), None));
+    // So does the map; a late message changes nothing, a record that is newer than the deletion
+    // does.
+    v.set_seat(0, "n", 0, None, true);
+    assert!(!v.put_claim(running(3), Some(5)));
+    v.set_seat(0, "n", 0, Some(C), true);
+    assert!(v.put_claim(running(3), None));
+    assert!(v.claim(C).is_some());
+}
+
+#[test]
+fn departed_nodes_count_towards_the_majority_once_others_are_lost() {
+    let mut v = View::new("me");
+    for name in ["a", "b", "c"] {
+        v.member(0, name, MemberState::Alive).unwrap();
+    }
+    v.member(0, "a", MemberState::Left).unwrap();
+    assert_eq!((v.live(), v.voters()), (3, 3), "one machine starts anew: the others go on");
+    v.member(0, "b", MemberState::Dead).unwrap();
+    assert_eq!((v.live(), v.voters()), (2, 4), "or both are on the other side");
+    assert_eq!(v.voters_until(), Some(DEPARTED_US));
+    v.now_us = DEPARTED_US;
+    assert_eq!((v.live(), v.voters(), v.voters_until()), (2, 3, None));
+}
+
+#[test]
+fn a_leave_that_was_not_witnessed_still_counts_for_the_majority() {
+    let mut v = View::new("me");
+    for (name, state) in [
+        ("a", MemberState::Dead),
+        ("b", MemberState::Dead),
+        ("b", MemberState::Left),
+        ("c", MemberState::Left),
+    ] {
+        v.member(0, name, state).unwrap();
+    }
+    assert_eq!((v.roster(), v.voters()), (2, 4));
+}
+
+#[test]
+fn roster_shrinks_only_by_leave_and_forget() {
+    let mut v = View::new("me");
+    for name in ["a", "b"] {
+        v.member(0, name, MemberState::Alive).unwrap();
+    }
+    v.member(0, "a", MemberState::Dead).unwrap();
+    assert_eq!((v.live(), v.roster()), (2, 3));
+    v.member(0, "a", MemberState::Forgotten).unwrap();
+    assert_eq!((v.live(), v.roster()), (2, 2));
+    v.member(0, "b", MemberState::Left).unwrap();
+    assert_eq!((v.live(), v.roster()), (1, 1));
+    assert!(v.member(0, "b", MemberState::Left).is_err(), "unchanged");
+}
