@@ -1,5 +1,7 @@
-//! The scheduler: failover, autoscaling and idle cost on a dev flock; large flocks and faults in
-//! the simulator.
+//! The scheduler: failover, autoscaling, memory and idle cost on a dev flock; placement and faults
+//! in the simulator.
+
+mod memory;
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -18,10 +20,9 @@ pub(crate) const NAMES: [&str; 7] =
     ["placement_", "memory_", "pair_", "contention_", "failover_", "scale_", "apps_"];
 
 /// The goals of simulated figures; lower is better for all but the first.
-const GOALS: [(&str, f64); 8] = [
+const GOALS: [(&str, f64); 7] = [
     ("placement_pods_per_cpu_s", 20_000.0),
     ("placement_misplaced", 0.0),
-    ("memory_claims_mib", 48.0),
     ("pair_failover_gateway_ms", 5_000.0),
     ("pair_failover_third_node_ms", 5_000.0),
     ("pair_doubled_exclusive", 0.0),
@@ -36,6 +37,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         match name {
             "failover_" => failover(options, report)?,
             "scale_" => scale(report)?,
+            "memory_" => memory::run(report)?,
             "apps_" => apps(options, report)?,
             _ => simulated(name.trim_end_matches('_'), report)?,
         }
@@ -65,7 +67,7 @@ fn deploy_hello(flock: &Flock, top: &str, tables: &str) -> Result<()> {
     flock.import_hello()?;
     let spec = format!(
         "app = \"web\"\n{top}\nupdate = {{ watch = \"200ms\" }}\n[[container]]\nname = \"c\"\n\
-         image = \"hello\"\ncpu = 0.05\nready = {{ http = \":8080/healthz\" }}\n{tables}"
+         image = \"hello\"\ncpu = 0.01\nready = {{ http = \":8080/healthz\" }}\n{tables}"
     );
     std::fs::write(flock.dir.join("web.toml"), spec)?;
     flock.quelea(&["run", &flock.path("web.toml")]).map(drop)

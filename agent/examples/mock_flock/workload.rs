@@ -1,0 +1,162 @@
+//! The records of a flock at rest whose nodes run 100 pods each. Every app has an image of its own.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use gossip::{Record, Trust as _};
+use identity::OperatorKey;
+use imagefs::{Digest, ImageHints, ImageRecord, LayerRecord};
+use netshim::ipam;
+use records::{Key, Submission};
+use sched::record::{claim_id, image_hash};
+use sched::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
+
+use crate::MockNode;
+
+const PODS_PER_NODE: usize = 100;
+
+pub(crate) fn node_name(number: u16) -> String {
+    format!("rack{:02}-node{:02}", number / 25, number % 25)
+}
+
+struct App {
+    record: Record,
+    image: ImageRecord,
+    /// What its claims have in common.
+    claim: ClaimRecord,
+}
+
+/// `model` is the real agent's record.
+pub(crate) fn records(
+    nodes: &[MockNode],
+    apps: usize,
+    model: &NodeRecord,
+    operator: &OperatorKey,
+) -> Vec<Record> {
+    let (range, pods) = (nodes[0].credentials.info.pods().unwrap(), nodes.len() * PODS_PER_NODE);
+    let (mut records, mut taken) = (Vec::new(), Default::default());
+    let replicas = |number| (pods + apps - 1 - number) / apps;
+    let app = |number| {
+        let (namespace, name) = (format!("team-{}", number % 20), format!("service-{number}"));
+        let address = identity::range::service_address(range, (&namespace, &name), &taken).unwrap();
+        taken.insert(address);
+        app(namespace, name, replicas(number), address, operator)
+    };
+    let apps: Vec<App> = (0..apps).map(app).collect();
+    for (number, App { record, claim, .. }) in apps.iter().enumerate() {
+        let (namespace, app, desired) = (&claim.namespace, &claim.app, replicas(number) as u32);
+        let rank = |node: &&MockNode| sched::hash::rank(namespace, app, &node.credentials.node);
+        let coordinator = nodes.iter().max_by_key(rank).unwrap();
+        let (generation, phase, ready) = (record.rev, "steady".into(), desired);
+        let rollout =
+            RolloutRecord { generation, term: 1, phase, desired, ready, ..Default::default() };
+        let key = Key::Rollout(namespace, app, &coordinator.credentials.node);
+        records.extend([record.clone(), sign(coordinator, key, rollout.encode())]);
+    }
+    let prefixes = (0..).map(|index| (index, range.node(index).unwrap()));
+    let prefixes = prefixes.filter(|(_, prefix)| prefix.to_string() != model.v4_prefix);
+    for ((number, node), (index, prefix)) in nodes.iter().enumerate().zip(prefixes) {
+        let (name, mut record) = (&node.credentials.node, model.clone());
+        record.labels.extend([("node".into(), name.clone()), ("rack".into(), name[..6].into())]);
+        (record.v4_prefix, record.images) = (prefix.to_string(), Vec::new());
+        record.addresses = vec![Ipv4Addr::from_bits(0x0a4e_0000 + number as u32)];
+        let addr = node.socket.local_addr().unwrap().to_string();
+        (record.api, record.overlay) = (addr.clone(), addr);
+        for seat in 0..PODS_PER_NODE {
+            let pod = number * PODS_PER_NODE + seat;
+            let App { image, claim, .. } = &apps[pod % apps.len()];
+            let created_ms = claim.generation + rand::random_range(0..60_000);
+            let claim = ClaimRecord {
+                slot: (pod / apps.len()) as u32,
+                ip: Ipv4Addr::from_bits(prefix.gateway().to_bits() + 1 + seat as u32).to_string(),
+                created_ms,
+                started_ms: created_ms + rand::random_range(0..60_000),
+                offer: rand::random(),
+                node: name.clone(),
+                id: claim_id(name, rand::random()),
+                seat: seat as u32,
+                ..claim.clone()
+            };
+            records.push(sign(node, Key::Claim(name, claim.seat), claim.encode()));
+            let digest = image.manifest_digest.to_string();
+            record.images.extend(
+                [&digest, &format!("{}@{digest}", image.reference)].map(|name| image_hash(name)),
+            );
+        }
+        record.images.sort_unstable();
+        records.push(sign(node, Key::Node(name), record.encode()));
+        records.push(sign(node, Key::Prefix(name), ipam::Claim { index }.encode()));
+    }
+    records
+}
+
+fn app(
+    namespace: String,
+    app: String,
+    replicas: usize,
+    address: Ipv4Addr,
+    operator: &OperatorKey,
+) -> App {
+    let reference = format!("registry.example.com/{namespace}/{app}:1.4.2");
+    let document = format!(
+        "app = \"{namespace}/{app}\"\nreplicas = {replicas}\n[place]\nspread = [{{ by = \"rack\" }}]\n\
+         [[container]]\nname = \"main\"\nimage = \"{reference}\"\ncpu = 0.25\nmemory = \"512Mi\"\n\
+         env = {{ LOG_LEVEL = \"info\", DATABASE = \"postgres://db.{namespace}/{app}\" }}\n\
+         ports = {{ http = 8080 }}\nready = {{ http = \":8080/healthz\" }}\n"
+    );
+    let digest = |part: &str| Digest::of(format!("{reference} {part}").as_bytes());
+    let layer = |name| LayerRecord {
+        diff_id: digest(name),
+        size_bytes: 9 << 20,
+        blob: digest("blob"),
+        blob_bytes: 3 << 20,
+    };
+    let image = ImageRecord {
+        reference: reference.clone(),
+        manifest_digest: digest("manifest"),
+        manifest_bytes: 1_000,
+        config_digest: digest("config"),
+        config_bytes: 5_000,
+        platform: "linux/amd64".into(),
+        layers: ["base", "runtime", "libraries", "app"].map(layer).into(),
+        origin: "registry.example.com".into(),
+        says: ImageHints::default(),
+    };
+    let submission = Submission {
+        namespace: namespace.clone(),
+        app: app.clone(),
+        generation: 1,
+        document,
+        images: BTreeMap::from([(reference, image.encode())]),
+        address: address.to_string(),
+        since_ms: setup::host::wall_ms(),
+        ..Submission::default()
+    };
+    let body = submission.encode();
+    let spec = wiring::read(&namespace, &app, &body).unwrap().spec;
+    let record = operator.record(&Key::App(&namespace, &app).to_string(), None, Some(body));
+    let claim = ClaimRecord {
+        namespace,
+        app,
+        generation: record.rev,
+        settled: record.rev,
+        template: spec.template(),
+        version: 1,
+        state: ClaimState::Running,
+        ready: true,
+        cpu_milli: spec.cpu_milli(),
+        memory_bytes: spec.memory_bytes(),
+        seq: 5,
+        term: 1,
+        ..ClaimRecord::default()
+    };
+    App { record, image, claim }
+}
+
+fn sign(node: &MockNode, key: Key<'_>, body: Vec<u8>) -> Record {
+    let (now_ms, writer) = (setup::host::wall_ms(), node.credentials.node.as_str().into());
+    let record =
+        Record::new(&key.to_string(), now_ms, now_ms, writer, rand::random(), Some(body.into()));
+    let proof = node.trust.sign(&record.statement());
+    record.signed(proof)
+}
