@@ -6,8 +6,12 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, fadvise};
 
 use crate::error::{Error, Result};
 
@@ -78,6 +82,14 @@ impl NewFile {
         if end > self.flushed_bytes {
             crate::sys::start_writeback(&self.file, self.flushed_bytes, end - self.flushed_bytes);
             self.flushed_bytes = end;
+        }
+    }
+
+    /// Drops the pages of a range that have reached the disk from the page cache.
+    pub(crate) fn drop_cache(&self, range: Range<u64>) {
+        if let Some(length) = NonZeroU64::new(range.end - range.start) {
+            // It is only advice.
+            let _ = fadvise(&self.file, range.start, Some(length), Advice::DontNeed);
         }
     }
 

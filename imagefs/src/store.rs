@@ -12,6 +12,7 @@
 //!
 //! Every name outside `ingest/` and `trash/` appears by a rename after an fsync of what it names.
 
+mod drop_behind;
 mod gc;
 mod ingest;
 mod layer;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::drop_behind::DropBehind;
 use super::ingest::IngestDir;
 use super::partial::PartialLayerGuard;
 use super::{LayerRecord, Store, lock};
@@ -123,6 +124,8 @@ pub(crate) struct LayerWriter {
     next_space_check: u64,
     stored: u64,
     partial_guard: PartialLayerGuard,
+    /// `None` if the whole tar is read again to unpack it.
+    drop_behind: Option<DropBehind>,
 }
 
 impl LayerWriter {
@@ -140,6 +143,7 @@ impl LayerWriter {
             next_space_check: 0,
             stored: 0,
             partial_guard,
+            drop_behind: (!store.unpacks()).then(DropBehind::default),
         })
     }
 
@@ -167,6 +171,10 @@ impl LayerWriter {
         self.stored += self.tar.write_sparse(bytes)?;
         self.partial_guard.set_length(self.size);
         self.tar.start_writeback();
+        if let Some(policy) = &mut self.drop_behind {
+            policy.observe(bytes);
+            std::iter::from_fn(|| policy.next_due()).for_each(|range| self.tar.drop_cache(range));
+        }
         Ok(())
     }
 
