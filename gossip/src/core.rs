@@ -235,8 +235,8 @@ impl Gossip {
         self.map.store().range("", key).find(|record| *record.key != *key).map(Cow::into_owned)
     }
 
-    /// A copy of all records and tombstones, in key order. They are unpacked as they are read, which
-    /// another thread can do.
+    /// A copy of all records and tombstones, in key order. They are unpacked as they are read,
+    /// which another thread can do.
     pub fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         self.map.store().snapshot()
     }

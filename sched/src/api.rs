@@ -130,6 +130,9 @@ pub enum Input<'a> {
         record: ClaimRecord,
         observed: PodObservation,
     },
+    /// Encloses the replay of persisted records and members. No app is coordinated meanwhile, and
+    /// the wait for gossip to catch up begins at its end: a large flock's replay takes longer.
+    Replaying(bool),
     /// Ends the agent's start, after all persisted records and all [`Input::Adopt`]. Local claims
     /// that were not adopted are removed. Offers are refused until then.
     Recovered,

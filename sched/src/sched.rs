@@ -43,6 +43,7 @@ pub struct Sched {
     tiebreaker: Tiebreaker,
     roll_call: Option<RollCall>,
     daemons_dirty: bool,
+    is_replaying: bool,
     /// When to forget deleted apps that have nothing left.
     retire_at: Option<u64>,
     /// When to check the claims that the map does not have.
@@ -163,6 +164,7 @@ impl Sched {
             tiebreaker: Tiebreaker::default(),
             roll_call: None,
             daemons_dirty: false,
+            is_replaying: false,
             retire_at: None,
             unconfirmed_at: None,
             trim_at: None,
@@ -238,6 +240,10 @@ impl Sched {
             Input::Leave { claim } => self.admit.stop(&mut turn, claim),
             Input::Unwritten { key, reason } => {
                 self.refused_write(now_us, wall_ms, key, reason, rng, out);
+            }
+            Input::Replaying(is_replaying) => {
+                self.is_replaying = is_replaying;
+                self.settle_again(now_us);
             }
             Input::Recovered => {
                 // Claims of pods that ended with the machine still record what has settled.
@@ -333,7 +339,7 @@ impl Sched {
         self.admit.set_reaches_tiebreaker(&mut turn, self.tiebreaker.is_reachable());
         self.fence(now_us, wall_ms, rng, out);
         self.review_quotas(now_us, wall_ms, rng, out);
-        let mut reconciles = 0..RECONCILES_MAX;
+        let mut reconciles = 0..if self.is_replaying { 0 } else { RECONCILES_MAX };
         for _ in 0..LOCAL_MAX {
             self.report_changes(now_us, wall_ms, rng, out);
             if let Some(message) = self.local.pop_front() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub use self::claims::ClaimRef;
 pub(crate) use self::claims::ClaimView;
-use self::claims::{Claims, Tracked};
+use self::claims::{Claims, KnownClaim};
 use crate::api::MemberState;
 use crate::catalog::Catalog;
 use crate::changes::Changes;
@@ -469,7 +469,7 @@ impl View {
         let in_map = acked_us.is_none() || record.node == self.me;
         let key = AppKey::of(&record);
         if self.claims.contains(id) {
-            let update = |have: &mut Tracked<ClaimRecord>| {
+            let update = |have: &mut KnownClaim<ClaimRecord>| {
                 if have.record.node != record.node || !key.owns(&have.record) {
                     return false;
                 }
@@ -506,7 +506,7 @@ impl View {
         if !in_map {
             self.unconfirmed.insert(id);
         }
-        self.claims.insert(id, &key, Tracked { record, acked_us, seen_us: self.now_us, in_map });
+        self.claims.insert(id, &key, KnownClaim { record, acked_us, seen_us: self.now_us, in_map });
         true
     }
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The mock nodes have real keys and answer probes, but run nothing. The first one holds the signed
-//! records of all, which the agent pulls by anti-entropy. It prints their number when they are ready.
+//! records of all, which the agent pulls by anti-entropy. Their number is printed once they exist.
 
 #![allow(clippy::unwrap_used)]
 

@@ -199,6 +199,7 @@ pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
 /// Replays the persisted records, tombstones and members into the scheduler. The caller then
 /// reports the node's capacity and surviving pods, and sends [`sched::Input::Recovered`].
 pub fn remember(shell: &mut impl Shell) {
+    shell.feed_sched(sched::Input::Replaying(true));
     // One by one: unpacked all at once, a large flock's claims would double the agent's memory.
     let mut key = Arc::from("");
     while let Some(record) = shell.gossip().record_after(&key) {
@@ -223,6 +224,7 @@ pub fn remember(shell: &mut impl Shell) {
         let state = member_state(member.state);
         shell.feed_sched(sched::Input::Member { name: &member.name, state });
     }
+    shell.feed_sched(sched::Input::Replaying(false));
 }
 
 /// Submits the key records from this node's credentials. Peers reject its records until they have

@@ -25,7 +25,7 @@ pub trait Codec: fmt::Debug + Sync {
 
 /// A signed record with a body. Only the [`Packer`] that made it can read it.
 #[derive(Debug, Clone)]
-pub(super) struct Packed {
+pub(super) struct PackedRecord {
     pub(super) version: Rev,
     pub(super) proof: [u8; PROOF_BYTES],
     prev: u64,
@@ -48,7 +48,7 @@ impl Packer {
     }
 
     /// The result has to go back to [`Packer::release`].
-    pub(super) fn pack(&mut self, record: &Record) -> Option<Packed> {
+    pub(super) fn pack(&mut self, record: &Record) -> Option<PackedRecord> {
         let (codec, body, proof) = (self.codec?, record.body.as_deref()?, record.proof.as_ref()?);
         let (shared, own) = codec.split(&record.key, body)?;
         let (directory, name) = record.key.split_at(record.key.rfind('/')? + 1);
@@ -64,7 +64,7 @@ impl Packer {
         let mut origin = Vec::new();
         put_text(&mut origin, &record.writer);
         origin.extend_from_slice(directory.as_bytes());
-        Some(Packed {
+        Some(PackedRecord {
             version: record.version(),
             proof: **proof,
             prev: record.prev,
@@ -74,12 +74,12 @@ impl Packer {
         })
     }
 
-    pub(super) fn release(&mut self, packed: &Packed) {
+    pub(super) fn release(&mut self, packed: &PackedRecord) {
         self.strings.release(packed.origin);
         self.strings.release(packed.shared);
     }
 
-    pub(super) fn unpack(&self, packed: &Packed) -> Record {
+    pub(super) fn unpack(&self, packed: &PackedRecord) -> Record {
         let unpack = || {
             let (mut origin, mut inline) =
                 (Reader::new(self.strings.get(packed.origin)), Reader::new(&packed.inline));
@@ -104,11 +104,11 @@ impl Packer {
     }
 
     /// The key in two parts.
-    pub(super) fn key<'a>(&'a self, packed: &'a Packed) -> (&'a [u8], &'a [u8]) {
+    pub(super) fn key<'a>(&'a self, packed: &'a PackedRecord) -> (&'a [u8], &'a [u8]) {
         (split_text(self.strings.get(packed.origin)).1, split_text(&packed.inline).0)
     }
 
-    pub(super) fn writer(&self, packed: &Packed) -> &[u8] {
+    pub(super) fn writer(&self, packed: &PackedRecord) -> &[u8] {
         split_text(self.strings.get(packed.origin)).0
     }
 

@@ -4,20 +4,20 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::packed::{Codec, Packed, Packer};
+use super::packed::{Codec, PackedRecord, Packer};
 use super::record::{Record, Rev};
 use crate::message::RecordView;
 
 #[derive(Debug, Clone)]
-enum Stored {
+enum Form {
     Whole(Record),
-    Packed(Packed),
+    Packed(PackedRecord),
 }
 
 #[derive(Debug, Clone)]
 struct Entry {
     key_hash: u64,
-    stored: Stored,
+    form: Form,
 }
 
 // Most of a large flock's memory is this times its pods.
@@ -56,11 +56,11 @@ impl Table {
 
     /// Whether this record or one with a higher revision is stored.
     pub(super) fn holds(&self, key_hash: u64, view: &RecordView<'_>) -> bool {
-        self.find(key_hash).is_some_and(|entry| match &entry.stored {
+        self.find(key_hash).is_some_and(|entry| match &entry.form {
             _ if entry.version().rev != view.rev => entry.version().rev > view.rev,
             // Another record with a verified record's signature would be a forgery.
-            Stored::Packed(ours) => view.proof == Some(&ours.proof),
-            Stored::Whole(ours) => {
+            Form::Packed(ours) => view.proof == Some(&ours.proof),
+            Form::Whole(ours) => {
                 (ours.at_ms, ours.prev, ours.body.as_deref()) == (view.at_ms, view.prev, view.body)
                     && (&*ours.key, &*ours.writer) == (view.key, view.writer)
             }
@@ -82,12 +82,12 @@ impl Table {
         entries.take_while(has_prefix).map(|entry| self.record(entry))
     }
 
-    /// Key hashes from `first` on, in order, with their versions. A tombstone comes with its record.
+    /// Key hashes from `first` on, in order, with their versions. Tombstones come as records too.
     pub(super) fn versions(&self, first: u64) -> impl Iterator<Item = (u64, Rev, Option<&Record>)> {
         let (Ok(start) | Err(start)) = self.search_hash(first);
         self.by_hash[start..].iter().map(|at| self.entry(*at)).map(|entry| {
-            let tombstone = match &entry.stored {
-                Stored::Whole(record) if record.is_tombstone() => Some(record),
+            let tombstone = match &entry.form {
+                Form::Whole(record) if record.is_tombstone() => Some(record),
                 _ => None,
             };
             (entry.key_hash, entry.version(), tombstone)
@@ -96,9 +96,9 @@ impl Table {
 
     /// The key hashes of a writer's records, in order.
     pub(super) fn written_by<'a>(&'a self, writer: &'a str) -> impl Iterator<Item = u64> {
-        let is_theirs = move |entry: &&Entry| match &entry.stored {
-            Stored::Whole(record) => *record.writer == *writer,
-            Stored::Packed(packed) => self.packer.writer(packed) == writer.as_bytes(),
+        let is_theirs = move |entry: &&Entry| match &entry.form {
+            Form::Whole(record) => *record.writer == *writer,
+            Form::Packed(packed) => self.packer.writer(packed) == writer.as_bytes(),
         };
         self.by_hash.iter().map(|at| self.entry(*at)).filter(is_theirs).map(|entry| entry.key_hash)
     }
@@ -106,18 +106,18 @@ impl Table {
     /// Adds a record, or replaces the one with its key hash, which must have the same key.
     pub(super) fn put(&mut self, key_hash: u64, record: &Record) {
         let packed = self.packer.pack(record);
-        let stored = packed.map_or_else(|| Stored::Whole(record.clone()), Stored::Packed);
+        let form = packed.map_or_else(|| Form::Whole(record.clone()), Form::Packed);
         match self.search_hash(key_hash) {
             Ok(place) => {
                 let entry = &mut self.entries[self.by_hash[place] as usize];
-                let old = std::mem::replace(&mut entry.stored, stored);
+                let old = std::mem::replace(&mut entry.form, form);
                 self.release(&old);
             }
             Err(place) => {
                 // The map's quota is far below 2^32 records.
                 let at = self.entries.len() as u32;
                 let (Ok(by_key) | Err(by_key)) = self.search_key((record.key.as_bytes(), &[]));
-                self.entries.push(Entry { key_hash, stored });
+                self.entries.push(Entry { key_hash, form });
                 self.by_hash.insert(place, at);
                 self.by_key.insert(by_key, at);
             }
@@ -134,7 +134,7 @@ impl Table {
         self.by_hash.remove(by_hash);
         self.by_key.remove(by_key);
         let entry = self.entries.swap_remove(at as usize);
-        self.release(&entry.stored);
+        self.release(&entry.form);
         Some(record)
     }
 
@@ -144,8 +144,8 @@ impl Table {
         order.into_iter().map(move |at| self.record(self.entry(at)).into_owned())
     }
 
-    fn release(&mut self, stored: &Stored) {
-        if let Stored::Packed(packed) = stored {
+    fn release(&mut self, form: &Form) {
+        if let Form::Packed(packed) = form {
             self.packer.release(packed);
         }
     }
@@ -159,16 +159,16 @@ impl Table {
     }
 
     fn record<'a>(&self, entry: &'a Entry) -> Cow<'a, Record> {
-        match &entry.stored {
-            Stored::Whole(record) => Cow::Borrowed(record),
-            Stored::Packed(packed) => Cow::Owned(self.packer.unpack(packed)),
+        match &entry.form {
+            Form::Whole(record) => Cow::Borrowed(record),
+            Form::Packed(packed) => Cow::Owned(self.packer.unpack(packed)),
         }
     }
 
     fn key<'a>(&'a self, entry: &'a Entry) -> SplitKey<'a> {
-        match &entry.stored {
-            Stored::Whole(record) => (record.key.as_bytes(), &[]),
-            Stored::Packed(packed) => self.packer.key(packed),
+        match &entry.form {
+            Form::Whole(record) => (record.key.as_bytes(), &[]),
+            Form::Packed(packed) => self.packer.key(packed),
         }
     }
 
@@ -189,9 +189,9 @@ impl Table {
 
 impl Entry {
     fn version(&self) -> Rev {
-        match &self.stored {
-            Stored::Whole(record) => record.version(),
-            Stored::Packed(packed) => packed.version,
+        match &self.form {
+            Form::Whole(record) => record.version(),
+            Form::Packed(packed) => packed.version,
         }
     }
 }

@@ -35,7 +35,7 @@ impl Deref for ClaimRef<'_> {
 
 /// A record, and how this node knows of it.
 #[derive(Debug)]
-pub(crate) struct Tracked<R> {
+pub(crate) struct KnownClaim<R> {
     pub(crate) record: R,
     /// When its node last confirmed it directly.
     pub(crate) acked_us: Option<u64>,
@@ -46,12 +46,12 @@ pub(crate) struct Tracked<R> {
     pub(crate) in_map: bool,
 }
 
-pub(crate) type ClaimView<'a> = Tracked<ClaimRef<'a>>;
+pub(crate) type ClaimView<'a> = KnownClaim<ClaimRef<'a>>;
 
 #[derive(Debug)]
 enum Entry {
     Vacant,
-    Decoded(ClaimId, Box<Tracked<ClaimRecord>>),
+    Decoded(ClaimId, Box<KnownClaim<ClaimRecord>>),
     Packed {
         id: ClaimId,
         node: u16,
@@ -120,7 +120,7 @@ impl Claims {
     }
 
     /// Adds a claim with a new id.
-    pub(super) fn insert(&mut self, id: ClaimId, key: &AppKey, claim: Tracked<ClaimRecord>) {
+    pub(super) fn insert(&mut self, id: ClaimId, key: &AppKey, claim: KnownClaim<ClaimRecord>) {
         let at = self.vacant.pop().unwrap_or_else(|| {
             self.entries.push(Entry::Vacant);
             // The view holds far fewer than 2^32 claims.
@@ -141,7 +141,7 @@ impl Claims {
     pub(super) fn update<T>(
         &mut self,
         id: ClaimId,
-        change: impl FnOnce(&mut Tracked<ClaimRecord>) -> T,
+        change: impl FnOnce(&mut KnownClaim<ClaimRecord>) -> T,
     ) -> Option<T> {
         let at = self.position(id)?;
         // A claim that was confirmed directly is never packed again.
@@ -192,9 +192,9 @@ impl Claims {
         match &self.entries[at as usize] {
             Entry::Vacant => None,
             Entry::Decoded(_, claim) => {
-                let Tracked { acked_us, seen_us, in_map, .. } = **claim;
+                let KnownClaim { acked_us, seen_us, in_map, .. } = **claim;
                 let record = ClaimRef(Holder::Borrowed(&claim.record));
-                Some(Tracked { record, acked_us, seen_us, in_map })
+                Some(KnownClaim { record, acked_us, seen_us, in_map })
             }
             Entry::Packed { id, node, shape, own, seen_us } => {
                 let mut record = Box::new(ClaimRecord::clone(shape));
@@ -202,23 +202,23 @@ impl Claims {
                 record.id = str::from_utf8(&id.digits()).ok()?.to_owned();
                 record.node = (*self.node_names[usize::from(*node)]).to_owned();
                 let record = ClaimRef(Holder::Unpacked(record));
-                Some(Tracked { record, acked_us: None, seen_us: *seen_us, in_map: true })
+                Some(KnownClaim { record, acked_us: None, seen_us: *seen_us, in_map: true })
             }
         }
     }
 
     /// Leaves the entry vacant, and the indexes as they are.
-    fn take(&mut self, at: u32) -> Option<Tracked<ClaimRecord>> {
-        let Tracked { record, acked_us, seen_us, in_map } = self.view(at)?;
+    fn take(&mut self, at: u32) -> Option<KnownClaim<ClaimRecord>> {
+        let KnownClaim { record, acked_us, seen_us, in_map } = self.view(at)?;
         let record = match record.0 {
             Holder::Borrowed(record) => record.clone(),
             Holder::Unpacked(record) => *record,
         };
         self.entries[at as usize] = Entry::Vacant;
-        Some(Tracked { record, acked_us, seen_us, in_map })
+        Some(KnownClaim { record, acked_us, seen_us, in_map })
     }
 
-    fn store(&mut self, at: u32, id: ClaimId, key: &AppKey, mut claim: Tracked<ClaimRecord>) {
+    fn store(&mut self, at: u32, id: ClaimId, key: &AppKey, mut claim: KnownClaim<ClaimRecord>) {
         let packed = self.pack(id, key, &mut claim);
         self.entries[at as usize] = packed.unwrap_or_else(|| Entry::Decoded(id, Box::new(claim)));
     }
@@ -228,7 +228,7 @@ impl Claims {
         &mut self,
         id: ClaimId,
         key: &AppKey,
-        claim: &mut Tracked<ClaimRecord>,
+        claim: &mut KnownClaim<ClaimRecord>,
     ) -> Option<Entry> {
         if claim.acked_us.is_some() || !claim.in_map {
             return None;
@@ -280,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    fn claim(number: u8, variant: u8) -> (ClaimId, Tracked<ClaimRecord>) {
+    fn claim(number: u8, variant: u8) -> (ClaimId, KnownClaim<ClaimRecord>) {
         let record = ClaimRecord {
             app: format!("app{}", number % 2),
             node: format!("n{}", number % 3),
@@ -292,7 +292,7 @@ mod tests {
             ..ClaimRecord::default()
         };
         let (id, acked_us) = (ClaimId::parse(&record.id).unwrap(), (variant == 2).then_some(9));
-        (id, Tracked { record, acked_us, seen_us: number.into(), in_map: true })
+        (id, KnownClaim { record, acked_us, seen_us: number.into(), in_map: true })
     }
 
     fn count_packed(claims: &Claims) -> usize {
@@ -323,7 +323,7 @@ mod tests {
                 prop_assert_eq!(found, old.map(|old| old.record));
             }
             let later = || model.values().filter(|claim| claim.record.id > after);
-            let wanted = |c: &Tracked<ClaimRecord>| (c.record.clone(), c.acked_us, c.seen_us);
+            let wanted = |c: &KnownClaim<ClaimRecord>| (c.record.clone(), c.acked_us, c.seen_us);
             let found = |c: ClaimView<'_>| (c.record.clone(), c.acked_us, c.seen_us);
             prop_assert!(claims.all(&after).map(found).eq(later().map(wanted)));
             let app = AppKey::new("", "app1");

@@ -77,7 +77,7 @@ fn similar_records_share_their_origin_and_common_part() {
         let record = signed(&format!("a/n1/{seat}"), 9, 9, "n1", Some(vec![7, seat]));
         table.put(key_hash(&record.key), &record);
     }
-    assert!(table.entries.iter().all(|entry| matches!(entry.stored, Stored::Packed(_))));
+    assert!(table.entries.iter().all(|entry| matches!(entry.form, Form::Packed(_))));
     assert_eq!(table.packer.interned(), 2);
 }
 
