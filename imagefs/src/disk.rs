@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 const BLOCK_BYTES: u64 = 64 << 10;
 
 /// Writeback starts after this many bytes, so that the final fsync has little left to wait for.
-const WRITEBACK_BYTES: u64 = 8 << 20;
+const WRITEBACK_BYTES: u64 = 2 << 20;
 
 /// A file being written.
 #[derive(Debug)]

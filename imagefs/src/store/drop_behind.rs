@@ -7,12 +7,16 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+/// A layer up to this size stays whole, so that it starts without a read from the disk.
+const SMALL_BYTES: u64 = 32 << 20;
 /// The end that stays. Older bytes have usually reached the disk; those that have not stay too.
-const LAG_BYTES: u64 = 16 << 20;
+const LAG_BYTES: u64 = 6 << 20;
+/// Dropping costs a system call, so it happens once in so many bytes.
+const STEP_BYTES: u64 = 2 << 20;
 /// The kernel drops only whole folios, which are as large as the writes.
-const ALIGNMENT: u64 = 256 << 10;
+pub(super) const ALIGNMENT: u64 = 64 << 10;
 /// The scanner reads a little beyond each header.
-const AFTER_HEADER_BYTES: u64 = 16 << 10;
+const AFTER_HEADER_BYTES: u64 = 8 << 10;
 const TAR_BLOCK_BYTES: usize = 512;
 const MAGIC: Range<usize> = 257..262;
 
@@ -42,7 +46,10 @@ impl DropBehind {
 
     /// The next range to drop, if one is due.
     pub(super) fn next_due(&mut self) -> Option<Range<u64>> {
-        let end = (self.size - self.size % ALIGNMENT).saturating_sub(LAG_BYTES);
+        if self.size <= SMALL_BYTES {
+            return None;
+        }
+        let end = self.size - self.size % STEP_BYTES - LAG_BYTES;
         if let Some(stretch) = self.closed.pop_front_if(|stretch| stretch.end <= end) {
             return Some(stretch);
         }
@@ -74,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_small_layer_stays_whole() {
-        assert_eq!(dropped(LAG_BYTES, &[0], 1 << 16), []);
+        assert_eq!(dropped(SMALL_BYTES, &[0], 1 << 16), []);
     }
 
     #[test]
@@ -83,7 +90,8 @@ mod tests {
         let expected = [
             ALIGNMENT..20 * MIB,
             20 * MIB + ALIGNMENT..21 * MIB - ALIGNMENT,
-            21 * MIB + ALIGNMENT..44 * MIB,
+            21 * MIB + ALIGNMENT..50 * MIB,
+            50 * MIB + ALIGNMENT..54 * MIB,
         ];
         for piece_bytes in [256 << 10, 100_003, 64 << 20] {
             assert_eq!(dropped(60 * MIB, &headers, piece_bytes), expected, "{piece_bytes}");

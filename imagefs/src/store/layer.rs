@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::drop_behind::DropBehind;
+use super::drop_behind::{self, DropBehind};
 use super::ingest::IngestDir;
 use super::partial::PartialLayerGuard;
 use super::{LayerRecord, Store, lock};
@@ -168,7 +168,9 @@ impl LayerWriter {
         }
         self.sha.update(bytes);
         self.size = found;
-        self.stored += self.tar.write_sparse(bytes)?;
+        for piece in bytes.chunks(drop_behind::ALIGNMENT as usize) {
+            self.stored += self.tar.write_sparse(piece)?;
+        }
         self.partial_guard.set_length(self.size);
         self.tar.start_writeback();
         if let Some(policy) = &mut self.drop_behind {
