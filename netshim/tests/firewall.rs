@@ -175,7 +175,9 @@ fn changes_by_other_programs_are_repaired_and_reported() {
     watched
         .assert_repaired("ip_forward", || fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap());
     watched.assert_repaired("mesh0 was down", || support::ip("link set mesh0 down"));
-    watched.assert_repaired("lacked its address", || support::ip("addr flush dev mesh0"));
+    // `addr flush` works in rounds, and would delete the address again in the middle of the repair.
+    let delete = format!("addr del {} dev mesh0", watched.node().prefix4.gateway());
+    watched.assert_repaired("lacked its address", move || support::ip(&delete));
     watched.assert_repaired("the route to", || support::ip("route flush dev mesh0"));
     watched.assert_repaired("mesh0 was deleted", || support::ip("link del mesh0"));
     // Other programs' tables cause no report.

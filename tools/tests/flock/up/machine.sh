@@ -25,7 +25,7 @@ first_boot() {
     printf '[Unit]\nRequires=sysinit.target dbus.socket sshd.service\nAllowIsolate=yes\n' >"$units/multi-user.target"
     printf '[Service]\nExecStart=/usr/sbin/dropbear -F -R -s\n' >"$units/sshd.service"
 }
-[ -e "$root/old" ] || first_boot
+[ -e "$files/upper/etc/hostname" ] || first_boot
 
 mount -t proc proc "$root/proc"
 mount -t sysfs sysfs "$root/sys"
