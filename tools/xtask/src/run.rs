@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
@@ -18,25 +17,11 @@ pub(crate) fn root() -> PathBuf {
     manifest.ancestors().nth(2).unwrap_or(manifest).to_owned()
 }
 
-/// Cargo's settings for what is built once: whatever makes the next build quicker slows this one.
-pub(crate) const ONE_OFF_BUILD: [(&str, &str); 2] =
-    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
-
-static BUILDS_ONCE: AtomicBool = AtomicBool::new(false);
-
-/// Applies [`ONE_OFF_BUILD`] to every later [`cargo`] command.
-pub(crate) fn build_once() {
-    BUILDS_ONCE.store(true, Ordering::Relaxed);
-}
-
 /// Returns a command for the `cargo` that started this process.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(args).current_dir(root());
-    if BUILDS_ONCE.load(Ordering::Relaxed) {
-        command.envs(ONE_OFF_BUILD);
-    }
     // The package variables set by `cargo run` would make the nested cargo rerun build scripts.
     let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_", "CARGO_PRIMARY_"];
     for (name, _) in std::env::vars_os() {

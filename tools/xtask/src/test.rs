@@ -1,11 +1,18 @@
 //! `cargo xtask test`: runs the CI stages and prints a summary.
 
+use std::env;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 
 use crate::{qemu, run};
+
+/// Cargo's settings for what is built once: whatever makes the next build quicker slows this one.
+const ONE_OFF_BUILD: [(&str, &str); 2] =
+    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
 
 struct Stage {
     name: &'static str,
@@ -53,10 +60,15 @@ pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
 /// Runs the stages named, or all.
 pub(crate) fn test(wanted: &[String]) -> Result<()> {
     check_names(wanted)?;
-    let began = Instant::now();
-    if wanted.is_empty() {
-        run::build_once();
+    if wanted.is_empty() && ONE_OFF_BUILD.iter().any(|(name, _)| env::var_os(name).is_none()) {
+        // Through the environment they also reach the builds that tests start.
+        return Err(Command::new(env::current_exe()?)
+            .arg("test")
+            .envs(ONE_OFF_BUILD)
+            .exec()
+            .into());
     }
+    let began = Instant::now();
     run::install(&[
         ("ip", "iproute2"),
         ("nft", "nftables"),
@@ -161,7 +173,7 @@ fn unit() -> Result<()> {
         // It only starts processes; optimising it would take several minutes.
         let mut install =
             run::cargo(&["install", "cargo-nextest", "--locked", "--quiet", "--debug"]);
-        run::check(install.envs(run::ONE_OFF_BUILD))?;
+        run::check(install.envs(ONE_OFF_BUILD))?;
     }
     run::build_tests()?;
     let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
