@@ -4,7 +4,7 @@ use sched::packed;
 
 use crate::Key;
 
-/// For [`gossip::Config::codec`].
+/// Splits a claim record into its app's shape and its own bytes.
 #[derive(Debug)]
 pub struct ClaimCodec;
 

@@ -37,7 +37,7 @@ impl AppRecord {
         }
     }
 
-    /// The whole submission.
+    /// Decodes the submission again, with its document, images and fallback.
     pub(crate) fn whole(&self) -> Submission {
         // It was read before this was made.
         Submission::from_body(&self.body).unwrap_or_default()
