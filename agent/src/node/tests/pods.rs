@@ -144,3 +144,16 @@ fn a_replica_drains_connections_only_if_others_take_over() {
     let other = rig.pods()[1].claim.clone();
     assert_eq!(rig.node.pods.drain_ms(&other, rig.cluster()), 0, "nobody takes over");
 }
+
+#[test]
+fn the_map_packs_a_running_pods_claim() {
+    let mut rig = Rig::new();
+    rig.up(&spec("web", ""), 1);
+    rig.settle();
+    // Each read of a packed record unpacks a new body; a whole record's is shared.
+    let is_packed = |key| {
+        let body = || rig.cluster().gossip().get(key).and_then(|record| record.body).unwrap();
+        !std::sync::Arc::ptr_eq(&body(), &body())
+    };
+    assert_eq!(["a/n1/0", "n/n1"].map(is_packed), [true, false]);
+}
