@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::crypto::ring::{cipher_suite, kx_group, sign::any_eddsa_type};
 use rustls::crypto::{
     CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SigningKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
@@ -80,11 +81,9 @@ pub fn caller(cert: &CertificateDer<'_>, from: SocketAddr) -> Option<Caller> {
     })
 }
 
-/// Resumable sessions. Each holds the client's certificates, and most are never resumed.
-const SESSIONS_MAX: usize = 16;
-
 /// The TLS configuration of a node's API. Clients without a certificate complete the handshake, so
-/// the server must authorize each request.
+/// the server must authorize each request. Sessions are not resumed: each would hold its peer's
+/// certificates in memory, to save a handshake of a few Ed25519 operations.
 pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, provider())
         .allow_unauthenticated()
@@ -95,18 +94,19 @@ pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
-    config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
-    config.send_tls13_tickets = 1;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
 /// The TLS configuration for calling nodes. `who` is `node` or `operator`.
 pub fn client(credentials: &Path, who: &str) -> Result<Arc<ClientConfig>, Error> {
     let (chain, key) = identity(credentials, who)?;
-    let config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots(credentials)?)
         .with_client_auth_cert(chain, key)?;
+    config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
 
