@@ -38,6 +38,9 @@ const GROWTH: u64 = 3;
 const GROWTH_MIN_BYTES: u64 = 1 << 20;
 /// Largest log that is loaded: more than twice the map's quota.
 const LOG_MAX_BYTES: u64 = 512 << 20;
+/// The part of the write buffer that outlasts a burst.
+const BATCH_KEPT_BYTES: usize = 16 << 10;
+
 /// The open log of one node.
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -228,6 +231,7 @@ impl Disk {
         }
         self.len += self.batch.len() as u64;
         self.batch.clear();
+        self.batch.shrink_to(BATCH_KEPT_BYTES);
         self.unsynced = true;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The in-memory form of small, similar records. A large flock has 100,000 claims, which differ in
-//! a few numbers; as [`Record`]s each would take four allocations and 400 bytes.
+//! a few numbers; as [`Record`]s each would take four allocations and 400 bytes. Tombstones are
+//! packed too, since they stay for a month or for ever.
 //!
 //! Packing is local to a node: the wire and the log always carry whole records.
 
@@ -23,7 +24,7 @@ pub trait Codec: fmt::Debug + Sync {
     fn join(&self, key: &str, shared: &[u8], own: &[u8]) -> Option<Vec<u8>>;
 }
 
-/// A signed record with a body. Only the [`Packer`] that made it can read it.
+/// A signed record. Only the [`Packer`] that made it can read it.
 #[derive(Debug, Clone)]
 pub(super) struct PackedRecord {
     pub(super) version: Rev,
@@ -31,9 +32,16 @@ pub(super) struct PackedRecord {
     prev: u64,
     /// The writer, then the key up to its last segment.
     origin: Symbol,
-    shared: Symbol,
+    /// `None` for a tombstone.
+    shared: Option<Symbol>,
     /// The key's last segment, `rev - at_ms`, and the body's own part.
     inline: heapless::Vec<u8, INLINE_BYTES, u8>,
+}
+
+impl PackedRecord {
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.shared.is_none()
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -49,8 +57,15 @@ impl Packer {
 
     /// The result has to go back to [`Packer::release`].
     pub(super) fn pack(&mut self, record: &Record) -> Option<PackedRecord> {
-        let (codec, body, proof) = (self.codec?, record.body.as_deref()?, record.proof.as_ref()?);
-        let (shared, own) = codec.split(&record.key, body)?;
+        let (codec, proof) = (self.codec?, record.proof.as_ref()?);
+        let (shared, own) = match record.body.as_deref() {
+            None => (None, Vec::new()),
+            Some(body) => {
+                let (shared, own) = codec.split(&record.key, body)?;
+                let is_exact = codec.join(&record.key, &shared, &own)? == body;
+                is_exact.then_some((Some(shared), own))?
+            }
+        };
         let (directory, name) = record.key.split_at(record.key.rfind('/')? + 1);
         let mut inline = Vec::with_capacity(INLINE_BYTES);
         put_text(&mut inline, name);
@@ -58,9 +73,6 @@ impl Packer {
         put_varint(&mut inline, record.rev.wrapping_sub(record.at_ms));
         inline.extend_from_slice(&own);
         let inline = heapless::Vec::from_slice(&inline).ok()?;
-        if codec.join(&record.key, &shared, &own)? != body {
-            return None;
-        }
         let mut origin = Vec::new();
         put_text(&mut origin, &record.writer);
         origin.extend_from_slice(directory.as_bytes());
@@ -69,14 +81,14 @@ impl Packer {
             proof: **proof,
             prev: record.prev,
             origin: self.strings.acquire(&origin),
-            shared: self.strings.acquire(&shared),
+            shared: shared.map(|shared| self.strings.acquire(&shared)),
             inline,
         })
     }
 
     pub(super) fn release(&mut self, packed: &PackedRecord) {
         self.strings.release(packed.origin);
-        self.strings.release(packed.shared);
+        packed.shared.into_iter().for_each(|shared| self.strings.release(shared));
     }
 
     pub(super) fn unpack(&self, packed: &PackedRecord) -> Record {
@@ -87,8 +99,12 @@ impl Packer {
             let key = [str::from_utf8(origin.rest()).ok()?, inline.text()?].concat();
             let Rev { rev, hash } = packed.version;
             let at_ms = rev.wrapping_sub(inline.varint()?);
-            let body = self.codec?.join(&key, self.strings.get(packed.shared), inline.rest())?;
-            let (body, proof) = (Some(body.into()), Some(Proof::new(packed.proof)));
+            let join = |shared| self.codec?.join(&key, self.strings.get(shared), inline.rest());
+            let body = match packed.shared.map(join) {
+                Some(body) => Some(body?.into()),
+                None => None,
+            };
+            let proof = Some(Proof::new(packed.proof));
             Some(Record {
                 key: key.into(),
                 rev,

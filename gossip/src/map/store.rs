@@ -178,7 +178,7 @@ impl Store {
         let last = last.max(first);
         let versions = self.records.versions(first).take_while(move |(key, ..)| *key <= last);
         versions.filter_map(|(key, Rev { rev, hash }, tombstone)| {
-            let is_replicated = tombstone.is_none_or(|record| self.is_replicated(record));
+            let is_replicated = tombstone.is_none_or(|record| self.is_replicated(&record));
             is_replicated.then_some(Item { key, number: rev, hash })
         })
     }

@@ -83,13 +83,17 @@ impl Table {
     }
 
     /// Key hashes from `first` on, in order, with their versions. Tombstones come as records too.
-    pub(super) fn versions(&self, first: u64) -> impl Iterator<Item = (u64, Rev, Option<&Record>)> {
+    pub(super) fn versions(
+        &self,
+        first: u64,
+    ) -> impl Iterator<Item = (u64, Rev, Option<Cow<'_, Record>>)> {
         let (Ok(start) | Err(start)) = self.search_hash(first);
         self.by_hash[start..].iter().map(|at| self.entry(*at)).map(|entry| {
-            let tombstone = match &entry.form {
-                Form::Whole(record) if record.is_tombstone() => Some(record),
-                _ => None,
+            let is_tombstone = match &entry.form {
+                Form::Whole(record) => record.is_tombstone(),
+                Form::Packed(packed) => packed.is_tombstone(),
             };
+            let tombstone = is_tombstone.then(|| self.record(entry));
             (entry.key_hash, entry.version(), tombstone)
         })
     }

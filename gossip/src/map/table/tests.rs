@@ -30,7 +30,7 @@ fn signed(key: &str, rev: u64, at_ms: u64, writer: &str, body: Option<Vec<u8>>) 
 /// Keys whose directories are prefixes of each other, with bytes on both sides of the slash.
 const KEY: &str = "[a/.]{1,4}";
 
-/// Some of these pack; others are too long, tombstones, or do not survive the codec.
+/// Some of these pack; others are too long or do not survive the codec.
 fn record() -> impl Strategy<Value = Record> {
     let body = proptest::option::weighted(0.8, proptest::collection::vec(0..3u8, 0..45));
     (KEY, 1..300u64, 0..300u64, "[vw]", body)
@@ -60,7 +60,7 @@ proptest! {
         let wanted = all.iter().filter(|r| r.key.starts_with(&prefix) && *r.key >= *first);
         prop_assert!(table.range(&prefix, &first).eq(wanted.map(Cow::Borrowed)));
         let by_hash: BTreeMap<u64, &Record> = all.iter().map(|r| (key_hash(&r.key), r)).collect();
-        let versions = by_hash.iter().map(|(key, r)| (*key, r.version(), r.is_tombstone().then_some(*r)));
+        let versions = by_hash.iter().map(|(key, r)| (*key, r.version(), r.is_tombstone().then_some(Cow::Borrowed(*r))));
         prop_assert!(table.versions(0).eq(versions));
         let of_writer = by_hash.iter().filter(|(_, r)| &*r.writer == "w").map(|(key, _)| *key);
         prop_assert!(table.written_by("w").eq(of_writer));
@@ -71,10 +71,11 @@ proptest! {
 }
 
 #[test]
-fn similar_records_share_their_origin_and_common_part() {
+fn tombstones_and_similar_records_share_their_origin_and_common_part() {
     let mut table = Table::new(Some(&FirstByte));
     for seat in 1..=100 {
-        let record = signed(&format!("a/n1/{seat}"), 9, 9, "n1", Some(vec![7, seat]));
+        let record =
+            signed(&format!("a/n1/{seat}"), 9, 9, "n1", (seat < 90).then(|| vec![7, seat]));
         table.put(key_hash(&record.key), &record);
     }
     assert!(table.entries.iter().all(|entry| matches!(entry.form, Form::Packed(_))));
