@@ -25,6 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use crate::forwarding::End;
@@ -92,7 +93,7 @@ pub struct Backend {
     /// matter.
     pub distance: u8,
     /// Its port, if that differs from the requested one.
-    pub port: Option<u16>,
+    pub port: Option<NonZeroU16>,
 }
 
 /// The distance of the nearest other site; replicas of the own flock are nearer.
@@ -378,7 +379,7 @@ impl Services {
         let Some((chosen, end)) = self.choose(now_us, (client.0, service.0), failed, end_of) else {
             return if self.table.recovering { Outward::Early } else { Outward::Refused };
         };
-        let backend = (chosen.ip, chosen.port.unwrap_or(service.1));
+        let backend = (chosen.ip, chosen.port.map_or(service.1, u16::from));
         let kind = Kind::Client { end: from, front };
         let flow = Flow {
             kind,

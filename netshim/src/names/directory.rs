@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
@@ -33,7 +34,7 @@ pub struct App {
     /// Its own address, if it has one.
     pub address: Option<Ipv4Addr>,
     /// Ports by name, as the spec has them.
-    pub ports: BTreeMap<String, u16>,
+    pub ports: Box<[(String, u16)]>,
     pub labels: BTreeMap<String, String>,
     /// Its replicas on live nodes.
     pub pods: Vec<Pod>,
@@ -72,7 +73,7 @@ pub struct Pod {
     pub slot: u32,
     pub ip: Ipv4Addr,
     /// Its port, if that differs from the requested one.
-    pub port: Option<u16>,
+    pub port: Option<NonZeroU16>,
     /// It passes its probes and is not about to leave.
     pub ready: bool,
     /// It is terminating but still accepts connections. It is returned if no replica is ready.
@@ -231,13 +232,13 @@ fn answer(
         }
     };
     if let Some((port, protocol)) = service {
-        let port = port.get(1..).and_then(|port| app.ports.get(port));
-        let Some(port) = port.filter(|_| matches!(protocol, "_tcp" | "_udp")) else {
+        let port = port.get(1..).and_then(|port| app.ports.iter().find(|(name, _)| name == port));
+        let Some((_, port)) = port.filter(|_| matches!(protocol, "_tcp" | "_udp")) else {
             return Resolution::NxDomain;
         };
         let target = |pod: &&Pod| {
             let target = format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod));
-            let port = pod.port.unwrap_or(*port);
+            let port = pod.port.map_or(*port, u16::from);
             (REPLICA_TTL_S, RecordData::Srv { port, target, ip: pod.ip })
         };
         return records(kind, SRV, || pods.iter().map(target).collect());

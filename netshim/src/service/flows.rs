@@ -6,8 +6,10 @@
 //! address. Here the later connection gets another source port, as in Calico's eBPF data plane.
 //! Only the node that holds both connections needs to know about the clash.
 
-use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::Ipv4Addr;
+
+use hashbrown::HashTable;
 
 use super::{FLOWS_MAX, Outward, Place, persist};
 use crate::forwarding::End;
@@ -123,8 +125,10 @@ impl Flow {
 pub(super) struct Flows {
     slots: Vec<Option<Flow>>,
     free: Vec<u32>,
-    out: HashMap<Key, u32>,
-    back: HashMap<Key, u32>,
+    /// Positions in `slots`, by either key. A map with the keys in it would be six times as large.
+    out: HashTable<u32>,
+    back: HashTable<u32>,
+    hasher: RandomState,
     /// Where the next sweep starts.
     hand: usize,
     arrived: usize,
@@ -156,12 +160,22 @@ impl Flows {
 
     /// The connection that a client's packet belongs to.
     pub(super) fn of_client(&self, key: Key) -> Option<u32> {
-        self.out.get(&key).copied()
+        self.find(&self.out, key, |keys| keys.0)
     }
 
     /// The connection that a replica's packet belongs to.
     pub(super) fn of_replica(&self, key: Key) -> Option<u32> {
-        self.back.get(&key).copied()
+        self.find(&self.back, key, |keys| keys.1)
+    }
+
+    fn find(
+        &self,
+        index: &HashTable<u32>,
+        key: Key,
+        side: impl Fn((Key, Key)) -> Key,
+    ) -> Option<u32> {
+        let is_it = |at: &u32| self.get(*at).is_some_and(|flow| side(flow.keys()) == key);
+        index.find(self.hasher.hash_one(key), is_it).copied()
     }
 
     /// Restores the connections of an earlier agent and starts tracking changes. Returns `true` if
@@ -245,9 +259,11 @@ impl Flows {
             *slot = Some(flow);
         }
         self.arrived += usize::from(arrives);
+        let keys = |at: &u32| self.slots[*at as usize].map_or(flow.keys(), |flow| flow.keys());
         let (out, back) = flow.keys();
-        self.out.insert(out, at);
-        self.back.insert(back, at);
+        let hash = |key: Key| self.hasher.hash_one(key);
+        self.out.insert_unique(hash(out), at, |at| hash(keys(at).0));
+        self.back.insert_unique(hash(back), at, |at| hash(keys(at).1));
         self.note(at);
         Some(flow)
     }
@@ -278,8 +294,11 @@ impl Flows {
     pub(super) fn remove(&mut self, at: u32) {
         let Some(flow) = self.slots.get_mut(at as usize).and_then(Option::take) else { return };
         let (out, back) = flow.keys();
-        self.out.remove(&out);
-        self.back.remove(&back);
+        for (index, key) in [(&mut self.out, out), (&mut self.back, back)] {
+            if let Ok(entry) = index.find_entry(self.hasher.hash_one(key), |other| *other == at) {
+                entry.remove();
+            }
+        }
         self.arrived -= usize::from(matches!(flow.kind, Kind::Replica { .. }));
         self.free.push(at);
         self.note(at);
@@ -324,7 +343,7 @@ impl Flows {
         assert_eq!(kept + self.free.len(), self.slots.len());
         for (at, flow) in (0..).zip(&self.slots) {
             let Some((out, back)) = flow.map(|flow| flow.keys()) else { continue };
-            assert_eq!((self.out.get(&out), self.back.get(&back)), (Some(&at), Some(&at)));
+            assert_eq!((self.of_client(out), self.of_replica(back)), (Some(at), Some(at)));
         }
     }
 }

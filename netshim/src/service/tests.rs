@@ -372,7 +372,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
 #[test]
 fn a_replica_may_have_a_port_of_its_own() {
     let mut rig = Rig::new(0..6);
-    let backend = Backend { port: Some(3307), ..Backend::new(replica(4), true) };
+    let backend = Backend { port: 3307.try_into().ok(), ..Backend::new(replica(4), true) };
     let service = Service { backends: [backend].into(), sticky: false };
     rig.0.set(Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() });
     assert_eq!(chosen(&mut rig, 1), (replica(4), 3307));

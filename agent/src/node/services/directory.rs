@@ -1,6 +1,7 @@
 //! The entries of the DNS directory, app by app.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use netshim::names::Directory;
 use netshim::names::directory::{App, Pod};
@@ -47,7 +48,7 @@ pub(super) fn changed_entries(
         };
         Some(App {
             address: cluster.apps.address_of(key),
-            ports: spec.map(sched::Spec::ports).unwrap_or_default(),
+            ports: spec.into_iter().flat_map(sched::Spec::ports).collect(),
             labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
             ..backends
         })
@@ -110,7 +111,7 @@ fn selected_backends(
         let pod = Pod {
             slot: 0,
             ip: *ip,
-            port: *port,
+            port: port.and_then(NonZeroU16::new),
             ready: true,
             terminating: false,
             running: true,
