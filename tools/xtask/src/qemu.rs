@@ -8,7 +8,7 @@ use clap::Args;
 use crate::run;
 
 /// Required programs and files, each with its Debian package.
-const PACKAGES: &[(&str, &str)] = &[
+pub(crate) const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("dpkg-deb", "dpkg"),
     ("mkfs.ext4", "e2fsprogs"),
@@ -83,14 +83,15 @@ pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
 const SMOKE_PROFILE: &str = "fast";
 
 /// One build for the host's and the guests' programs, so that they share their dependencies.
-fn build(profile: &str) -> Result<run::Binaries> {
+fn build(profile: &str) -> Command {
     let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", profile]);
-    run::built(build.args(["-p", "quelead", "-p", "quelea", "-p", "hello", "-p", "qemu-tests"]))
+    build.args(["-p", "quelead", "-p", "quelea", "-p", "hello", "-p", "qemu-tests"]);
+    build
 }
 
 /// Builds the smoke set's programs. Errors are left to [`smoke`], which repeats the build.
 pub(crate) fn build_ahead() {
-    let _ = build(SMOKE_PROFILE);
+    let _ = run::at_idle_priority(&build(SMOKE_PROFILE)).output();
 }
 
 /// Runs the smoke set as CI does.
@@ -112,7 +113,7 @@ pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
 pub(crate) fn qemu(options: &Options) -> Result<()> {
     let mut command = match options.profile.as_str() {
         "release" => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
-        profile => Command::new(build(profile)?.dir.join("qemu-tests")),
+        profile => Command::new(run::built(&mut build(profile))?.dir.join("qemu-tests")),
     };
     command.current_dir(run::root()).args(&options.names);
     for (wanted, flag) in [

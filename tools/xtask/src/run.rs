@@ -32,6 +32,24 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     command
 }
 
+/// The same command, on CPU time that nothing else wants. The kernel shares CPUs among sessions
+/// first (autogroups), and tests start many, so a nice value alone would not do. In its own
+/// session it misses Ctrl-C, so it ends with the calling thread instead.
+pub(crate) fn at_idle_priority(command: &Command) -> Command {
+    let script = r#"trap 'trap - TERM; kill 0' TERM; echo 19 2>/dev/null >/proc/self/autogroup
+        nice -n 19 "$@" & wait $!"#;
+    let mut idle = Command::new("setsid");
+    idle.args(["setpriv", "--pdeathsig", "TERM", "sh", "-c", script, "sh"]).current_dir(root());
+    idle.arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => idle.env(name, value),
+            None => idle.env_remove(name),
+        };
+    }
+    idle
+}
+
 /// Runs a program with its output visible.
 pub(crate) fn check(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {command:?}"))?;

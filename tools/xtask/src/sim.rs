@@ -52,7 +52,7 @@ pub(crate) fn sets(log: &mut String) -> Result<()> {
 
 /// Runs a set and returns its last line.
 fn run_set(set: &[&str], log: &mut String) -> Result<String> {
-    let output = run::simulator().args(set).arg("--json").output()?;
+    let output = run::at_idle_priority(run::simulator().args(set).arg("--json")).output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     log.extend([&*String::from_utf8_lossy(&output.stderr), &*text]);
     if !output.status.success() {

@@ -8,11 +8,59 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 
+use crate::bench::dashboard;
 use crate::{qemu, run};
 
 /// Cargo's settings for what is built once: whatever makes the next build quicker slows this one.
 const ONE_OFF_BUILD: [(&str, &str); 2] =
     [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+
+/// What the tests run, each with its Debian package.
+const PROGRAMS: &[(&str, &str)] = &[
+    ("ip", "iproute2"),
+    ("nft", "nftables"),
+    // An ACME server, and users' own certificates.
+    ("pebble", "pebble"),
+    ("openssl", "openssl"),
+    // File systems that `initd`'s state disk tests must recognise or refuse.
+    ("mkfs.ext4", "e2fsprogs"),
+    ("mkfs.vfat", "dosfstools"),
+    ("mkfs.xfs", "xfsprogs"),
+    ("parted", "parted"),
+    ("losetup", "mount"),
+    // Create and enter user and mount namespaces from outside.
+    ("unshare", "util-linux"),
+    ("nsenter", "util-linux"),
+    // Oracles for the readers of `imagefs`.
+    ("tar", "tar"),
+    ("python3", "python3"),
+    ("zstd", "zstd"),
+    // Writes the package database that `sbom` reads.
+    ("rpmbuild", "rpm"),
+    // Oracles for the isolation and filters of `containers`. An absolute path is checked as a
+    // file.
+    ("crun", "crun"),
+    ("runc", "runc"),
+    ("cc", "gcc"),
+    // Checks and scrapes the metrics.
+    ("promtool", "prometheus"),
+    // Used by the scripts that test the released interface.
+    ("curl", "curl"),
+    ("jq", "jq"),
+    ("pgrep", "procps"),
+    // The workload of the comparison with podman.
+    ("busybox", "busybox-static"),
+    // Machines for `quelea up`. This SSH server's package starts no service.
+    ("/lib/systemd/systemd", "systemd"),
+    ("/lib/systemd/system/dbus.service", "dbus"),
+    ("dropbear", "dropbear-bin"),
+    ("sudo", "sudo"),
+    ("ssh", "openssh-client"),
+    ("/usr/include/seccomp.h", "libseccomp-dev"),
+];
+
+/// These stages need only cargo, so they run while apt does.
+const STATIC_STAGES: [&str; 5] = ["fmt", "style", "clippy", "deps", "doc"];
 
 struct Stage {
     name: &'static str,
@@ -33,7 +81,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "unit", what: "all tests, including those that need root", run: unit },
     Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
     Stage { name: "demo", what: "the demo, with its checks", run: demo },
-    Stage { name: "dashboard", what: "the page in a browser", run: crate::bench::dashboard::stage },
+    Stage { name: "dashboard", what: "the page in a browser", run: dashboard::stage },
     Stage {
         name: "released",
         what: "a release's stored data and scripts still work",
@@ -69,58 +117,20 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
             .into());
     }
     let began = Instant::now();
-    run::install(&[
-        ("ip", "iproute2"),
-        ("nft", "nftables"),
-        // An ACME server, and users' own certificates.
-        ("pebble", "pebble"),
-        ("openssl", "openssl"),
-        // File systems that `initd`'s state disk tests must recognise or refuse.
-        ("mkfs.ext4", "e2fsprogs"),
-        ("mkfs.vfat", "dosfstools"),
-        ("mkfs.xfs", "xfsprogs"),
-        ("parted", "parted"),
-        ("losetup", "mount"),
-        // Create and enter user and mount namespaces from outside.
-        ("unshare", "util-linux"),
-        ("nsenter", "util-linux"),
-        // Oracles for the readers of `imagefs`.
-        ("tar", "tar"),
-        ("python3", "python3"),
-        ("zstd", "zstd"),
-        // Writes the package database that `sbom` reads.
-        ("rpmbuild", "rpm"),
-        // Oracles for the isolation and filters of `containers`. An absolute path is checked as a
-        // file.
-        ("crun", "crun"),
-        ("runc", "runc"),
-        ("cc", "gcc"),
-        // Checks and scrapes the metrics.
-        ("promtool", "prometheus"),
-        // Used by the scripts that test the released interface.
-        ("curl", "curl"),
-        ("jq", "jq"),
-        ("pgrep", "procps"),
-        // The workload of the comparison with podman.
-        ("busybox", "busybox-static"),
-        // Machines for `quelea up`. This SSH server's package starts no service.
-        ("/lib/systemd/systemd", "systemd"),
-        ("/lib/systemd/system/dbus.service", "dbus"),
-        ("dropbear", "dropbear-bin"),
-        ("sudo", "sudo"),
-        ("ssh", "openssh-client"),
-        ("/usr/include/seccomp.h", "libseccomp-dev"),
-    ])?;
+    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
+    let mut programs = PROGRAMS.to_vec();
+    for (stage, more) in [("dashboard", dashboard::PROGRAMS), ("qemu", qemu::PACKAGES)] {
+        programs.extend(more.iter().filter(|_| is_wanted(stage)));
+    }
+    let mut installation = Some(thread::spawn(move || run::install(&programs)));
     let (mut passed, mut failed) = (0, 0);
     let mut lines = Vec::new();
-    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
     let mut background = None;
     for stage in STAGES.iter().filter(|stage| is_wanted(stage.name)) {
-        // From here on the stages mostly wait. `qemu` waits for its build at cargo's lock.
-        if stage.name == "demo" && is_wanted("qemu") && is_wanted("sim") {
+        installation.take_if(|_| !STATIC_STAGES.contains(&stage.name)).map_or(Ok(()), join)?;
+        // From here on the stages often wait. `qemu` waits for its build at cargo's lock.
+        if stage.name == "unit" && is_wanted("qemu") && is_wanted("sim") {
             background = Some(thread::spawn(|| {
-                // The nice value belongs to the calling thread, and its children inherit it.
-                let _ = rustix::process::nice(19);
                 qemu::build_ahead();
                 simulate()
             }));
@@ -141,6 +151,7 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
         };
         lines.push(format!("{:8} {:7.1} s  {word}", stage.name, start.elapsed().as_secs_f64()));
     }
+    installation.map_or(Ok(()), join)?;
     println!("\n{}", lines.join("\n"));
     println!(
         "{passed} passed, {failed} failed in {:.1} minutes",
@@ -173,6 +184,7 @@ fn unit() -> Result<()> {
         // It only starts processes; optimising it would take several minutes.
         let mut install =
             run::cargo(&["install", "cargo-nextest", "--locked", "--quiet", "--debug"]);
+        install.args(["--no-default-features", "--features", "default-no-update"]);
         run::check(install.envs(ONE_OFF_BUILD))?;
     }
     run::build_tests()?;
@@ -184,16 +196,20 @@ fn unit() -> Result<()> {
 /// The simulator's output and result.
 type Simulation = (String, Result<()>);
 
-fn simulate() -> Simulation {
+fn simulate() -> Result<Simulation> {
     let mut log = String::new();
     let result = crate::sim::sets(&mut log);
-    (log, result)
+    Ok((log, result))
 }
 
-fn finish(simulation: JoinHandle<Simulation>) -> Result<()> {
-    let (log, result) = simulation.join().map_err(|_| anyhow!("the stage panicked"))?;
+fn finish(simulation: JoinHandle<Result<Simulation>>) -> Result<()> {
+    let (log, result) = join(simulation)?;
     print!("{log}");
     result
+}
+
+fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a thread of the tests panicked"))?
 }
 
 fn sim() -> Result<()> {

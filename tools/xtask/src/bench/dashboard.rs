@@ -16,6 +16,9 @@ pub(crate) fn stage() -> Result<()> {
     scripts(&run::build_plain()?.dir, "").map(|times| print!("{times}"))
 }
 
+/// Each with its Debian package.
+pub(crate) const PROGRAMS: &[(&str, &str)] = &[("chromium", "chromium"), ("npm", "npm")];
+
 /// Also rewrites the screenshots in `docs/images`.
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let times: serde_json::Value =
@@ -30,7 +33,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 }
 
 fn scripts(built: &Path, screenshots: &str) -> Result<String> {
-    run::install(&[("chromium", "chromium"), ("npm", "npm")])?;
+    run::install(PROGRAMS)?;
     let packages = run::root().join("target/browser");
     run::output(
         Command::new("npm")
