@@ -212,17 +212,17 @@ impl Soak {
     fn observe(&self, end: Instant) -> History {
         let (start, mut history) = (Instant::now(), History::default());
         while Instant::now() < end {
-            thread::sleep(SAMPLE_EVERY);
             if let Err(error) = self.sample(start.elapsed(), &mut history) {
                 eprintln!("after {:.0?}: {error}", start.elapsed());
                 history.failed_samples += 1;
+                thread::sleep(SAMPLE_EVERY);
             }
         }
         history
     }
 
     fn sample(&self, elapsed: Duration, history: &mut History) -> Result<()> {
-        history.usage.push(Usage::of(&self.flock)?);
+        history.usage.push(Usage::over(SAMPLE_EVERY, &self.flock)?);
         let volumes = self.json(&["volume", "ls"])?;
         let volumes = volumes.as_array().context("no list of volumes")?.iter();
         history.copies.extend(volumes.filter_map(|v| v["copied"]["dump"]["at_ms"].as_u64()));

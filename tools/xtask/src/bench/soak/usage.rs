@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -27,9 +28,12 @@ const RESOURCES: [(&str, &str, Option<f64>); 7] = [
 pub(super) struct Usage([f64; RESOURCES.len()]);
 
 impl Usage {
-    pub(super) fn of(flock: &Flock) -> Result<Self> {
+    /// Takes `period`. An agent returns freed pages every ten seconds and touches them again with
+    /// each request, so its memory is the least that it had in that time.
+    pub(super) fn over(period: Duration, flock: &Flock) -> Result<Self> {
         let agents = flock.agents()?;
         ensure!(agents.len() == 3, "{} agents run", agents.len());
+        let [resident, heap] = least_memory_kb(period, &agents)?;
         let sum = |of: &dyn Fn(&Path) -> Option<f64>| {
             agents.iter().filter_map(|pid| of(&Path::new("/proc").join(pid))).sum()
         };
@@ -46,8 +50,8 @@ impl Usage {
         // Both programs fail if a file vanishes meanwhile, and still print the rest.
         let disk = String::from_utf8(du.output()?.stdout)?;
         Ok(Self([
-            sum(&|agent| Some(field_kb(&text(agent.join("status"))?, "VmRSS:"))),
-            sum(&|agent| Some(field_kb(&text(agent.join("status"))?, "RssAnon:"))),
+            resident,
+            heap,
             sum(&|agent| entries(agent.join("fd"))),
             sum(&|agent| entries(agent.join("task"))),
             sum(&|agent| Some(text(agent.join("mountinfo"))?.lines().count() as f64)),
@@ -55,6 +59,21 @@ impl Usage {
             disk.split_whitespace().next().context("du printed nothing")?.parse()?,
         ]))
     }
+}
+
+/// The sums of each agent's least resident and anonymous memory.
+fn least_memory_kb(period: Duration, agents: &[String]) -> Result<[f64; 2]> {
+    let (start, mut least) = (Instant::now(), vec![[f64::MAX; 2]; agents.len()]);
+    while start.elapsed() < period {
+        for (pid, least) in agents.iter().zip(&mut least) {
+            let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+            for (field, least) in ["VmRSS:", "RssAnon:"].into_iter().zip(least) {
+                *least = least.min(field_kb(&status, field));
+            }
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok([0, 1].map(|at| least.iter().map(|least| least[at]).sum()))
 }
 
 /// Compares the medians of the second and the last tenth of the samples.
