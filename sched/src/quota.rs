@@ -44,7 +44,8 @@ pub struct Usage {
 impl Usage {
     /// One pod of a spec.
     pub(crate) fn of_pod(spec: &Spec) -> Self {
-        let layers = spec.containers.iter().filter_map(|c| c.disk_bytes);
+        let containers = spec.containers.peek();
+        let layers = containers.iter().filter_map(|c| c.disk_bytes);
         Self {
             cpu_milli: spec.cpu_milli(),
             memory_bytes: spec.memory_bytes(),
@@ -143,7 +144,8 @@ impl Quota {
 
     /// A limit that the spec has to state: without it a pod could use any amount.
     fn missing_limit(&self, spec: &Spec) -> Option<String> {
-        let unlimited = spec.containers.iter().find(|c| c.memory_bytes.is_none());
+        let containers = spec.containers.peek();
+        let unlimited = containers.iter().find(|c| c.memory_bytes.is_none());
         let unsized_volume =
             spec.volumes.iter().find(|v| v.kind == VolumeKind::Local && v.size_bytes == 0);
         match (self.memory_bytes.and(unlimited), self.disk_bytes.and(unsized_volume)) {

@@ -45,8 +45,8 @@ tagged! {
         5 => labels: BTreeMap<String, String>,
         /// No new pods; those here are moved away.
         6 => drain: bool,
-        /// [`image_hash`] of the digests of images held, and as far as there is room of the names
-        /// that specs may have for them; sorted.
+        /// [`image_hash`] of the digests of images held, sorted. Earlier builds add those of
+        /// `name@digest`.
         7 => images: Vec<u64>,
         /// `host:port` of the HTTPS API.
         8 => api: String,

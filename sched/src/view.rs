@@ -110,7 +110,7 @@ pub(crate) struct Node {
     /// Asked for by offers of this node that are not answered yet.
     pub(crate) reserved: Amounts,
     /// Its claim records `a/<node>/<seat>` in the map: the claim ids, sorted by seat.
-    seats: Vec<(u32, ClaimId)>,
+    seats: Vec<(u16, ClaimId)>,
 }
 
 impl Node {
@@ -389,7 +389,7 @@ impl View {
         &'a self,
         node: &str,
     ) -> impl Iterator<Item = (u32, String)> + use<'a> {
-        self.seats(node).iter().map(|(seat, id)| (*seat, id.to_string()))
+        self.seats(node).iter().map(|(seat, id)| (u32::from(*seat), id.to_string()))
     }
 
     /// The claims on those seats.
@@ -400,7 +400,7 @@ impl View {
         self.seats(node).iter().filter_map(|(_, id)| Some(self.claims.get(*id)?.record))
     }
 
-    fn seats(&self, node: &str) -> &[(u32, ClaimId)] {
+    fn seats(&self, node: &str) -> &[(u16, ClaimId)] {
         self.nodes.get(node).map_or(&[], |node| &node.seats)
     }
 
@@ -419,14 +419,14 @@ impl View {
             }
             self.nodes.insert(node.to_owned(), Node { since_us: now_us, ..Node::default() });
         }
-        let seats = &mut self.nodes.get_mut(node)?.seats;
-        let place = seats.binary_search_by_key(&seat, |(seat, _)| *seat);
+        let (seats, number) = (&mut self.nodes.get_mut(node)?.seats, u16::try_from(seat).ok()?);
+        let place = seats.binary_search_by_key(&number, |(seat, _)| *seat);
         let left = match (place, id.and_then(ClaimId::parse)) {
             (Ok(at), Some(id)) if seats[at].1 == id => return None,
             (Ok(at), Some(id)) => std::mem::replace(&mut seats[at].1, id),
             (Ok(at), None) => seats.remove(at).1,
             (Err(at), Some(id)) => {
-                seats.insert(at, (seat, id));
+                seats.insert(at, (number, id));
                 return None;
             }
             (Err(_), None) => return None,

@@ -81,8 +81,7 @@ fn decode(
             .ok_or_else(|| format!("the image {} is not pinned to a digest", container.image))?;
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
-    // Every node keeps every spec, and a container takes a kilobyte.
-    spec.containers.shrink_to_fit();
+    spec.containers.pack();
     Ok((submission, spec, images))
 }
 
@@ -143,6 +142,7 @@ mod tests {
         let old = submission("nginx:1");
         let new = submission("nginx:2").or_else(Some(old));
         let app = read("shop", "web", &new.encode()).unwrap();
+        assert!(app.spec.containers.is_packed());
         let digest = Digest::of(b"nginx:2").to_string();
         assert!(app.spec.containers[0].image.ends_with(&format!("@{digest}")));
         assert_eq!(app.spec.place.require.len(), 1, "who may read its secrets");

@@ -44,7 +44,8 @@ impl Sched {
                 }
                 self.node_record(now_us, node, body, writer)
             }
-            (Some("a"), (Some(node), Some(seat), None)) => match seat.parse() {
+            (Some("a"), (Some(node), Some(seat), None)) => match seat.parse::<u16>().map(u32::from)
+            {
                 // `007` is another key than `7`.
                 Ok(number) if seat == format!("{number}") => {
                     if node == self.config.node && self.admit.recovered {

@@ -163,7 +163,8 @@ impl Spec {
     /// All demands, sorted and without duplicates.
     #[must_use]
     pub fn demands(&self) -> Vec<Demand> {
-        let mut list: Vec<Demand> = self.containers.iter().flat_map(container_demands).collect();
+        let mut list: Vec<Demand> =
+            self.containers.peek().iter().flat_map(container_demands).collect();
         for volume in &self.volumes {
             list.extend(volume.path.clone().map(Demand::HostPath));
             list.extend(volume.class.clone().map(Demand::DiskClass));
@@ -186,7 +187,7 @@ impl Spec {
             || !self.place.apart.is_empty()
             || self.place.priority != 0
             || self.scale.is_some()
-            || self.containers.iter().any(|c| c.counted_devices().next().is_some())
+            || self.containers.peek().iter().any(|c| c.counted_devices().next().is_some())
     }
 
     /// The first demand that these features do not meet, and its place in

@@ -163,7 +163,7 @@ impl Spec {
             // These route traffic and apply to running pods.
             publish: _, allow: _, serve: _,
         } = self;
-        let mut extensions = Extensions::new();
+        let (containers, mut extensions) = (containers.peek(), Extensions::new());
         let base: Vec<BaseContainer<'_>> = (containers.iter().enumerate())
             .map(|(index, container)| split_container(index, container, &mut extensions))
             .collect();

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod bounds;
 pub mod container;
+mod containers;
 pub mod defaults;
 pub mod demand;
 pub mod diag;
@@ -40,6 +41,7 @@ pub use container::{
     Profile, READY_AFTER_MS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount, Volume,
     VolumeKind,
 };
+pub use containers::Containers;
 pub use demand::{Demand, Features, SCHEDULING_LEVEL, built_in_features};
 pub use diag::Diagnostic;
 pub use expr::Expr;
@@ -78,7 +80,7 @@ pub struct Spec {
     /// Without the implicit `app` and `namespace`; see [`label`](Self::label).
     pub labels: BTreeMap<String, String>,
     /// At least one, unless [`serve`](Self::serve) names other backends.
-    pub containers: Vec<Container>,
+    pub containers: Containers,
     pub place: Place,
     /// The rollout policy.
     pub update: Update,
@@ -271,15 +273,19 @@ impl Spec {
     /// Whether its pods can complete: no main container has `restart = "always"`.
     #[must_use]
     pub fn ends(&self) -> bool {
-        let mut mains = self.containers.iter().filter(|c| c.role == Role::Main);
-        !self.containers.is_empty() && mains.all(|c| c.restart != Restart::Always)
+        self.all_mains(|c| c.restart != Restart::Always)
     }
 
     /// Whether every main container has `restart = "never"`.
     #[must_use]
     pub fn runs_once(&self) -> bool {
-        let mut mains = self.containers.iter().filter(|c| c.role == Role::Main);
-        !self.containers.is_empty() && mains.all(|c| c.restart == Restart::Never)
+        self.all_mains(|c| c.restart == Restart::Never)
+    }
+
+    /// False without containers.
+    fn all_mains(&self, holds: impl Fn(&Container) -> bool) -> bool {
+        let all = self.containers.peek();
+        !all.is_empty() && all.iter().filter(|c| c.role == Role::Main).all(holds)
     }
 
     /// Extra pods allowed during a rollout. Two pods on the same files would corrupt them.
@@ -349,20 +355,21 @@ impl Spec {
     /// Init containers run one after the other and before the main ones; sidecars run beside them
     /// all.
     fn peak(&self, of: impl Fn(&Container) -> u64) -> u64 {
+        let all = self.containers.peek();
         let sum = |role: Role| {
-            let containers = self.containers.iter().filter(|c| c.role == role);
+            let containers = all.iter().filter(|c| c.role == role);
             containers.fold(0_u64, |sum, c| sum.saturating_add(of(c)))
         };
-        let init = self.containers.iter().filter(|c| c.role == Role::Init).map(&of).max();
+        let init = all.iter().filter(|c| c.role == Role::Init).map(&of).max();
         sum(Role::Sidecar).saturating_add(sum(Role::Main).max(init.unwrap_or(0)))
     }
 
     /// How long a stop may take: the main containers together, then each sidecar in turn.
     #[must_use]
     pub fn grace_ms(&self) -> u64 {
+        let all = self.containers.peek();
         let graces = |sidecar: bool| {
-            let containers =
-                self.containers.iter().filter(move |c| (c.role == Role::Sidecar) == sidecar);
+            let containers = all.iter().filter(move |c| (c.role == Role::Sidecar) == sidecar);
             containers.map(|c| c.stop.grace_ms)
         };
         graces(true).fold(graces(false).max().unwrap_or(0), u64::saturating_add)
@@ -372,7 +379,7 @@ impl Spec {
     #[must_use]
     pub fn devices(&self) -> BTreeMap<String, u32> {
         let mut sum = BTreeMap::new();
-        for (kind, count) in self.containers.iter().flat_map(Container::counted_devices) {
+        for (kind, count) in self.containers.peek().iter().flat_map(Container::counted_devices) {
             *sum.entry(kind.to_owned()).or_default() += count;
         }
         sum
@@ -391,6 +398,6 @@ impl Spec {
     /// Ports of all containers.
     #[must_use]
     pub fn ports(&self) -> BTreeMap<String, u16> {
-        self.containers.iter().flat_map(|c| c.ports.clone()).collect()
+        self.containers.peek().iter().flat_map(|c| c.ports.clone()).collect()
     }
 }

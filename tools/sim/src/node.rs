@@ -650,7 +650,7 @@ impl AppVersion {
     fn encode(&self) -> Vec<u8> {
         let submission = |text: &str| {
             let spec = Spec::parse(text, "spec").expect("simulated operators make no mistakes");
-            let images = spec.containers.into_iter().map(|c| (c.image.clone(), image(c.image)));
+            let images = spec.containers.iter().map(|c| (c.image.clone(), image(c.image.clone())));
             Submission {
                 namespace: self.namespace.clone(),
                 app: self.app.clone(),

@@ -150,7 +150,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         kind,
         replicas,
         labels,
-        containers,
+        containers: containers.into(),
         place,
         update,
         partition,

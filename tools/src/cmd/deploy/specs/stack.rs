@@ -120,7 +120,7 @@ pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
             value.is_secret == is_secret && value.namespace == namespace && value.name == given.name
         })
     };
-    for container in &mut spec.containers {
+    for container in spec.containers.iter_mut() {
         container.secrets.retain(|given| !comes(true, &spec.namespace, given));
         container.configs.retain(|given| !comes(false, &spec.namespace, given));
     }
