@@ -78,10 +78,7 @@ pub(crate) fn records(
                 ..claim.clone()
             };
             records.push(sign(node, Key::Claim(name, claim.seat), claim.encode()));
-            let digest = image.manifest_digest.to_string();
-            record.images.extend(
-                [&digest, &format!("{}@{digest}", image.reference)].map(|name| image_hash(name)),
-            );
+            record.images.push(image_hash(&image.manifest_digest.to_string()));
         }
         record.images.sort_unstable();
         records.push(sign(node, Key::Node(name), record.encode()));

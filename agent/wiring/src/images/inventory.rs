@@ -1,16 +1,14 @@
-//! The images that are complete on this node, under every name that a spec may use.
+//! The images that are complete on this node, and the names that point to images.
 //!
-//! The node record announces them as hashes, digests first, because peers look images up by digest.
-//! Images that do not fit are still served, and peers also query a node whose record is full.
-//! Images that apps need come first, because earlier builds fetch only what is announced. Names are
-//! reference-counted, so adding one costs the same with ten others as with ten thousand.
+//! The node record announces the hashes of their digests. Images that do not fit are still served,
+//! and peers also query a node whose record is full. Images that apps need come first, because
+//! earlier builds fetch only what is announced.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use sched::image_set::ImageSet;
 use sched::record::{IMAGES_MAX, image_hash};
-
-use crate::pinned;
 
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
@@ -19,8 +17,6 @@ pub(super) struct Inventory {
     names: BTreeSet<(String, String)>,
     /// Hashes of the digests.
     hashes: BTreeSet<u64>,
-    /// Reference counts of the hashes of `name@digest`; earlier builds place pods by these.
-    named: BTreeMap<u64, usize>,
     /// Reference counts of the digests that apps need, whether local or not.
     needed: BTreeMap<u64, usize>,
     /// Hashes of superseded digests; they are announced last.
@@ -40,46 +36,29 @@ impl Inventory {
 
     /// Whether any name points to this image.
     pub(super) fn is_named(&self, digest: &str) -> bool {
-        self.names_of(digest).next().is_some()
+        let mut names = self.names.range((digest.to_owned(), String::new())..);
+        names.next().is_some_and(|(named, _)| named == digest)
     }
 
     /// An image is complete here.
     pub(super) fn insert(&mut self, digest: &str) {
-        if self.digests.insert(digest.to_owned()) {
-            self.hashes.insert(image_hash(digest));
-            for hash in self.hashes_of_names(digest) {
-                *self.named.entry(hash).or_default() += 1;
-            }
-        }
+        self.digests.insert(digest.to_owned());
+        self.hashes.insert(image_hash(digest));
     }
 
     /// An image is here no more.
     pub(super) fn remove(&mut self, digest: &str) {
         if self.digests.remove(digest) {
             self.hashes.remove(&image_hash(digest));
-            for hash in self.hashes_of_names(digest) {
-                self.forget(hash);
-            }
         }
     }
 
     /// Moves a name from `old` to `new`.
     pub(super) fn rename(&mut self, name: &str, old: Option<&str>, new: Option<&str>) {
-        if old == new {
-            return;
+        if let Some(old) = old {
+            self.names.remove(&(old.to_owned(), name.to_owned()));
         }
-        if let Some(old) = old
-            && self.names.remove(&(old.to_owned(), name.to_owned()))
-            && self.contains(old)
-        {
-            self.forget(image_hash(&pinned(name, old)));
-        }
-        if let Some(new) = new
-            && self.names.insert((new.to_owned(), name.to_owned()))
-            && self.contains(new)
-        {
-            *self.named.entry(image_hash(&pinned(name, new))).or_default() += 1;
-        }
+        self.names.extend(new.map(|new| (new.to_owned(), name.to_owned())));
     }
 
     /// An app needs an image from now on.
@@ -89,7 +68,12 @@ impl Inventory {
 
     /// An app needs an image no more.
     pub(super) fn release(&mut self, digest: &str) {
-        take_one(&mut self.needed, image_hash(digest));
+        if let Entry::Occupied(mut count) = self.needed.entry(image_hash(digest)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
     }
 
     /// Whether some images do not fit into the list of full hashes.
@@ -117,38 +101,13 @@ impl Inventory {
     /// The sorted hashes for the node record.
     pub(super) fn hashes(&self) -> Vec<u64> {
         let mut first: Vec<u64> = self.ranked().take(IMAGES_MAX).collect();
-        first.extend(self.named.keys().take(IMAGES_MAX - first.len()));
-        // Two sorted runs, which this merges.
-        first.sort();
+        first.sort_unstable();
         first
     }
 
     /// The images that do not fit into [`hashes`](Self::hashes).
     pub(super) fn more(&self) -> ImageSet {
         ImageSet::new(self.ranked().skip(IMAGES_MAX))
-    }
-
-    fn names_of(&self, digest: &str) -> impl Iterator<Item = &str> {
-        let names = self.names.range((digest.to_owned(), String::new())..);
-        let of = digest.to_owned();
-        names.take_while(move |(digest, _)| *digest == of).map(|(_, name)| name.as_str())
-    }
-
-    fn hashes_of_names(&self, digest: &str) -> Vec<u64> {
-        self.names_of(digest).map(|name| image_hash(&pinned(name, digest))).collect()
-    }
-
-    fn forget(&mut self, hash: u64) {
-        take_one(&mut self.named, hash);
-    }
-}
-
-fn take_one(counts: &mut BTreeMap<u64, usize>, hash: u64) {
-    if let Some(count) = counts.get_mut(&hash) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(&hash);
-        }
     }
 }
 
@@ -160,14 +119,6 @@ mod tests {
         format!("sha256:{n:064x}")
     }
 
-    /// The expected hashes, recomputed from all names.
-    fn naive(names: &BTreeMap<String, String>, here: &BTreeSet<String>) -> Vec<u64> {
-        let by_name = names.iter().filter(|(_, digest)| here.contains(*digest));
-        let by_name = by_name.map(|(name, digest)| image_hash(&pinned(name, digest)));
-        let all: BTreeSet<u64> = here.iter().map(|d| image_hash(d)).chain(by_name).collect();
-        all.into_iter().collect()
-    }
-
     #[test]
     fn hashes_follow_names_and_images_in_any_order() {
         use rand::{RngExt as _, SeedableRng as _};
@@ -177,7 +128,6 @@ mod tests {
             (Inventory::default(), BTreeMap::new(), BTreeSet::new());
         for _ in 0..2000 {
             let image = digest(rng.random_range(0..6));
-            // Two references of one name: both are pinned as one.
             let name = format!("team/app:{}", rng.random_range(0..8_u32));
             match rng.random_range(0..4_u32) {
                 0 => {
@@ -197,7 +147,8 @@ mod tests {
                     held.rename(&name, old.as_deref(), None);
                 }
             }
-            assert_eq!(held.hashes(), naive(&names, &here));
+            let hashes: BTreeSet<u64> = here.iter().map(|digest| image_hash(digest)).collect();
+            assert_eq!(held.hashes(), Vec::from_iter(hashes));
         }
         for n in 0..6 {
             let named = names.values().any(|d| *d == digest(n));
@@ -217,7 +168,7 @@ mod tests {
         let took = began.elapsed();
         // Recomputing on each change would take minutes.
         assert!(took < std::time::Duration::from_secs(5), "{took:?}");
-        assert_eq!(held.hashes().len(), IMAGES_MAX);
+        assert_eq!(held.hashes(), [image_hash(&digest(1))]);
     }
 
     fn record_of(held: &Inventory) -> sched::NodeRecord {
