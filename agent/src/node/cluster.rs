@@ -42,8 +42,10 @@ const LOG_FAILED: &str = "gossip log:";
 /// How an app's need for images has changed.
 pub(super) struct AppChange {
     pub(super) old_needs: BTreeSet<String>,
+    /// Includes all platforms, since nodes of others may pull their variants through this one.
     pub(super) needs: BTreeSet<String>,
-    pub(super) images: Vec<ImageRecord>,
+    /// The submission, which has their records.
+    pub(super) body: Arc<[u8]>,
 }
 
 /// Which aspects of a node's record have changed.
@@ -308,14 +310,14 @@ impl Cluster {
         let Some(Key::App(namespace, name)) = Key::parse(&record.key) else { return None };
         let about = format!("app/{namespace}/{name}");
         let key = (namespace.to_owned(), name.to_owned());
-        let by = &record.writer;
+        let (by, body) = (&record.writer, record.body.clone().unwrap_or_default());
         let needs_of = |old: Option<AppRecord>| old.map(AppRecord::into_needs).unwrap_or_default();
         let wiring::App { submission, images, fallback, .. } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
                 out.event(about, format!("deleted by {by}"));
                 let old_needs = needs_of(self.apps.remove(&key));
-                return Some(AppChange { old_needs, needs: BTreeSet::new(), images: Vec::new() });
+                return Some(AppChange { old_needs, needs: BTreeSet::new(), body });
             }
             Err(reason) => {
                 out.event(about, format!("what {by} submitted is not acted on: {reason}"));
@@ -324,11 +326,10 @@ impl Cluster {
         };
         let digest = |image: &ImageRecord| image.manifest_digest.to_string();
         let previous = fallback.map(|(_, images)| images).unwrap_or_default();
-        let images: Vec<ImageRecord> = images.into_values().chain(previous.into_values()).collect();
-        let needs: BTreeSet<String> =
-            images.iter().flat_map(ImageRecord::platforms).map(digest).collect();
+        let images = images.values().chain(previous.values());
+        let needs: BTreeSet<String> = images.flat_map(ImageRecord::platforms).map(digest).collect();
         let app = AppRecord::new(record, submission, &needs);
-        Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, images })
+        Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, body })
     }
 
     /// Forgets an app whose signer is no longer an operator. Its pods keep running.

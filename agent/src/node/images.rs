@@ -1,9 +1,11 @@
 //! Images: their records and names, and fetching them to this node.
 
 mod gc;
+mod known;
 pub(super) mod registries;
 mod views;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use pods::plan::Plan;
 use sched::NodeRecord;
 use wiring::images::Flock;
 
+use self::known::KnownImages;
 use super::cluster::{AppChange, AppRecord};
 use super::outbox::Effect;
 use super::{Cluster, Outbox, Refusal};
@@ -25,8 +28,7 @@ use super::{Cluster, Outbox, Refusal};
 pub(crate) struct Images {
     store: Arc<Store>,
     orders: Sender<Order>,
-    /// By manifest digest: the images that have a name, that an app needs, or that are stored here.
-    records: BTreeMap<String, ImageRecord>,
+    records: KnownImages,
     /// Decides which images this node keeps.
     index: wiring::images::Images,
     collector: gc::Collector,
@@ -37,7 +39,7 @@ impl Images {
         Self {
             store,
             orders,
-            records: BTreeMap::new(),
+            records: KnownImages::default(),
             index: Default::default(),
             collector: gc::Collector::default(),
         }
@@ -54,7 +56,7 @@ impl Images {
     pub(super) fn add(&mut self, record: ImageRecord, out: &mut Outbox) {
         let digest = record.manifest_digest.to_string();
         self.mark_present(&digest, out);
-        self.records.insert(digest, record);
+        self.records.insert(record);
     }
 
     fn mark_present(&mut self, digest: &str, out: &mut Outbox) {
@@ -93,12 +95,8 @@ impl Images {
     }
 
     pub(super) fn app_changed(&mut self, change: AppChange, cluster: &Cluster, out: &mut Outbox) {
-        for image in change.images {
-            // Nodes of other platforms may pull their variants through this one.
-            let others = image.says.others.clone();
-            for image in others.into_iter().chain([image]) {
-                self.records.insert(image.manifest_digest.to_string(), image);
-            }
+        for digest in &change.needs {
+            self.records.insert_from_app(digest, change.body.clone());
         }
         if self.index.need(&change.old_needs, &change.needs) {
             out.republish();
@@ -127,8 +125,7 @@ impl Images {
             others.map(|other| (other.manifest_digest.to_string(), other)).collect();
         let first = self.index.name(reference, digest.as_deref());
         let mut old = self.index.name_others(reference, others.keys().cloned().collect());
-        self.records.extend(others);
-        self.records.extend(digest.zip(record));
+        others.into_values().chain(record).for_each(|record| self.records.insert(record));
         old.extend(first);
         if old.iter().any(|old| self.index.is_disowned(old)) {
             self.survey_soon(cluster);
@@ -188,7 +185,7 @@ impl Images {
         if self.collector.defer_if_removing(&digest) {
             return;
         }
-        let Some(record) = self.records.get(&digest).cloned() else {
+        let Some(record) = self.records.get(&digest).map(Cow::into_owned) else {
             let reason = format!(
                 "image {digest}: no record of it in the flock; import it with `quelea image import`"
             );
@@ -239,7 +236,7 @@ impl Images {
         digest: &str,
         cluster: &Cluster,
     ) -> Option<(ImageRecord, RegistryAccess)> {
-        let record = self.records.get(digest).cloned()?;
+        let record = self.records.get(digest)?.into_owned();
         self.collector.relayed |= !self.index.contains(digest);
         let known = registries::access(&record, cluster);
         Some((record, known))

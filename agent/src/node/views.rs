@@ -151,7 +151,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
             None => String::new(),
         },
         coordinator: status.coordinator,
-        operator: stored.map(|s| s.operator.clone()).unwrap_or_default(),
+        operator: stored.map(|s| s.operator.to_string()).unwrap_or_default(),
         address: stored.map(|s| s.envelope.address.clone()).unwrap_or_default(),
         namespace: key.0,
         app: key.1,

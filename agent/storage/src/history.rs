@@ -23,12 +23,15 @@ pub const BYTES_MAX: u64 = 16 << 20;
 /// The disk space of the smallest file.
 const BLOCK_BYTES: u64 = 4096;
 
+/// The revision and bytes of each version, oldest first.
+type Versions = Vec<(u64, u64)>;
+
 /// Its methods block on the disk.
 pub struct History {
     dir: PathBuf,
     bytes_max: u64,
-    /// Bytes of each version by its revision, by the app's directory.
-    apps: BTreeMap<String, BTreeMap<u64, u64>>,
+    /// By the app's directory.
+    apps: BTreeMap<String, Versions>,
     bytes: u64,
 }
 
@@ -39,6 +42,10 @@ fn folder(namespace: &str, app: &str) -> Option<String> {
 
 fn disk_bytes(len: u64) -> u64 {
     len.div_ceil(BLOCK_BYTES).max(1) * BLOCK_BYTES
+}
+
+fn total_bytes(versions: &Versions) -> u64 {
+    versions.iter().map(|(_, bytes)| bytes).sum()
 }
 
 /// Revisions in an app's directory with the lengths of their files.
@@ -72,9 +79,9 @@ impl History {
         for entry in entries.flatten() {
             let Ok(app) = entry.file_name().into_string() else { continue };
             let versions = revisions(&entry.path())?;
-            let versions: BTreeMap<u64, u64> =
+            let versions: Versions =
                 versions.into_iter().map(|(rev, len)| (rev, disk_bytes(len))).collect();
-            history.bytes += versions.values().sum::<u64>();
+            history.bytes += total_bytes(&versions);
             history.apps.insert(app, versions);
         }
         history.trim()?;
@@ -89,21 +96,20 @@ impl History {
         let Some(Key::App(namespace, app)) = Key::parse(&record.key) else { return Ok(()) };
         let Some(app) = folder(namespace, app) else { return Ok(()) };
         let versions = self.apps.entry(app.clone()).or_default();
-        if versions.contains_key(&record.rev) {
+        let Err(place) = versions.binary_search_by_key(&record.rev, |(rev, _)| *rev) else {
             return Ok(());
-        }
+        };
         let dir = self.dir.join(&app);
         std::fs::create_dir_all(&dir).map_err(|error| Error::io("create", &dir, error))?;
         let (bytes, path) = (record.encode(), dir.join(record.rev.to_string()));
         // No fsync: readers skip a file that a power cut has truncated.
         std::fs::write(&path, &bytes).map_err(|error| Error::io("write", &path, error))?;
         let bytes = disk_bytes(bytes.len() as u64);
-        versions.insert(record.rev, bytes);
+        versions.insert(place, (record.rev, bytes));
         self.bytes += bytes;
-        let is_over = |versions: &BTreeMap<u64, u64>| {
-            let bytes: u64 = versions.values().sum();
+        let is_over = |versions: &Versions| {
             versions.len() > VERSIONS_MAX
-                || versions.len() > VERSIONS_GUARANTEED && bytes > APP_BYTES_MAX
+                || versions.len() > VERSIONS_GUARANTEED && total_bytes(versions) > APP_BYTES_MAX
         };
         while self.apps.get(&app).is_some_and(is_over) {
             self.drop_oldest(&app)?;
@@ -113,8 +119,8 @@ impl History {
 
     fn trim(&mut self) -> Result<(), Error> {
         while self.bytes > self.bytes_max {
-            let first = |(app, versions): (&String, &BTreeMap<u64, u64>)| {
-                let (rev, _) = versions.first_key_value()?;
+            let first = |(app, versions): (&String, &Versions)| {
+                let (rev, _) = versions.first()?;
                 Some((versions.len() <= VERSIONS_GUARANTEED, *rev, app.clone()))
             };
             let Some((.., app)) = self.apps.iter().filter_map(first).min() else { return Ok(()) };
@@ -125,7 +131,8 @@ impl History {
 
     fn drop_oldest(&mut self, app: &str) -> Result<(), Error> {
         let Some(versions) = self.apps.get_mut(app) else { return Ok(()) };
-        if let Some((rev, bytes)) = versions.pop_first() {
+        if !versions.is_empty() {
+            let (rev, bytes) = versions.remove(0);
             self.bytes -= bytes;
             let path = self.dir.join(app).join(rev.to_string());
             std::fs::remove_file(&path).map_err(|error| Error::io("remove", &path, error))?;

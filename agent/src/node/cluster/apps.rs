@@ -10,13 +10,13 @@ use wiring::addresses::{AppKey, ServiceAddresses};
 
 /// An app as an operator submitted it.
 pub(crate) struct AppRecord {
-    /// The submission without document, images and fallback; see [`AppRecord::whole`].
+    /// The submission without names, document, images and fallback; see [`AppRecord::whole`].
     pub(crate) envelope: Box<Submission>,
-    pub(crate) operator: String,
+    pub(crate) operator: Arc<str>,
     /// The revision of the record, which the scheduler calls the generation.
     pub(crate) rev: u64,
     /// The digests of all images that its pods may need, including the previous revision's.
-    needs: Box<[String]>,
+    needs: Box<[Box<str>]>,
     /// Shared with the map.
     body: Arc<[u8]>,
 }
@@ -27,28 +27,28 @@ impl AppRecord {
         whole: Submission,
         needs: &BTreeSet<String>,
     ) -> Self {
-        let (document, images, fallback) = Default::default();
+        let (namespace, app, document, images, fallback) = Default::default();
         Self {
-            envelope: Box::new(Submission { document, images, fallback, ..whole }),
-            operator: record.writer.to_string(),
+            envelope: Box::new(Submission { namespace, app, document, images, fallback, ..whole }),
+            operator: record.writer.clone(),
             rev: record.rev,
-            needs: needs.iter().cloned().collect(),
+            needs: needs.iter().map(|digest| digest.as_str().into()).collect(),
             body: record.body.clone().unwrap_or_default(),
         }
     }
 
-    /// Decodes the submission again, with its document, images and fallback.
+    /// Decodes the submission again.
     pub(crate) fn whole(&self) -> Submission {
         // It was read before this was made.
         Submission::from_body(&self.body).unwrap_or_default()
     }
 
     pub(crate) fn needs(&self, digest: &str) -> bool {
-        self.needs.iter().any(|needed| needed == digest)
+        self.needs.iter().any(|needed| **needed == *digest)
     }
 
     pub(super) fn into_needs(self) -> BTreeSet<String> {
-        self.needs.into_iter().collect()
+        self.needs.into_iter().map(String::from).collect()
     }
 }
 

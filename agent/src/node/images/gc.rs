@@ -147,8 +147,11 @@ impl Images {
             out.push(Effect::ImageRemoved(digest.clone()));
         }
         out.republish();
-        let mut keep: Vec<ImageRecord> =
-            self.index.here().filter_map(|digest| self.records.get(digest).cloned()).collect();
+        let mut keep: Vec<ImageRecord> = self
+            .index
+            .here()
+            .filter_map(|digest| Some(self.records.get(digest)?.into_owned()))
+            .collect();
         // Images that are still needed, though their records have left the map.
         let named = survey.images.into_iter().map(|(record, _)| record);
         keep.extend(named.filter(|r| !gone.contains_key(&r.manifest_digest.to_string())));
@@ -162,7 +165,7 @@ impl Images {
 
     /// Finds named images that newer builds have superseded. Even their last copies may be removed.
     fn mark_superseded(&mut self, now_ms: u64, cluster: &Cluster) {
-        let signed = cluster.signed_records("i/");
+        let signed = cluster.signed_records(&Key::ImageName("").to_string());
         let names = signed.iter().filter_map(|record| {
             let Some(Key::ImageName(name)) = Key::parse(&record.key) else { return None };
             Some((name, self.index.names().get(name)?.as_str(), record.at_ms))
@@ -197,7 +200,8 @@ impl Images {
         let flock = Flock { me: &cluster.config.name, nodes: &cluster.nodes, is_live: &is_live };
         let found = found.into_values().collect();
         let is_used = |digest: &str| is_used(digest, cluster, pods);
-        let lost = |digest: &str| self.records.get(digest).map(layers).unwrap_or_default();
+        let lost =
+            |digest: &str| self.records.get(digest).as_deref().map(layers).unwrap_or_default();
         self.index.let_go(now_ms, found, bounds, &flock, is_used, lost)
     }
 

@@ -1,5 +1,6 @@
 //! Images as the API shows them.
 
+use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -21,17 +22,16 @@ impl Images {
 
     /// Images whose name has moved to a newer image.
     pub(crate) fn nameless_page(&self, cluster: &Cluster, after: Option<&str>) -> Page<Image> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let digests = self.records.range::<str, _>((from, Bound::Unbounded)).map(|(d, _)| d);
-        let view = |digest: &String| {
+        let view = |digest: &str| {
             let nameless = !self.index.is_named(digest);
             nameless.then(|| self.view(digest, digest, cluster))
         };
-        Page::take(digests.map(|digest| (digest, view(digest))), String::clone)
+        Page::take(self.records.digests(after).map(|digest| (digest, view(digest))), str::to_owned)
     }
 
     fn view(&self, reference: &str, digest: &str, cluster: &Cluster) -> Image {
         let record = self.records.get(digest);
+        let record = record.as_deref();
         let holds = |(name, node): &(&String, &Arc<NodeRecord>)| match **name == cluster.config.name
         {
             true => self.index.contains(digest),
@@ -84,7 +84,7 @@ impl Images {
         let name = imagefs::reference(reference).map_err(|error| (400, error.to_string()))?;
         let named = name.rsplit_once('@').map(|(_, digest)| digest);
         let digest = match named {
-            Some(digest) => self.records.contains_key(digest).then_some(digest),
+            Some(digest) => self.records.contains(digest).then_some(digest),
             None => self.index.names().get(&name).map(String::as_str),
         };
         let digest = digest.ok_or_else(|| (404, self.not_found(reference, cluster)))?;
@@ -124,8 +124,10 @@ impl Images {
         grants: &Grants,
         cluster: &Cluster,
     ) -> bool {
-        let part = |image: &ImageRecord| image.blobs().iter().any(|part| part.digest == *blob);
-        let mut images = self.records.iter().filter(|(_, image)| part(image));
-        grants.reads(None) || images.any(|(digest, _)| self.is_visible(digest, grants, cluster))
+        let part =
+            |image: Cow<'_, ImageRecord>| image.blobs().iter().any(|part| part.digest == *blob);
+        let mut images =
+            self.records.digests(None).filter(|d| self.records.get(d).is_some_and(part));
+        grants.reads(None) || images.any(|digest| self.is_visible(digest, grants, cluster))
     }
 }
