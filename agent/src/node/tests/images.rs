@@ -63,6 +63,23 @@ fn the_last_copy_of_a_named_image_stays() {
 }
 
 #[test]
+fn old_builds_are_next_in_line_for_collection() {
+    let mut rig = Rig::new();
+    let signed_ms = rig.cluster().clock.wall_ms() - MONTH_MS;
+    for build in 0..12 {
+        let (name, at_ms) = (format!("ci:{build}"), signed_ms + build);
+        has(&mut rig, &name, 0);
+        let (key, body) = (Key::ImageName(&name).to_string(), image(&name).encode());
+        let record = gossip::Record::new(&key, at_ms, at_ms, "".into(), 0, Some(body.into()));
+        rig.submit(rig.operator.sign(record)).unwrap();
+    }
+    rig.settle();
+    look(&mut rig);
+    let goes = |name| rig.node.images.resolve(name, rig.cluster()).unwrap().goes;
+    assert_eq!(["ci:0", "ci:1", "ci:2"].map(goes), ["next, for room", "for room, after 1", ""]);
+}
+
+#[test]
 fn an_image_that_is_wanted_while_it_is_removed_is_fetched_again() {
     let mut rig = Rig::new();
     let digest = has(&mut rig, "web:1", MONTH_MS);
