@@ -1,6 +1,9 @@
 //! Images next to umoci and buildah: what an import costs, how soon a flock runs what is in a
 //! registry, what links carry.
 
+mod builds;
+mod clients;
+
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -16,9 +19,19 @@ use super::{Better, Figure, Options, Report, known, meant};
 use crate::run;
 
 /// What figures' names begin with.
-pub(crate) const NAMES: [&str; 7] =
-    ["import", "memory", "start", "registry", "links", "quelead", "agent_memory"];
-const PROGRAMS: [(&str, &str); 6] = [
+pub(crate) const NAMES: [&str; 9] = [
+    "import",
+    "memory",
+    "start",
+    "registry",
+    "links",
+    "quelead",
+    "agent_memory",
+    "builds",
+    "clients",
+];
+const PROGRAMS: [(&str, &str); 7] = [
+    ("curl", "curl"),
     ("debootstrap", "debootstrap"),
     ("umoci", "umoci"),
     ("skopeo", "skopeo"),
@@ -118,11 +131,11 @@ impl Bench {
         if wanted("start") {
             self.start(report)?;
         }
-        if ["registry", "links", "quelead", "agent_memory"].into_iter().any(wanted) {
-            let built = match std::env::var_os("QUELEA_BUILT") {
-                Some(dir) => PathBuf::from(dir),
-                None => run::build()?.dir,
-            };
+        if ["registry", "links", "quelead", "agent_memory", "builds", "clients"]
+            .into_iter()
+            .any(wanted)
+        {
+            let built = run::build_release()?.dir;
             if wanted("quelead") {
                 let bytes = std::fs::metadata(built.join("quelead"))?.len();
                 let mb = Some(bytes as f64 / 1e6);
@@ -136,6 +149,12 @@ impl Bench {
             }
             if wanted("links") {
                 links(&built, report)?;
+            }
+            if wanted("builds") {
+                builds::run(&built, report)?;
+            }
+            if wanted("clients") {
+                clients::run(&built, report)?;
             }
         }
         Ok(())
