@@ -257,7 +257,7 @@ impl Mounts {
         let path = self.layer_path(diff_id);
         if !self.layers.contains_key(diff_id) {
             disk::make_dir(&path)?;
-            let mounted = if self.unpack {
+            let mounted = if self.unpack || files.lacks_padding() {
                 self.bind_layer(store, diff_id, &path)
             } else {
                 layer::mount(files, &path, self.loops)

@@ -92,6 +92,8 @@ pub(crate) struct Parser {
     offset: u64,
     block: [u8; BLOCK],
     have: usize,
+    /// The padding after the last member's data.
+    padding: u64,
     extension: Vec<u8>,
     pax: Option<pax::Pax>,
     long_name: Option<Vec<u8>>,
@@ -105,6 +107,7 @@ impl Parser {
             offset: 0,
             block: [0; BLOCK],
             have: 0,
+            padding: 0,
             extension: Vec::new(),
             pax: None,
             long_name: None,
@@ -188,6 +191,8 @@ impl Parser {
     pub(crate) fn finish(&self) -> Result<(), TarError> {
         match self.state {
             State::End => Ok(()),
+            // `umoci insert` ends right after the last file's data, and Go's reader accepts that.
+            State::Skip(left) if left <= self.padding => Ok(()),
             // Missing end blocks are common and harmless: the whole is verified by digest.
             State::Header if self.have == 0 => {
                 if self.pending() {
@@ -299,6 +304,7 @@ impl Parser {
         let Some(skip) = body.checked_add(padding(body)).filter(|s| *s < 1 << 62) else {
             return Err(TarError { offset: start, path, fault: TarFault::Number });
         };
+        self.padding = padding(body);
         self.state = if skip == 0 { State::Header } else { State::Skip(skip) };
         sink(member).map_err(|fault| TarError { offset: start, path, fault })
     }

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::record::BlobKind;
 use crate::sandbox::SandboxCommand;
 use crate::scan::Tar;
-use crate::tree;
+use crate::{tarfmt, tree};
 
 /// The index's name carries its format: another format is another file beside it.
 const INDEX: &str = "idx.v1";
@@ -77,6 +77,14 @@ pub(crate) struct LayerFiles {
     pub(crate) tar: PathBuf,
     pub(crate) index: PathBuf,
     pub(crate) meta: Meta,
+}
+
+impl LayerFiles {
+    /// Whether the tar ends inside a block. EROFS could not read that block, so the layer is
+    /// unpacked instead.
+    pub(crate) fn lacks_padding(&self) -> bool {
+        tarfmt::padding(self.meta.size_bytes) > 0
+    }
 }
 
 /// A layer's tar, open for reading.

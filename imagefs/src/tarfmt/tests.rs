@@ -81,7 +81,8 @@ fn ends() {
     assert_eq!(with(&[vec![0u8; 512], a.clone()].concat()), Err(TarFault::Trailing));
     assert_eq!(with(&a[..100]), Err(TarFault::Truncated));
     assert_eq!(with(&plain(b"b", b'0', 1)), Err(TarFault::Truncated));
-    assert_eq!(with(&[plain(b"b", b'0', 1), vec![0; 511]].concat()), Err(TarFault::Truncated));
+    let with_data = |bytes| with(&[plain(b"b", b'0', 3), vec![0; bytes]].concat());
+    assert_eq!([2, 3, 511].map(with_data), [Err(TarFault::Truncated), Ok(2), Ok(2)]);
 }
 
 fn fault(tar: &[u8]) -> TarFault {

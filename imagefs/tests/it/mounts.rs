@@ -97,6 +97,25 @@ fn whiteouts_and_opaque_directories() {
     assert_eq!(mounted(s.path()), 0);
 }
 
+/// `umoci insert` writes such layers.
+#[test]
+fn a_layer_that_ends_with_its_last_file_is_read_whole() {
+    let s = Scratch::new("unpadded");
+    if !private_mounts("a_layer_that_ends_with_its_last_file_is_read_whole") {
+        return;
+    }
+    let mut top = tar(&[M::File("last", &[7; 700])]);
+    top.truncate(512 + 700);
+    let (store, image) = store_with(&s, &[tar(&[M::File("base", b"1")]), top]);
+    let mut mounts = mounts_in(&s.join("run"), &store);
+    mounts.use_loops();
+    let root = mounts.assemble(&store, &image, &s.join("c"), MIB, None).unwrap().path;
+    assert_eq!(fs::read(root.join("base")).unwrap(), b"1");
+    assert_eq!(fs::read(root.join("last")).unwrap(), [7; 700]);
+    mounts.release(&s.join("c")).unwrap();
+    assert_eq!(mounted(s.path()), 0);
+}
+
 #[test]
 fn undeclared_directories_look_like_the_layers_below() {
     let s = Scratch::new("implicit");

@@ -30,7 +30,8 @@ impl Catalog {
     pub fn add_layer(&mut self, tar: impl Read) -> io::Result<()> {
         // A layer's whiteouts hide nothing of its own.
         let mut layer: BTreeMap<PathBuf, Content> = BTreeMap::new();
-        for entry in tar::Archive::new(tar).entries()? {
+        // A layer may lack its last padding and its end marker, which this reader wants.
+        for entry in tar::Archive::new(tar.chain(&[0; 1024][..])).entries()? {
             let mut entry = entry?;
             let (path, kind) = (relative(&entry.path()?), entry.header().entry_type());
             match path.file_name().and_then(|name| name.to_str()?.strip_prefix(".wh.")) {

@@ -24,7 +24,10 @@ fn scan(layers: &[&[(&str, &[u8])]]) -> Inventory {
             header.set_size(bytes.len() as u64);
             tar.append_data(&mut header, path, *bytes).unwrap();
         }
-        catalog.add_layer(&*tar.into_inner().unwrap()).unwrap();
+        // As `umoci insert` writes it: without padding after the last file.
+        let tar = tar.into_inner().unwrap();
+        let padding = files.last().map_or(0, |(_, bytes)| bytes.len().wrapping_neg() % 512);
+        catalog.add_layer(&tar[..tar.len() - 1024 - padding]).unwrap();
     }
     catalog.finish()
 }
