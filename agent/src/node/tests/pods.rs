@@ -146,6 +146,14 @@ fn a_replica_drains_connections_only_if_others_take_over() {
 }
 
 #[test]
+fn a_spec_without_pods_here_stays_packed() {
+    let mut rig = Rig::new();
+    rig.run(&spec("web", "replicas = 0")).unwrap();
+    rig.settle();
+    assert!(rig.cluster().sched.spec_of("default", "web").unwrap().containers.is_packed());
+}
+
+#[test]
 fn the_map_packs_a_running_pods_claim() {
     let mut rig = Rig::new();
     rig.up(&spec("web", ""), 1);
