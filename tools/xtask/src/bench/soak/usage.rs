@@ -80,6 +80,7 @@ fn least_memory_kb(period: Duration, agents: &[String]) -> Result<[f64; 2]> {
 pub(super) fn report_growth(samples: &[Usage], report: &mut Report) -> Result<()> {
     let tenth = samples.len() / 10;
     ensure!(tenth > 0, "only {} samples", samples.len());
+    let mut ends = Vec::new();
     for (at, (name, unit, goal)) in RESOURCES.into_iter().enumerate() {
         let median = |samples: &[Usage]| {
             let mut values: Vec<f64> = samples.iter().map(|usage| usage.0[at]).collect();
@@ -92,8 +93,13 @@ pub(super) fn report_growth(samples: &[Usage], report: &mut Report) -> Result<()
         let growth = Some((late / early - 1.0) * 100.0);
         let figure = Figure::new("soak", metric, growth, unit.trim_end(), Better::Lower);
         report.add(goal.into_iter().fold(figure, Figure::goal))?;
+        ends.push((early, late));
     }
-    Ok(())
+    // The kernel may reclaim the agents' file pages, which hides growth in their resident size.
+    let ((resident, _), (early, late)) = (ends[0], ends[1]);
+    let growth = Some((late - early) / resident * 100.0);
+    let figure = Figure::new("soak", "heap_growth_of_resident", growth, "%", Better::Lower);
+    report.add(figure.goal(1.0))
 }
 
 /// The number of image layers on the node that has the most.
