@@ -7,7 +7,7 @@
 //!        refs/<name>                               ImageRecord as JSON, written last
 //!        ingest/<n>/  trash/<n>/                   dropped at open
 //!        up/<name>/                                upper directories of containers
-//!        unpacked/<diff_id>/                       unpacked layers, for kernels before 6.12
+//!        unpacked/<diff_id>/                       layers that EROFS cannot mount here
 //! ```
 //!
 //! Every name outside `ingest/` and `trash/` appears by a rename after an fsync of what it names.

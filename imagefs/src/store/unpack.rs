@@ -1,6 +1,6 @@
-//! Unpacks layers into `unpacked/<diff_id>/` for kernels that cannot mount EROFS from files. The
-//! directory has the same contents as the mounted index, and can be recreated from the tar at any
-//! time.
+//! Unpacks layers into `unpacked/<diff_id>/`: all of them on kernels that cannot mount EROFS from
+//! files, and unpadded tars on any. The directory has the same contents as the mounted index, and
+//! can be recreated from the tar at any time.
 
 use std::ffi::OsStr;
 use std::fs::File;
