@@ -49,7 +49,7 @@ fn main() {
     };
     for i in 0..members.max(records) {
         // One by one, so that nothing but the node itself is in memory.
-        let records = (i < records).then(|| record(i)).into_iter().collect();
+        let records = (i < records).then(|| record(i));
         let roster = (i < members).then(|| member(i)).into_iter().collect();
         gossip.restore(0, 0, PersistedState { records, roster, saved_ms: 0 });
     }

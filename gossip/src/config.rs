@@ -125,9 +125,17 @@ pub struct Limits {
     /// Key prefixes whose tombstones never expire and count against no quota, so that an old copy
     /// can never resurrect a record that an operator deleted.
     pub permanent_tombstones: &'static [&'static str],
+    /// Key prefixes under which each key has one possible writer. With no concurrent write to
+    /// detect, their records omit [`crate::Record::prev`] and take less memory.
+    pub single_writer: &'static [&'static str],
 }
 
 impl Limits {
+    /// Whether the key is under [`Limits::single_writer`].
+    pub fn has_single_writer(&self, key: &str) -> bool {
+        self.single_writer.iter().any(|prefix| key.starts_with(prefix))
+    }
+
     /// Whether tombstones of this key never expire.
     pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
         self.permanent_tombstones.iter().any(|prefix| key.starts_with(prefix))
@@ -144,6 +152,7 @@ impl Default for Limits {
             writer_tombstones: 8_192,
             tombstone_ms: 30 * 24 * 3600 * 1000,
             permanent_tombstones: &[],
+            single_writer: &[],
         }
     }
 }

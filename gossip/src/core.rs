@@ -38,8 +38,9 @@ pub struct Gossip {
 
 /// The state that a node loads from its log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PersistedState {
-    pub records: Vec<Record>,
+pub struct PersistedState<R = Vec<Record>> {
+    /// In any order.
+    pub records: R,
     /// The members known at the time.
     pub roster: Vec<MemberInfo>,
     /// Wall clock at the last write. After an absence longer than the tombstone lifetime, deletions
@@ -95,7 +96,12 @@ impl Gossip {
 
     /// Loads persisted state; call it before the first step. Members are listed as dead until they
     /// reply.
-    pub fn restore(&mut self, now_us: u64, wall_ms: u64, restored: PersistedState) {
+    pub fn restore(
+        &mut self,
+        now_us: u64,
+        wall_ms: u64,
+        restored: PersistedState<impl IntoIterator<Item = Record>>,
+    ) {
         let absent_ms = wall_ms.saturating_sub(restored.saved_ms);
         let too_old = restored.saved_ms > 0 && absent_ms > self.map.tombstone_ms();
         // Records come first, because they hold the members' keys.
@@ -448,7 +454,7 @@ impl Gossip {
             }
             Message::MapRecord(bytes) => {
                 if let Some(record) = RecordView::read(&mut Reader::new(bytes)) {
-                    self.with_map(step, |map, ctx| map.on_record(&record, ctx));
+                    self.with_map(step, |map, ctx| map.on_record(dest, &record, ctx));
                 }
             }
             Message::MapPiece { key, hash, total, offset, bytes } => {

@@ -6,7 +6,7 @@
 //! ```
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,13 +23,16 @@ use crate::wire::Reader;
 mod files;
 mod image;
 mod log;
+mod replay;
 mod worker;
 
 use files::{Files, LogFile, RealFiles};
-use log::{Entry, LogContents, load};
+use log::Entry;
+use replay::{LogContents, Records, load};
 
 pub use image::LogImage;
-pub(crate) use log::{load_bytes, log_of};
+pub(crate) use log::log_of;
+pub(crate) use replay::load_bytes;
 pub(crate) use worker::Worker;
 
 /// The log is compacted when it exceeds its initial snapshot by this factor plus
@@ -74,7 +77,7 @@ impl Disk {
         dir: &Path,
         name: &str,
         wall_ms: u64,
-    ) -> Result<(Disk, PersistedState, u64), Error> {
+    ) -> Result<(Disk, PersistedState<Records>, u64), Error> {
         Disk::open_on(Arc::new(RealFiles), dir, name, wall_ms)
     }
 
@@ -83,7 +86,7 @@ impl Disk {
         dir: &Path,
         name: &str,
         wall_ms: u64,
-    ) -> Result<(Disk, PersistedState, u64), Error> {
+    ) -> Result<(Disk, PersistedState<Records>, u64), Error> {
         let new = files.make_dir(dir).map_err(|e| failed("create directory", dir, &e))?;
         if let Some(parent) = dir.parent().filter(|_| new) {
             // Otherwise a power cut could lose the directory, and the boot counter with it.
@@ -101,9 +104,9 @@ impl Disk {
             let reason = "the log is too large";
             return Err(Error::Corrupt { path, offset_bytes: LOG_MAX_BYTES, reason });
         }
-        let bytes = files.read(&path, LOG_MAX_BYTES).map_err(|e| failed("read", &path, &e))?;
-        let bytes = bytes.unwrap_or_default();
-        let LogContents { restored, keep, durable, unknown } = load(&bytes, name, &path)?;
+        let reader = files.read(&path).map_err(|e| failed("open", &path, &e))?;
+        let reader = reader.unwrap_or_else(|| Box::new(io::empty()));
+        let LogContents { mut restored, keep, durable, unknown } = load(reader, name, &path)?;
         if keep == 0 {
             let disk = Disk::create(files, dir, name, wall_ms, &mut std::iter::empty())?;
             return Ok((Disk { lock, ..disk }, restored, generation));
@@ -111,10 +114,9 @@ impl Disk {
         let mut log = files.open(&path).map_err(|e| failed("open", &path, &e))?;
         // After a failed fsync in an earlier process, these pages may be marked clean without being
         // on disk. Another fsync would not write them, so they are rewritten.
-        let tail = bytes.get(durable..keep).unwrap_or(&[]);
-        log.rewrite(durable as u64, tail).map_err(|e| failed("rewrite the end of", &path, &e))?;
+        let tail = restored.records.bytes(durable, keep).map_err(|e| failed("read", &path, &e))?;
+        log.rewrite(durable, &tail).map_err(|e| failed("rewrite the end of", &path, &e))?;
         log.sync().map_err(|e| failed("fsync", &path, &e))?;
-        let keep = keep as u64;
         let disk = Disk {
             files,
             dir: dir.to_owned(),
@@ -287,8 +289,9 @@ impl Disk {
 
 fn read_generation(files: &dyn Files, dir: &Path) -> Result<u64, Error> {
     let path = dir.join("generation");
-    let bytes = files.read(&path, 64).map_err(|e| failed("read", &path, &e))?;
-    let Some(bytes) = bytes else { return Ok(0) };
+    let (mut bytes, unreadable) = (Vec::new(), |e| failed("read", &path, &e));
+    let Some(file) = files.read(&path).map_err(unreadable)? else { return Ok(0) };
+    file.take(64).read_to_end(&mut bytes).map_err(unreadable)?;
     read_counter(&bytes).ok_or(Error::Corrupt { path, offset_bytes: 0, reason: "checksum" })
 }
 
@@ -321,6 +324,16 @@ fn sync_dir(files: &dyn Files, dir: &Path) -> Result<(), Error> {
 fn failed(operation: &'static str, path: &Path, error: &io::Error) -> Error {
     let errno = error.raw_os_error().unwrap_or(0);
     Error::File { operation, path: path.to_owned(), errno }
+}
+
+/// [`Disk::open_on`] for the node "me", with all records read.
+#[cfg(test)]
+fn open_whole(
+    files: impl Files + Sync + 'static,
+    dir: &Path,
+) -> Result<(Disk, PersistedState, u64), Error> {
+    let (disk, restored, generation) = Disk::open_on(Arc::new(files), dir, "me", 5)?;
+    Ok((disk, restored.collect()?, generation))
 }
 
 #[cfg(test)]

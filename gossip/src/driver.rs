@@ -14,7 +14,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::api::{Event, Input, Output, Persist};
 use crate::config::{Config, PACKET_MAX_BYTES, PACKET_SAFE_BYTES};
-use crate::core::Gossip;
+use crate::core::{Gossip, PersistedState};
 use crate::disk::{Disk, Worker};
 use crate::error::Error;
 use crate::map::Rev;
@@ -154,8 +154,10 @@ impl Driver {
         };
         let me = Identity { name: cfg.name, generation, addr: public };
         let mut gossip = Gossip::new(cfg.gossip, me)?;
-        if let Some(restored) = restored {
+        if let Some(PersistedState { mut records, roster, saved_ms }) = restored {
+            let restored = PersistedState { records: records.by_ref(), roster, saved_ms };
             gossip.restore(now_us, wall_ms, restored);
+            records.finish()?;
         }
         Ok(Driver {
             gossip,

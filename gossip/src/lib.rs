@@ -78,6 +78,6 @@ pub use config::{
 pub use core::{Gossip, PersistedState, Stats};
 pub use error::Error;
 pub use frame::{KEYS_MAX, KeyRing, SecretKey};
-pub use map::{Codec, Record, Rev};
+pub use map::{BodyParts, Codec, Record, Rev};
 pub use member::{Identity, Member, MemberInfo, MemberProof, State};
 pub use trust::{Delivery, PROOF_BYTES, Proof, Trust, TrustAll};

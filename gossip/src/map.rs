@@ -9,17 +9,17 @@
 //! Except for the first push, the receiver pulls every transfer, so each node bounds its own
 //! inbound traffic.
 
-mod interner;
 mod packed;
 mod record;
 mod replica;
 mod store;
 mod table;
 
-pub use packed::Codec;
+pub use packed::{BodyParts, Codec};
 pub(crate) use record::check_key;
 pub use record::{Record, Rev};
 pub(crate) use replica::{MapCtx, Replica};
+pub(crate) use store::key_hash;
 
 /// Longest encoded record: body, key, writer and numbers.
 pub(crate) const ENCODED_MAX_BYTES: usize = crate::config::BODY_MAX_BYTES + 512;

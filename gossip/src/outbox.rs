@@ -16,6 +16,8 @@ use crate::wire::put_varint;
 pub(crate) const ROOM_BYTES: usize = PACKET_SAFE_BYTES - OVERHEAD_BYTES - 8 - 10;
 /// Tag and length of a probe's padding.
 const PROBE_HEAD_BYTES: usize = 3;
+/// The part of the message buffer that outlasts a burst.
+const KEPT_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dest {
@@ -127,7 +129,7 @@ impl Outbox {
             let Some((_, packet)) = open.get_mut(slot) else { continue };
             let len = plain(packet) + message.len();
             if len > PACKET_SAFE_BYTES - OVERHEAD_BYTES && len > self.bulk_limit(dest, now_us) {
-                let full = std::mem::replace(packet, head(me, room));
+                let full = std::mem::replace(packet, head(me, room.min(len)));
                 self.seal(keys, dest, full, now_us, out);
                 self.probe(keys, dest, (me, now_us), out);
             }
@@ -142,6 +144,7 @@ impl Outbox {
         }
         // Keep the allocations for the next step.
         bytes.clear();
+        bytes.shrink_to(KEPT_BYTES);
         (self.items, self.bytes, self.open) = (items, bytes, open);
     }
 

@@ -182,7 +182,7 @@ impl MapFlock {
                 Message::MapAdvert(items) => map.on_advert(dest, &Item::read_all(items), ctx),
                 Message::MapRecord(bytes) => {
                     if let Some(record) = RecordView::read(&mut Reader::new(bytes)) {
-                        map.on_record(&record, ctx);
+                        map.on_record(dest, &record, ctx);
                     }
                 }
                 Message::MapPiece { key, hash, total, offset, bytes } => {

@@ -47,6 +47,12 @@ pub trait Trust: fmt::Debug + Send + Sync {
     /// or revokes its key. Gossip then revalidates that writer's records and pending updates.
     fn learn(&self, record: &Record) -> Option<Arc<str>>;
 
+    /// The key of the record that holds the public key for this one. If this record is refused and
+    /// that one is missing, it is pulled at once.
+    fn signer_key(&self, _record: &Record) -> Option<String> {
+        None
+    }
+
     /// Decides when to merge a record, given a lookup of the stored ones, so that a value can span
     /// several records. Parts that become [`Delivery::Never`] when record `K` changes must have
     /// keys under `K/`, and are dropped.

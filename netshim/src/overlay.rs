@@ -94,7 +94,8 @@ pub struct RejectedPeer {
 /// pods stay.
 pub struct Overlay {
     local_addr: SocketAddr,
-    commands: Sender<Command>,
+    /// Boxed, because the channel commits memory for its whole capacity.
+    commands: Sender<Box<Command>>,
     waker: Arc<Waker>,
     closed: Receiver<OwnedFd>,
     counters: Arc<Counters>,
@@ -376,7 +377,7 @@ impl Overlay {
 
     fn send(&self, command: Command) -> Result<(), Error> {
         self.collect();
-        self.commands.try_send(command).map_err(|error| match error {
+        self.commands.try_send(Box::new(command)).map_err(|error| match error {
             TrySendError::Full(_) => Error::Full { limit: "COMMANDS_MAX" },
             TrySendError::Disconnected(_) => Error::Stopped,
         })?;

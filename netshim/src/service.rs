@@ -25,18 +25,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
-use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use crate::forwarding::End;
 use crate::session::PeerId;
 use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
 
+mod backend;
 mod flows;
 #[allow(clippy::indexing_slicing)] // Operations of six bytes.
 pub(crate) mod fuzz;
 mod persist;
 
+pub use backend::{Backend, Condition, Conditions, FAR, REMOTE};
 use flows::{ENDED, Flow, Flows, Key, Kind};
 pub use persist::{ConnectionEntry, kept};
 
@@ -75,46 +76,6 @@ pub struct Service {
     pub backends: Arc<[Backend]>,
     /// Session affinity: a client's connections go to the same replica while that one accepts any.
     pub sticky: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backend {
-    pub ip: Ipv4Addr,
-    /// It is ready and not about to leave.
-    pub takes: bool,
-    /// It is terminating but still accepts connections. It gets new ones if no replica is ready.
-    pub terminating: bool,
-    /// It is running but not ready. It gets new connections as a last resort, because two apps may
-    /// need each other to become ready.
-    pub running: bool,
-    /// Gossip suspects its node.
-    pub suspect: bool,
-    /// Its distance, up to [`FAR`]; nearer replicas are preferred. It is 0 if locality does not
-    /// matter.
-    pub distance: u8,
-    /// Its port, if that differs from the requested one.
-    pub port: Option<NonZeroU16>,
-}
-
-/// The distance of the nearest other site; replicas of the own flock are nearer.
-pub const REMOTE: u8 = 3;
-/// The greatest distance of a replica.
-pub const FAR: u8 = 9;
-
-impl Backend {
-    /// A backend with default settings.
-    #[must_use]
-    pub fn new(ip: Ipv4Addr, takes: bool) -> Self {
-        Self {
-            ip,
-            takes,
-            terminating: false,
-            running: false,
-            suspect: false,
-            distance: 0,
-            port: None,
-        }
-    }
 }
 
 /// All services of the cluster, and their published ports.
@@ -422,13 +383,12 @@ impl Services {
         let (local, remote) = (self.table.services.get(&service), self.remote.get(&service));
         let service = local.or(remote)?;
         let backends = local.into_iter().chain(remote).flat_map(|service| service.backends.iter());
-        for backend in backends.filter(|b| b.takes || b.terminating || b.running) {
+        for (backend, readiness) in backends.filter_map(|b| Some((b, b.rank()?))) {
             let Some(end) = end_of(backend.ip) else { continue };
-            let doubt = u8::from(backend.suspect || silent(end))
+            let doubt = u8::from(backend.is(Condition::Suspect) || silent(end))
                 + 2 * u8::from(Some(end) == failed_end)
                 + 4 * u8::from(Some(backend.ip) == failed)
-                + 8 * u8::from(!backend.takes)
-                + 8 * u8::from(!backend.takes && !backend.terminating);
+                + 8 * readiness;
             let mine = doubt * (FAR + 1) + backend.distance.min(FAR);
             if mine < rank {
                 best.clear();

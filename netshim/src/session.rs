@@ -120,7 +120,7 @@ struct Peer {
     current: Option<Box<Session>>,
     previous: Option<Box<Session>>,
     next: Option<Box<Session>>,
-    attempt: Option<Attempt>,
+    attempt: Option<Box<Attempt>>,
     pending: VecDeque<Vec<u8>>,
     cookie: Option<(CookieValue, u64)>,
     /// The newest initiation accepted, and when.

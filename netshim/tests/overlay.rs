@@ -13,6 +13,7 @@ use netshim::ipam;
 use netshim::overlay::Gso;
 use netshim::podnet::{self, HostConfig};
 use netshim::policy::{AllowList, Rules, Sides};
+use netshim::service::Backend;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 #[path = "overlay/host.rs"]
@@ -452,17 +453,7 @@ fn pods_resolve_names_at_their_gateway() {
     let pod = net.nodes[0].pod();
     let shelf = std::sync::Arc::new(SharedDirectory::default());
     let mut made = Directory::default();
-    let replica = |n: u8| directory::Pod {
-        slot: n.into(),
-        ip: [10, 0, 0, n].into(),
-        port: None,
-        ready: true,
-        terminating: false,
-        running: true,
-        primary: false,
-        suspect: false,
-        distance: 0,
-    };
+    let replica = |n: u8| Backend { slot: n.into(), ..Backend::new([10, 0, 0, n].into(), true) };
     let web = directory::App { pods: (0..100).map(replica).collect(), ..Default::default() };
     made.apps.insert(("default".into(), "web".into()), web);
     shelf.update(|directory| *directory = made);

@@ -8,6 +8,7 @@ use crate::autoscale::Autoscaler;
 use crate::coordinator::Runs;
 use crate::quota::ledger::Restriction;
 use crate::record::{ClaimRecord, RolloutRecord};
+use crate::rollouts::Rollouts;
 use crate::spec::{Kind, Spec};
 use crate::view::Amounts;
 
@@ -55,9 +56,9 @@ pub(crate) struct App {
     /// The highest term of each coordinator. Each counts its own, so a liar exhausts only its own.
     pub(crate) terms: BTreeMap<String, u64>,
     /// The distribution of its pods when the current change began.
-    pub(crate) spread: Option<Spread>,
+    pub(crate) spread: Option<Box<Spread>>,
     /// The rollout records of its current and recent coordinators.
-    pub(crate) rollouts: BTreeMap<String, Box<RolloutRecord>>,
+    pub(crate) rollouts: Rollouts,
     /// The live node that ranks highest, with its rank.
     pub(crate) winner: Option<(u64, String)>,
     /// Of a cron app.
@@ -200,8 +201,8 @@ impl App {
     }
 
     /// The rollout record of the node that this one considers the coordinator.
-    pub(crate) fn rollout(&self) -> Option<&RolloutRecord> {
-        self.winner.as_ref().and_then(|(_, winner)| self.rollouts.get(winner)).map(Box::as_ref)
+    pub(crate) fn rollout(&self) -> Option<RolloutRecord> {
+        self.winner.as_ref().and_then(|(_, winner)| self.rollouts.get(winner))
     }
 
     pub(crate) fn term_of(&self, coordinator: &str) -> u64 {

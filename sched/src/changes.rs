@@ -25,10 +25,10 @@ impl Changes {
         if !self.on {
             return;
         }
-        if let Some(before) = self.by_app.insert(key.clone(), self.next) {
-            self.order.remove(&before);
-        }
-        self.order.insert(self.next, key.clone());
+        let before = self.by_app.insert(key.clone(), self.next);
+        // The first copy of the key is the one that other tables share.
+        let known = before.and_then(|before| self.order.remove(&before));
+        self.order.insert(self.next, known.unwrap_or_else(|| key.clone()));
         self.next += 1;
         if self.order.len() > APPS_MAX
             && let Some((at, key)) = self.order.pop_first()
@@ -41,7 +41,7 @@ impl Changes {
     fn since(&self, cursor: u64) -> Option<Vec<(String, String)>> {
         let known = self.on && (self.first..=self.next).contains(&cursor);
         let keys = self.order.range(cursor..).map(|(_, key)| key);
-        known.then(|| keys.map(|key| (key.namespace.clone(), key.app.clone())).collect())
+        known.then(|| keys.map(AppKey::to_names).collect())
     }
 }
 

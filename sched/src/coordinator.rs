@@ -218,7 +218,7 @@ impl Turn<'_> {
         for pending in coordination.offers.values() {
             tally.add(self.view, spec, &pending.node);
         }
-        if tie_broken.is_some() && self.view.catalog.quotas.contains_key(&key.namespace) {
+        if tie_broken.is_some() && self.view.catalog.quotas.contains_key(key.namespace()) {
             // The other half may be spending the same quota: only replace.
             let known: BTreeSet<u32> = self.view.claims_of(key).map(|c| c.record.slot).collect();
             slots.retain(|slot, _| known.contains(slot));
@@ -482,7 +482,7 @@ impl Turn<'_> {
         }
         let again = self.after(RESEND_MS);
         let first = coordination.stops.insert(id.to_owned(), again).is_none();
-        let (namespace, app) = (key.namespace.clone(), key.app.clone());
+        let (namespace, app) = key.to_names();
         let term = coordination.term;
         let message = Message::Stop { namespace, app, claim: id.to_owned(), term };
         if !first && coordination.unanswered_stops.len() < UNANSWERED_STOPS_MAX {
@@ -495,8 +495,8 @@ impl Turn<'_> {
 fn offer_message(key: &AppKey, app: &App, term: u64, slot: u32, pending: &PendingOffer) -> Message {
     let offer = msg::Offer {
         id: pending.id,
-        namespace: key.namespace.clone(),
-        app: key.app.clone(),
+        namespace: key.namespace().to_owned(),
+        app: key.app().to_owned(),
         slot,
         generation: app.generation,
         template: pending.template,

@@ -26,7 +26,7 @@ impl View {
         slot: u32,
         signed: u64,
     ) -> impl Iterator<Item = (&str, Files)> + use<'_> {
-        let data = data_hash(&key.namespace, &key.app, slot);
+        let data = data_hash(key.namespace(), key.app(), slot);
         let highest = signed.saturating_add(AHEAD_MAX);
         let of = move |n: &Node| {
             let files = n.record.as_ref()?.files(data)?;

@@ -1,4 +1,4 @@
-//! A compact set of images, for those that do not fit into a node record's list of full hashes.
+//! The compact set in which a node's record announces its images.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -67,6 +67,7 @@ mod plan;
 pub mod quota;
 pub mod rebalance;
 pub mod record;
+mod rollouts;
 mod sched;
 pub mod spec;
 mod status;

@@ -1,6 +1,6 @@
 //! Claims in little memory. Every node holds every claim of the flock, but an app's claims differ
-//! only in a few numbers. So a claim is split into a *shape*, which its replicas share, and about
-//! 25 bytes of its own.
+//! only in a few numbers. So a claim is split into a *shape*, which its replicas share, its
+//! node's subnet, and about 15 bytes of its own.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -9,11 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{ClaimRecord, claim_id};
 
-pub(crate) const OWN_BYTES_MAX: usize = 31;
-
 /// A claim's id as six bytes, in the same order as its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClaimId([u8; 6]);
+pub(crate) struct ClaimId(pub(crate) [u8; 6]);
 
 impl ClaimId {
     /// `None` unless it is 12 lower-case hex digits.
@@ -39,26 +37,27 @@ impl fmt::Display for ClaimId {
     }
 }
 
+/// The first three octets of a pod's address; all four are zero until it is known.
+pub type Subnet = [u8; 3];
+
 /// The fields that differ between replicas, besides node and id.
 #[derive(Serialize, Deserialize)]
 struct Own {
     slot: u32,
     seat: u32,
     seq: u64,
-    restarts: u32,
-    /// Random, so a varint would be longer.
-    offer: [u8; 8],
-    /// All zero until it is known.
-    ip: [u8; 4],
-    created_ms: u64,
+    /// The address's last octet.
+    host: u8,
+    /// Since the generation, which is a wall clock too.
+    created_ms: i64,
     /// 0 until it has started, then 1 more than the time since `created_ms`.
     started: u64,
 }
 
-/// Moves a claim's own fields into `buffer` and clears its node and id, which leaves the shape.
-/// Returns the bytes used; `None`, with the claim unchanged, if they do not fit.
-pub(crate) fn split(claim: &mut ClaimRecord, buffer: &mut [u8; OWN_BYTES_MAX]) -> Option<usize> {
-    let ClaimRecord { slot, seat, seq, restarts, offer, created_ms, started_ms, .. } = *claim;
+/// Moves a claim's own fields to the end of `bytes` and clears its node and id, which leaves the
+/// shape. Returns `None`, with the claim unchanged, if they have no short form.
+pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, Vec<u8>)> {
+    let ClaimRecord { slot, seat, seq, offer, created_ms, started_ms, .. } = *claim;
     let ip = match claim.ip.as_str() {
         "" => Ipv4Addr::UNSPECIFIED,
         text => text.parse().ok().filter(|ip: &Ipv4Addr| !ip.is_unspecified())?,
@@ -67,26 +66,30 @@ pub(crate) fn split(claim: &mut ClaimRecord, buffer: &mut [u8; OWN_BYTES_MAX]) -
         0 => 0,
         _ => started_ms.checked_sub(created_ms)?.checked_add(1)?,
     };
-    let (offer, ip) = (offer.to_le_bytes(), ip.octets());
-    let own = Own { slot, seat, seq, restarts, offer, ip, created_ms, started };
-    let len = postcard::to_slice(&own, buffer).ok()?.len();
-    (claim.slot, claim.seat, claim.seq, claim.restarts) = (0, 0, 0, 0);
+    let created_ms = created_ms.wrapping_sub(claim.generation).cast_signed();
+    let [subnet @ .., host] = ip.octets();
+    let own = Own { slot, seat, seq, host, created_ms, started };
+    let mut bytes = postcard::to_extend(&own, bytes).ok()?;
+    // It is random, so a varint would be longer.
+    bytes.extend(offer.to_le_bytes().iter().take(8 - offer.leading_zeros() as usize / 8));
+    (claim.slot, claim.seat, claim.seq) = (0, 0, 0);
     (claim.offer, claim.created_ms, claim.started_ms) = (0, 0, 0);
     (claim.node, claim.id, claim.ip) = Default::default();
-    Some(len)
+    Some((subnet, bytes))
 }
 
 /// The inverse of [`split`], but for node and id.
-pub(crate) fn join(shape: &mut ClaimRecord, own: &[u8]) -> Option<()> {
-    let own: Own = postcard::from_bytes(own).ok()?;
-    (shape.slot, shape.seat, shape.seq, shape.restarts) =
-        (own.slot, own.seat, own.seq, own.restarts);
-    (shape.offer, shape.created_ms) = (u64::from_le_bytes(own.offer), own.created_ms);
+pub(crate) fn join(shape: &mut ClaimRecord, [a, b, c]: Subnet, own: &[u8]) -> Option<()> {
+    let (own, offer): (Own, &[u8]) = postcard::take_from_bytes(own).ok()?;
+    (shape.slot, shape.seat, shape.seq) = (own.slot, own.seat, own.seq);
+    shape.offer = offer.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    shape.created_ms = shape.generation.wrapping_add_signed(own.created_ms);
     if let Some(after_ms) = own.started.checked_sub(1) {
-        shape.started_ms = own.created_ms.checked_add(after_ms)?;
+        shape.started_ms = shape.created_ms.checked_add(after_ms)?;
     }
-    if own.ip != [0; 4] {
-        shape.ip = dotted(own.ip);
+    let ip = [a, b, c, own.host];
+    if ip != [0; 4] {
+        shape.ip = dotted(ip);
     }
     Some(())
 }
@@ -104,21 +107,21 @@ fn dotted(octets: [u8; 4]) -> String {
     text
 }
 
-/// Splits the body of a claim record into its encoded shape and its own bytes.
+/// Splits the body of a claim record into its encoded shape, its subnet and its own bytes.
 #[must_use]
-pub fn split_body(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (mut claim, mut own) = (ClaimRecord::decode(body).ok()?, [0; OWN_BYTES_MAX]);
+pub fn split_body(body: &[u8]) -> Option<(Vec<u8>, Subnet, Vec<u8>)> {
+    let mut claim = ClaimRecord::decode(body).ok()?;
     // The id's first two bytes follow from the node.
     let ClaimId([_, _, random @ ..]) = ClaimId::parse(&claim.id)?;
-    let len = split(&mut claim, &mut own)?;
-    Some((claim.encode(), [&random, &own[..len]].concat()))
+    let (subnet, own) = split(&mut claim, random.into())?;
+    Some((claim.encode(), subnet, own))
 }
 
 /// The inverse of [`split_body`] for a claim that this build wrote, or could have.
 #[must_use]
-pub fn join_body(node: &str, shape: &[u8], own: &[u8]) -> Option<Vec<u8>> {
+pub fn join_body(node: &str, shape: &[u8], subnet: Subnet, own: &[u8]) -> Option<Vec<u8>> {
     let (mut claim, (random, own)) = (ClaimRecord::decode(shape).ok()?, own.split_first_chunk()?);
-    join(&mut claim, own)?;
+    join(&mut claim, subnet, own)?;
     claim.id = claim_id(node, u32::from_be_bytes(*random).into());
     claim.node = node.to_owned();
     Some(claim.encode())
@@ -152,23 +155,24 @@ mod tests {
     fn replicas_share_their_shape_even_after_a_year() {
         let [one, other] = [1, 9_999].map(|slot| split_body(&replica(slot).encode()).unwrap());
         assert_eq!(one.0, other.0);
-        assert_eq!(join_body("n9999", &one.0, &other.1), Some(replica(9_999).encode()));
+        assert_eq!(join_body("n9999", &one.0, other.1, &other.2), Some(replica(9_999).encode()));
     }
 
     proptest! {
         #[test]
         fn a_claim_comes_back_exactly_or_is_left_alone(
-            numbers in proptest::array::uniform4(prop_oneof![0..3u64, Just(u64::MAX), any::<u64>()]),
+            numbers in proptest::array::uniform5(prop_oneof![0..3u64, Just(u64::MAX), any::<u64>()]),
             ip in prop_oneof![
                 any::<[u8; 4]>().prop_map(|ip| Ipv4Addr::from(ip).to_string()),
                 "|0\\.0\\.0\\.0|fd00::1|10\\.0\\.0\\.01",
             ],
         ) {
-            let [seq, offer, created_ms, started_ms] = numbers;
-            let original = ClaimRecord { seq, offer, created_ms, started_ms, ip, ..replica(7) };
-            let (mut claim, mut own) = (original.clone(), [0; OWN_BYTES_MAX]);
-            if split(&mut claim, &mut own).is_some() {
-                join(&mut claim, &own).unwrap();
+            let [seq, offer, created_ms, started_ms, generation] = numbers;
+            let original =
+                ClaimRecord { seq, offer, created_ms, started_ms, generation, ip, ..replica(7) };
+            let mut claim = original.clone();
+            if let Some((subnet, own)) = split(&mut claim, Vec::new()) {
+                join(&mut claim, subnet, &own).unwrap();
                 (claim.node, claim.id) = (original.node.clone(), original.id.clone());
             }
             prop_assert_eq!(claim, original);

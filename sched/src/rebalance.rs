@@ -73,7 +73,7 @@ impl Sched {
         // Moving one of two related apps would only pull the other along, or collide with it.
         let tally = Tally::new(&self.view, key, &spec, &|_| false);
         let attracts = |(other, entry): (&AppKey, &crate::catalog::Entry)| {
-            entry.spec.place.with.iter().any(|rule| rule.selects(&other.namespace, &spec))
+            entry.spec.place.with.iter().any(|rule| rule.selects(other.namespace(), &spec))
         };
         if self.view.catalog.with_affinity().any(attracts) {
             return None;
@@ -213,7 +213,7 @@ impl Planner<'_> {
         if let Some(node) = self.view.nodes.get_mut(&to) {
             node.used = node.used.plus(amounts);
         }
-        let namespace = subject.key.namespace.clone();
+        let namespace = subject.key.namespace().to_owned();
         self.moves.push(Move { namespace, pod: name, claim, from, to, reason });
     }
 }

@@ -20,7 +20,7 @@ use crate::{hash, tags::tagged};
 
 /// The largest body the map carries.
 pub const BODY_MAX: usize = 16 * 1024;
-/// Images that a node's record names by whole hashes; [`NodeRecord::more_images`] has the next.
+/// Images that a node's record names by whole hashes; [`NodeRecord::more_images`] has the others.
 pub const IMAGES_MAX: usize = 512;
 
 /// [`NodeRecord::availability`]: no new pods; those here stay.
@@ -92,7 +92,7 @@ tagged! {
         49 => volume_bytes: Option<u64>,
         /// The IPv4 addresses of its machine, for ports that are published at one of them.
         50 => addresses: Vec<Ipv4Addr>,
-        /// Images held that `images` has no room for.
+        /// Images held that are not in `images`: usually all, unless the flock has earlier builds.
         51 => more_images: ImageSet,
         /// Counted devices by kind, such as `nvidia.com/gpu`.
         52 => devices: BTreeMap<String, u32>,

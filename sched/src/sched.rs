@@ -32,7 +32,7 @@ pub struct Sched {
     config: Config,
     pub(crate) view: View,
     guard: Guard,
-    pub(crate) apps: BTreeMap<AppKey, App>,
+    pub(crate) apps: BTreeMap<AppKey, Box<App>>,
     /// The apps that this node coordinates.
     coordinated: BTreeSet<AppKey>,
     /// The coordinated apps that are not at rest. Only these react to free room and lifted holds.
@@ -243,6 +243,9 @@ impl Sched {
             }
             Input::Replaying(is_replaying) => {
                 self.is_replaying = is_replaying;
+                for key in self.apps.keys().cloned().collect::<Vec<_>>() {
+                    self.update_coordination(now_us, &key, now_us);
+                }
                 self.settle_again(now_us);
             }
             Input::Recovered => {
@@ -282,7 +285,7 @@ impl Sched {
                 let key = AppKey::new(namespace, app);
                 if let Some((_, coordinator)) = self.apps.get(&key).and_then(|a| a.winner.as_ref())
                 {
-                    let AppKey { namespace, app } = key;
+                    let (namespace, app) = key.to_names();
                     turn.send(coordinator, Message::Load { namespace, app, load });
                 }
             }
@@ -437,8 +440,8 @@ impl Sched {
     }
 
     /// A failing quorum check, as the coordinator published it in its rollout record.
-    pub(crate) fn trouble(app: &App) -> &str {
-        app.rollout().map_or("", |r| r.held.as_str())
+    pub(crate) fn trouble(app: &App) -> String {
+        app.rollout().map(|r| r.held).unwrap_or_default()
     }
 
     #[must_use]
@@ -454,6 +457,6 @@ impl Sched {
 /// The live node that ranks highest for an app.
 pub(crate) fn winner(view: &View, key: &AppKey) -> Option<(u64, String)> {
     let live = view.nodes.iter().filter(|(_, n)| n.live());
-    let best = live.map(|(name, _)| (hash::rank(&key.namespace, &key.app, name), name)).max();
+    let best = live.map(|(name, _)| (hash::rank(key.namespace(), key.app(), name), name)).max();
     best.map(|(rank, name)| (rank, name.clone()))
 }

@@ -115,7 +115,7 @@ impl Turn<'_> {
         let record = self.rollout(key, app, coordination, held, &slots);
         coordination.is_unplaceable &= record.pending > 0;
         let me = self.me().to_owned();
-        let map_key = rollout_key(&key.namespace, &key.app, &me);
+        let map_key = rollout_key(key.namespace(), key.app(), &me);
         if app.spec.is_none() && self.view.claims_of(key).next().is_none() {
             // Deleted, with nothing left to report.
             if app.rollouts.remove(&me).is_some() {
@@ -148,11 +148,11 @@ impl Turn<'_> {
             self.event(Event::Phase { app, phase });
         }
         self.out.push(Output::Put { key: map_key, body: record.encode() });
-        coordination.written = Some(record.clone());
         coordination.written_us = self.now_us;
         coordination.rewrite_at = None;
         self.view.changes.touch(key);
-        app.rollouts.insert(me, record.into());
+        app.rollouts.insert(&me, &record);
+        coordination.written = Some(record);
         true
     }
 
@@ -282,7 +282,7 @@ impl Sched {
         let after = after.map(|(namespace, app)| AppKey::new(namespace, app));
         let has_spec = |key: &AppKey| self.apps.get(key).is_some_and(|app| app.spec.is_some());
         let left = self.view.apps_after(after.as_ref()).filter(move |key| !has_spec(key));
-        left.map(|key| (key.namespace.as_str(), key.app.as_str()))
+        left.map(AppKey::names)
     }
 
     /// One app, as [`Sched::apps`] tells of it.
@@ -320,8 +320,8 @@ impl Sched {
         let counts = counts(&self.view, key, app);
         let there = app.spec.is_some() || counts.running > 0;
         there.then(|| AppStatus {
-            namespace: key.namespace.clone(),
-            app: key.app.clone(),
+            namespace: key.namespace().to_owned(),
+            app: key.app().to_owned(),
             generation: app.generation,
             spec: app.spec.clone(),
             stopped: app.stopped,
@@ -332,7 +332,7 @@ impl Sched {
             ready: counts.ready,
             running: counts.running,
             coordinator: app.winner.as_ref().map(|(_, w)| w.clone()).unwrap_or_default(),
-            rollout: app.rollout().cloned(),
+            rollout: app.rollout(),
         })
     }
 

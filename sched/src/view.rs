@@ -1,12 +1,13 @@
 //! This node's view of the flock: members, their records, and every claim.
 
+mod app_key;
 mod claims;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub(crate) use self::app_key::AppKey;
 pub use self::claims::ClaimRef;
 pub(crate) use self::claims::ClaimView;
 use self::claims::{Claims, KnownClaim};
@@ -25,33 +26,6 @@ pub(crate) const CLAIMS_MAX: usize = 500_000;
 const DEPARTED_US: u64 = 600_000_000;
 /// Claims known to be gone whose older record may still arrive; the oldest is dropped.
 const GONE_MAX: usize = 4096;
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct AppKey {
-    pub(crate) namespace: String,
-    pub(crate) app: String,
-}
-
-impl AppKey {
-    pub(crate) fn new(namespace: &str, app: &str) -> Self {
-        Self { namespace: namespace.to_owned(), app: app.to_owned() }
-    }
-
-    pub(crate) fn of(record: &ClaimRecord) -> Self {
-        Self::new(&record.namespace, &record.app)
-    }
-
-    /// Whether a claim is of this app.
-    pub(crate) fn owns(&self, record: &ClaimRecord) -> bool {
-        self.app == record.app && self.namespace == record.namespace
-    }
-}
-
-impl fmt::Display for AppKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.app)
-    }
-}
 
 /// Resources held or asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -426,7 +400,7 @@ impl View {
             (Ok(at), Some(id)) => std::mem::replace(&mut seats[at].1, id),
             (Ok(at), None) => seats.remove(at).1,
             (Err(at), Some(id)) => {
-                seats.insert(at, (number, id));
+                compact::insert_tight(seats, at, (number, id));
                 return None;
             }
             (Err(_), None) => return None,

@@ -169,7 +169,7 @@ impl Sched {
         why.desired = counts.desired;
         why.ready = counts.ready;
         why.coordinator = app.winner.as_ref().map(|(_, w)| w.clone()).unwrap_or_default();
-        why.held = self.held().unwrap_or_else(|| Sched::trouble(app)).to_owned();
+        why.held = self.held().map_or_else(|| Sched::trouble(app), str::to_owned);
         // Unready pods are listed by slot below.
         let tells = |r: &ClaimRecord| r.holds() && (app.stopped || r.ready) && !r.said().is_empty();
         let claims = self.view.claims_of(&key).map(|claim| claim.record);
@@ -187,9 +187,9 @@ impl Sched {
         };
         why.more = missing.len().saturating_sub(SLOTS_MAX) as u32;
         why.slots = missing.into_iter().take(SLOTS_MAX).collect();
-        let failure = app.rollout().map(|r| r.last_failure.as_str()).unwrap_or_default();
+        let failure = app.rollout().map(|r| r.last_failure).unwrap_or_default();
         if !why.slots.iter().any(|slot| slot.reason == failure) {
-            failure.clone_into(&mut why.past);
+            why.past = failure;
         }
         why
     }
@@ -210,7 +210,7 @@ impl Sched {
         }
         let tally = Tally::new(&self.view, key, spec, &|_| false);
         let mut pending: Option<SlotWhy> = None;
-        let last_failure = app.rollout().map(|r| r.last_failure.clone()).unwrap_or_default();
+        let last_failure = app.rollout().map(|r| r.last_failure).unwrap_or_default();
         let mut list = Vec::new();
         for slot in app.slots() {
             match best.get(&slot).map(|c| &c.record) {
@@ -315,7 +315,7 @@ impl Sched {
     fn wait_for_files(&self, key: &AppKey, spec: &Spec, slot: u32) -> String {
         let pod = format!(
             "{}.{slot}",
-            if key.namespace == "default" { key.app.clone() } else { key.to_string() }
+            if key.namespace() == "default" { key.app().to_owned() } else { key.to_string() }
         );
         let signed = spec.files.get(&slot).map_or(0, |chosen| chosen.epoch);
         let mut files: Vec<(&str, Files)> = self.view.files(key, slot, signed).collect();

@@ -106,7 +106,7 @@ fn scale_has_defaults_and_reads_every_target() {
         down_after_ms: 300_000,
         spill_over: [].into(),
     };
-    assert_eq!(spec("[scale]\nmax = 5").scale, Some(defaults));
+    assert_eq!(spec("[scale]\nmax = 5").scale, Some(defaults.into()));
     let full = spec(&format!(
         r#"memory = "1Gi"
 {HOST}[scale]
@@ -131,7 +131,7 @@ down_after = "1m""#
         down_after_ms: 60_000,
         spill_over: [("oslo".into(), 2)].into(),
     };
-    assert_eq!((full.scale, full.replicas), (Some(wanted), 1));
+    assert_eq!((full.scale, full.replicas), (Some(wanted.into()), 1));
     assert_eq!(spec("[scale]\nmin = 3\nmax = 5").replicas, 3);
     assert_eq!(parse(&text("replicas = 4", "[scale]\nmin = 3\nmax = 5")).replicas, 4);
 }

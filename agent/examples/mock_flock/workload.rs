@@ -8,7 +8,7 @@ use identity::OperatorKey;
 use imagefs::{Digest, ImageHints, ImageRecord, LayerRecord};
 use netshim::ipam;
 use records::{Key, Submission};
-use sched::record::{claim_id, image_hash};
+use sched::record::claim_id;
 use sched::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
 
 use crate::MockNode;
@@ -58,7 +58,8 @@ pub(crate) fn records(
     for ((number, node), (index, prefix)) in nodes.iter().enumerate().zip(prefixes) {
         let (name, mut record) = (&node.credentials.node, model.clone());
         record.labels.extend([("node".into(), name.clone()), ("rack".into(), name[..6].into())]);
-        (record.v4_prefix, record.images) = (prefix.to_string(), Vec::new());
+        record.v4_prefix = prefix.to_string();
+        let mut images = wiring::images::Images::default();
         record.addresses = vec![Ipv4Addr::from_bits(0x0a4e_0000 + number as u32)];
         let addr = node.socket.local_addr().unwrap().to_string();
         (record.api, record.overlay) = (addr.clone(), addr);
@@ -71,16 +72,16 @@ pub(crate) fn records(
                 ip: Ipv4Addr::from_bits(prefix.gateway().to_bits() + 1 + seat as u32).to_string(),
                 created_ms,
                 started_ms: created_ms + rand::random_range(0..60_000),
-                offer: rand::random(),
+                offer: rand::random::<u32>().into(),
                 node: name.clone(),
                 id: claim_id(name, rand::random()),
                 seat: seat as u32,
                 ..claim.clone()
             };
             records.push(sign(node, Key::Claim(name, claim.seat), claim.encode()));
-            record.images.push(image_hash(&image.manifest_digest.to_string()));
+            images.insert(&image.manifest_digest.to_string());
         }
-        record.images.sort_unstable();
+        images.announce(&mut record, false);
         records.push(sign(node, Key::Node(name), record.encode()));
         records.push(sign(node, Key::Prefix(name), ipam::Claim { index }.encode()));
     }
@@ -152,8 +153,10 @@ fn app(
 
 fn sign(node: &MockNode, key: Key<'_>, body: Vec<u8>) -> Record {
     let (now_ms, writer) = (setup::host::wall_ms(), node.credentials.node.as_str().into());
-    let record =
-        Record::new(&key.to_string(), now_ms, now_ms, writer, rand::random(), Some(body.into()));
+    let key = key.to_string();
+    // As if it had replaced an earlier version.
+    let prev = if records::limits().has_single_writer(&key) { 0 } else { rand::random() };
+    let record = Record::new(&key, now_ms, now_ms, writer, prev, Some(body.into()));
     let proof = node.trust.sign(&record.statement());
     record.signed(proof)
 }

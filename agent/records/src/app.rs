@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use imagefs::ImageRecord;
 use sched::Spec;
@@ -65,6 +66,15 @@ sched::tagged! {
     }
 }
 
+/// The fields of a [`Submission`] that every node keeps decoded for every app.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Envelope {
+    pub generation: u64,
+    pub since_ms: u64,
+    pub address: Option<Ipv4Addr>,
+    pub stopped: bool,
+}
+
 /// Why a submission is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -99,6 +109,12 @@ impl fmt::Display for SubmissionError {
 impl std::error::Error for SubmissionError {}
 
 impl Submission {
+    #[must_use]
+    pub fn envelope(&self) -> Envelope {
+        let Self { generation, since_ms, stopped, .. } = *self;
+        Envelope { generation, since_ms, address: self.address.parse().ok(), stopped }
+    }
+
     /// Encodes the record's body, checking its limits.
     ///
     /// # Errors

@@ -37,8 +37,8 @@ impl Signatures {
 
 #[derive(Default)]
 struct Keys {
-    nodes: BTreeMap<Arc<str>, KeyRecord>,
-    operators: BTreeMap<Arc<str>, KeyRecord>,
+    nodes: BTreeMap<Arc<str>, Box<KeyRecord>>,
+    operators: BTreeMap<Arc<str>, Box<KeyRecord>>,
 }
 
 /// The keys that this node trusts. All threads of an agent share it.
@@ -73,25 +73,29 @@ impl Keyring {
     /// The key record of a node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<KeyRecord> {
-        self.read().nodes.get(name).cloned()
+        self.read().nodes.get(name).map(|record| (**record).clone())
     }
 
     /// The key record of an operator.
     #[must_use]
     pub fn operator(&self, name: &str) -> Option<KeyRecord> {
-        self.read().operators.get(name).cloned()
+        self.read().operators.get(name).map(|record| (**record).clone())
     }
 
     /// The nodes and their key records, by name.
     #[must_use]
     pub fn nodes(&self) -> Vec<(Arc<str>, KeyRecord)> {
-        self.read().nodes.iter().map(|(name, record)| (name.clone(), record.clone())).collect()
+        self.read().nodes.iter().map(|(name, record)| (name.clone(), (**record).clone())).collect()
     }
 
     /// The operators and their key records, by name.
     #[must_use]
     pub fn operators(&self) -> Vec<(Arc<str>, KeyRecord)> {
-        self.read().operators.iter().map(|(name, record)| (name.clone(), record.clone())).collect()
+        self.read()
+            .operators
+            .iter()
+            .map(|(name, record)| (name.clone(), (**record).clone()))
+            .collect()
     }
 
     /// Whether an operator may do this.
@@ -113,7 +117,7 @@ impl Keyring {
         let writer = &*record.writer;
         let keys = self.read();
         let public = |key: &KeyRecord| <[u8; 32]>::try_from(&*key.public).ok();
-        let node = |name: &str| keys.nodes.get(name).and_then(public);
+        let node = |name: &str| public(keys.nodes.get(name)?);
         // A chunk is authorized like its record.
         let key = chunks::parse(&record.key).map_or(&*record.key, |(of, ..)| of);
         let Some(key) = Key::parse(key) else {
@@ -123,7 +127,7 @@ impl Keyring {
             let of_node = record.key.split('/').nth(1) == Some(writer);
             let operator =
                 keys.operators.get(writer).filter(|key| Grants::of(key).are_unrestricted());
-            return if of_node { node(writer) } else { operator.and_then(public) };
+            return if of_node { node(writer) } else { public(operator?) };
         };
         match key.writer() {
             Writer::Authority => (writer == AUTHORITY).then_some(self.authority),
@@ -163,7 +167,8 @@ impl Trust for Keyring {
             Key::OperatorKey(name) => (name, false),
             _ => return None,
         };
-        let new = record.body.as_deref().and_then(|body| KeyRecord::decode(body).ok());
+        let new =
+            record.body.as_deref().and_then(|body| KeyRecord::decode(body).ok()).map(Box::new);
         let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
         let table = if is_node { &mut keys.nodes } else { &mut keys.operators };
         let name: Arc<str> = name.into();
@@ -172,6 +177,15 @@ impl Trust for Keyring {
             None => table.remove(&name),
         };
         (old != new || new.is_none()).then_some(name)
+    }
+
+    fn signer_key(&self, record: &Record) -> Option<String> {
+        let key = chunks::parse(&record.key).map_or(&*record.key, |(of, ..)| of);
+        match Key::parse(key)?.writer() {
+            Writer::Authority => None,
+            Writer::Node(name) => Some(Key::NodeKey(name).to_string()),
+            Writer::Operator(..) => Some(Key::OperatorKey(&record.writer).to_string()),
+        }
     }
 
     fn delivery(&self, record: &Record, held: &dyn Fn(&str) -> Option<Record>) -> Delivery {
@@ -207,6 +221,14 @@ mod tests {
     fn key_record(public: u8, namespaces: &[&str]) -> Vec<u8> {
         let namespaces = namespaces.iter().map(|n| (*n).to_owned()).collect();
         KeyRecord { public: vec![public; 32], namespaces, ..KeyRecord::default() }.encode()
+    }
+
+    #[test]
+    fn a_record_names_the_key_record_of_its_signer() {
+        let of = |key, writer| ring().signer_key(&record(key, writer, 1, None));
+        assert_eq!(of("a/n1/7", "n1"), Some(Key::NodeKey("n1").to_string()));
+        assert_eq!(of("s/shop/web", "ops"), Some(Key::OperatorKey("ops").to_string()));
+        assert_eq!(of("k/n/n1", AUTHORITY), None);
     }
 
     #[test]

@@ -33,7 +33,9 @@ pub mod registry;
 pub mod sealed;
 mod sites;
 
-pub use app::{DOCUMENT_BYTES_MAX, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError};
+pub use app::{
+    DOCUMENT_BYTES_MAX, Envelope, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError,
+};
 pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
@@ -54,6 +56,8 @@ pub fn limits() -> gossip::Limits {
         records: 400_000,
         bytes: 256 << 20,
         permanent_tombstones: PERMANENT_TOMBSTONES,
+        // Claims.
+        single_writer: &["a/"],
         ..gossip::Limits::default()
     }
 }

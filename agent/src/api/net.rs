@@ -99,7 +99,7 @@ fn named(directory: &Directory, grants: &Grants, (ip, port): Place) -> String {
         if entry.address == Some(ip) {
             return Some(format!("{namespace}/{app}"));
         }
-        let has = |pod: &&netshim::names::directory::Pod| -> bool { Ipv4Addr::eq(&pod.ip, &ip) };
+        let has = |pod: &&netshim::service::Backend| -> bool { Ipv4Addr::eq(&pod.ip, &ip) };
         let pods = entry.pods.iter().filter(|_| !entry.borrowed);
         pods.into_iter().find(has).map(|pod| format!("{namespace}/{app}.{}", pod.slot))
     });

@@ -311,7 +311,7 @@ impl Cluster {
         let about = format!("app/{namespace}/{name}");
         let key = (namespace.to_owned(), name.to_owned());
         let (by, body) = (&record.writer, record.body.clone().unwrap_or_default());
-        let needs_of = |old: Option<AppRecord>| old.map(AppRecord::into_needs).unwrap_or_default();
+        let needs_of = |old: Option<AppRecord>| old.map(|old| old.needed()).unwrap_or_default();
         let wiring::App { submission, images, fallback, .. } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
@@ -324,11 +324,11 @@ impl Cluster {
                 return None;
             }
         };
-        let digest = |image: &ImageRecord| image.manifest_digest.to_string();
         let previous = fallback.map(|(_, images)| images).unwrap_or_default();
         let images = images.values().chain(previous.values());
-        let needs: BTreeSet<String> = images.flat_map(ImageRecord::platforms).map(digest).collect();
-        let app = AppRecord::new(record, submission, &needs);
+        let needs = images.flat_map(ImageRecord::platforms).map(|image| image.manifest_digest);
+        let app = AppRecord::new(record, submission.envelope(), needs.collect());
+        let needs = app.needed();
         Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, body })
     }
 

@@ -73,9 +73,8 @@ impl Images {
         self.index.here().count()
     }
 
-    pub(super) fn describe(&self, record: &mut NodeRecord) {
-        record.images = self.index.hashes();
-        record.more_images = self.index.more();
+    pub(super) fn describe(&self, cluster: &Cluster, record: &mut NodeRecord) {
+        self.index.announce(record, cluster.outdated_nodes().is_some());
     }
 
     /// Starts garbage collection when due, and fetches images of which this node keeps the second

@@ -317,7 +317,7 @@ impl Node {
         self.machine.describe(&self.cluster.config, &mut record);
         self.network.describe(&self.cluster.config, &mut record);
         self.pods.host.describe(&mut record);
-        self.images.describe(&mut record);
+        self.images.describe(&self.cluster, &mut record);
         self.sites.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
         record.conditions = self.out.conditions().collect();

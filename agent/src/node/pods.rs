@@ -76,7 +76,7 @@ pub(crate) struct LocalPods {
     dir: PathBuf,
     reconciler: pods::Pods,
     /// By claim id.
-    pods: BTreeMap<String, LocalPod>,
+    pods: BTreeMap<String, Box<LocalPod>>,
     sockets: Sockets,
     peer_files: PeerFiles,
     pub(crate) host: PodHost,
@@ -97,11 +97,11 @@ impl LocalPods {
     }
 
     pub(super) fn get(&self, claim: &str) -> Option<&LocalPod> {
-        self.pods.get(claim)
+        self.pods.get(claim).map(Box::as_ref)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &LocalPod)> {
-        self.pods.iter()
+        self.pods.iter().map(|(claim, pod)| (claim, &**pod))
     }
 
     pub(super) fn count(&self) -> usize {
@@ -168,7 +168,7 @@ impl LocalPods {
         };
         let images = plan.images();
         let pod = LocalPod::new(plan.checkpoint(), values_ms);
-        self.pods.insert(id.clone(), LocalPod { plan: Some(Box::new(plan)), ..pod });
+        self.pods.insert(id.clone(), Box::new(LocalPod { plan: Some(Box::new(plan)), ..pod }));
         self.step(Input::Start { claim: id, ip: addr.ip4.to_string(), images }, out);
     }
 

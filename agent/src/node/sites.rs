@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 
 use client::types;
-use netshim::names::directory::Pod;
+use netshim::service::{Backend, Condition};
 use netshim::sites::alias;
 use records::{Grants, Key, PeerSite, SiteSettings};
 use sched::NodeRecord;
@@ -252,7 +252,9 @@ fn apps(site: &str, cluster: &Cluster, pods: &LocalPods, services: &Services) ->
     let apps = directory.apps.iter().filter_map(|(key, entry)| {
         let (namespace, name) = key;
         let spec = cluster.sched.spec_of(namespace, name)?;
-        let takes = |pod: &Pod| pod.ready && (pod.primary || !spec.serve.primary);
+        let takes = |pod: &Backend| {
+            pod.is(Condition::Ready) && (pod.is(Condition::Primary) || !spec.serve.primary)
+        };
         // The backends of a service without containers are under their own apps' rules.
         let replicas = entry.pods.iter().filter(|_| !entry.borrowed);
         let hosts = spec.publish.iter().filter(|publish| publish.web.is_some());

@@ -136,7 +136,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
     let stopped = status.stopped && status.running == 0;
     Some(App {
         kind: spec.kind.as_str().into(),
-        next_run: spec.schedule.as_ref().filter(|_| !status.stopped).and_then(next_run),
+        next_run: spec.schedule.as_deref().filter(|_| !status.stopped).and_then(next_run),
         desired: if status.stopped { 0 } else { status.desired },
         ready: status.ready,
         generation: stored.map_or(0, |s| s.envelope.generation),
@@ -152,7 +152,10 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
         },
         coordinator: status.coordinator,
         operator: stored.map(|s| s.operator.to_string()).unwrap_or_default(),
-        address: stored.map(|s| s.envelope.address.clone()).unwrap_or_default(),
+        address: stored
+            .and_then(|s| s.envelope.address)
+            .map(|ip| ip.to_string())
+            .unwrap_or_default(),
         namespace: key.0,
         app: key.1,
     })

@@ -105,6 +105,7 @@ impl History {
         // No fsync: readers skip a file that a power cut has truncated.
         std::fs::write(&path, &bytes).map_err(|error| Error::io("write", &path, error))?;
         let bytes = disk_bytes(bytes.len() as u64);
+        versions.reserve_exact(1);
         versions.insert(place, (record.rev, bytes));
         self.bytes += bytes;
         let is_over = |versions: &Versions| {

@@ -46,7 +46,8 @@ enum Note {
 /// A handle to the journal thread.
 #[derive(Clone)]
 pub struct Journal {
-    notes: Sender<Note>,
+    /// Boxed, because the channel commits memory for its whole capacity.
+    notes: Sender<Box<Note>>,
     dir: Arc<Path>,
 }
 
@@ -110,7 +111,7 @@ impl Journal {
 
     fn note(&self, note: Note) {
         // If the thread has exited, the agent is exiting too.
-        if let Err(TrySendError::Full(_)) = self.notes.try_send(note) {
+        if let Err(TrySendError::Full(_)) = self.notes.try_send(Box::new(note)) {
             tracing::error!(
                 "the disk is so slow that the history or the audit log lacks something"
             );
@@ -118,14 +119,14 @@ impl Journal {
     }
 }
 
-fn write(notes: &Receiver<Note>, mut history: History, mut log: Log, mut events: Lines) {
+fn write(notes: &Receiver<Box<Note>>, mut history: History, mut log: Log, mut events: Lines) {
     let mut flush_at: Option<Instant> = None;
     loop {
         let note = match flush_at {
             Some(at) => notes.recv_deadline(at),
             None => notes.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
-        let written = match note {
+        let written = match note.map(|note| *note) {
             Ok(Note::Version(record)) => history.keep(&record),
             Ok(Note::Change(change)) => log.add(change),
             Ok(Note::Event(event)) => events.add(&event),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
-use records::Submission;
+use records::Envelope;
 
 /// The namespace and name of an app.
 pub type AppKey = (String, String);
@@ -22,16 +22,16 @@ pub struct ServiceAddresses {
 
 impl ServiceAddresses {
     /// Adds a submission. The app's previous one must have been removed.
-    pub fn insert(&mut self, app: &AppKey, submission: &Submission) {
-        let Ok(ip) = submission.address.parse() else { return };
+    pub fn insert(&mut self, app: &AppKey, submission: Envelope) {
+        let Some(ip) = submission.address else { return };
         let claimants = self.claimants.entry(ip).or_default();
         claimants.reserve_exact(1);
         claimants.push((submission.since_ms, app.clone()));
         claimants.sort_unstable();
     }
 
-    pub fn remove(&mut self, app: &AppKey, submission: &Submission) {
-        let Ok(ip) = submission.address.parse() else { return };
+    pub fn remove(&mut self, app: &AppKey, submission: Envelope) {
+        let Some(ip) = submission.address else { return };
         let Some(claimants) = self.claimants.get_mut(&ip) else { return };
         claimants.retain(|(_, claimant)| claimant != app);
         if claimants.is_empty() {
@@ -41,8 +41,8 @@ impl ServiceAddresses {
 
     /// The submission's address, if its app owns it.
     #[must_use]
-    pub fn owned(&self, app: &AppKey, submission: &Submission) -> Option<Ipv4Addr> {
-        submission.address.parse().ok().filter(|ip| self.claimants(*ip).next() == Some(app))
+    pub fn owned(&self, app: &AppKey, submission: Envelope) -> Option<Ipv4Addr> {
+        submission.address.filter(|ip| self.claimants(*ip).next() == Some(app))
     }
 
     /// The apps that ask for an address, its owner first.

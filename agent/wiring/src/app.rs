@@ -82,6 +82,7 @@ fn decode(
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
     spec.containers.pack();
+    spec.place.spread.shrink_to_fit();
     Ok((submission, spec, images))
 }
 

@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use inventory::Inventory;
 use sched::NodeRecord;
-use sched::image_set::ImageSet;
 
 pub use choose::{Bounds, Cause, Hold, LocalImage as Found};
 pub use superseded::superseded;
@@ -195,16 +194,10 @@ impl Images {
         self.inventory.iter()
     }
 
-    /// The value of [`NodeRecord::images`].
-    #[must_use]
-    pub fn hashes(&self) -> Vec<u64> {
-        self.inventory.hashes()
-    }
-
-    /// The images that do not fit into [`hashes`](Self::hashes): [`NodeRecord::more_images`].
-    #[must_use]
-    pub fn more(&self) -> ImageSet {
-        self.inventory.more()
+    /// Sets [`NodeRecord::images`] and [`NodeRecord::more_images`]. Earlier builds read only the
+    /// former.
+    pub fn announce(&self, record: &mut NodeRecord, has_earlier_builds: bool) {
+        self.inventory.announce(record, has_earlier_builds);
     }
 
     /// When [`Images::seconds`] has something to do.
@@ -338,7 +331,7 @@ mod tests {
         fn say(&mut self) {
             for (node, images) in &self.images {
                 let record = Arc::make_mut(self.nodes.get_mut(node).unwrap());
-                (record.images, record.more_images) = (images.hashes(), images.more());
+                images.announce(record, false);
             }
         }
 

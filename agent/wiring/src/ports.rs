@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use netshim::listening::InUse;
 use netshim::nft;
-use records::Submission;
+use records::Envelope;
 use sched::Spec;
 use sched::spec::Publish;
 
@@ -36,7 +36,7 @@ pub struct Allocation<'a> {
 /// one the older gets it, and of two equally old ones the first by name. Apps that are stopped or
 /// own no service address get none.
 pub fn allocate<'a>(
-    apps: impl IntoIterator<Item = (&'a AppKey, &'a Submission, &'a Spec)>,
+    apps: impl IntoIterator<Item = (&'a AppKey, Envelope, &'a Spec)>,
     addresses: &BTreeMap<AppKey, Ipv4Addr>,
     labels: &BTreeMap<String, String>,
 ) -> Allocation<'a> {

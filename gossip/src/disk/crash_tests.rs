@@ -189,15 +189,16 @@ impl Files for Model {
     }
 
     fn len(&self, path: &Path) -> io::Result<Option<u64>> {
-        Ok(self.read(path, u64::MAX)?.map(|bytes| bytes.len() as u64))
+        self.read(path)?.map(|mut file| file.seek(io::SeekFrom::End(0))).transpose()
     }
 
-    fn read(&self, path: &Path, _: u64) -> io::Result<Option<Vec<u8>>> {
+    fn read(&self, path: &Path) -> io::Result<Option<Box<dyn files::LogReader>>> {
         let state = self.state();
         if state.dead {
             return Err(eio());
         }
-        Ok(state.names.get(path).map(|inode| state.inodes[*inode].content.clone()))
+        let content = state.names.get(path).map(|inode| state.inodes[*inode].content.clone());
+        Ok(content.map(|bytes| Box::new(io::Cursor::new(bytes)) as _))
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -312,8 +313,7 @@ fn record(key: &str, rev: u64) -> Record {
 
 /// Simulates one boot: checks the restored state, then writes, syncs, snapshots and writes again.
 fn boot(model: &Model, history: &mut History) -> Result<(), Error> {
-    let (mut disk, restored, generation) =
-        Disk::open_on(Arc::new(model.clone()), Path::new(DIR), "me", 5)?;
+    let (mut disk, restored, generation) = open_whole(model.clone(), Path::new(DIR))?;
     assert!(generation > history.generation, "generation {generation} was used before");
     history.generation = generation;
     history.boots += 1;
@@ -492,8 +492,7 @@ const WRITES: u64 = 9;
 /// As [`boot`], but continues after errors and starts a new log later, as a running node does.
 /// Returns whether the final log is healthy.
 fn run_through_errors(model: &Model, history: &mut History, end: u64) -> Result<bool, Error> {
-    let (mut disk, restored, generation) =
-        Disk::open_on(Arc::new(model.clone()), Path::new(DIR), "me", 5)?;
+    let (mut disk, restored, generation) = open_whole(model.clone(), Path::new(DIR))?;
     history.generation = generation;
     let mut now = BTreeMap::new();
     let base = restored.records.first().map_or(0, |r| r.rev);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write as _};
 use std::path::Path;
 
 pub(super) trait Files: fmt::Debug + Send {
@@ -10,8 +10,8 @@ pub(super) trait Files: fmt::Debug + Send {
     fn make_dir(&self, dir: &Path) -> io::Result<bool>;
     /// Length of a file; `None` when there is none.
     fn len(&self, path: &Path) -> io::Result<Option<u64>>;
-    /// Up to `max` bytes of a file; `None` if it does not exist.
-    fn read(&self, path: &Path, max: u64) -> io::Result<Option<Vec<u8>>>;
+    /// Opens a file for reading; `None` if it does not exist.
+    fn read(&self, path: &Path) -> io::Result<Option<Box<dyn LogReader>>>;
     /// Locks a directory until the returned file is dropped; a model returns `None`. Fails with
     /// `EWOULDBLOCK` if another process holds the lock.
     fn lock(&self, dir: &Path) -> io::Result<Option<File>>;
@@ -26,6 +26,10 @@ pub(super) trait Files: fmt::Debug + Send {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
+
+pub(super) trait LogReader: Read + Seek + fmt::Debug {}
+
+impl<T: Read + Seek + fmt::Debug> LogReader for T {}
 
 /// An append-only file.
 pub(super) trait LogFile: fmt::Debug + Send {
@@ -50,11 +54,9 @@ impl Files for RealFiles {
         absent(fs::metadata(path).map(|meta| meta.len()))
     }
 
-    fn read(&self, path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
-        absent(File::open(path).and_then(|file| {
-            let mut bytes = Vec::new();
-            file.take(max).read_to_end(&mut bytes).map(|_| bytes)
-        }))
+    fn read(&self, path: &Path) -> io::Result<Option<Box<dyn LogReader>>> {
+        let buffered = |file| Box::new(BufReader::with_capacity(64 << 10, file)) as _;
+        absent(File::open(path).map(buffered))
     }
 
     fn lock(&self, dir: &Path) -> io::Result<Option<File>> {

@@ -2,7 +2,8 @@
 
 use crate::api::Persist;
 use crate::core::PersistedState;
-use crate::disk::log::{Entry, load_bytes};
+use crate::disk::load_bytes;
+use crate::disk::log::Entry;
 use crate::error::Error;
 
 /// A log whose tail is still being written.

@@ -44,7 +44,7 @@ fn member(name: &str) -> MemberInfo {
 }
 
 fn filled(dir: &Dir) {
-    let (mut disk, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, restored, generation) = open_whole(RealFiles, &dir.0).unwrap();
     assert_eq!((restored.records.len(), generation), (0, 1));
     for rev in 1..=3 {
         disk.append(&persist("a", rev, &[rev as u8; 50])).unwrap();
@@ -62,7 +62,7 @@ fn filled(dir: &Dir) {
 fn reopening_restores_state_and_increments_the_generation() {
     let dir = Dir::new("back");
     filled(&dir);
-    let (mut disk, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, restored, generation) = open_whole(RealFiles, &dir.0).unwrap();
     assert_eq!(generation, 2);
     let keys: Vec<(&str, u64)> = restored.records.iter().map(|r| (&*r.key, r.rev)).collect();
     assert_eq!(keys, [("a", 3), ("b1", 1), ("b3", 1)]);
@@ -72,7 +72,7 @@ fn reopening_restores_state_and_increments_the_generation() {
     disk.append(&persist("later", 1, b"y")).unwrap();
     disk.sync().unwrap();
     drop(disk);
-    let (_, again, generation) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (_, again, generation) = open_whole(RealFiles, &dir.0).unwrap();
     assert_eq!((generation, again.records.len()), (78, 4));
     assert!(matches!(Disk::open(&dir.0, "other", 5), Err(Error::Corrupt { .. })));
 }
@@ -86,7 +86,7 @@ fn unknown_entries_are_skipped_and_preserved() {
     later(&mut log, b"\x63of a later build");
     fs::write(dir.log(), &log).unwrap();
     for _ in 0..2 {
-        let (mut disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
+        let (mut disk, restored, _) = open_whole(RealFiles, &dir.0).unwrap();
         assert_eq!((restored.records.len(), &restored.roster[..]), (3, &[member("peer")][..]));
         disk.snapshot(9, restored.records.iter().cloned(), &restored.roster).unwrap();
     }
@@ -102,20 +102,20 @@ fn torn_tail_is_truncated_and_synced_entries_stay() {
     let dir = Dir::new("torn");
     filled(&dir);
     let whole = fs::read(dir.log()).unwrap();
-    let (mut disk, ..) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, ..) = open_whole(RealFiles, &dir.0).unwrap();
     disk.append(&persist("tail", 1, b"not synced")).unwrap();
     disk.write().unwrap();
     let longer = fs::read(dir.log()).unwrap();
     drop(disk);
     for len in whole.len()..longer.len() {
         fs::write(dir.log(), &longer[..len]).unwrap();
-        let (_, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
+        let (_, restored, _) = open_whole(RealFiles, &dir.0).unwrap();
         assert_eq!(restored.records.len(), 3, "cut at {len}");
         // Lost pages in the middle of the unsynced tail.
         let mut holes = longer.clone();
         holes[whole.len() + 2..len.max(whole.len() + 3)].fill(0);
         fs::write(dir.log(), &holes).unwrap();
-        let (_, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
+        let (_, restored, _) = open_whole(RealFiles, &dir.0).unwrap();
         assert_eq!(restored.records.len(), 3, "zeros up to {len}");
     }
 }
@@ -124,7 +124,7 @@ fn torn_tail_is_truncated_and_synced_entries_stay() {
 fn damage_in_front_of_a_mark_is_refused_and_left_alone() {
     let dir = Dir::new("damage");
     filled(&dir);
-    let (mut disk, ..) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, ..) = open_whole(RealFiles, &dir.0).unwrap();
     disk.append(&persist("last", 1, b"z")).unwrap();
     disk.sync().unwrap();
     drop(disk);
@@ -134,10 +134,19 @@ fn damage_in_front_of_a_mark_is_refused_and_left_alone() {
         let mut bad = whole.clone();
         bad[place] ^= 0x40;
         fs::write(dir.log(), &bad).unwrap();
-        let result = Disk::open(&dir.0, "me", 5);
+        let result = open_whole(RealFiles, &dir.0);
         assert!(matches!(result, Err(Error::Corrupt { .. })), "byte {place}");
         assert_eq!(fs::read(dir.log()).unwrap(), bad, "left for inspection");
     }
+}
+
+#[test]
+fn damage_between_the_two_passes_is_an_error_and_no_shorter_map() {
+    let dir = Dir::new("passes");
+    filled(&dir);
+    let (_disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
+    fs::write(dir.log(), vec![0; fs::read(dir.log()).unwrap().len()]).unwrap();
+    assert!(matches!(restored.collect(), Err(Error::Corrupt { .. })));
 }
 
 #[test]
@@ -147,21 +156,21 @@ fn leftover_temporary_files_are_ignored() {
     for junk in ["log.new", "generation.new"] {
         fs::write(dir.0.join(junk), b"half a snapsh").unwrap();
     }
-    let (mut disk, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, restored, generation) = open_whole(RealFiles, &dir.0).unwrap();
     assert_eq!((restored.records.len(), generation), (3, 2));
     disk.snapshot(9, restored.records.iter().cloned(), &[]).unwrap();
     drop(disk);
-    let (_, restored, generation) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (_, restored, generation) = open_whole(RealFiles, &dir.0).unwrap();
     assert_eq!((restored.records.len(), generation), (3, 3));
     fs::write(dir.0.join("generation"), b"????????????").unwrap();
-    assert!(matches!(Disk::open(&dir.0, "me", 5), Err(Error::Corrupt { .. })));
+    assert!(matches!(open_whole(RealFiles, &dir.0), Err(Error::Corrupt { .. })));
 }
 
 #[test]
 fn failed_log_is_abandoned_and_reported_once() {
     let dir = Dir::new("fails");
     filled(&dir);
-    let (mut disk, ..) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, ..) = open_whole(RealFiles, &dir.0).unwrap();
     // A read-only descriptor simulates a failing disk.
     disk.log = Box::new(File::open(dir.log()).unwrap());
     disk.append(&persist("x", 1, b"y")).unwrap();
@@ -175,14 +184,14 @@ fn failed_log_is_abandoned_and_reported_once() {
 fn directory_is_locked_against_a_second_process() {
     let dir = Dir::new("lock");
     filled(&dir);
-    let (mut disk, restored, _) = Disk::open(&dir.0, "me", 5).unwrap();
+    let (mut disk, restored, _) = open_whole(RealFiles, &dir.0).unwrap();
     // The lock outlives a snapshot, which replaces the file.
     disk.snapshot(9, restored.records.iter().cloned(), &[]).unwrap();
-    let error = Disk::open(&dir.0, "me", 5).expect_err("somebody has it");
+    let error = open_whole(RealFiles, &dir.0).expect_err("somebody has it");
     assert!(matches!(error, Error::InUse { .. }), "{error}");
     assert!(error.to_string().contains("is in use by another process: end that one first"));
     drop(disk);
-    assert_eq!(Disk::open(&dir.0, "me", 5).unwrap().2, 3, "the refused one has counted nothing");
+    assert_eq!(open_whole(RealFiles, &dir.0).unwrap().2, 3, "the refused one has counted nothing");
 }
 
 #[test]
@@ -194,7 +203,7 @@ fn a_log_that_needs_a_later_version_is_refused_by_name() {
         let mut bytes = Vec::new();
         Entry::Unknown(vec![0, version, 2, b'm', b'e', 5, 77, 77]).write(&mut bytes);
         fs::write(dir.log(), &bytes).unwrap();
-        let opened = Disk::open(&dir.0, "me", 5);
+        let opened = open_whole(RealFiles, &dir.0);
         assert_eq!(opened.is_ok(), readable, "needs version {version}");
         if let Err(error) = opened {
             let error = error.to_string();

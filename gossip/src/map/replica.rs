@@ -220,7 +220,7 @@ impl Replica {
 
     /// Loads records from disk. `too_old` means that tombstones may have been written and expired
     /// since.
-    pub(crate) fn restore(&mut self, records: Vec<Record>, too_old: bool) {
+    pub(crate) fn restore(&mut self, records: impl IntoIterator<Item = Record>, too_old: bool) {
         for record in records {
             // Signatures were verified on arrival, and 100,000 of them would add ten seconds to
             // each start. But removals may not have reached the disk, so writers whose keys were
@@ -310,6 +310,7 @@ impl Replica {
         if rev >= REV_MAX {
             return Err(Error::Exhausted { key: key.to_owned() });
         }
+        let prev = if self.store.has_single_writer(key) { 0 } else { prev };
         // An old signed record stays valid, and someone may have kept a copy. Starting revisions at
         // the wall clock beats such copies even if this node no longer knows their revision.
         let signed = self.trust.knows(&self.me).is_some();

@@ -194,6 +194,11 @@ impl Store {
         self.limits.has_permanent_tombstone(key)
     }
 
+    /// Whether only one node may write this key.
+    pub(crate) fn has_single_writer(&self, key: &str) -> bool {
+        self.limits.has_single_writer(key)
+    }
+
     /// Whether a record would be stored, quota permitting. Called before the costly signature
     /// check.
     pub(crate) fn is_newer(&self, hash: u64, record: &Record) -> bool {

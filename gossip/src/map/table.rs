@@ -1,68 +1,58 @@
-//! Records in one array, with indexes by key hash and by key. The indexes are sorted arrays of
-//! positions, four bytes a record; moving them for a new key costs less than its signature check.
+//! Records in an arena, with indexes by key hash and by key. The indexes are sorted arrays of
+//! handles, four bytes a record; moving them for a new key costs less than its signature check.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::packed::{Codec, PackedRecord, Packer};
+use compact::{Arena, Handle, Item};
+
+use super::packed::{self, Codec, Packer};
 use super::record::{Record, Rev};
 use crate::message::RecordView;
 
-#[derive(Debug, Clone)]
-enum Form {
-    Whole(Record),
-    Packed(PackedRecord),
-}
-
-#[derive(Debug, Clone)]
-struct Entry {
-    key_hash: u64,
-    form: Form,
-}
-
-// Most of a large flock's memory is this times its pods.
-const _: () = assert!(size_of::<Entry>() <= 144);
-
+/// Clones share most of their memory until one changes.
 #[derive(Debug, Clone)]
 pub(crate) struct Table {
-    entries: Vec<Entry>,
-    by_hash: Vec<u32>,
-    by_key: Vec<u32>,
+    /// A whole record comes with its key hash.
+    entries: Arena<(u64, Record)>,
+    by_hash: Vec<Handle>,
+    by_key: Vec<Handle>,
     packer: Packer,
 }
 
 impl Table {
     pub(super) fn new(codec: Option<&'static dyn Codec>) -> Self {
         let packer = Packer::new(codec);
-        Self { entries: Vec::new(), by_hash: Vec::new(), by_key: Vec::new(), packer }
+        Self { entries: Arena::default(), by_hash: Vec::new(), by_key: Vec::new(), packer }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.by_hash.len()
     }
 
     pub(super) fn get(&self, key: &str) -> Option<Cow<'_, Record>> {
-        let at = self.by_key[self.search_key((key.as_bytes(), &[])).ok()?];
-        Some(self.record(self.entry(at)))
+        Some(self.record(self.by_key[self.search_key((key.as_bytes(), &[])).ok()?]))
     }
 
     pub(super) fn by_hash(&self, key_hash: u64) -> Option<Cow<'_, Record>> {
-        self.find(key_hash).map(|entry| self.record(entry))
+        self.find(key_hash).map(|at| self.record(at))
     }
 
     pub(super) fn version(&self, key_hash: u64) -> Option<Rev> {
-        self.find(key_hash).map(Entry::version)
+        self.find(key_hash).map(|at| self.version_at(at))
     }
 
     /// Whether this record or one with a higher revision is stored.
     pub(super) fn holds(&self, key_hash: u64, view: &RecordView<'_>) -> bool {
-        self.find(key_hash).is_some_and(|entry| match &entry.form {
-            _ if entry.version().rev != view.rev => entry.version().rev > view.rev,
-            // Another record with a verified record's signature would be a forgery.
-            Form::Packed(ours) => view.proof == Some(&ours.proof),
-            Form::Whole(ours) => {
-                (ours.at_ms, ours.prev, ours.body.as_deref()) == (view.at_ms, view.prev, view.body)
-                    && (&*ours.key, &*ours.writer) == (view.key, view.writer)
+        self.find(key_hash).is_some_and(|at| {
+            match (self.version_at(at).rev, self.entries.get(at)) {
+                (rev, _) if rev != view.rev => rev > view.rev,
+                (_, Item::Packed(ours)) => self.packer.is_same(ours, view),
+                (_, Item::Whole((_, ours))) => {
+                    (ours.at_ms, ours.prev, ours.body.as_deref())
+                        == (view.at_ms, view.prev, view.body)
+                        && (&*ours.key, &*ours.writer) == (view.key, view.writer)
+                }
             }
         })
     }
@@ -74,12 +64,11 @@ impl Table {
         first: &str,
     ) -> impl Iterator<Item = Cow<'a, Record>> + use<'a> {
         let (Ok(start) | Err(start)) = self.search_key((prefix.max(first).as_bytes(), &[]));
-        let entries = self.by_key[start..].iter().map(|at| self.entry(*at));
-        let has_prefix = move |entry: &&Entry| {
-            let (directory, name) = self.key(entry);
+        let has_prefix = move |at: &&Handle| {
+            let (directory, name) = self.key(**at);
             directory.iter().chain(name).take(prefix.len()).eq(prefix.as_bytes())
         };
-        entries.take_while(has_prefix).map(|entry| self.record(entry))
+        self.by_key[start..].iter().take_while(has_prefix).map(|at| self.record(*at))
     }
 
     /// Key hashes from `first` on, in order, with their versions. Tombstones come as records too.
@@ -88,115 +77,121 @@ impl Table {
         first: u64,
     ) -> impl Iterator<Item = (u64, Rev, Option<Cow<'_, Record>>)> {
         let (Ok(start) | Err(start)) = self.search_hash(first);
-        self.by_hash[start..].iter().map(|at| self.entry(*at)).map(|entry| {
-            let is_tombstone = match &entry.form {
-                Form::Whole(record) => record.is_tombstone(),
-                Form::Packed(packed) => packed.is_tombstone(),
+        self.by_hash[start..].iter().map(|&at| {
+            let is_tombstone = match self.entries.get(at) {
+                Item::Whole((_, record)) => record.is_tombstone(),
+                Item::Packed(packed) => packed::is_tombstone(packed),
             };
-            let tombstone = is_tombstone.then(|| self.record(entry));
-            (entry.key_hash, entry.version(), tombstone)
+            (self.key_hash(at), self.version_at(at), is_tombstone.then(|| self.record(at)))
         })
     }
 
     /// The key hashes of a writer's records, in order.
     pub(super) fn written_by<'a>(&'a self, writer: &'a str) -> impl Iterator<Item = u64> {
-        let is_theirs = move |entry: &&Entry| match &entry.form {
-            Form::Whole(record) => *record.writer == *writer,
-            Form::Packed(packed) => self.packer.writer(packed) == writer.as_bytes(),
+        let is_theirs = move |at: &&Handle| match self.entries.get(**at) {
+            Item::Whole((_, record)) => *record.writer == *writer,
+            Item::Packed(packed) => self.packer.writer(packed) == writer.as_bytes(),
         };
-        self.by_hash.iter().map(|at| self.entry(*at)).filter(is_theirs).map(|entry| entry.key_hash)
+        self.by_hash.iter().filter(is_theirs).map(|at| self.key_hash(*at))
     }
 
     /// Adds a record, or replaces the one with its key hash, which must have the same key.
     pub(super) fn put(&mut self, key_hash: u64, record: &Record) {
-        let packed = self.packer.pack(record);
-        let form = packed.map_or_else(|| Form::Whole(record.clone()), Form::Packed);
+        let packed = self.packer.pack(key_hash, record);
+        let whole = || Item::Whole((key_hash, record.clone()));
+        let entry = packed.as_deref().map_or_else(whole, Item::Packed);
+        let (Ok(by_key) | Err(by_key)) = self.search_key((record.key.as_bytes(), &[]));
         match self.search_hash(key_hash) {
-            Ok(place) => {
-                let entry = &mut self.entries[self.by_hash[place] as usize];
-                let old = std::mem::replace(&mut entry.form, form);
-                self.release(&old);
+            Ok(by_hash) => {
+                let old = self.by_hash[by_hash];
+                self.release(old);
+                if let Some(new) = self.entries.replace(old, entry) {
+                    (self.by_hash[by_hash], self.by_key[by_key]) = (new, new);
+                    self.free(old);
+                }
             }
-            Err(place) => {
-                // The map's quota is far below 2^32 records.
-                let at = self.entries.len() as u32;
-                let (Ok(by_key) | Err(by_key)) = self.search_key((record.key.as_bytes(), &[]));
-                self.entries.push(Entry { key_hash, form });
-                self.by_hash.insert(place, at);
+            Err(by_hash) => {
+                let at = self.entries.insert(entry);
+                self.by_hash.insert(by_hash, at);
                 self.by_key.insert(by_key, at);
             }
         }
     }
 
     pub(super) fn remove(&mut self, key_hash: u64) -> Option<Record> {
-        let at = self.by_hash[self.search_hash(key_hash).ok()?];
-        let record = self.record(self.entry(at)).into_owned();
+        let at = self.find(key_hash)?;
+        let record = self.record(at).into_owned();
         let (by_hash, by_key) = self.places(at)?;
-        // The last entry fills the gap.
-        let (last_by_hash, last_by_key) = self.places(self.entries.len() as u32 - 1)?;
-        (self.by_hash[last_by_hash], self.by_key[last_by_key]) = (at, at);
         self.by_hash.remove(by_hash);
         self.by_key.remove(by_key);
-        let entry = self.entries.swap_remove(at as usize);
-        self.release(&entry.form);
+        self.release(at);
+        self.free(at);
         Some(record)
     }
 
     /// All records in key order, unpacked one at a time.
     pub(crate) fn into_records(mut self) -> impl Iterator<Item = Record> + Send {
         let order = std::mem::take(&mut self.by_key);
-        order.into_iter().map(move |at| self.record(self.entry(at)).into_owned())
+        order.into_iter().map(move |at| self.record(at).into_owned())
     }
 
-    fn release(&mut self, form: &Form) {
-        if let Form::Packed(packed) = form {
+    fn release(&mut self, at: Handle) {
+        if let Item::Packed(packed) = self.entries.get(at) {
             self.packer.release(packed);
         }
     }
 
-    fn entry(&self, at: u32) -> &Entry {
-        &self.entries[at as usize]
+    /// Removes an entry that is in no index.
+    fn free(&mut self, at: Handle) {
+        if let Some((by_hash, by_key)) = self.entries.successor(at).and_then(|at| self.places(at)) {
+            (self.by_hash[by_hash], self.by_key[by_key]) = (at, at);
+        }
+        self.entries.swap_remove(at);
     }
 
-    fn find(&self, key_hash: u64) -> Option<&Entry> {
-        Some(self.entry(self.by_hash[self.search_hash(key_hash).ok()?]))
+    fn find(&self, key_hash: u64) -> Option<Handle> {
+        Some(self.by_hash[self.search_hash(key_hash).ok()?])
     }
 
-    fn record<'a>(&self, entry: &'a Entry) -> Cow<'a, Record> {
-        match &entry.form {
-            Form::Whole(record) => Cow::Borrowed(record),
-            Form::Packed(packed) => Cow::Owned(self.packer.unpack(packed)),
+    fn record(&self, at: Handle) -> Cow<'_, Record> {
+        match self.entries.get(at) {
+            Item::Whole((_, record)) => Cow::Borrowed(record),
+            Item::Packed(packed) => Cow::Owned(self.packer.unpack(packed)),
         }
     }
 
-    fn key<'a>(&'a self, entry: &'a Entry) -> SplitKey<'a> {
-        match &entry.form {
-            Form::Whole(record) => (record.key.as_bytes(), &[]),
-            Form::Packed(packed) => self.packer.key(packed),
+    fn key(&self, at: Handle) -> SplitKey<'_> {
+        match self.entries.get(at) {
+            Item::Whole((_, record)) => (record.key.as_bytes(), &[]),
+            Item::Packed(packed) => self.packer.key(packed),
+        }
+    }
+
+    fn key_hash(&self, at: Handle) -> u64 {
+        match self.entries.get(at) {
+            Item::Whole((key_hash, _)) => *key_hash,
+            Item::Packed(packed) => packed::key_hash(packed),
+        }
+    }
+
+    fn version_at(&self, at: Handle) -> Rev {
+        match self.entries.get(at) {
+            Item::Whole((_, record)) => record.version(),
+            Item::Packed(packed) => packed::version(packed),
         }
     }
 
     /// An entry's places in `by_hash` and `by_key`.
-    fn places(&self, at: u32) -> Option<(usize, usize)> {
-        let entry = self.entry(at);
-        self.search_hash(entry.key_hash).ok().zip(self.search_key(self.key(entry)).ok())
+    fn places(&self, at: Handle) -> Option<(usize, usize)> {
+        self.search_hash(self.key_hash(at)).ok().zip(self.search_key(self.key(at)).ok())
     }
 
     fn search_hash(&self, key_hash: u64) -> Result<usize, usize> {
-        self.by_hash.binary_search_by_key(&key_hash, |at| self.entry(*at).key_hash)
+        self.by_hash.binary_search_by_key(&key_hash, |at| self.key_hash(*at))
     }
 
     fn search_key(&self, key: SplitKey<'_>) -> Result<usize, usize> {
-        self.by_key.binary_search_by(|at| compare(self.key(self.entry(*at)), key))
-    }
-}
-
-impl Entry {
-    fn version(&self) -> Rev {
-        match &self.form {
-            Form::Whole(record) => record.version(),
-            Form::Packed(packed) => packed.version,
-        }
+        self.by_key.binary_search_by(|at| compare(self.key(*at), key))
     }
 }
 

@@ -86,6 +86,10 @@ impl Trust for Signer {
         Some(self.keys().contains_key(member))
     }
 
+    fn signer_key(&self, record: &Record) -> Option<String> {
+        (!record.key.starts_with(PREFIX)).then(|| format!("{PREFIX}{}", record.writer))
+    }
+
     fn learn(&self, record: &Record) -> Option<Arc<str>> {
         let node = record.key.strip_prefix(PREFIX)?;
         let key = record.body.as_deref().and_then(|body| body.try_into().ok());

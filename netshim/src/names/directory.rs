@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
 
 use crate::addr::Prefix4;
+use crate::service::Backend;
 
 /// The cluster's own top-level domain. Names in it are never forwarded.
 pub const DOMAIN: &str = "quelea";
@@ -37,9 +37,9 @@ pub struct App {
     pub ports: Box<[(String, u16)]>,
     pub labels: BTreeMap<String, String>,
     /// Its replicas on live nodes.
-    pub pods: Vec<Pod>,
+    pub pods: Arc<[Backend]>,
     /// The DNS labels of its pods, unless those are their slots. A daemon's are its nodes.
-    pub pod_labels: Vec<String>,
+    pub pod_labels: Box<[String]>,
     /// The replicas belong to other apps, or are external addresses.
     pub borrowed: bool,
 }
@@ -47,56 +47,25 @@ pub struct App {
 impl App {
     /// The first label of a pod's name.
     #[must_use]
-    pub fn label_of(&self, pod: &Pod) -> String {
+    pub fn label_of(&self, pod: &Backend) -> String {
         self.pod_labels.get(pod.slot as usize).cloned().unwrap_or_else(|| pod.slot.to_string())
     }
 
-    /// Adds a pod under a label. Either all pods of an app have one, or none.
-    pub fn push_labelled(&mut self, label: String, pod: Pod) {
-        self.pods.push(Pod { slot: self.pod_labels.len() as u32, ..pod });
-        self.pod_labels.push(label);
+    /// An entry whose pods are named by these labels instead of their slots.
+    #[must_use]
+    pub fn labelled(pods: impl Iterator<Item = (String, Backend)>) -> Self {
+        let numbered = pods.zip(0..).map(|((label, pod), slot)| (label, Backend { slot, ..pod }));
+        let (labels, pods): (Vec<_>, Vec<_>) = numbered.unzip();
+        Self { pods: pods.into(), pod_labels: labels.into(), ..Self::default() }
     }
 
     /// The pods with this label. While a slot moves, two replicas may have it.
-    pub fn pods_labelled<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a Pod> {
+    pub fn pods_labelled<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a Backend> {
         let slot = label.parse().ok().filter(|slot: &u32| slot.to_string() == label);
         self.pods.iter().filter(move |pod| match self.pod_labels.get(pod.slot as usize) {
             Some(own) => own == label,
             None => Some(pod.slot) == slot,
         })
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pod {
-    /// Its slot, or the index of its label in [`App::pod_labels`].
-    pub slot: u32,
-    pub ip: Ipv4Addr,
-    /// Its port, if that differs from the requested one.
-    pub port: Option<NonZeroU16>,
-    /// It passes its probes and is not about to leave.
-    pub ready: bool,
-    /// It is terminating but still accepts connections. It is returned if no replica is ready.
-    pub terminating: bool,
-    /// It is running but not ready. It is returned if there is no other replica.
-    pub running: bool,
-    /// Its `primary` probe succeeds.
-    pub primary: bool,
-    /// Its node is suspected but not yet declared dead.
-    pub suspect: bool,
-    /// 0 on this node, 1 in its rack, 2 elsewhere.
-    pub distance: u8,
-}
-
-impl Pod {
-    /// Only the replicas with the lowest rank are returned. Unready ones are a fallback, because
-    /// peers may need to reach each other to become ready.
-    fn rank(&self) -> Option<u8> {
-        [self.ready, self.terminating, self.running]
-            .iter()
-            .zip(0..)
-            .find(|(so, _)| **so)
-            .map(|(_, rank)| rank)
     }
 }
 
@@ -221,9 +190,9 @@ fn answer(
     service: Option<(&str, &str)>,
     kind: u16,
 ) -> Resolution {
-    let pods: Vec<&Pod> = match whom {
+    let pods: Vec<&Backend> = match whom {
         Selector::All | Selector::Best => {
-            let best = app.pods.iter().filter_map(Pod::rank).min();
+            let best = app.pods.iter().filter_map(Backend::rank).min();
             app.pods.iter().filter(|pod| best.is_some() && pod.rank() == best).collect()
         }
         Selector::Slot(slot) => {
@@ -236,7 +205,7 @@ fn answer(
         let Some((_, port)) = port.filter(|_| matches!(protocol, "_tcp" | "_udp")) else {
             return Resolution::NxDomain;
         };
-        let target = |pod: &&Pod| {
+        let target = |pod: &&Backend| {
             let target = format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod));
             let port = pod.port.map_or(*port, u16::from);
             (REPLICA_TTL_S, RecordData::Srv { port, target, ip: pod.ip })
@@ -265,20 +234,10 @@ fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::Condition::{Running, Terminating};
 
-    fn pod(slot: u32, last: u8, ready: bool) -> Pod {
-        let ip = [10, 1, 0, last].into();
-        Pod {
-            slot,
-            ip,
-            port: None,
-            ready,
-            terminating: false,
-            running: true,
-            primary: false,
-            suspect: false,
-            distance: 0,
-        }
+    fn pod(slot: u32, last: u8, ready: bool) -> Backend {
+        Backend { slot, ..Backend::new([10, 1, 0, last].into(), ready) }.with(Running, true)
     }
 
     fn directory() -> Directory {
@@ -291,17 +250,17 @@ mod tests {
             address: Some([10, 60, 0, 1].into()),
             ports: [("http".to_owned(), 80)].into(),
             labels: [("shard".to_owned(), "7".to_owned())].into(),
-            pods: vec![pod(0, 2, true), pod(1, 3, false), pod(2, 4, true)],
+            pods: [pod(0, 2, true), pod(1, 3, false), pod(2, 4, true)].into(),
             ..App::default()
         };
         let read = App {
             address: Some([10, 60, 0, 2].into()),
-            pods: vec![pod(0, 2, true), pod(1, 4, true)],
-            pod_labels: vec!["web-0".into(), "web-2".into()],
+            pods: [pod(0, 2, true), pod(1, 4, true)].into(),
+            pod_labels: ["web-0".into(), "web-2".into()].into(),
             borrowed: true,
             ..App::default()
         };
-        let db = App { pods: vec![pod(0, 5, false), pod(0, 6, true)], ..App::default() };
+        let db = App { pods: [pod(0, 5, false), pod(0, 6, true)].into(), ..App::default() };
         directory.apps.insert(("shop".into(), "web".into()), web);
         directory.apps.insert(("shop".into(), "read".into()), read);
         directory.apps.insert(("dev".into(), "db".into()), db);
@@ -339,10 +298,11 @@ mod tests {
         };
         let pods = |directory: &mut Directory, ready| {
             let web = directory.apps.get_mut(&("shop".into(), "web".into())).unwrap();
-            let leaving = Pod { running: false, ..pod(1, 4, false) };
-            let terminating = Pod { terminating: true, ..leaving };
+            let leaving = pod(1, 4, false).with(Running, false);
+            let terminating = leaving.with(Terminating, true);
             web.pods =
-                vec![Pod { ip: [10, 1, 0, 2].into(), ..terminating }, pod(0, 3, ready), leaving];
+                [Backend { ip: [10, 1, 0, 2].into(), ..terminating }, pod(0, 3, ready), leaving]
+                    .into();
         };
         pods(&mut directory, false);
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 2].into())]);
@@ -350,7 +310,8 @@ mod tests {
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
         // Running replicas are returned, but not one that is about to leave.
         pods(&mut directory, false);
-        directory.apps.get_mut(&("shop".into(), "web".into())).unwrap().pods.remove(0);
+        let web = directory.apps.get_mut(&("shop".into(), "web".into())).unwrap();
+        web.pods = web.pods[1..].into();
         assert_eq!(named(&directory), [RecordData::A([10, 1, 0, 3].into())]);
     }
 

@@ -5,21 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use abi::dns::{Query, UDP_MAX_BYTES};
 
 use super::Directory;
-use super::directory::{App, Pod};
+use super::directory::App;
 use super::forward::{Action, Client, Forwarder};
 use super::server::{Answer, answer};
+use crate::service::{Backend, Condition};
 
 fn directory() -> Directory {
-    let pod = |n: u8| Pod {
-        slot: n.into(),
-        ip: Ipv4Addr::new(10, 0, 0, n),
-        port: None,
-        ready: n != 3,
-        terminating: n == 3,
-        running: true,
-        primary: n == 0,
-        suspect: false,
-        distance: 0,
+    let pod = |n: u8| {
+        let pod = Backend { slot: n.into(), ..Backend::new(Ipv4Addr::new(10, 0, 0, n), n != 3) };
+        pod.with(Condition::Terminating, n == 3)
     };
     let app = App {
         address: Some(Ipv4Addr::new(10, 60, 0, 1)),

@@ -67,7 +67,7 @@ pub(super) struct DataThread {
     poll: Poll,
     fds: Fds,
     engine: Engine<SystemRng>,
-    commands: Receiver<Command>,
+    commands: Receiver<Box<Command>>,
     /// Descriptors for the overlay's owner to close, because a close may take milliseconds.
     closed: Sender<OwnedFd>,
     counters: Arc<Counters>,
@@ -84,7 +84,7 @@ pub(super) struct Parts {
     pub(super) poll: Poll,
     pub(super) udp: UdpSocket,
     pub(super) engine: Engine<SystemRng>,
-    pub(super) commands: Receiver<Command>,
+    pub(super) commands: Receiver<Box<Command>>,
     pub(super) closed: Sender<OwnedFd>,
     pub(super) counters: Arc<Counters>,
     pub(super) shared: Arc<SharedStatus>,
@@ -288,7 +288,7 @@ impl DataThread {
     /// Carries out commands. `false` to stop.
     fn run_commands(&mut self) -> bool {
         loop {
-            match self.commands.try_recv() {
+            match self.commands.try_recv().map(|command| *command) {
                 Ok(Command::Peers { peers, own }) => self.set_peers(&peers, own),
                 Ok(Command::AddPod { addr, tun, offload }) => match Pods::id(addr) {
                     Some(id) => {

@@ -88,7 +88,7 @@ fn connections_are_balanced_and_keep_their_replica() {
     // Two replicas stop taking new connections, but keep their existing ones.
     let mut changed = table(0..6);
     let backends = Arc::make_mut(&mut changed.services.get_mut(&FRONT.0).unwrap().backends);
-    backends.iter_mut().take(2).for_each(|b| b.takes = false);
+    backends.iter_mut().take(2).for_each(|b| *b = b.with(Condition::Ready, false));
     assert!(rig.0.set(changed).is_empty());
     for (port, to) in (0..).zip(&at) {
         assert_eq!(rig.send(2, port, ACK), Outward::To((*to, 80), None));
@@ -346,19 +346,20 @@ fn near_replicas_are_preferred_and_sticky_clients_stay() {
 #[test]
 fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
     let mut rig = Rig::new([]);
-    let terminating = |n| Backend { terminating: true, ..Backend::new(replica(n), false) };
+    let terminating = |n| Backend::new(replica(n), false).with(Condition::Terminating, true);
     let set = |rig: &mut Rig, backends: &[Backend]| {
         let service = Service { backends: backends.into(), sticky: false };
         let services = [(FRONT.0, service)].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
     // The replica terminates before its successor is ready.
-    let starting = Backend { running: true, ..Backend::new(replica(4), false) };
+    let starting = Backend::new(replica(4), false).with(Condition::Running, true);
     set(&mut rig, &[terminating(2), starting]);
     assert_eq!(chosen(&mut rig, 1).0, replica(2));
     rig.answers(1, 1, replica(2), SYN | ACK);
     // A ready successor wins, however far away it is and even on a suspected node.
-    let successor = Backend { suspect: true, distance: FAR, ..Backend::new(replica(4), true) };
+    let successor =
+        Backend { distance: FAR, ..Backend::new(replica(4), true) }.with(Condition::Suspect, true);
     set(&mut rig, &[terminating(2), successor]);
     assert!((2..10).all(|port| chosen(&mut rig, port).0 == replica(4)));
     assert_eq!(rig.send(2, 1, ACK), Outward::To((replica(2), 80), None), "it keeps what it has");

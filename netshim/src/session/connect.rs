@@ -53,7 +53,8 @@ impl Sessions {
         // Jitter keeps two ends that began at once from staying in step.
         let jitter_us = rng.random_range(0..wait_us / 4);
         let retry_at_us = now_us + wait_us + jitter_us;
-        peer.attempt = Some(Attempt { initiated, index, mac1, began_us, retry_at_us, wait_us });
+        peer.attempt =
+            Some(Box::new(Attempt { initiated, index, mac1, began_us, retry_at_us, wait_us }));
         out.push(Output::Send { to: peer.endpoint, bytes });
         self.arm(id, retry_at_us);
     }

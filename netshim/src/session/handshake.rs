@@ -46,7 +46,8 @@ pub(super) struct Stamp {
 
 /// Keys that prove knowledge of the flock's key towards one receiver.
 pub(super) struct MacKeys {
-    mac1: hmac::Key,
+    /// Not an [`hmac::Key`], which is five times as large: each peer has one.
+    mac1: [u8; 32],
     cookie: [u8; 32],
 }
 
@@ -54,13 +55,13 @@ impl MacKeys {
     /// For messages to the owner of `receiver`.
     pub(super) fn new(psk: &Psk, receiver: &PublicKey) -> Self {
         Self {
-            mac1: hmac::Key::new(hmac::HMAC_SHA256, &derive(b"quelea mac1", psk, receiver)),
+            mac1: derive(b"quelea mac1", psk, receiver),
             cookie: derive(b"quelea cookie", psk, receiver),
         }
     }
 
     fn mac1(&self, body: &[u8]) -> Mac {
-        truncate(hmac::sign(&self.mac1, body))
+        truncate(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.mac1), body))
     }
 
     /// Fills in both MACs at the end of a message.

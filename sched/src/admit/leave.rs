@@ -308,7 +308,7 @@ impl Admit {
 }
 
 fn leave_message(key: &AppKey, slot: u32, id: &str, round: u64) -> Message {
-    let (namespace, app) = (key.namespace.clone(), key.app.clone());
+    let (namespace, app) = key.to_names();
     Message::Leave { namespace, app, slot, claim: id.to_owned(), round }
 }
 
@@ -399,7 +399,7 @@ fn promise_cap<'a>(
         let before = healed.is_some_and(|at| s.taken_us < at && turn.now_us >= at);
         s.generation != app.generation || passed || before
     };
-    if app.spread.as_ref().is_none_or(old) {
+    if app.spread.as_deref().is_none_or(old) {
         let mut by_slot: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
         for c in turn.view.claims_of(key).filter(|c| serves(&c.record)) {
             by_slot.entry(c.record.slot).or_default().insert(c.record.node.clone());
@@ -412,7 +412,7 @@ fn promise_cap<'a>(
             nodes.iter().for_each(|node| *alone.entry(node.clone()).or_default() += 1);
         }
         let (generation, taken_us) = (app.generation, turn.now_us);
-        app.spread = Some(Spread { generation, taken_us, alone });
+        app.spread = Some(Box::new(Spread { generation, taken_us, alone }));
     }
     let takes = |n: &&crate::view::Node| {
         n.live() && n.record.as_ref().is_some_and(|r| !r.cordoned() && fits(spec, r).is_ok())

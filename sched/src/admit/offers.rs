@@ -269,8 +269,8 @@ impl Admit {
         let now_us = turn.now_us;
         if let Some((key, app)) = app {
             let ready = |p: &ParkedOffer| {
-                p.offer.namespace == key.namespace
-                    && p.offer.app == key.app
+                p.offer.namespace == key.namespace()
+                    && p.offer.app == key.app()
                     && p.offer.generation <= app.generation
             };
             let (go, stay) = std::mem::take(&mut self.parked).into_iter().partition(ready);

@@ -38,7 +38,7 @@ impl Turn<'_> {
         self.learn_runs(key, app, now);
         // Each app's clock lags by its own share of the splay.
         let splay_ms = spec.schedule.as_ref().map_or(0, |schedule| schedule.splay_ms);
-        let hash = hash::stable(&[b"splay", key.namespace.as_bytes(), key.app.as_bytes()]);
+        let hash = hash::stable(&[b"splay", key.namespace().as_bytes(), key.app().as_bytes()]);
         let behind_ms = if splay_ms == 0 { 0 } else { hash % splay_ms };
         let late_ms = self.wall_ms.saturating_sub(behind_ms);
         coordination.wake = coordination.wake.min(self.now_us + (60_000 - late_ms % 60_000) * 1000);
@@ -87,7 +87,7 @@ impl Turn<'_> {
             .map(|claim| (claim.record.slot, claim.record.state.is_over()))
             .filter(|(slot, _)| schedule::is_run(*slot))
             .collect();
-        for record in app.rollouts.values() {
+        for (_, record) in app.rollouts.iter() {
             let sane = |minute: u32| if minute <= now + 1 { minute } else { 0 };
             runs.last = runs.last.max(sane(record.run));
             runs.decided = runs.decided.max(sane(record.decided));

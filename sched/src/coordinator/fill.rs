@@ -28,7 +28,7 @@ impl Turn<'_> {
         spec: &Spec,
     ) -> bool {
         let catalog = &self.view.catalog;
-        let competes = catalog.has_affinity(key) || catalog.quotas.contains_key(&key.namespace);
+        let competes = catalog.has_affinity(key) || catalog.quotas.contains_key(key.namespace());
         if competes && self.now_us < app.received_us + COMPETE_US {
             coordination.wake = coordination.wake.min(app.received_us + COMPETE_US);
             return true;
@@ -187,7 +187,8 @@ impl Turn<'_> {
         preempts: bool,
     ) {
         let (ask, template) = (Amounts::of_spec(&revision.spec), revision.template);
-        let id = self.rng.next_u64() | 1;
+        // Every node stores it with the claim; it need only differ from the slot's other offers.
+        let id = self.rng.next_u64() >> 32 | 1;
         let retry_at = self.after(self.config.offer_retry_ms);
         self.view.reserve(node, ask);
         *self.in_flight += 1;

@@ -57,7 +57,7 @@ fn relations<'a>(view: &'a View, key: &AppKey, spec: &'a Spec) -> Vec<Relation<'
     });
     let mut relations: Vec<Relation<'a>> = own.collect();
     for (other, entry) in view.catalog.with_affinity().filter(|(other, _)| *other != key) {
-        let against = entry.spec.place.apart.iter().filter(|a| a.selects(&other.namespace, spec));
+        let against = entry.spec.place.apart.iter().filter(|a| a.selects(other.namespace(), spec));
         relations.extend(against.map(|affinity| Relation {
             affinity,
             attracts: false,
@@ -90,7 +90,7 @@ pub(super) fn rules(view: &View, key: &AppKey, spec: &Spec) -> Vec<Rule> {
         // Of apps that all want to be with each other, one has to go first.
         let mutual = |other: &&AppKey| {
             let theirs = view.catalog.get(other).into_iter().flat_map(|e| &e.spec.place.with);
-            theirs.into_iter().any(|a| a.selects(&other.namespace, spec))
+            theirs.into_iter().any(|a| a.selects(other.namespace(), spec))
         };
         let may_lead = selects_own || relation.others.iter().any(mutual);
         if attracts && domains.is_empty() && may_lead {

@@ -127,7 +127,7 @@ impl Placement<'_> {
 
     fn domains(&self, at: usize, levels: &[Level<'_>]) -> Vec<Domain> {
         let (level, by) = (&levels[at], self.spec.place.spread[at].by.as_bytes());
-        let (namespace, app) = (self.key.namespace.as_bytes(), self.key.app.as_bytes());
+        let (namespace, app) = (self.key.namespace().as_bytes(), self.key.app().as_bytes());
         let prefix = hash::Prefix::new(&[b"domain", namespace, app, by]);
         let mut domains: Vec<Domain> = level.ids.iter().map(|_| Domain::default()).collect();
         for (name, id) in &level.ids {
@@ -164,7 +164,7 @@ impl Placement<'_> {
         }
         let fewest = left.iter().map(|at| candidates[*at].pods).min()?;
         left.retain(|at| candidates[*at].pods == fewest);
-        let (namespace, app) = (self.key.namespace.as_bytes(), self.key.app.as_bytes());
+        let (namespace, app) = (self.key.namespace().as_bytes(), self.key.app().as_bytes());
         let prefix = hash::Prefix::new(&[b"sample", namespace, app, &slot.to_be_bytes()]);
         let order = |at: usize| (prefix.finish(candidates[at].name.as_bytes()), at);
         let mut sample: Vec<(u64, usize)> = left.into_iter().map(order).collect();

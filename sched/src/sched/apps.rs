@@ -23,9 +23,9 @@ impl Sched {
                 return None;
             }
             let app = App { winner: winner(&self.view, key), ..App::default() };
-            self.apps.insert(key.clone(), app);
+            self.apps.insert(key.clone(), Box::new(app));
         }
-        self.apps.get_mut(key)
+        self.apps.get_mut(key).map(Box::as_mut)
     }
 
     pub(super) fn is_coordinator(&self, key: &AppKey) -> bool {
@@ -85,13 +85,13 @@ impl Sched {
 
     /// The spec that applies to an app may have changed.
     pub(super) fn catalog(&mut self, now_us: u64, key: &AppKey) {
-        let Some(app) = self.apps.get(key) else { return };
-        let spec = app.wanted();
+        let Some((key, app)) = self.apps.get_key_value(key) else { return };
+        let (key, spec) = (&key.clone(), app.wanted());
         let known = self.view.catalog.get(key).map(|entry| Arc::as_ptr(&entry.spec));
         if known != spec.map(Arc::as_ptr) {
             self.view.catalog.set(key, app.generation, spec);
             self.review_affinity(now_us);
-            self.quota_changed(now_us, &key.namespace);
+            self.quota_changed(now_us, key.namespace());
         }
     }
 

@@ -48,7 +48,7 @@ impl Sched {
     fn daemon_reached(&self, key: &AppKey) -> bool {
         let Some(app) = self.apps.get(key) else { return false };
         let Some(spec) = app.wanted() else { return false };
-        let rank = |node: &str| (hash::rank(&key.namespace, &key.app, node), node.to_owned());
+        let rank = |node: &str| (hash::rank(key.namespace(), key.app(), node), node.to_owned());
         let local_pod = rank(&self.config.node);
         // A draining node gets no new pod and must not block the others.
         let eligible = |n: &Node| {

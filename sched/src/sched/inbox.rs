@@ -126,7 +126,7 @@ impl Sched {
                 }
             }
             Message::Load { namespace, app, load } => {
-                self.load(now_us, from, &AppKey { namespace, app }, load);
+                self.load(now_us, from, &AppKey::new(&namespace, &app), load);
             }
             Message::Term { namespace, app, term } => {
                 let key = AppKey::new(&namespace, &app);
@@ -164,7 +164,7 @@ impl Sched {
         }
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         let Some(app) = self.apps.get_mut(key) else { return };
-        let (namespace, name) = (key.namespace.clone(), key.app.clone());
+        let (namespace, name) = key.to_names();
         match self.admit.local_pods.get(claim) {
             None => turn.send(from, Message::Gone { claim: claim.to_owned() }),
             Some(m) if AppKey::of(&m.record) != *key => {}

@@ -20,12 +20,12 @@ impl Sched {
         if app.undone || self.view.claims_of(key).any(begun) {
             return None;
         }
-        newest.spec.before.iter().find_map(|name| self.lacks(&AppKey::new(&key.namespace, name)))
+        newest.spec.before.iter().find_map(|name| self.lacks(&AppKey::new(key.namespace(), name)))
     }
 
     /// Why an app does not yet satisfy its dependents.
     fn lacks(&self, key: &AppKey) -> Option<String> {
-        let name = &key.app;
+        let name = key.app();
         let Some(app) = self.apps.get(key).filter(|app| app.spec.is_some()) else {
             return Some(format!("there is no app {name} (`before`): submit it"));
         };

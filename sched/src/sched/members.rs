@@ -50,7 +50,7 @@ impl Sched {
             self.roll_call = (was_live && small).then(|| RollCall::start(&mut turn));
             // Their slots were taken by the dead node's pods.
             for key in self.admit.parked_apps() {
-                self.admit.unpark(&mut turn, self.apps.get_mut(&key).map(|app| (&key, app)));
+                self.admit.unpark(&mut turn, self.apps.get_mut(&key).map(|app| (&key, &mut **app)));
             }
         }
         if state == MemberState::Forgotten {
@@ -89,7 +89,7 @@ impl Sched {
         for key in keys {
             let Some(app) = self.apps.get_mut(&key) else { continue };
             if live {
-                let rank = (hash::rank(&key.namespace, &key.app, name), name.to_owned());
+                let rank = (hash::rank(key.namespace(), key.app(), name), name.to_owned());
                 if app.winner.as_ref().is_none_or(|w| rank > *w) {
                     app.winner = Some(rank);
                 }
@@ -107,7 +107,9 @@ impl Sched {
         let joined = self.joined_us + settle_us;
         let Some(app) = self.apps.get_mut(key) else { return };
         let local_pod = app.winner.as_ref().is_some_and(|(_, w)| *w == self.config.node);
-        if local_pod && app.coordination.is_none() && app.generation > 0 {
+        // A restarted node wins every election until its peers answer. Made during the replay, the
+        // short-lived state of so many coordinators would leave holes all over the heap.
+        if local_pod && app.coordination.is_none() && app.generation > 0 && !self.is_replaying {
             let settle_until = joined.max(vacant_us + settle_us);
             let wake = now_us.max(settle_until);
             app.coordination = Some(Box::new(CoordinatorState {
@@ -162,15 +164,15 @@ impl Sched {
                 0 => now_us < self.joined_us + SPEC_LATE_US,
                 now => now == generation,
             };
-            let fault = |last: &RolloutRecord| !last.fault.is_empty() && counts(last.generation);
-            if !spoken && app.rollouts.get(&me).is_some_and(|record| fault(record)) {
+            let fault = |last: RolloutRecord| !last.fault.is_empty() && counts(last.generation);
+            if !spoken && app.rollouts.get(&me).is_some_and(fault) {
                 self.stepped_down.insert(key);
                 continue;
             }
             let Some(last) = app.rollouts.remove(&me) else { continue };
             // A later takeover continues from this term.
             app.observe_term(last.term, &me);
-            out.push(Output::Delete { key: rollout_key(&key.namespace, &key.app, &me) });
+            out.push(Output::Delete { key: rollout_key(key.namespace(), key.app(), &me) });
             out.push(Output::Event(Event::SteppedDown { app: key.to_string() }));
         }
     }

@@ -76,7 +76,7 @@ impl Sched {
     }
 
     fn verdict(&self, from: &str, key: &AppKey) -> Verdict {
-        let rank = |name: &str| (hash::rank(&key.namespace, &key.app, name), name.to_owned());
+        let rank = |name: &str| (hash::rank(key.namespace(), key.app(), name), name.to_owned());
         let theirs = rank(from);
         if !self.view.nodes.get(from).is_some_and(|n| n.on_roster()) {
             return Verdict::Refuse;
@@ -84,7 +84,7 @@ impl Sched {
         let (mut alive, mut dead) = (0, Vec::new());
         for (name, node) in &self.view.nodes {
             let before =
-                || hash::rank(&key.namespace, &key.app, name) >= theirs.0 && rank(name) > theirs;
+                || hash::rank(key.namespace(), key.app(), name) >= theirs.0 && rank(name) > theirs;
             if !node.on_roster() || !before() {
                 continue;
             }
@@ -161,16 +161,16 @@ impl Sched {
             if only.is_some_and(|only| *only != key) {
                 continue;
             }
-            let said = self.apps.get(&key).into_iter().flat_map(|a| &a.rollouts);
+            let said = self.apps.get(&key).into_iter().flat_map(|a| a.rollouts.iter());
             // A dead coordinator's last record is not an order.
-            let live = |name: &String| self.view.nodes.get(name).is_some_and(Node::live);
+            let live = |name: &str| self.view.nodes.get(name).is_some_and(Node::live);
             for (from, _) in said.filter(|(from, r)| r.stop.contains(id) && live(from)) {
-                stops.push((from.clone(), key.clone(), id.clone()));
+                stops.push((from.to_owned(), key.clone(), id.clone()));
             }
         }
         for (from, key, claim) in stops {
             let term = self.apps.get(&key).map_or(0, |a| a.term_of(&from));
-            let (namespace, app) = (key.namespace, key.app);
+            let (namespace, app) = key.to_names();
             let message = Message::Stop { namespace, app, claim, term };
             self.message(now_us, wall_ms, &from, message, rng, out);
         }

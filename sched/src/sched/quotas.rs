@@ -60,13 +60,14 @@ impl Sched {
     /// The nodes changed, and with them what daemons count for.
     pub(super) fn recount_daemons(&mut self, now_us: u64) {
         for key in self.view.catalog.daemons().clone() {
-            self.quota_changed(now_us, &key.namespace);
+            self.quota_changed(now_us, key.namespace());
         }
     }
 
     fn apps_of<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a AppKey, &'a App)> {
         let apps = self.apps.range(AppKey::new(namespace, "")..);
-        apps.take_while(move |(key, _)| key.namespace == namespace)
+        apps.take_while(move |(key, _)| key.namespace() == namespace)
+            .map(|(key, app)| (key, &**app))
     }
 
     fn compute_ledger(&self, namespace: &str) -> Ledger {
@@ -85,13 +86,13 @@ impl Sched {
 
     /// How its namespace's quota holds an app back.
     pub(super) fn restriction(&mut self, key: &AppKey) -> Option<Restriction> {
-        self.ledger(&key.namespace)?.restrictions.get(key).cloned()
+        self.ledger(key.namespace())?.restrictions.get(key).cloned()
     }
 
     /// The same for a spec that is not submitted yet, in words.
     pub(crate) fn restriction_of(&self, key: &AppKey, app: &App) -> Option<String> {
-        let (revision, quota) = self.view.catalog.quotas.get(&key.namespace)?;
-        let others = self.apps_of(&key.namespace).filter(|(other, _)| *other != key);
+        let (revision, quota) = self.view.catalog.quotas.get(key.namespace())?;
+        let others = self.apps_of(key.namespace()).filter(|(other, _)| *other != key);
         let mut ledger = Ledger::new(&self.view, others.chain([(key, app)]), quota, *revision);
         ledger.restrictions.remove(key).map(|restriction| restriction.reason)
     }
@@ -136,15 +137,16 @@ impl Sched {
     #[must_use]
     pub fn namespaces(&self) -> Vec<NamespaceStatus> {
         let quotas = &self.view.catalog.quotas;
-        let of_apps = self.view.catalog.iter().map(|(key, _)| &key.namespace);
-        let names: std::collections::BTreeSet<&String> = of_apps.chain(quotas.keys()).collect();
-        let status = |namespace: &String| {
+        let of_apps = self.view.catalog.iter().map(|(key, _)| key.namespace());
+        let names: std::collections::BTreeSet<&str> =
+            of_apps.chain(quotas.keys().map(String::as_str)).collect();
+        let status = |namespace: &str| {
             let ledger = self.compute_ledger(namespace);
             NamespaceStatus {
-                namespace: namespace.clone(),
+                namespace: namespace.to_owned(),
                 quota: quotas.get(namespace).map(|(_, quota)| quota.clone()),
                 reserved: ledger.reserved,
-                waiting: ledger.restrictions.into_keys().map(|key| key.app).collect(),
+                waiting: ledger.restrictions.into_keys().map(|key| key.app().to_owned()).collect(),
             }
         };
         names.into_iter().map(status).collect()

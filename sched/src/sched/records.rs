@@ -130,11 +130,15 @@ impl Sched {
     pub(super) fn claim_changed(
         &mut self,
         now_us: u64,
-        record: ClaimRecord,
+        mut record: ClaimRecord,
         acked_us: Option<u64>,
         at: u64,
     ) {
         let key = AppKey::of(&record);
+        // Only the coordinator that made an offer looks for it; the others save the memory.
+        if record.node != self.config.node && !self.is_coordinator(&key) {
+            record.offer = 0;
+        }
         let daemon = record.daemon;
         if !daemon && self.admit.has_slot(&key, record.slot, &record.id) {
             self.trim_at.get_or_insert(now_us + TRIM_US);
@@ -268,9 +272,9 @@ impl Sched {
             app.scale_to(scaled);
         }
         match record {
-            Some(record) => app.rollouts.insert(node.to_owned(), record.into()),
-            None => app.rollouts.remove(node),
-        };
+            Some(record) => app.rollouts.insert(node, &record),
+            None => drop(app.rollouts.remove(node)),
+        }
         if local_pod {
             self.stepped_down.insert(key.clone());
         }

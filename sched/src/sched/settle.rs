@@ -13,7 +13,7 @@ use rand::Rng;
 
 use super::Sched;
 use crate::api::Output;
-use crate::app::{App, Revision};
+use crate::app::Revision;
 use crate::hash;
 use crate::msg::Message;
 use crate::record::{ClaimRecord, ClaimState, RolloutRecord};
@@ -34,7 +34,7 @@ const LATE_US: u64 = 5_000_000;
 impl Sched {
     /// Schedules a check whether an app's newest revision has settled.
     pub(super) fn settle_later(&mut self, now_us: u64, key: &AppKey) {
-        if self.apps.get(key).is_some_and(App::may_settle) {
+        if self.apps.get(key).is_some_and(|app| app.may_settle()) {
             self.trials.insert(key.clone());
             self.settle_at.get_or_insert(now_us + CHECK_US);
         }
@@ -110,14 +110,13 @@ impl Sched {
     /// knows that.
     pub(super) fn contradict(&self, key: &AppKey, coordinator: &str, out: &mut Vec<Output>) {
         let Some(app) = self.apps.get(key).filter(|app| app.settled) else { return };
-        let undone = |said: &&RolloutRecord| said.undone == app.generation;
-        if coordinator == self.config.node
-            || app.rollouts.get(coordinator).map(Box::as_ref).filter(undone).is_none()
+        let undone = |said: &RolloutRecord| said.undone == app.generation;
+        if coordinator == self.config.node || app.rollouts.get(coordinator).filter(undone).is_none()
         {
             return;
         }
         let (namespace, name, generation) =
-            (key.namespace.clone(), key.app.clone(), app.generation);
+            (key.namespace().to_owned(), key.app().to_owned(), app.generation);
         let settled = Message::Settled { namespace, app: name, generation };
         // Names always fit.
         if let Ok(bytes) = settled.encode() {
@@ -138,13 +137,13 @@ impl Sched {
         let Some(app) = self.apps.get(key).filter(|app| app.may_settle()) else { return };
         let me = self.config.node.as_str();
         let coordinator = app.winner.as_ref().map_or(me, |(_, winner)| winner.as_str());
-        let now = |said: &&RolloutRecord| said.generation == app.generation;
+        let now = |said: &RolloutRecord| said.generation == app.generation;
         let learns = if coordinator == me {
             let since =
                 app.coordination.as_ref().map_or(now_us, |coordination| coordination.since_us);
             now_us < since.max(self.held_us).max(self.joined_us) + LEARN_US
         } else {
-            app.rollouts.get(coordinator).map(Box::as_ref).filter(now).is_none()
+            app.rollouts.get(coordinator).filter(now).is_none()
         };
         // Claims of dead nodes count too: they record the past.
         let claims = self.view.claims_of(key).map(|claim| claim.record);
@@ -157,12 +156,11 @@ impl Sched {
         if !app.fault.is_empty() {
             return;
         }
-        let said =
-            app.rollouts.iter().filter(|(_, said)| now(&said.as_ref()) && !said.fault.is_empty());
+        let said = app.rollouts.iter().filter(|(_, said)| now(said) && !said.fault.is_empty());
         // The highest-ranked reporter wins.
-        let rank = |(node, _): &(&String, _)| hash::rank(&key.namespace, &key.app, node);
+        let rank = |(node, _): &(&str, _)| hash::rank(key.namespace(), key.app(), node);
         let said = said.filter(|(node, _)| heard(node)).max_by_key(rank);
-        let Some(said) = said.map(|(_, said)| said.clone()) else { return };
+        let Some((_, said)) = said else { return };
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         if let Some(app) = self.apps.get_mut(key) {
             app.fail(&said.fault, said.undone == said.generation);

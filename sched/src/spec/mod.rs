@@ -111,7 +111,7 @@ pub struct Spec {
     pub parallelism: Option<u32>,
     /// Set for cron apps only.
     #[serde(default)]
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<Box<Schedule>>,
     /// Apps that must be ready, or jobs that must have succeeded, before a new version begins.
     #[serde(default)]
     pub before: Vec<String>,
@@ -123,7 +123,7 @@ pub struct Spec {
     pub serve: Serve,
     /// Autoscaling. With it, `replicas` is only the count to start with.
     #[serde(default)]
-    pub scale: Option<Scale>,
+    pub scale: Option<Box<Scale>>,
     /// By slot. Set by the submission, not by a spec key.
     #[serde(default)]
     pub files: BTreeMap<u32, EpochOverride>,

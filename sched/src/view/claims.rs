@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
-use std::sync::Arc;
+
+use compact::{Arena, Handle, Interner, Item, Symbol, insert_tight};
+use serde::{Deserialize, Serialize};
 
 use super::AppKey;
-use crate::packed::{self, ClaimId, OWN_BYTES_MAX};
+use crate::packed::{self, ClaimId};
 use crate::record::ClaimRecord;
 
-/// Shapes of one app, which are searched one by one. Claims of further shapes stay decoded.
-const SHAPES_MAX: usize = 32;
+const ENCODES: &str = "plain data into a Vec cannot fail";
 
 /// A claim's record, borrowed or unpacked for the caller.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ pub(crate) struct KnownClaim<R> {
     pub(crate) record: R,
     /// When its node last confirmed it directly.
     pub(crate) acked_us: Option<u64>,
-    /// When this node first heard of it.
+    /// When this node first heard of it, to the millisecond.
     pub(crate) seen_us: u64,
     /// The map has it. A claim known only from messages is valid while its node keeps confirming
     /// it.
@@ -48,39 +49,28 @@ pub(crate) struct KnownClaim<R> {
 
 pub(crate) type ClaimView<'a> = KnownClaim<ClaimRef<'a>>;
 
-#[derive(Debug)]
-enum Entry {
-    Vacant,
-    Decoded(ClaimId, Box<KnownClaim<ClaimRecord>>),
-    Packed {
-        id: ClaimId,
-        node: u16,
-        shape: Arc<ClaimRecord>,
-        own: [u8; OWN_BYTES_MAX],
-        seen_us: u64,
-    },
+/// The start of a packed claim. Its [own fields](packed::split) follow.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    id: [u8; 6],
+    /// The symbol of its subnet followed by its node's name.
+    node: u32,
+    /// The symbol of its shape.
+    shape: u32,
+    seen_ms: u64,
 }
 
-// A large flock has 100,000 of them.
-const _: () = assert!(size_of::<Entry>() <= 56);
-
-#[derive(Debug, Default)]
-struct AppClaims {
-    /// Positions in [`Claims::entries`], in order of id.
-    by_id: Vec<u32>,
-    shapes: Vec<Arc<ClaimRecord>>,
-}
+type Entries = Arena<(ClaimId, Box<KnownClaim<ClaimRecord>>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    entries: Vec<Entry>,
-    vacant: Vec<u32>,
-    /// Positions in `entries`, in order of id.
-    by_id: Vec<u32>,
-    by_app: BTreeMap<AppKey, AppClaims>,
-    /// The nodes of packed claims by number, and the inverse. The view bounds them.
-    node_names: Vec<Arc<str>>,
-    node_numbers: BTreeMap<Arc<str>, u16>,
+    entries: Entries,
+    /// In order of id.
+    by_id: Vec<Handle>,
+    /// Each in order of id.
+    by_app: BTreeMap<AppKey, Vec<Handle>>,
+    /// The nodes and shapes of packed claims.
+    strings: Interner,
 }
 
 impl Claims {
@@ -107,7 +97,7 @@ impl Claims {
         app: &AppKey,
         after: &str,
     ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        self.later_than(self.by_app.get(app).map_or(&[], |app| &app.by_id), after)
+        self.later_than(self.by_app.get(app).map_or(&[], Vec::as_slice), after)
     }
 
     /// The apps that have claims, from the first one after this one on.
@@ -120,21 +110,13 @@ impl Claims {
     }
 
     /// Adds a claim with a new id.
-    pub(super) fn insert(&mut self, id: ClaimId, key: &AppKey, claim: KnownClaim<ClaimRecord>) {
-        let at = self.vacant.pop().unwrap_or_else(|| {
-            self.entries.push(Entry::Vacant);
-            // The view holds far fewer than 2^32 claims.
-            self.entries.len() as u32 - 1
-        });
-        if !self.by_app.contains_key(key) {
-            self.by_app.insert(key.clone(), AppClaims::default());
-        }
-        let of_app = self.by_app.get_mut(key).map(|app| &mut app.by_id);
-        for index in of_app.into_iter().chain([&mut self.by_id]) {
+    pub(super) fn insert(&mut self, id: ClaimId, key: &AppKey, mut claim: KnownClaim<ClaimRecord>) {
+        let packed = self.pack(id, &mut claim);
+        let at = self.entries.insert(entry(id, packed.as_deref(), claim));
+        for index in [self.by_app.entry(key.clone()).or_default(), &mut self.by_id] {
             let (Ok(place) | Err(place)) = search(&self.entries, index, id);
-            index.insert(place, at);
+            insert_tight(index, place, at);
         }
-        self.store(at, id, key, claim);
     }
 
     /// Changes a claim, but not its id or app.
@@ -145,133 +127,142 @@ impl Claims {
     ) -> Option<T> {
         let at = self.position(id)?;
         // A claim that was confirmed directly is never packed again.
-        if let Entry::Decoded(_, claim) = &mut self.entries[at as usize]
+        if let Some((_, claim)) = self.entries.whole_mut(at)
             && claim.acked_us.is_some()
         {
             return Some(change(claim));
         }
-        let mut claim = self.take(at)?;
-        let result = change(&mut claim);
-        self.store(at, id, &AppKey::of(&claim.record), claim);
+        let mut claim = self.owned(at)?;
+        let (key, result) = (AppKey::of(&claim.record), change(&mut claim));
+        let packed = self.pack(id, &mut claim);
+        self.release(at);
+        if let Some(new) = self.entries.replace(at, entry(id, packed.as_deref(), claim)) {
+            self.repoint(id, &key, new);
+            self.free(at);
+        }
         Some(result)
     }
 
     pub(super) fn remove(&mut self, id: ClaimId) -> Option<ClaimRecord> {
         let at = self.by_id.remove(search(&self.entries, &self.by_id, id).ok()?);
-        let record = self.take(at)?.record;
-        self.vacant.push(at);
+        let record = self.owned(at)?.record;
         let key = AppKey::of(&record);
-        let app = self.by_app.get_mut(&key)?;
-        app.by_id.retain(|other| *other != at);
-        if app.by_id.is_empty() {
+        let of_app = self.by_app.get_mut(&key)?;
+        of_app.retain(|other| *other != at);
+        if of_app.is_empty() {
             self.by_app.remove(&key);
         }
+        self.release(at);
+        self.free(at);
         Some(record)
     }
 
-    fn position(&self, id: ClaimId) -> Option<u32> {
+    fn position(&self, id: ClaimId) -> Option<Handle> {
         search(&self.entries, &self.by_id, id).ok().map(|place| self.by_id[place])
     }
 
     fn later_than<'a>(
         &'a self,
-        index: &'a [u32],
+        index: &'a [Handle],
         after: &str,
     ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        let is_earlier = |id: ClaimId| id.digits()[..] <= *after.as_bytes();
-        let start = match after {
-            "" => 0,
-            _ => {
-                index.partition_point(|at| self.entries[*at as usize].id().is_some_and(is_earlier))
-            }
-        };
+        let is_earlier = |at: &Handle| id_at(&self.entries, *at).digits()[..] <= *after.as_bytes();
+        let start = if after.is_empty() { 0 } else { index.partition_point(is_earlier) };
         index[start..].iter().filter_map(|at| self.view(*at))
     }
 
-    fn view(&self, at: u32) -> Option<ClaimView<'_>> {
-        match &self.entries[at as usize] {
-            Entry::Vacant => None,
-            Entry::Decoded(_, claim) => {
+    fn view(&self, at: Handle) -> Option<ClaimView<'_>> {
+        match self.entries.get(at) {
+            Item::Whole((_, claim)) => {
                 let KnownClaim { acked_us, seen_us, in_map, .. } = **claim;
                 let record = ClaimRef(Holder::Borrowed(&claim.record));
                 Some(KnownClaim { record, acked_us, seen_us, in_map })
             }
-            Entry::Packed { id, node, shape, own, seen_us } => {
-                let mut record = Box::new(ClaimRecord::clone(shape));
-                packed::join(&mut record, own)?;
-                record.id = str::from_utf8(&id.digits()).ok()?.to_owned();
-                record.node = (*self.node_names[usize::from(*node)]).to_owned();
-                let record = ClaimRef(Holder::Unpacked(record));
-                Some(KnownClaim { record, acked_us: None, seen_us: *seen_us, in_map: true })
+            Item::Packed(bytes) => {
+                let (head, own): (Head, _) = postcard::take_from_bytes(bytes).ok()?;
+                let string = |symbol| self.strings.get(Symbol(symbol));
+                let mut record: Box<ClaimRecord> =
+                    postcard::from_bytes(string(head.shape)?).ok()?;
+                let (subnet, node) = string(head.node)?.split_first_chunk()?;
+                packed::join(&mut record, *subnet, own)?;
+                record.id = str::from_utf8(&ClaimId(head.id).digits()).ok()?.to_owned();
+                record.node = str::from_utf8(node).ok()?.to_owned();
+                let (record, seen_us) = (ClaimRef(Holder::Unpacked(record)), head.seen_ms * 1000);
+                Some(KnownClaim { record, acked_us: None, seen_us, in_map: true })
             }
         }
     }
 
-    /// Leaves the entry vacant, and the indexes as they are.
-    fn take(&mut self, at: u32) -> Option<KnownClaim<ClaimRecord>> {
+    fn owned(&self, at: Handle) -> Option<KnownClaim<ClaimRecord>> {
         let KnownClaim { record, acked_us, seen_us, in_map } = self.view(at)?;
         let record = match record.0 {
             Holder::Borrowed(record) => record.clone(),
             Holder::Unpacked(record) => *record,
         };
-        self.entries[at as usize] = Entry::Vacant;
         Some(KnownClaim { record, acked_us, seen_us, in_map })
     }
 
-    fn store(&mut self, at: u32, id: ClaimId, key: &AppKey, mut claim: KnownClaim<ClaimRecord>) {
-        let packed = self.pack(id, key, &mut claim);
-        self.entries[at as usize] = packed.unwrap_or_else(|| Entry::Decoded(id, Box::new(claim)));
-    }
-
-    /// Takes the record out of the claim, unless it returns `None`.
-    fn pack(
-        &mut self,
-        id: ClaimId,
-        key: &AppKey,
-        claim: &mut KnownClaim<ClaimRecord>,
-    ) -> Option<Entry> {
+    /// Leaves only the shape in the claim, unless it returns `None`. The result has to go back to
+    /// [`Claims::release`].
+    fn pack(&mut self, id: ClaimId, claim: &mut KnownClaim<ClaimRecord>) -> Option<Vec<u8>> {
         if claim.acked_us.is_some() || !claim.in_map {
             return None;
         }
-        let node = self.node_number(&claim.record.node)?;
-        let shapes = &mut self.by_app.get_mut(key)?.shapes;
-        shapes.retain(|shape| Arc::strong_count(shape) > 1);
-        if shapes.len() >= SHAPES_MAX {
-            return None;
-        }
-        let mut own = [0; OWN_BYTES_MAX];
-        packed::split(&mut claim.record, &mut own)?;
-        let shape = shapes.iter().find(|shape| ***shape == claim.record).cloned();
-        let shape = shape.unwrap_or_else(|| {
-            let shape = Arc::new(std::mem::take(&mut claim.record));
-            shapes.push(shape.clone());
-            shape
-        });
-        Some(Entry::Packed { id, node, shape, own, seen_us: claim.seen_us })
+        let node = claim.record.node.clone();
+        let (subnet, own) = packed::split(&mut claim.record, Vec::new())?;
+        let node = [&subnet, node.as_bytes()].concat();
+        let shape = postcard::to_allocvec(&claim.record).expect(ENCODES);
+        let [node, shape] = [node, shape].map(|bytes| self.strings.acquire(bytes).0);
+        let head = Head { id: id.0, node, shape, seen_ms: claim.seen_us / 1000 };
+        Some([postcard::to_allocvec(&head).expect(ENCODES), own].concat())
     }
 
-    fn node_number(&mut self, name: &str) -> Option<u16> {
-        if let Some(number) = self.node_numbers.get(name) {
-            return Some(*number);
+    fn release(&mut self, at: Handle) {
+        if let Item::Packed(bytes) = self.entries.get(at)
+            && let Ok((Head { node, shape, .. }, _)) = postcard::take_from_bytes(bytes)
+        {
+            self.strings.release(Symbol(node));
+            self.strings.release(Symbol(shape));
         }
-        let (number, name) = (self.node_names.len().try_into().ok()?, Arc::<str>::from(name));
-        self.node_names.push(name.clone());
-        self.node_numbers.insert(name, number);
-        Some(number)
+    }
+
+    /// Makes the indexes name another entry for a claim.
+    fn repoint(&mut self, id: ClaimId, key: &AppKey, at: Handle) {
+        for index in self.by_app.get_mut(key).into_iter().chain([&mut self.by_id]) {
+            if let Ok(place) = search(&self.entries, index, id) {
+                index[place] = at;
+            }
+        }
+    }
+
+    /// Removes an entry that is in no index.
+    fn free(&mut self, at: Handle) {
+        if let Some(moved) = self.entries.successor(at)
+            && let Some(key) = self.view(moved).map(|claim| AppKey::of(&claim.record))
+        {
+            self.repoint(id_at(&self.entries, moved), &key, at);
+        }
+        self.entries.swap_remove(at);
     }
 }
 
-impl Entry {
-    fn id(&self) -> Option<ClaimId> {
-        match self {
-            Self::Vacant => None,
-            Self::Decoded(id, _) | Self::Packed { id, .. } => Some(*id),
-        }
+fn entry(
+    id: ClaimId,
+    packed: Option<&[u8]>,
+    claim: KnownClaim<ClaimRecord>,
+) -> Item<'_, (ClaimId, Box<KnownClaim<ClaimRecord>>)> {
+    packed.map_or_else(|| Item::Whole((id, Box::new(claim))), Item::Packed)
+}
+
+fn id_at(entries: &Entries, at: Handle) -> ClaimId {
+    match entries.get(at) {
+        Item::Whole((id, _)) => *id,
+        Item::Packed(bytes) => ClaimId(bytes.first_chunk().copied().unwrap_or_default()),
     }
 }
 
-fn search(entries: &[Entry], index: &[u32], id: ClaimId) -> Result<usize, usize> {
-    index.binary_search_by_key(&Some(id), |at| entries[*at as usize].id())
+fn search(entries: &Entries, index: &[Handle], id: ClaimId) -> Result<usize, usize> {
+    index.binary_search_by_key(&id, |at| id_at(entries, *at))
 }
 
 #[cfg(test)]
@@ -286,17 +277,19 @@ mod tests {
             node: format!("n{}", number % 3),
             id: format!("{:012x}", number.reverse_bits()),
             slot: number.into(),
+            // Changes the packed length.
+            offer: (variant % 2).into(),
             reason: variant.to_string(),
             // An IPv6 address is not packed.
-            ip: if variant == 1 { "fd00::1".into() } else { format!("10.0.{variant}.{number}") },
+            ip: if variant == 1 {
+                "fd00::1".into()
+            } else {
+                format!("10.0.{}.{number}", u8::from(variant == 3))
+            },
             ..ClaimRecord::default()
         };
         let (id, acked_us) = (ClaimId::parse(&record.id).unwrap(), (variant == 2).then_some(9));
-        (id, KnownClaim { record, acked_us, seen_us: number.into(), in_map: true })
-    }
-
-    fn count_packed(claims: &Claims) -> usize {
-        claims.entries.iter().filter(|entry| matches!(entry, Entry::Packed { .. })).count()
+        (id, KnownClaim { record, acked_us, seen_us: u64::from(number) * 1000, in_map: true })
     }
 
     proptest! {
@@ -331,20 +324,23 @@ mod tests {
             prop_assert!(claims.of(&app, &after).map(found).eq(of_app.map(wanted)));
             model.keys().for_each(|id| drop(claims.remove(*id)));
             prop_assert_eq!((claims.len(), claims.apps_after(None).count()), (0, 0));
+            prop_assert_eq!((claims.strings.count(), claims.entries.packed_bytes()), (0, 0));
         }
     }
 
     #[test]
-    fn shapes_are_bounded_and_unused_ones_make_room() {
+    fn replicas_share_a_shape_and_keep_a_few_bytes_each() {
         let (mut claims, app) = (Claims::default(), AppKey::new("", "app0"));
         let numbers = || (0..100).map(|n| n * 2);
-        for (id, claim) in numbers().map(|number| claim(number, number + 3)) {
+        for (id, claim) in numbers().map(|number| claim(number, number + 4)) {
             claims.insert(id, &app, claim);
         }
-        assert_eq!(count_packed(&claims), SHAPES_MAX);
+        // There are three nodes.
+        assert_eq!((claims.entries.whole_count(), claims.strings.count()), (0, 3 + 100));
         for (id, same) in numbers().map(|number| claim(number, 0)) {
             claims.update(id, |claim| *claim = same);
         }
-        assert_eq!((count_packed(&claims), claims.by_app[&app].shapes.len()), (100, 1));
+        assert_eq!((claims.entries.whole_count(), claims.strings.count()), (0, 3 + 1));
+        assert!(claims.entries.packed_bytes() <= 100 * 17, "{}", claims.entries.packed_bytes());
     }
 }

@@ -168,6 +168,7 @@ impl Node {
             codec: Some(&records::ClaimCodec),
             limits: gossip::Limits {
                 permanent_tombstones: records::PERMANENT_TOMBSTONES,
+                single_writer: records::limits().single_writer,
                 ..boot.gossip.limits
             },
             ..boot.gossip
@@ -448,7 +449,7 @@ impl Turn<'_> {
         let mut record = self.node.record.clone();
         record.stays = self.node.shutdown.stays();
         if let Some(library) = &self.node.library {
-            record.images = library.own.hashes();
+            library.own.announce(&mut record, false);
         }
         if self.node.addresses.is_none() {
             record.pods = 0;

@@ -20,7 +20,7 @@ use netshim::nft::PortMapping;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use records::Submission;
+use records::{Envelope, Submission};
 use sched::Spec;
 use sched::spec::Publish;
 use wiring::addresses::{AppKey, ServiceAddresses};
@@ -58,10 +58,10 @@ struct Version {
 type Map = BTreeMap<AppKey, Version>;
 type Hosts = BTreeSet<(String, AppKey)>;
 
-fn live(map: &Map) -> impl Iterator<Item = (&AppKey, &Submission, &Spec)> {
+fn live(map: &Map) -> impl Iterator<Item = (&AppKey, Envelope, &Spec)> {
     map.iter().filter_map(|(key, version)| {
         let (submission, spec) = version.app.as_ref()?;
-        Some((key, submission, spec))
+        Some((key, submission.envelope(), spec))
     })
 }
 
@@ -273,7 +273,7 @@ impl World<'_> {
         apps.sort_by_key(|(key, submission, _)| (submission.since_ms, *key));
         let mut addresses = BTreeMap::<AppKey, Ipv4Addr>::new();
         for (key, submission, _) in &apps {
-            let ip = submission.address.parse().unwrap();
+            let ip = submission.address.unwrap();
             if !addresses.values().any(|taken| *taken == ip) {
                 addresses.insert((*key).clone(), ip);
             }

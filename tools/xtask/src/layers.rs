@@ -7,8 +7,14 @@ use std::fmt;
 const CORES: [&str; 5] = ["gossip", "sched", "netshim", "imagefs", "initd"];
 
 /// Small crates that every folder may import.
-const SHARED: [&str; 5] =
-    ["initd/abi", "initd/failpoint", "initd/skip", "initd/scratch", "initd/corpus"];
+const SHARED: [&str; 6] = [
+    "gossip/compact",
+    "initd/abi",
+    "initd/failpoint",
+    "initd/skip",
+    "initd/scratch",
+    "initd/corpus",
+];
 
 /// A dependency between two workspace crates, each named by its directory in the repository.
 pub(crate) struct Import {

@@ -5,18 +5,19 @@ use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use records::Submission;
+use imagefs::Digest;
+use records::{Envelope, Submission};
 use wiring::addresses::{AppKey, ServiceAddresses};
 
 /// An app as an operator submitted it.
 pub(crate) struct AppRecord {
-    /// The submission without names, document, images and fallback; see [`AppRecord::whole`].
-    pub(crate) envelope: Box<Submission>,
+    /// See also [`AppRecord::whole`].
+    pub(crate) envelope: Envelope,
     pub(crate) operator: Arc<str>,
     /// The revision of the record, which the scheduler calls the generation.
     pub(crate) rev: u64,
     /// The digests of all images that its pods may need, including the previous revision's.
-    needs: Box<[Box<str>]>,
+    needs: Box<[Digest]>,
     /// Shared with the map.
     body: Arc<[u8]>,
 }
@@ -24,15 +25,14 @@ pub(crate) struct AppRecord {
 impl AppRecord {
     pub(super) fn new(
         record: &gossip::Record,
-        whole: Submission,
-        needs: &BTreeSet<String>,
+        envelope: Envelope,
+        needs: BTreeSet<Digest>,
     ) -> Self {
-        let (namespace, app, document, images, fallback) = Default::default();
         Self {
-            envelope: Box::new(Submission { namespace, app, document, images, fallback, ..whole }),
+            envelope,
             operator: record.writer.clone(),
             rev: record.rev,
-            needs: needs.iter().map(|digest| digest.as_str().into()).collect(),
+            needs: needs.into_iter().collect(),
             body: record.body.clone().unwrap_or_default(),
         }
     }
@@ -44,11 +44,11 @@ impl AppRecord {
     }
 
     pub(crate) fn needs(&self, digest: &str) -> bool {
-        self.needs.iter().any(|needed| **needed == *digest)
+        digest.parse().is_ok_and(|digest| self.needs.contains(&digest))
     }
 
-    pub(super) fn into_needs(self) -> BTreeSet<String> {
-        self.needs.into_iter().map(String::from).collect()
+    pub(super) fn needed(&self) -> BTreeSet<String> {
+        self.needs.iter().map(Digest::to_string).collect()
     }
 }
 
@@ -71,13 +71,13 @@ impl Apps {
     /// Returns the app's previous record.
     pub(super) fn insert(&mut self, key: AppKey, app: AppRecord) -> Option<AppRecord> {
         let old = self.remove(&key);
-        self.addresses.insert(&key, &app.envelope);
+        self.addresses.insert(&key, app.envelope);
         self.records.insert(key, app);
         old
     }
 
     pub(super) fn remove(&mut self, key: &AppKey) -> Option<AppRecord> {
-        self.records.remove(key).inspect(|old| self.addresses.remove(key, &old.envelope))
+        self.records.remove(key).inspect(|old| self.addresses.remove(key, old.envelope))
     }
 
     pub(crate) fn addresses(&self) -> &ServiceAddresses {
@@ -86,6 +86,6 @@ impl Apps {
 
     /// The service address that an app owns.
     pub(crate) fn address_of(&self, key: &AppKey) -> Option<Ipv4Addr> {
-        self.addresses.owned(key, &self.records.get(key)?.envelope)
+        self.addresses.owned(key, self.records.get(key)?.envelope)
     }
 }

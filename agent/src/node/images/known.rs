@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use imagefs::ImageRecord;
+use imagefs::{Digest, ImageRecord};
 use records::Submission;
 
 enum Source {
@@ -16,28 +16,31 @@ enum Source {
 
 /// By manifest digest. The record that came last wins.
 #[derive(Default)]
-pub(super) struct KnownImages(BTreeMap<Box<str>, Source>);
+pub(super) struct KnownImages(BTreeMap<Digest, Source>);
 
 impl KnownImages {
     pub(super) fn insert(&mut self, record: ImageRecord) {
-        self.0.insert(record.manifest_digest.to_string().into(), Source::Decoded(record.into()));
+        self.0.insert(record.manifest_digest, Source::Decoded(record.into()));
     }
 
     /// Adds an image of the submission in `body`, or of its fallback.
     pub(super) fn insert_from_app(&mut self, digest: &str, body: Arc<[u8]>) {
-        self.0.insert(digest.into(), Source::App(body));
+        self.0.extend(digest.parse().map(|digest: Digest| (digest, Source::App(body))));
     }
 
     pub(super) fn remove(&mut self, digest: &str) {
-        self.0.remove(digest);
+        if let Ok(digest) = digest.parse() {
+            self.0.remove(&digest);
+        }
     }
 
     pub(super) fn contains(&self, digest: &str) -> bool {
-        self.0.contains_key(digest)
+        digest.parse().is_ok_and(|digest| self.0.contains_key(&digest))
     }
 
     pub(super) fn get(&self, digest: &str) -> Option<Cow<'_, ImageRecord>> {
-        match self.0.get(digest)? {
+        let digest = digest.parse().ok()?;
+        match self.0.get(&digest)? {
             Source::Decoded(record) => Some(Cow::Borrowed(record)),
             Source::App(body) => find(digest, body).map(Cow::Owned),
         }
@@ -47,14 +50,15 @@ impl KnownImages {
     pub(super) fn digests<'a>(
         &'a self,
         after: Option<&str>,
-    ) -> impl Iterator<Item = &'a str> + use<'a> {
+    ) -> impl Iterator<Item = String> + use<'a> {
+        let after: Option<Digest> = after.and_then(|after| after.parse().ok());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.0.range::<str, _>((from, Bound::Unbounded)).map(|(digest, _)| &**digest)
+        self.0.range((from, Bound::Unbounded)).map(|(digest, _)| digest.to_string())
     }
 }
 
-fn find(digest: &str, body: &[u8]) -> Option<ImageRecord> {
-    let (digest, newest) = (digest.parse().ok()?, Submission::from_body(body).ok()?);
+fn find(digest: Digest, body: &[u8]) -> Option<ImageRecord> {
+    let newest = Submission::from_body(body).ok()?;
     let fallback = newest.fallback().ok().flatten();
     let submissions = [newest].into_iter().chain(fallback);
     let images = submissions.flat_map(|s| s.image_records().unwrap_or_default().into_values());

@@ -26,7 +26,10 @@ impl Images {
             let nameless = !self.index.is_named(digest);
             nameless.then(|| self.view(digest, digest, cluster))
         };
-        Page::take(self.records.digests(after).map(|digest| (digest, view(digest))), str::to_owned)
+        Page::take(
+            self.records.digests(after).map(|digest| (digest.clone(), view(&digest))),
+            |digest| digest,
+        )
     }
 
     fn view(&self, reference: &str, digest: &str, cluster: &Cluster) -> Image {
@@ -128,6 +131,6 @@ impl Images {
             |image: Cow<'_, ImageRecord>| image.blobs().iter().any(|part| part.digest == *blob);
         let mut images =
             self.records.digests(None).filter(|d| self.records.get(d).is_some_and(part));
-        grants.reads(None) || images.any(|digest| self.is_visible(digest, grants, cluster))
+        grants.reads(None) || images.any(|digest| self.is_visible(&digest, grants, cluster))
     }
 }

@@ -106,7 +106,7 @@ impl LocalPods {
         if !stopped {
             pod.containers = containers_of(&status);
         }
-        self.pods.insert(claim.clone(), pod);
+        self.pods.insert(claim.clone(), Box::new(pod));
         out.push(Effect::Adopt { claim: claim.clone(), record, observed });
         self.step(Input::Adopted { claim: claim.clone(), ip, ready: status.ready, restarts }, out);
         for container in status.containers.iter().filter(|c| c.log_dropped_bytes > 0) {

@@ -250,7 +250,7 @@ return self.note(claim, topic, text, out);
     /// The shim still holds the pod's mounts, so teardown waits for its exit.
     fn handle_stopped(&mut self, claim: String, shutdown: &Shutdown, out: &mut Outbox) {
         // Pods that a shutdown stops have not completed: they run again elsewhere.
-        let over = self.pods.get(&claim).and_then(LocalPod::completion);
+        let over = self.pods.get(&claim).and_then(|pod| pod.completion());
         if let Some(ok) = over.filter(|_| !shutdown.is_closed()) {
             self.step(Input::Over { claim: claim.clone(), ok }, out);
         }
@@ -322,7 +322,7 @@ return self.note(claim, topic, text, out);
         }
         let main = self.is_main(&claim, container);
         // After a container has completed the pod goes on, unless it was the last main one.
-        let goes_on = !main || self.pods.get(&claim).is_some_and(LocalPod::mains_run);
+        let goes_on = !main || self.pods.get(&claim).is_some_and(|pod| pod.mains_run());
         if restart_in_ms.is_none() && succeeded && goes_on {
             return;
         }
@@ -370,7 +370,7 @@ return self.note(claim, topic, text, out);
         self.set_ready(&claim, ready);
         // An unready pod is not reported as running while a main container has yet to start or
         // is backing off.
-        let up = self.pods.get(&claim).is_some_and(LocalPod::mains_run);
+        let up = self.pods.get(&claim).is_some_and(|pod| pod.mains_run());
         if ready || up {
             self.step(Input::Running { claim, ready }, out);
         }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
 use netshim::names::Directory;
-use netshim::names::directory::{App, Pod};
+use netshim::names::directory::App;
+use netshim::service::{Backend, Condition};
 
 use super::policy::Policy;
 use crate::node::cluster::AppKey;
@@ -44,7 +45,7 @@ pub(super) fn changed_entries(
         let spec = cluster.sched.spec_of(&key.0, &key.1);
         let backends = match policy.selected.get(key).zip(spec) {
             Some((served, spec)) => selected_backends(served, spec, cluster, network),
-            None => replicas(key, cluster, network),
+            None => replicas(key, spec.is_some_and(|spec| spec.serve.near), cluster, network),
         };
         Some(App {
             address: cluster.apps.address_of(key),
@@ -58,38 +59,36 @@ pub(super) fn changed_entries(
     changed.map(|(key, entry)| (key.clone(), entry)).collect()
 }
 
-/// An entry with nothing but the replicas of an app that own an address.
-fn replicas(key: &AppKey, cluster: &Cluster, network: &Network) -> App {
+/// An entry with nothing but the replicas of an app that own an address. Their distance
+/// is 0 unless the service prefers `near` ones.
+fn replicas(key: &AppKey, near: bool, cluster: &Cluster, network: &Network) -> App {
     let rack = |node: &str| cluster.nodes.get(node).and_then(|record| record.labels.get("rack"));
     let own_rack = rack(cluster.name());
     let drains = cluster.drained_spec(&key.0, &key.1).is_some();
-    let pod = |ip, &AddressOwner { ref record, suspect, is_unreachable }: &AddressOwner<'_>| Pod {
-        slot: record.slot,
-        ip,
-        port: None,
-        ready: !is_unreachable && cluster.sched.is_ready(record),
-        terminating: !is_unreachable && drains && cluster.sched.is_terminating(record),
-        running: cluster.sched.is_running(record),
-        primary: record.primary,
-        suspect,
-        distance: match record.node.as_str() {
-            node if node == cluster.name() => 0,
+    let pod = |ip, &AddressOwner { ref record, suspect, is_unreachable }: &AddressOwner<'_>| {
+        let distance = match record.node.as_str() {
+            node if !near || node == cluster.name() => 0,
             node if own_rack.is_some() && rack(node) == own_rack => 1,
             _ => 2,
-        },
+        };
+        let is_ready = !is_unreachable && cluster.sched.is_ready(record);
+        let is_terminating = !is_unreachable && drains && cluster.sched.is_terminating(record);
+        Backend { slot: record.slot, distance, ..Backend::new(ip, is_ready) }
+            .with(Condition::Terminating, is_terminating)
+            .with(Condition::Running, cluster.sched.is_running(record))
+            .with(Condition::Primary, record.primary)
+            .with(Condition::Suspect, suspect)
     };
     let owners = network.address_owners(key, cluster);
-    let mut app = App { pods: Vec::with_capacity(owners.len()), ..App::default() };
     // An app has both kinds of pods while it changes from one to the other.
-    let has_daemons = owners.values().any(|owner| owner.record.daemon);
-    for (ip, owner @ AddressOwner { record, .. }) in &owners {
-        match has_daemons {
-            true if record.daemon => app.push_labelled(record.node.clone(), pod(*ip, owner)),
-            true => app.push_labelled(record.slot.to_string(), pod(*ip, owner)),
-            false => app.pods.push(pod(*ip, owner)),
-        }
+    if owners.values().any(|owner| owner.record.daemon) {
+        let label = |AddressOwner { record, .. }: &AddressOwner<'_>| match record.daemon {
+            true => record.node.clone(),
+            false => record.slot.to_string(),
+        };
+        return App::labelled(owners.iter().map(|(ip, owner)| (label(owner), pod(*ip, owner))));
     }
-    app
+    App { pods: owners.iter().map(|(ip, owner)| pod(*ip, owner)).collect(), ..App::default() }
 }
 
 /// The same for a service that fronts other apps or external addresses.
@@ -99,27 +98,20 @@ fn selected_backends(
     cluster: &Cluster,
     network: &Network,
 ) -> App {
-    let mut app = App { borrowed: true, ..App::default() };
+    let mut pods = Vec::new();
     for key in served {
-        let other = replicas(key, cluster, network);
-        for pod in &other.pods {
-            // A single DNS label that is unique within the service.
-            app.push_labelled(format!("{}-{}", key.1, other.label_of(pod)), *pod);
-        }
+        let other = replicas(key, spec.serve.near, cluster, network);
+        // A single DNS label that is unique within the service.
+        let label = |pod| format!("{}-{}", key.1, other.label_of(pod));
+        pods.extend(other.pods.iter().map(|pod| (label(pod), *pod)));
     }
     for (at, (ip, port)) in spec.serve.external.iter().enumerate() {
-        let pod = Pod {
-            slot: 0,
-            ip: *ip,
+        let pod = Backend {
             port: port.and_then(NonZeroU16::new),
-            ready: true,
-            terminating: false,
-            running: true,
-            primary: true,
-            suspect: false,
-            distance: 2,
+            distance: if spec.serve.near { 2 } else { 0 },
+            ..Backend::new(*ip, true)
         };
-        app.push_labelled(format!("external-{at}"), pod);
+        pods.push((format!("external-{at}"), pod.with(Condition::Primary, true)));
     }
-    app
+    App { borrowed: true, ..App::labelled(pods.into_iter()) }
 }

@@ -34,7 +34,7 @@ impl Services {
         let Some(labels) = cluster.published_labels() else { return };
         let apps = self.publishing.keys().filter_map(|key| {
             let (key, app) = cluster.apps.get_key_value(key)?;
-            Some((key, &*app.envelope, cluster.sched.spec_of(&key.0, &key.1)?))
+            Some((key, app.envelope, cluster.sched.spec_of(&key.0, &key.1)?))
         });
         let Allocation { ports, hosts, mut conflicts } = allocate(apps, &self.publishing, labels);
         for (app, reasons) in

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use netshim::names::Directory;
-use netshim::names::directory::{App, Pod};
-use netshim::service::{Backend, Machines, PublishedPorts, Service};
+use netshim::names::directory::App;
+use netshim::service::{Backend, Condition, Machines, PublishedPorts, Service};
 use sched::NodeRecord;
 use sched::spec::{Publish, Serve};
 
@@ -26,16 +26,15 @@ pub(super) fn services<'a>(
 }
 
 fn service(app: &App, serve: &Serve) -> Service {
-    let backend = |pod: &Pod| Backend {
-        ip: pod.ip,
-        takes: pod.ready && (pod.primary || !serve.primary),
-        terminating: pod.terminating && (pod.primary || !serve.primary),
-        running: pod.running && (pod.primary || !serve.primary),
-        suspect: pod.suspect,
-        distance: if serve.near { pod.distance } else { 0 },
-        port: pod.port,
+    let only_primary = |pod: &Backend| match pod.is(Condition::Primary) {
+        true => *pod,
+        false => Backend { conditions: Default::default(), ..*pod },
     };
-    Service { backends: app.pods.iter().map(backend).collect(), sticky: serve.sticky }
+    let backends = match serve.primary {
+        true => app.pods.iter().map(only_primary).collect(),
+        false => app.pods.clone(),
+    };
+    Service { backends, sticky: serve.sticky }
 }
 
 /// The ports of these apps, without those that the ingress serves.

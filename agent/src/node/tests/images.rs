@@ -119,6 +119,23 @@ fn an_image_comes_from_the_nodes_that_say_they_have_it() {
 }
 
 #[test]
+fn images_are_announced_in_the_old_list_only_while_an_earlier_build_is_in_the_flock() {
+    let mut rig = Rig::new();
+    let digest = has(&mut rig, "web:1", 0);
+    let announces = |rig: &Rig, listed: usize| {
+        let own = &rig.cluster().nodes["n1"];
+        own.has_image(&digest) && own.images.len() == listed
+    };
+    rig.until("it is in the set", |rig| announces(rig, 0));
+    rig.peer("n2", &[]);
+    rig.until("it is in the list", |rig| announces(rig, 1));
+    let labels = &mut rig.peers.get_mut("n2").unwrap().record.labels;
+    labels.insert(sched::spec::defaults::LABEL.into(), "1".into());
+    rig.publish_peer("n2");
+    rig.until("it is in the set again", |rig| announces(rig, 0));
+}
+
+#[test]
 fn a_node_with_a_truncated_image_list_is_asked_last() {
     let mut rig = Rig::new();
     for name in ["n2", "n3", "n4"] {

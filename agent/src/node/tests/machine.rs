@@ -3,6 +3,7 @@
 use initd::init::link::{ToAgent, ToInit};
 use initd::machine::Power;
 use initd::machine::phase::Phase;
+use netshim::service::Condition;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::event_loop::Handler as _;
@@ -153,7 +154,11 @@ fn pods_of_a_node_in_maintenance_are_not_ready() {
     rig.up(&spec("web", "replicas = 2\n[place]\nunique = \"host\""), 2);
     let ready = |rig: &Rig| {
         let directory = rig.part::<Services>().directory();
-        let named = directory.apps.values().flat_map(|app| &app.pods).filter(|pod| pod.ready);
+        let named = directory
+            .apps
+            .values()
+            .flat_map(|app| app.pods.iter())
+            .filter(|pod| pod.is(Condition::Ready));
         let app = views::apps_page(rig.cluster(), &Default::default(), None).items.remove(0);
         let pods = rig.pods().iter().filter(|pod| pod.ready).count();
         (app.ready, pods, named.count())

@@ -1,7 +1,7 @@
 //! The DNS directory.
 
 use containers::shim::fake::Reply;
-use netshim::names::directory::Pod;
+use netshim::service::Condition;
 
 use crate::node::Services;
 use crate::rig::{Rig, spec};
@@ -16,7 +16,7 @@ fn an_app_has_its_address_and_its_replicas() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
     rig.until("both are in the directory", |rig| {
-        entry(rig, "web").pods.iter().filter(|pod| pod.ready).count() == 2
+        entry(rig, "web").pods.iter().filter(|pod| pod.is(Condition::Ready)).count() == 2
     });
     let web = entry(&rig, "web");
     let submitted = rig.submission(&spec("web", "")).address;
@@ -36,7 +36,7 @@ fn replicas_of_other_nodes_come_and_go_with_them_and_near_ones_are_known() {
         Rig::with(&crate::rig::Options { config: "[labels]\nrack = \"r1\"", ..Default::default() });
     rig.peer("n2", &[("rack", "r1")]);
     rig.peer("n3", &[("rack", "r2")]);
-    rig.up(&spec("web", "replicas = 3\n[place]\nunique = \"host\""), 3);
+    rig.up(&spec("web", "replicas = 3\n[place]\nunique = \"host\"\n[service]\nnear = true"), 3);
     rig.until("all are known", |rig| entry(rig, "web").pods.len() == 3);
     let mut far: Vec<u8> = entry(&rig, "web").pods.iter().map(|pod| pod.distance).collect();
     far.sort_unstable();
@@ -52,8 +52,11 @@ fn replicas_keep_their_connections_while_their_agent_restarts() {
     rig.peer("n2", &[]);
     rig.up(&spec("web", "replicas = 2\n[place]\nunique = \"host\""), 2);
     let states = |rig: &Rig| {
-        let mut states: Vec<(bool, bool)> =
-            entry(rig, "web").pods.iter().map(|pod| (pod.ready, pod.running)).collect();
+        let mut states: Vec<(bool, bool)> = entry(rig, "web")
+            .pods
+            .iter()
+            .map(|pod| (pod.is(Condition::Ready), pod.is(Condition::Running)))
+            .collect();
         states.sort_unstable();
         states
     };
@@ -76,7 +79,7 @@ fn a_service_fronts_the_replicas_that_it_selects() {
     rig.until("it has all three", |rig| entry(rig, "shop").pods.len() == 3);
     let shop = entry(&rig, "shop");
     assert!(shop.borrowed);
-    let mut slots: Vec<String> = shop.pods.iter().map(|pod: &Pod| shop.label_of(pod)).collect();
+    let mut slots: Vec<String> = shop.pods.iter().map(|pod| shop.label_of(pod)).collect();
     slots.sort();
     assert_eq!(slots, ["blue-0", "external-0", "green-0"]);
 }
@@ -86,8 +89,11 @@ fn a_replaced_replica_is_terminating_while_it_drains() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "drain = \"7s\""), 1);
     let states = |rig: &Rig| {
-        let mut states: Vec<(bool, bool)> =
-            entry(rig, "web").pods.iter().map(|pod| (pod.ready, pod.terminating)).collect();
+        let mut states: Vec<(bool, bool)> = entry(rig, "web")
+            .pods
+            .iter()
+            .map(|pod| (pod.is(Condition::Ready), pod.is(Condition::Terminating)))
+            .collect();
         states.sort_unstable();
         states
     };
@@ -112,8 +118,8 @@ fn a_replica_that_runs_is_named_before_it_is_ready() {
     rig.machine.by_hand = true;
     rig.run(&spec("web", "")).unwrap();
     rig.until("it is in the directory", |rig| entry(rig, "web").pods.len() == 1);
-    assert!(!entry(&rig, "web").pods[0].running);
+    assert!(!entry(&rig, "web").pods[0].is(Condition::Running));
     rig.pod("web.0").say(Reply::Started { container: "main".into(), pid: 1, restarts: 0 });
-    rig.until("it runs", |rig| entry(rig, "web").pods[0].running);
-    assert!(!entry(&rig, "web").pods[0].ready);
+    rig.until("it runs", |rig| entry(rig, "web").pods[0].is(Condition::Running));
+    assert!(!entry(&rig, "web").pods[0].is(Condition::Ready));
 }

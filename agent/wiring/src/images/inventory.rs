@@ -1,13 +1,14 @@
 //! The images that are complete on this node, and the names that point to images.
 //!
-//! The node record announces the hashes of their digests. Images that do not fit are still served,
-//! and peers also query a node whose record is full. Images that apps need come first, because
-//! earlier builds fetch only what is announced.
+//! The node record announces the hashes of their digests, in a compact set and a list. Images that
+//! fit into neither are still served, and peers also query a node whose record is full. Images that
+//! apps need come first, because earlier builds fetch only what is announced.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use sched::image_set::ImageSet;
+use sched::NodeRecord;
+use sched::image_set::{IMAGE_SET_MAX, ImageSet};
 use sched::record::{IMAGES_MAX, image_hash};
 
 #[derive(Debug, Default)]
@@ -98,16 +99,14 @@ impl Inventory {
         })
     }
 
-    /// The sorted hashes for the node record.
-    pub(super) fn hashes(&self) -> Vec<u64> {
-        let mut first: Vec<u64> = self.ranked().take(IMAGES_MAX).collect();
-        first.sort_unstable();
-        first
-    }
-
-    /// The images that do not fit into [`hashes`](Self::hashes).
-    pub(super) fn more(&self) -> ImageSet {
-        ImageSet::new(self.ranked().skip(IMAGES_MAX))
+    /// Announces the images in a node record. Earlier builds read only the list, which takes more
+    /// than twice the bytes per image; without any, the set is filled first.
+    pub(super) fn announce(&self, record: &mut NodeRecord, has_earlier_builds: bool) {
+        let (list_from, set_from) =
+            if has_earlier_builds { (0, IMAGES_MAX) } else { (IMAGE_SET_MAX, 0) };
+        record.images = self.ranked().skip(list_from).take(IMAGES_MAX).collect();
+        record.images.sort_unstable();
+        record.more_images = ImageSet::new(self.ranked().skip(set_from));
     }
 }
 
@@ -117,6 +116,13 @@ mod tests {
 
     fn digest(n: u32) -> String {
         format!("sha256:{n:064x}")
+    }
+
+    impl Inventory {
+        /// What earlier builds read.
+        fn hashes(&self) -> Vec<u64> {
+            record_of(self, true).images
+        }
     }
 
     #[test]
@@ -171,30 +177,38 @@ mod tests {
         assert_eq!(held.hashes(), [image_hash(&digest(1))]);
     }
 
-    fn record_of(held: &Inventory) -> sched::NodeRecord {
-        let (images, more_images) = (held.hashes(), held.more());
-        let record = sched::NodeRecord { images, more_images, ..Default::default() };
-        sched::NodeRecord::decode(&record.encode()).unwrap()
+    fn record_of(held: &Inventory, has_earlier_builds: bool) -> NodeRecord {
+        let mut record = NodeRecord::default();
+        held.announce(&mut record, has_earlier_builds);
+        record
     }
 
     /// As builds leave them in a week, each with a name of its own.
     #[test]
     fn two_thousand_images_are_all_announced() {
-        let mut held = Inventory::default();
-        for n in 0..2_000 {
-            held.insert(&digest(n));
-            held.rename(&format!("ci:build-{n}"), None, Some(&digest(n)));
+        for has_earlier_builds in [true, false] {
+            let mut held = Inventory::default();
+            for n in 0..2_000 {
+                held.insert(&digest(n));
+                held.rename(&format!("ci:build-{n}"), None, Some(&digest(n)));
+            }
+            let body = record_of(&held, has_earlier_builds).encode();
+            let record = NodeRecord::decode(&body).unwrap();
+            assert!((0..2_000).all(|n| record.has_image(&digest(n))));
+            assert!(!record.has_image(&digest(2_000)) && !record.may_have_more_images());
+            assert!(body.len() < sched::record::BODY_MAX * 3 / 4, "there is room for others");
+            (2_000..3_000).for_each(|n| held.insert(&digest(n)));
+            let record = record_of(&held, has_earlier_builds);
+            assert!(record.may_have_more_images(), "the others are asked for all the same");
         }
-        let record = record_of(&held);
-        assert!((0..2_000).all(|n| record.has_image(&digest(n))));
-        assert!(!record.has_image(&digest(2_000)) && !record.may_have_more_images());
-        assert!(
-            record.encode().len() < sched::record::BODY_MAX * 3 / 4,
-            "there is room for others"
-        );
-        (2_000..3_000).for_each(|n| held.insert(&digest(n)));
-        let record = record_of(&held);
-        assert!(record.may_have_more_images(), "the others are asked for all the same");
+    }
+
+    #[test]
+    fn without_earlier_builds_an_image_takes_four_bytes() {
+        let mut held = Inventory::default();
+        (0..100).for_each(|n| held.insert(&digest(n)));
+        let len = record_of(&held, false).encode().len();
+        assert!(len <= 410, "{len}");
     }
 
     /// Earlier builds know the first list alone.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::disk::crash_tests::{DIR, after_each_power_cut, slow};
+use crate::disk::open_whole;
 
 fn record(key: &str) -> Record {
     Record::new(key, 1, 1, "me".into(), 0, Some(Arc::from(&b"x"[..])))
@@ -14,7 +15,7 @@ fn record(key: &str) -> Record {
 #[test]
 fn nothing_is_acknowledged_after_a_dropped_job() {
     let (files, gate) = slow();
-    let (disk, ..) = Disk::open_on(Arc::new(files.clone()), Path::new(DIR), "me", 5).unwrap();
+    let (disk, ..) = open_whole(files.clone(), Path::new(DIR)).unwrap();
     let mut worker = Worker::spawn(disk).unwrap();
     // The thread blocks in its first write until the gate opens.
     let held = gate.lock().unwrap();
@@ -41,7 +42,7 @@ fn nothing_is_acknowledged_after_a_dropped_job() {
     assert!(!worker.is_failing());
     worker.finish().unwrap();
     assert!(worker.durable() > lost);
-    let (_, restored, _) = Disk::open_on(Arc::new(files), Path::new(DIR), "me", 5).unwrap();
+    let (_, restored, _) = open_whole(files, Path::new(DIR)).unwrap();
     let keys: Vec<&str> = restored.records.iter().map(|r| &*r.key).collect();
     assert_eq!(keys, ["later", "lost"]);
 }
@@ -49,7 +50,7 @@ fn nothing_is_acknowledged_after_a_dropped_job() {
 #[test]
 fn acknowledged_record_survives_a_power_cut() {
     let (files, gate) = slow();
-    let (disk, ..) = Disk::open_on(Arc::new(files.clone()), Path::new(DIR), "me", 5).unwrap();
+    let (disk, ..) = open_whole(files.clone(), Path::new(DIR)).unwrap();
     let mut worker = Worker::spawn(disk).unwrap();
     let held = gate.lock().unwrap();
     worker.append(Persist::Record { record: record("kept"), local: true });
@@ -62,7 +63,7 @@ fn acknowledged_record_survives_a_power_cut() {
         std::thread::yield_now();
     }
     for files in after_each_power_cut(&files) {
-        let (_, restored, _) = Disk::open_on(Arc::new(files), Path::new(DIR), "me", 6).unwrap();
+        let (_, restored, _) = open_whole(files, Path::new(DIR)).unwrap();
         assert_eq!(restored.records.len(), 1);
     }
     worker.finish().unwrap();

@@ -165,12 +165,12 @@ impl Replica {
     }
 
     /// Handles a complete record, pushed or pulled.
-    pub(crate) fn on_record(&mut self, record: &RecordView<'_>, ctx: &mut MapCtx<'_>) {
+    pub(crate) fn on_record(&mut self, dest: Dest, record: &RecordView<'_>, ctx: &mut MapCtx<'_>) {
         let key = key_hash(record.key);
         let source = self.finish(key, ctx).unwrap_or(Source::Broadcast);
         // Most broadcasts are duplicates, so avoid copying and hashing them.
         if !self.store.holds(key, record) {
-            self.accept(key, record.to_record(), source, ctx);
+            self.receive(dest, key, record.to_record(), source, ctx);
         } else if self.store.version(key).is_some_and(|ours| ours.rev == record.rev) {
             self.count_duplicate(key);
         }

@@ -1,16 +1,17 @@
 //! Pulling missing records with bounded concurrency, and serving peers' pulls.
 
-use crate::map::ENCODED_MAX_BYTES;
-use crate::map::store::key_hash;
+use crate::map::{ENCODED_MAX_BYTES, Record, key_hash};
 use crate::message::{Item, put_record, read_record, tag};
 use crate::outbox::{Dest, ROOM_BYTES};
 use crate::wire::{Reader, put_varint};
 
-use super::{MapCtx, Replica, Source, Timer};
+use super::{AcceptOutcome, MapCtx, Replica, Source, Timer};
 
 /// Pulls in flight. A large record counts as one and asks for all its pieces at once: at most 17
 /// KiB each.
 const PULLS_MAX: usize = 64;
+/// Further pulls in flight, for the keys of unknown signers.
+const SIGNER_PULLS_MAX: usize = 16;
 /// Pulls waiting for a free slot. Anti-entropy recovers any excess.
 const WAITING_MAX: usize = 8192;
 /// Attempts per pull. After that, another advert or anti-entropy restarts it.
@@ -67,6 +68,26 @@ impl Replica {
             return;
         }
         self.pull(item.key, wanted, ctx);
+    }
+
+    /// Merges a peer's record. If its signer is unknown, the peer is asked for that key ahead of
+    /// the waiting pulls: in a large map, anti-entropy would take minutes to come across it.
+    pub(super) fn receive(
+        &mut self,
+        dest: Dest,
+        key: u64,
+        record: Record,
+        source: Source,
+        ctx: &mut MapCtx<'_>,
+    ) {
+        if self.accept(key, record.clone(), source, ctx) == AcceptOutcome::Untrusted
+            && let Some(key) = self.trust.signer_key(&record).map(|key| key_hash(&key))
+            && self.store.version(key).is_none()
+            && !self.pulls.contains_key(&key)
+            && self.pulls.len() < PULLS_MAX + SIGNER_PULLS_MAX
+        {
+            self.pull(key, PullRequest { dest, hash: 0, source: Source::Repair }, ctx);
+        }
     }
 
     fn pull(&mut self, key: u64, wanted: PullRequest, ctx: &mut MapCtx<'_>) {
@@ -171,10 +192,10 @@ impl Replica {
         pieces.missing &= !(1 << (offset / PIECE_BYTES));
         if pieces.missing == 0 {
             let record = read_record(&mut Reader::new(&pieces.bytes)).filter(|r| r.hash == hash);
-            let source = self.finish(key, ctx);
+            let (dest, source) = (pull.wanted.dest, self.finish(key, ctx));
             if let (Some(record), Some(source)) = (record, source) {
                 // Use the record's own key, not the one that the peer claimed.
-                self.accept(key_hash(&record.key), record, source, ctx);
+                self.receive(dest, key_hash(&record.key), record, source, ctx);
             }
             return;
         }

@@ -9,7 +9,7 @@ use super::*;
 use crate::config::Profile;
 use crate::frame::Binding;
 use crate::member::{Member, Nid, State};
-use crate::message::Message;
+use crate::message::{Message, RecordView};
 use crate::trust::TrustAll;
 use crate::wire::Reader;
 
@@ -114,7 +114,7 @@ fn serving_pulls_is_rate_limited() {
 fn a_peer_that_stores_nothing_is_still_offered_every_record() {
     let (mut one, mut listed) = (Fixture::new(), BTreeSet::new());
     let record = |n| Record::new(&format!("s/{n}"), 1, 1, "w".into(), 0, Some([1].into()));
-    one.map.restore((0..10_000).map(record).collect(), false);
+    one.map.restore((0..10_000).map(record), false);
     for _ in 0..30 {
         one.act(|map, ctx| map.on_digest(peer(), &[0; 1024], ctx));
         for bytes in one.net.drain() {
@@ -245,6 +245,10 @@ impl Trust for FakeKeys {
         Some(self.0.lock().unwrap().contains_key(member))
     }
 
+    fn signer_key(&self, record: &Record) -> Option<String> {
+        Some(format!("k/{}", record.writer))
+    }
+
     fn learn(&self, record: &Record) -> Option<Arc<str>> {
         let writer = record.key.strip_prefix("k/")?;
         let mut keys = self.0.lock().unwrap();
@@ -261,6 +265,51 @@ fn signed(key: &str, rev: u64, writer: &str, with: u8, body: &[u8]) -> Record {
     let record = Record::new(key, rev, 1, writer.into(), 0, body);
     let proof = FakeKeys::proof(writer, with, &record.statement());
     record.signed(Some(proof))
+}
+
+impl Fixture {
+    fn signing(limits: Limits) -> Fixture {
+        let trust = Arc::new(FakeKeys::default());
+        Fixture {
+            map: Replica::new("me", Timing::of(Profile::Lan), limits, trust, None),
+            ..Self::new()
+        }
+    }
+
+    /// Receives a record, and returns the key hashes that this causes to be pulled.
+    fn pulls_after(&mut self, record: &Record) -> Vec<u64> {
+        let bytes = record.encode();
+        let view = RecordView::read(&mut Reader::new(&bytes)).unwrap();
+        self.act(|map, ctx| map.on_record(peer(), &view, ctx));
+        let pulled = |bytes: Vec<u8>| match Message::next(&mut Reader::new(&bytes)) {
+            Some(Message::MapPull(items)) => Item::read_all(items),
+            _ => Vec::new(),
+        };
+        self.net.drain().into_iter().flat_map(pulled).map(|item| item.key).collect()
+    }
+}
+
+#[test]
+fn the_key_of_an_unknown_signer_is_pulled_once_and_within_a_bound() {
+    let mut one = Fixture::signing(Limits::default());
+    let claim = |writer: &str, with| signed(&format!("a/{writer}/0"), 1, writer, with, b"x");
+    assert_eq!(one.pulls_after(&claim("n1", 1)), [key_hash("k/n1")]);
+    assert_eq!(one.pulls_after(&claim("n1", 1)), [], "it is in flight");
+    one.pulls_after(&signed("k/n1", 1, "ca", 0, &[1]));
+    assert_eq!(one.pulls_after(&claim("n1", 2)), [], "a forgery; the key is known");
+    let pulled = (0..500).flat_map(|n| one.pulls_after(&claim(&format!("stranger{n}"), 1)));
+    assert_eq!(pulled.count(), 64 + 16);
+}
+
+#[test]
+fn only_keys_with_several_writers_name_the_replaced_version() {
+    let mut one = Fixture::signing(Limits { single_writer: &["a/"], ..Limits::default() });
+    for (key, has_prev) in [("a/me/0", false), ("s/web", true)] {
+        for body in [1, 2] {
+            one.act(|map, ctx| map.put(key, vec![body], Expect::Any, ctx)).unwrap();
+        }
+        assert_eq!(one.map.store.get(key).unwrap().prev != 0, has_prev, "{key}");
+    }
 }
 
 /// Revoking a compromised node's key drops its records, so even the maximum revision blocks nobody.

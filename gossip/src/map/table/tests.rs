@@ -1,23 +1,26 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::map::store::key_hash;
+use crate::map::{BodyParts, key_hash};
 use crate::trust::Proof;
 use crate::wire::Reader;
 
-/// A body's first byte is shared. Joining drops trailing zeros, as a faulty codec might.
+/// A body's first byte is shared, and its second local. Joining drops a trailing zero, as a faulty
+/// codec might.
 #[derive(Debug)]
 struct FirstByte;
 
 impl Codec for FirstByte {
-    fn split(&self, _: &str, body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        body.split_first().map(|(first, rest)| (vec![*first], rest.to_vec()))
+    fn split(&self, _: &str, body: &[u8]) -> Option<BodyParts<Vec<u8>>> {
+        let [shared, local, own @ ..] = body else { return None };
+        Some(BodyParts { shared: vec![*shared], local: vec![*local], own: own.to_vec() })
     }
 
-    fn join(&self, _: &str, shared: &[u8], own: &[u8]) -> Option<Vec<u8>> {
-        Some([shared, own.strip_suffix(&[0]).unwrap_or(own)].concat())
+    fn join(&self, _: &str, BodyParts { shared, local, own }: BodyParts<&[u8]>) -> Option<Vec<u8>> {
+        Some([shared, local, own.strip_suffix(&[0]).unwrap_or(own)].concat())
     }
 }
 
@@ -30,11 +33,17 @@ fn signed(key: &str, rev: u64, at_ms: u64, writer: &str, body: Option<Vec<u8>>) 
 /// Keys whose directories are prefixes of each other, with bytes on both sides of the slash.
 const KEY: &str = "[a/.]{1,4}";
 
-/// Some of these pack; others are too long or do not survive the codec.
+/// Their bodies are split, inline or interned; some are unsigned and stay whole.
 fn record() -> impl Strategy<Value = Record> {
-    let body = proptest::option::weighted(0.8, proptest::collection::vec(0..3u8, 0..45));
-    (KEY, 1..300u64, 0..300u64, "[vw]", body)
-        .prop_map(|(key, rev, at_ms, writer, body)| signed(&key, rev, at_ms, &writer, body))
+    let bytes = |len| proptest::collection::vec(0..3u8, len);
+    let body = proptest::option::weighted(0.8, prop_oneof![bytes(0..6), bytes(125..145)]);
+    let number = || prop_oneof![1..300u64, Just(u64::MAX)];
+    (KEY, number(), number(), "[vw]", body, proptest::bool::weighted(0.9)).prop_map(
+        |(key, rev, at_ms, writer, body, is_signed)| {
+            let record = signed(&key, rev, at_ms, &writer, body);
+            Record { proof: record.proof.filter(|_| is_signed), ..record }
+        },
+    )
 }
 
 proptest! {
@@ -75,21 +84,36 @@ fn tombstones_and_similar_records_share_their_origin_and_common_part() {
     let mut table = Table::new(Some(&FirstByte));
     for seat in 1..=100 {
         let record =
-            signed(&format!("a/n1/{seat}"), 9, 9, "n1", (seat < 90).then(|| vec![7, seat]));
+            signed(&format!("a/n1/{seat}"), 9, 9, "n1", (seat < 90).then(|| vec![7, 8, seat]));
         table.put(key_hash(&record.key), &record);
     }
-    assert!(table.entries.iter().all(|entry| matches!(entry.form, Form::Packed(_))));
-    assert_eq!(table.packer.interned(), 2);
+    // The shared part, and an origin with the local part and one without.
+    assert_eq!((table.entries.whole_count(), table.packer.interned()), (0, 3));
+}
+
+#[test]
+fn a_long_body_is_shared_with_its_readers_and_a_long_key_stays_whole() {
+    let mut table = Table::new(Some(&FirstByte));
+    for (key, whole) in [("s/web".to_owned(), 0), ("k".repeat(255), 1)] {
+        let record = signed(&key, 9, 9, "ops", Some(vec![0; 500]));
+        table.put(key_hash(&key), &record);
+        let found = table.get(&key).unwrap();
+        assert!(Arc::ptr_eq(found.body.as_ref().unwrap(), record.body.as_ref().unwrap()));
+        assert_eq!((&*found, table.entries.whole_count()), (&record, whole));
+    }
 }
 
 #[test]
 fn a_rival_of_a_packed_record_is_no_duplicate() {
-    let version = |rev, byte| signed("a/n1/0", rev, 5, "n1", Some(vec![7, byte]));
-    let (mut table, key) = (Table::new(Some(&FirstByte)), key_hash("a/n1/0"));
-    table.put(key, &version(5, 1));
-    for (rev, byte, is_held) in [(5, 1, true), (4, 2, true), (5, 2, false), (6, 1, false)] {
-        let bytes = version(rev, byte).encode();
-        let view = RecordView::read(&mut Reader::new(&bytes)).unwrap();
-        assert_eq!(table.holds(key, &view), is_held, "{rev} {byte}");
+    // The codec splits the first; the others it cannot restore.
+    for tail in [vec![8, 1], vec![8, 0], vec![0; 200]] {
+        let version = |rev, byte| signed("a/n1/0", rev, 5, "n1", Some([&[byte], &*tail].concat()));
+        let (mut table, key) = (Table::new(Some(&FirstByte)), key_hash("a/n1/0"));
+        table.put(key, &version(5, 1));
+        for (rev, byte, is_held) in [(5, 1, true), (4, 2, true), (5, 2, false), (6, 1, false)] {
+            let bytes = version(rev, byte).encode();
+            let view = RecordView::read(&mut Reader::new(&bytes)).unwrap();
+            assert_eq!(table.holds(key, &view), is_held, "{rev} {byte} {tail:?}");
+        }
     }
 }

@@ -93,7 +93,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let kind = kind(cx, &top);
     let replicas = job::replicas(cx, &top, kind);
     let parallelism = top.number(cx, "parallelism", 1, REPLICAS_MAX);
-    let schedule = job::schedule(cx, &top, kind);
+    let schedule = job::schedule(cx, &top, kind).map(Box::new);
     let before = job::before(cx, &top, kind);
     let labels = top.map(cx, "labels", |cx, key, value| {
         let own = name.as_ref().filter(|_| matches!(key, "app" | "namespace"));

@@ -68,7 +68,7 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
         }
         Some(_) => {}
     }
-    spec.scale = Some(scale);
+    spec.scale = Some(Box::new(scale));
 }
 
 fn range(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<(u32, u32)> {

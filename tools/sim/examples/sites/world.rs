@@ -200,7 +200,14 @@ impl World {
         let (names, table) = (&agent.view.names.apps, &agent.view.table);
         let backends = |name: &str| -> Option<BTreeSet<Ipv4Addr>> {
             let service = table.services.get(&names.get(name)?.address?)?;
-            Some(service.backends.iter().filter(|b| b.takes).map(|b| b.ip).collect())
+            Some(
+                service
+                    .backends
+                    .iter()
+                    .filter(|b| b.is(netshim::service::Condition::Ready))
+                    .map(|b| b.ip)
+                    .collect(),
+            )
         };
         let gateways = table.gateways.get(&number);
         let has_route = gateways
