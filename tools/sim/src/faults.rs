@@ -11,6 +11,11 @@ impl World {
     /// Injects one of the fault kinds that this seed drew.
     pub(crate) fn fault(&mut self) {
         let fault = self.drawn.faults[self.rng.random_range(0..self.drawn.faults.len())];
+        self.inject(fault);
+    }
+
+    /// Injects a fault at a random node.
+    pub(crate) fn inject(&mut self, fault: Fault) {
         let node = self.rng.random_range(0..self.machines.len());
         self.faults += 1;
         if self.options.verbose {

@@ -56,6 +56,10 @@ pub fn contention(seed: u64, bug: Option<InjectedBug>) -> Contention {
         for _ in 0..world.rng.random_range(1..=2) {
             world.submit_random();
         }
+        // The drawn faults alone rarely make an agent adopt pods that hold devices.
+        if world.rng.random_bool(0.25) {
+            world.inject(Fault::AgentRestart);
+        }
         let pause = world.rng.random_range(S / 10..8 * S);
         world.advance(world.now + pause);
         let mut nodes = world.machines.iter().filter_map(|m| m.node.as_ref());
