@@ -23,6 +23,7 @@ pub(crate) struct Catalog {
     preemptible: BTreeSet<AppKey>,
     daemons: BTreeSet<AppKey>,
     autoscaled: BTreeSet<AppKey>,
+    publishing: BTreeSet<AppKey>,
     /// By namespace, with the revision of its record.
     pub(crate) quotas: BTreeMap<String, (u64, Quota)>,
 }
@@ -41,6 +42,7 @@ impl Catalog {
         index(&mut self.preemptible, |s| s.place.priority < 0);
         index(&mut self.daemons, |s| s.kind == crate::spec::Kind::Daemon);
         index(&mut self.autoscaled, |s| s.scale.is_some());
+        index(&mut self.publishing, |s| !s.publish.is_empty());
         match spec {
             Some(spec) => self.apps.insert(key.clone(), Entry { spec: spec.clone(), generation }),
             None => self.apps.remove(key),
@@ -65,6 +67,10 @@ impl Catalog {
 
     pub(crate) fn autoscaled(&self) -> impl Iterator<Item = &Spec> {
         self.autoscaled.iter().filter_map(|key| Some(&*self.apps.get(key)?.spec))
+    }
+
+    pub(crate) fn publishing(&self) -> impl Iterator<Item = &Spec> {
+        self.publishing.iter().filter_map(|key| Some(&*self.apps.get(key)?.spec))
     }
 
     pub(crate) fn daemons(&self) -> &BTreeSet<AppKey> {

@@ -297,6 +297,11 @@ impl Sched {
         self.view.catalog.autoscaled()
     }
 
+    /// The specs of the apps that should run and publish ports or host names, by name.
+    pub fn publishing(&self) -> impl Iterator<Item = &Spec> {
+        self.view.catalog.publishing()
+    }
+
     /// The spec of an app.
     #[must_use]
     pub fn spec_of(&self, namespace: &str, app: &str) -> Option<&Spec> {

@@ -163,7 +163,7 @@ fn scale(report: &mut Report) -> Result<()> {
 /// CPU of three agents with more and more apps without replicas: idle, and for one submission.
 fn apps(options: &Options, report: &mut Report) -> Result<()> {
     const SAMPLES: u32 = 10;
-    let flock = Flock::start(&run::build_quick()?.dir, 3)?;
+    let flock = Flock::start(&run::build_release()?.dir, 3)?;
     flock.import_hello()?;
     let agents: Vec<u32> = flock.agents()?.iter().filter_map(|pid| pid.parse().ok()).collect();
     let cpu_ms = || agents.iter().map(|pid| cpu_ns(*pid)).sum::<u64>() as f64 / 1e6;

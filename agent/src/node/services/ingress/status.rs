@@ -70,10 +70,8 @@ impl Services {
     pub(crate) fn ingress_routes(&self, grants: &Grants, cluster: &Cluster) -> Vec<IngressRoute> {
         let (settings, live) = (settings(cluster).0, cluster.live_nodes());
         let mut routes = Vec::new();
-        for ((namespace, app), stored) in cluster.apps.iter() {
-            let shown = grants.reads(Some(namespace)) && !stored.envelope.stopped;
-            let spec = cluster.sched.spec_of(namespace, app).filter(|_| shown);
-            for publish in spec.iter().flat_map(|spec| &spec.publish) {
+        for spec in cluster.sched.publishing().filter(|spec| grants.reads(Some(&spec.namespace))) {
+            for publish in &spec.publish {
                 let Some(web) = &publish.web else { continue };
                 let nodes = cluster.nodes.iter().filter(|(name, node)| {
                     live.contains(*name) && publish.nodes.iter().all(|e| e.holds(&node.labels))
@@ -82,7 +80,7 @@ impl Services {
                 routes.extend(web.hosts.iter().map(|host| IngressRoute {
                     host: host.clone(),
                     path: web.path.clone(),
-                    app: format!("{namespace}/{app}"),
+                    app: format!("{}/{}", spec.namespace, spec.app),
                     to: publish.to,
                     tls: match tls_mode(&web.tls, host, &settings, cluster) {
                         Tls::None => "none".into(),
