@@ -138,6 +138,8 @@ pub(crate) struct Swim {
     seq: u32,
     round: Vec<Nid>,
     ring_turn: bool,
+    /// When the next probe is due.
+    probe_at_us: u64,
     forgotten: BTreeMap<Nid, (u64, u64)>,
     /// Replay windows of non-members, by id and generation, so a later boot does not reopen an
     /// earlier one to replays. If members have keys, the boot id is part of the key (otherwise 0):
@@ -188,6 +190,7 @@ impl Swim {
             seq: 0,
             round: Vec::new(),
             ring_turn: false,
+            probe_at_us: 0,
             forgotten: BTreeMap::new(),
             unknown_senders: BTreeMap::new(),
             join,
@@ -234,7 +237,7 @@ impl Swim {
         self.boot = ctx.net.boot();
         self.sign_me();
         let phase = self.jitter(self.timing.probe_us, ctx);
-        self.timers.set(ctx.now_us + phase, Timer::Probe);
+        self.set_probe_timer(ctx.now_us + phase);
         self.timers.set(ctx.now_us, Timer::Join);
         if self.table.len() > 1 {
             self.arm_unconfirmed_timer(ctx.now_us);

@@ -31,6 +31,21 @@ fn three_nodes_join_and_agree() {
     assert!(world.nodes[0].gossip.member(&name(1)).is_some_and(|m| m.rtt_us > 0));
 }
 
+/// Two nodes in step send one's ping with the ack of the other's. Neither flock probes faster.
+#[test]
+fn only_a_small_flock_coalesces_its_probes() {
+    // Packets a node in 200 probe intervals.
+    for (count, expected) in [(2, 295..315), (10, 390..410)] {
+        let mut world = joined(3, count);
+        let sent = |world: &World| world.nodes.iter().map(|node| node.sent).sum::<u64>();
+        world.run(60 * S);
+        let before = sent(&world);
+        world.run(60 * S);
+        let each = (sent(&world) - before) / count as u64;
+        assert!(expected.contains(&each), "{count} nodes: {each}");
+    }
+}
+
 #[test]
 fn joined_is_emitted_once_in_any_contact_order() {
     for seed in 0..60 {

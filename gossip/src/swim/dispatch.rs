@@ -18,6 +18,7 @@ impl Swim {
             Message::Ping { seq, view, .. } => {
                 ctx.net.push(dest, tag::ACK, |out| out.extend_from_slice(&seq.to_le_bytes()));
                 self.compare_views(nid, dest, view, ctx);
+                self.coalesce_probe(ctx);
             }
             Message::Ack { seq } => self.on_ack(nid, seq, ctx),
             Message::PingFor { seq, requester, requester_seq } => {

@@ -13,6 +13,8 @@ const HELPERS: usize = 3;
 const STAGES: u8 = 2;
 /// Probes of our own in flight; further verifications wait.
 const PROBES_MAX: usize = 64;
+/// With more live peers, probes keep their own time: see [`Swim::coalesce_probe`].
+const COALESCE_PEERS_MAX: usize = 3;
 /// Indirect probes in flight for other members. Further requests get a nack at once.
 const RELAYS_MAX: usize = 256;
 
@@ -49,11 +51,25 @@ impl Swim {
         let wait_us = self.health.scale(self.timing.probe_us).min(longest_us);
         // A little jitter keeps nodes started together from ticking together.
         let spread = self.jitter(wait_us / 10, ctx);
-        self.timers.set(ctx.now_us + wait_us - wait_us / 20 + spread, Timer::Probe);
+        self.set_probe_timer(ctx.now_us + wait_us - wait_us / 20 + spread);
         if self.leave_rounds.is_none()
             && let Some(target) = self.next_target(ctx)
         {
             self.probe(target, ctx);
+        }
+    }
+
+    pub(super) fn set_probe_timer(&mut self, at_us: u64) {
+        self.timers.cancel(std::mem::replace(&mut self.probe_at_us, at_us), Timer::Probe);
+        self.timers.set(at_us, Timer::Probe);
+    }
+
+    /// Timer coalescing: a probe that is due soon shares the wakeup for a peer's ping. A small
+    /// flock falls into step that way. A large one would not, and would only probe more often.
+    pub(super) fn coalesce_probe(&mut self, ctx: &mut Ctx<'_>) {
+        let is_soon = self.probe_at_us <= ctx.now_us + self.timing.probe_us / 3;
+        if is_soon && self.table.live().len() <= COALESCE_PEERS_MAX {
+            self.probe_tick(ctx);
         }
     }
 
