@@ -1,4 +1,4 @@
-//! Persistent state: the boot counter, the records and the roster.
+//! Persistent state: the boot counter, the records and the roster. `replay` reads the log.
 //!
 //! ```text
 //! generation   8 bytes counter, 4 bytes CRC    replaced by rename

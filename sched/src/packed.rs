@@ -1,6 +1,6 @@
 //! Claims in little memory. Every node holds every claim of the flock, but an app's claims differ
 //! only in a few numbers. So a claim is split into a *shape*, which its replicas share, its
-//! node's subnet, and about 15 bytes of its own.
+//! node's subnet, and a few bytes of its own.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -107,8 +107,7 @@ impl Sched {
         let joined = self.joined_us + settle_us;
         let Some(app) = self.apps.get_mut(key) else { return };
         let local_pod = app.winner.as_ref().is_some_and(|(_, w)| *w == self.config.node);
-        // A restarted node wins every election until its peers answer. Made during the replay, the
-        // short-lived state of so many coordinators would leave holes all over the heap.
+        // During the replay no peer is known to be alive, so this node wins every election.
         if local_pod && app.coordination.is_none() && app.generation > 0 && !self.is_replaying {
             let settle_until = joined.max(vacant_us + settle_us);
             let wake = now_us.max(settle_until);
