@@ -1,10 +1,10 @@
 //! The specs and quotas that placing one app needs to know of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::sync::Arc;
 
 use crate::quota::Quota;
-use crate::spec::Spec;
+use crate::spec::{Affinity, Spec};
 use crate::view::AppKey;
 
 /// An app that should run.
@@ -19,6 +19,8 @@ pub(crate) struct Entry {
 pub(crate) struct Catalog {
     apps: BTreeMap<AppKey, Entry>,
     with_affinity: BTreeSet<AppKey>,
+    /// Apps with `place.apart`, by the app that an entry names; `None` for any other selector.
+    repelling: BTreeMap<Option<AppKey>, BTreeSet<AppKey>>,
     /// Apps below the default priority.
     preemptible: BTreeSet<AppKey>,
     daemons: BTreeSet<AppKey>,
@@ -43,10 +45,21 @@ impl Catalog {
         index(&mut self.daemons, |s| s.kind == crate::spec::Kind::Daemon);
         index(&mut self.autoscaled, |s| s.scale.is_some());
         index(&mut self.publishing, |s| !s.publish.is_empty());
-        match spec {
+        let old = match spec {
             Some(spec) => self.apps.insert(key.clone(), Entry { spec: spec.clone(), generation }),
             None => self.apps.remove(key),
         };
+        for target in old.iter().flat_map(|old| apart_targets(&old.spec)) {
+            if let btree_map::Entry::Occupied(mut owners) = self.repelling.entry(target) {
+                owners.get_mut().remove(key);
+                if owners.get().is_empty() {
+                    owners.remove();
+                }
+            }
+        }
+        for target in spec.into_iter().flat_map(|spec| apart_targets(spec)) {
+            self.repelling.entry(target).or_default().insert(key.clone());
+        }
     }
 
     pub(crate) fn get(&self, key: &AppKey) -> Option<&Entry> {
@@ -59,6 +72,23 @@ impl Catalog {
 
     pub(crate) fn with_affinity(&self) -> impl Iterator<Item = (&AppKey, &Entry)> {
         self.with_affinity.iter().filter_map(|key| self.apps.get_key_value(key))
+    }
+
+    /// The apps that an entry of an app in this namespace selects.
+    pub(crate) fn selected_by(&self, namespace: &str, affinity: &Affinity) -> Vec<&AppKey> {
+        if let Some(key) = named_key(namespace, affinity) {
+            return Vec::from_iter(self.apps.get_key_value(&key).map(|(key, _)| key));
+        }
+        let selected = self.iter().filter(|(_, entry)| affinity.selects(namespace, &entry.spec));
+        selected.map(|(key, _)| key).collect()
+    }
+
+    /// The apps whose `place.apart` may select this one, in order.
+    pub(crate) fn may_repel(&self, key: &AppKey) -> impl Iterator<Item = (&AppKey, &Entry)> {
+        static NONE: BTreeSet<AppKey> = BTreeSet::new();
+        let owners = |target| self.repelling.get(&target).unwrap_or(&NONE);
+        let owners = owners(None).union(owners(Some(key.clone())));
+        owners.filter_map(|key| self.apps.get_key_value(key))
     }
 
     pub(crate) fn has_affinity(&self, key: &AppKey) -> bool {
@@ -89,6 +119,15 @@ impl Catalog {
     }
 }
 
+fn named_key(own_namespace: &str, affinity: &Affinity) -> Option<AppKey> {
+    let (namespace, app) = affinity.named_app()?;
+    Some(AppKey::new(namespace.unwrap_or(own_namespace), app))
+}
+
+fn apart_targets(spec: &Spec) -> impl Iterator<Item = Option<AppKey>> {
+    spec.place.apart.iter().map(|affinity| named_key(&spec.namespace, affinity))
+}
+
 impl Spec {
     /// Whether a pod can be replaced on another node without losing files or work.
     pub(crate) fn is_movable(&self) -> bool {
@@ -103,5 +142,50 @@ impl Spec {
     /// The most replicas that this spec allows.
     pub(crate) fn replicas_max(&self) -> u32 {
         self.scale.as_ref().map_or(self.replicas, |scale| scale.max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const APPS: [&str; 4] = ["x/a", "x/b", "y/a", "y/b"];
+    const SELECTORS: [&str; 5] = ["a", "b", "y/a", "app != a", "namespace == x"];
+
+    proptest! {
+        #[test]
+        fn the_affinity_index_finds_what_a_scan_finds(
+            steps in proptest::collection::vec(
+                (0..APPS.len(), proptest::option::of(proptest::sample::subsequence(&SELECTORS, 0..3))),
+                0..12,
+            ),
+        ) {
+            let mut catalog = Catalog::default();
+            for (app, apart) in steps {
+                let text = format!(
+                    "app = {:?}\n[[container]]\nname = \"c\"\nimage = \"i\"\n[place]\napart = {:?}\n",
+                    APPS[app],
+                    apart.as_deref().unwrap_or_default(),
+                );
+                let spec = Arc::new(Spec::parse(&text, "spec").unwrap());
+                catalog.set(&AppKey::new(&spec.namespace, &spec.app), 1, apart.and(Some(&spec)));
+            }
+            for (owner, entry) in catalog.iter() {
+                for affinity in &entry.spec.place.apart {
+                    let scan = catalog.iter().filter(|(_, e)| affinity.selects(owner.namespace(), &e.spec));
+                    let selected: Vec<&AppKey> = scan.map(|(key, _)| key).collect();
+                    prop_assert_eq!(&catalog.selected_by(owner.namespace(), affinity), &selected);
+                    for key in selected {
+                        prop_assert!(catalog.may_repel(key).any(|(other, _)| other == owner));
+                    }
+                }
+            }
+            for key in Vec::from_iter(catalog.apps.keys().cloned()) {
+                catalog.set(&key, 2, None);
+            }
+            prop_assert!(catalog.repelling.is_empty());
+        }
     }
 }

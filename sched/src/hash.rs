@@ -36,7 +36,13 @@ impl Prefix {
 /// A node's rendezvous weight for an app: the highest coordinates it.
 #[must_use]
 pub fn rank(namespace: &str, app: &str, node: &str) -> u64 {
-    stable(&[b"rank", namespace.as_bytes(), app.as_bytes(), node.as_bytes()])
+    ranks(namespace, app)(node)
+}
+
+/// [`rank`] for many nodes.
+pub(crate) fn ranks(namespace: &str, app: &str) -> impl Fn(&str) -> u64 + use<> {
+    let prefix = Prefix::new(&[b"rank", namespace.as_bytes(), app.as_bytes()]);
+    move |node| prefix.finish(node.as_bytes())
 }
 
 #[cfg(test)]

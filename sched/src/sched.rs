@@ -457,6 +457,7 @@ impl Sched {
 /// The live node that ranks highest for an app.
 pub(crate) fn winner(view: &View, key: &AppKey) -> Option<(u64, String)> {
     let live = view.nodes.iter().filter(|(_, n)| n.live());
-    let best = live.map(|(name, _)| (hash::rank(key.namespace(), key.app(), name), name)).max();
+    let rank = hash::ranks(key.namespace(), key.app());
+    let best = live.map(|(name, _)| (rank(name), name)).max();
     best.map(|(rank, name)| (rank, name.clone()))
 }

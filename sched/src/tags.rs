@@ -26,6 +26,10 @@ pub struct Writer(Vec<u8>);
 
 impl Writer {
     pub fn put<T: Serialize + ?Sized>(&mut self, tag: u16, value: &T) {
+        // Most values are short: they need no allocation of their own.
+        if let Ok(bytes) = postcard::to_slice(value, &mut [0; 64]) {
+            return self.field(tag, bytes);
+        }
         // Serialising plain owned data into a Vec has no failing case: no IO, no unsized sequences.
         let bytes = postcard::to_allocvec(value).expect("plain data into a Vec cannot fail");
         self.field(tag, &bytes);
@@ -62,7 +66,7 @@ impl<'a> Fields<'a> {
         if bytes.len() > max {
             return Err(Error::TooLarge { what, size: bytes.len(), max });
         }
-        let mut fields = Vec::new();
+        let mut fields = Vec::with_capacity(FIELDS_MAX.min(bytes.len() / 4));
         while !bytes.is_empty() {
             let tag = take_varint(&mut bytes).ok_or(Error::Truncated { what })?;
             let len = take_varint(&mut bytes).ok_or(Error::Truncated { what })?;

@@ -50,13 +50,12 @@ fn relations<'a>(view: &'a View, key: &AppKey, spec: &'a Spec) -> Vec<Relation<'
     let with = spec.place.with.iter().map(|affinity| (affinity, true));
     let own = with.chain(spec.place.apart.iter().map(|affinity| (affinity, false)));
     let own = own.map(|(affinity, attracts)| {
-        let selected = view.catalog.iter().filter(|(other, entry)| {
-            *other != key && affinity.selects(&spec.namespace, &entry.spec)
-        });
-        Relation { affinity, attracts, owner: None, others: selected.map(|(k, _)| k).collect() }
+        let mut others = view.catalog.selected_by(&spec.namespace, affinity);
+        others.retain(|other| *other != key);
+        Relation { affinity, attracts, owner: None, others }
     });
     let mut relations: Vec<Relation<'a>> = own.collect();
-    for (other, entry) in view.catalog.with_affinity().filter(|(other, _)| *other != key) {
+    for (other, entry) in view.catalog.may_repel(key).filter(|(other, _)| *other != key) {
         let against = entry.spec.place.apart.iter().filter(|a| a.selects(other.namespace(), spec));
         relations.extend(against.map(|affinity| Relation {
             affinity,

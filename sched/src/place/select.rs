@@ -1,8 +1,8 @@
 //! Chooses among the feasible nodes: the emptiest domain of each spread level, then the fewest pods
 //! of the app, then the best fit of a sample.
 //!
-//! Nodes are filtered and their labels numbered once for a batch of slots. Each slot then costs a
-//! few passes over integers.
+//! Nodes are filtered and grouped by their domains once for a batch of slots. Each slot then costs a
+//! few passes over the groups, and one over the nodes of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +19,20 @@ const LOCALITY: i64 = 200;
 struct Candidate<'a> {
     name: &'a str,
     node: &'a Node,
-    /// Index into [`Level::domain_of`].
-    row: usize,
     /// Pods of the app here, this batch's included.
     pods: u32,
     /// Resources that this batch has taken.
     taken: Amounts,
     /// Further pods that fit.
     room: u64,
+}
+
+/// The eligible nodes that have the same domain on every level.
+struct Group<'a> {
+    /// By level, an index into [`Level::domains`].
+    domains: Vec<usize>,
+    /// Those of them that would take a pod but for the spread.
+    candidates: Vec<Candidate<'a>>,
 }
 
 #[derive(Default)]
@@ -43,19 +49,28 @@ struct Domain {
 struct Level<'a> {
     ids: BTreeMap<&'a str, usize>,
     domains: Vec<Domain>,
-    /// The domain of each eligible node.
-    domain_of: Vec<usize>,
-    /// The last node's domain: nodes of one rack are usually named alike.
-    last: Option<(&'a str, usize)>,
 }
 
-impl<'a> Level<'a> {
-    fn push(&mut self, domain: &'a str) {
-        let next = self.ids.len();
-        let same = self.last.filter(|(last, _)| *last == domain);
-        let id = same.map_or_else(|| *self.ids.entry(domain).or_insert(next), |(_, id)| id);
-        self.last = Some((domain, id));
-        self.domain_of.push(id);
+/// The eligible nodes, by failure domain.
+struct Topology<'a> {
+    levels: Vec<Level<'a>>,
+    groups: Vec<Group<'a>>,
+    /// The index of each group, by its domains.
+    group_ids: BTreeMap<Vec<usize>, usize>,
+}
+
+impl<'a> Topology<'a> {
+    /// The index of the group with these labels, which is added if it is new.
+    fn group(&mut self, labels: &[&'a str]) -> usize {
+        let id = |(level, label): (&mut Level<'a>, &&'a str)| {
+            let next = level.ids.len();
+            *level.ids.entry(label).or_insert(next)
+        };
+        let domains = self.levels.iter_mut().zip(labels).map(id).collect();
+        *self.group_ids.entry(domains).or_insert_with_key(|domains| {
+            self.groups.push(Group { domains: domains.clone(), candidates: Vec::new() });
+            self.groups.len() - 1
+        })
     }
 }
 
@@ -67,45 +82,55 @@ impl Placement<'_> {
 
     /// Nodes for as many of these slots as fit, in order. Slots with files need a placement each.
     pub(crate) fn pick_many(&self, slots: &[u32]) -> Vec<String> {
-        let (mut candidates, mut levels) = self.candidates();
+        let needs = Amounts::of_spec(self.spec);
+        let Topology { mut levels, mut groups, .. } = self.topology();
         let mut nodes = Vec::new();
         for slot in slots {
-            let Some(best) = self.best(&candidates, &levels, *slot) else { break };
+            let Some(group) = self.emptiest(&groups, &levels) else { break };
+            let Group { domains, candidates } = &mut groups[group];
+            let Some(best) = self.best(candidates, needs, *slot) else { break };
             let chosen = &mut candidates[best];
             chosen.pods += 1;
             chosen.room -= 1;
-            chosen.taken = chosen.taken.plus(Amounts::of_spec(self.spec));
+            chosen.taken = chosen.taken.plus(needs);
             let name = chosen.name;
-            for level in &mut levels {
-                level.domains[level.domain_of[chosen.row]].pods += 1;
+            for (level, domain) in levels.iter_mut().zip(domains) {
+                level.domains[*domain].pods += 1;
             }
             if chosen.room == 0 {
                 candidates.swap_remove(best);
             }
             for rule in self.tally.rules.iter().filter(|rule| rule.repels_own) {
                 let domain = |node| affinity::domain(self.view, rule.by.as_deref(), node);
-                candidates.retain(|candidate| domain(candidate.name) != domain(name));
+                for group in &mut groups {
+                    group.candidates.retain(|candidate| domain(candidate.name) != domain(name));
+                }
             }
             nodes.push(name.to_owned());
         }
         nodes
     }
 
-    /// The nodes that would take a pod but for the spread, and the domains of all eligible nodes.
-    fn candidates(&self) -> (Vec<Candidate<'_>>, Vec<Level<'_>>) {
+    fn topology(&self) -> Topology<'_> {
         let (filter, spread) = (self.constraints(), &self.spec.place.spread);
-        let mut levels: Vec<Level<'_>> = spread.iter().map(|_| Level::default()).collect();
-        let (mut candidates, mut rows) = (Vec::with_capacity(self.view.nodes.len()), 0);
+        let levels = spread.iter().map(|_| Level::default()).collect();
+        let mut topology = Topology { levels, groups: Vec::new(), group_ids: BTreeMap::new() };
         let mut own = self.tally.nodes().map(|node| (node, self.tally.on(node))).peekable();
+        // The last node's labels and group: nodes of one rack are usually named alike.
+        let (mut labels, mut last) = (vec![""; spread.len()], None);
         for (name, node) in &self.view.nodes {
             // A suspect node's domain still counts: it is most likely alive.
             let eligible = filter.eligible(name, node);
             if !matches!(eligible, Ok(()) | Err(Reject::Suspect)) {
                 continue;
             }
-            for (level, spread) in levels.iter_mut().zip(spread) {
-                level.push(node.label(&spread.by));
+            for (label, spread) in labels.iter_mut().zip(spread) {
+                let value = node.label(&spread.by);
+                if std::mem::replace(label, value) != value {
+                    last = None;
+                }
             }
+            let group = *last.get_or_insert_with(|| topology.group(&labels));
             let room = eligible.and_then(|()| filter.permits(name, node));
             if let Ok(room) = room.and_then(|()| filter.room(name, node))
                 && !(self.avoid)(name)
@@ -115,71 +140,69 @@ impl Placement<'_> {
                 let pods = own.next_if(|(other, _)| other == name).map_or(0, |(_, pods)| pods);
                 let taken = Amounts::default();
                 let room = if self.spec.place.unique_host { 1 } else { room };
-                candidates.push(Candidate { name, node, row: rows, pods, taken, room });
+                topology.groups[group].candidates.push(Candidate { name, node, pods, taken, room });
             }
-            rows += 1;
         }
-        for at in 0..levels.len() {
-            levels[at].domains = self.domains(at, &levels);
+        for at in 0..spread.len() {
+            topology.levels[at].domains = self.domains(at, &topology);
         }
-        (candidates, levels)
+        topology
     }
 
-    fn domains(&self, at: usize, levels: &[Level<'_>]) -> Vec<Domain> {
+    fn domains(&self, at: usize, Topology { levels, groups, .. }: &Topology<'_>) -> Vec<Domain> {
         let (level, by) = (&levels[at], self.spec.place.spread[at].by.as_bytes());
-        let (namespace, app) = (self.key.namespace().as_bytes(), self.key.app().as_bytes());
-        let prefix = hash::Prefix::new(&[b"domain", namespace, app, by]);
+        let (namespace, app) = self.key.names();
+        let prefix = hash::Prefix::new(&[b"domain", namespace.as_bytes(), app.as_bytes(), by]);
         let mut domains: Vec<Domain> = level.ids.iter().map(|_| Domain::default()).collect();
         for (name, id) in &level.ids {
             let (pods, order) = (self.tally.domain(at, name), prefix.finish(name.as_bytes()));
             domains[*id] = Domain { pods, order, weight: 0 };
         }
-        if let Some(next) = levels.get(at + 1) {
-            let mut pairs = BTreeSet::new();
-            let mut last = None;
-            for pair in level.domain_of.iter().zip(&next.domain_of) {
-                let is_new = last.replace(pair) != Some(pair) && pairs.insert(pair);
-                domains[*pair.0].weight += u64::from(is_new);
-            }
+        let pairs = groups.iter().filter_map(|group| group.domains.get(at..at + 2));
+        for pair in pairs.collect::<BTreeSet<_>>() {
+            domains[pair[0]].weight += 1;
         }
         domains
     }
 
+    /// The index of the group that gets the next pod.
+    fn emptiest(&self, groups: &[Group<'_>], levels: &[Level<'_>]) -> Option<usize> {
+        let domain = |group: &usize, at: usize| &levels[at].domains[groups[*group].domains[at]];
+        let mut left: Vec<usize> = (0..groups.len()).collect();
+        left.retain(|group| !groups[*group].candidates.is_empty());
+        for (at, spread) in self.spec.place.spread.iter().enumerate().filter(|(_, s)| s.hard) {
+            let most = levels[at].domains.iter().map(|d| d.pods).min()? + spread.max_skew;
+            left.retain(|group| domain(group, at).pods < most);
+        }
+        // Filled after one more, in millionths of a pod for each sub-domain.
+        let filled = |d: &Domain| ((u64::from(d.pods) + 1) * 1_000_000 / d.weight.max(1), d.order);
+        for at in 0..levels.len() {
+            let emptiest = *left.iter().min_by_key(|group| filled(domain(group, at)))?;
+            left.retain(|group| groups[*group].domains[at] == groups[emptiest].domains[at]);
+        }
+        left.pop()
+    }
+
     /// The index of the best candidate for a slot.
-    fn best(&self, candidates: &[Candidate<'_>], levels: &[Level<'_>], slot: u32) -> Option<usize> {
-        let mut left: Vec<usize> = (0..candidates.len()).collect();
-        for (level, spread) in levels.iter().zip(&self.spec.place.spread).filter(|(_, s)| s.hard) {
-            let most = level.domains.iter().map(|d| d.pods).min()? + spread.max_skew;
-            left.retain(|at| level.domains[level.domain_of[candidates[*at].row]].pods < most);
-        }
-        for level in levels.iter().filter(|level| level.domains.len() > 1) {
-            let domain = |at: &usize| level.domain_of[candidates[*at].row];
-            let mut present = vec![false; level.domains.len()];
-            left.iter().for_each(|at| present[domain(at)] = true);
-            // Filled after one more, in millionths of a pod for each sub-domain.
-            let filled = |d: &Domain| (u64::from(d.pods) + 1) * 1_000_000 / d.weight.max(1);
-            let domains = level.domains.iter().enumerate().filter(|(id, _)| present[*id]);
-            let (emptiest, _) = domains.min_by_key(|(_, d)| (filled(d), d.order))?;
-            left.retain(|at| domain(at) == emptiest);
-        }
-        let fewest = left.iter().map(|at| candidates[*at].pods).min()?;
-        left.retain(|at| candidates[*at].pods == fewest);
+    fn best(&self, candidates: &[Candidate<'_>], needs: Amounts, slot: u32) -> Option<usize> {
+        let fewest = candidates.iter().map(|candidate| candidate.pods).min()?;
         let (namespace, app) = (self.key.namespace().as_bytes(), self.key.app().as_bytes());
         let prefix = hash::Prefix::new(&[b"sample", namespace, app, &slot.to_be_bytes()]);
-        let order = |at: usize| (prefix.finish(candidates[at].name.as_bytes()), at);
-        let mut sample: Vec<(u64, usize)> = left.into_iter().map(order).collect();
+        let left = candidates.iter().enumerate().filter(|(_, c)| c.pods == fewest);
+        let mut sample = Vec::with_capacity(candidates.len());
+        sample.extend(left.map(|(at, c)| (prefix.finish(c.name.as_bytes()), at)));
         if sample.len() > SAMPLE {
             sample.select_nth_unstable(SAMPLE);
             sample.truncate(SAMPLE);
         }
-        let best = sample.iter().max_by_key(|(order, at)| (self.score(&candidates[*at]), *order));
-        best.map(|(_, at)| *at)
+        let score = |at: usize| self.score(&candidates[at], needs);
+        sample.into_iter().max_by_key(|(order, at)| (score(*at), *order)).map(|(_, at)| at)
     }
 
     /// Best fit: the fuller by its dominant share the better, the more lopsided the worse.
-    fn score(&self, Candidate { node, taken, .. }: &Candidate<'_>) -> i64 {
+    fn score(&self, Candidate { node, taken, .. }: &Candidate<'_>, needs: Amounts) -> i64 {
         let Some(record) = &node.record else { return i64::MIN };
-        let after = node.used.plus(node.reserved).plus(*taken).plus(Amounts::of_spec(self.spec));
+        let after = node.used.plus(node.reserved).plus(*taken).plus(needs);
         let share = |used: u64, all: u64| {
             // Thousandths; bounded by the filter to about 1000.
             i64::try_from(u128::from(used) * 1000 / u128::from(all.max(1))).unwrap_or(i64::MAX / 4)

@@ -85,26 +85,28 @@ impl Affinity {
     pub fn selects(&self, own_namespace: &str, other: &Spec) -> bool {
         self.apps.selects(own_namespace, |key| other.label(key))
     }
+
+    /// The app that the entry names, if it names one: its namespace, if given, and its name.
+    pub(crate) fn named_app(&self) -> Option<(Option<&str>, &str)> {
+        fn equals<'a>(expr: &'a Expr, key: &str) -> Option<&'a str> {
+            expr.values.first().filter(|_| expr.op == Op::Eq && expr.key == key).map(String::as_str)
+        }
+        let PeerSelector::Apps(conditions) = &self.apps else { return None };
+        match conditions.as_slice() {
+            [app] => Some((None, equals(app, "app")?)),
+            [app, namespace] => Some((Some(equals(namespace, "namespace")?), equals(app, "app")?)),
+            _ => None,
+        }
+    }
 }
 
 /// The app, or the quoted selector, followed by ` by LABEL` unless the domain is the node.
 impl fmt::Display for Affinity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn equals<'a>(expr: &'a Expr, key: &str) -> Option<&'a String> {
-            expr.values.first().filter(|_| expr.op == Op::Eq && expr.key == key)
-        }
-        match &self.apps {
-            PeerSelector::Apps(conditions) => match conditions.as_slice() {
-                [app] if let Some(app) = equals(app, "app") => f.write_str(app)?,
-                [app, namespace]
-                    if let Some(app) = equals(app, "app")
-                        && let Some(namespace) = equals(namespace, "namespace") =>
-                {
-                    write!(f, "{namespace}/{app}")?;
-                }
-                _ => write!(f, "{}", self.apps)?,
-            },
-            other => write!(f, "{other}")?,
+        match self.named_app() {
+            Some((None, app)) => f.write_str(app)?,
+            Some((Some(namespace), app)) => write!(f, "{namespace}/{app}")?,
+            None => write!(f, "{}", self.apps)?,
         }
         self.by.iter().try_for_each(|label| write!(f, " by {label}"))
     }
