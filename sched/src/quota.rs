@@ -131,6 +131,12 @@ impl Quota {
         self.lines(usage).all(|line| line.amount <= line.limit)
     }
 
+    /// Whether `all` is over a limit to which `part` of it contributes.
+    fn is_exceeded_by(&self, all: &Usage, part: &Usage) -> bool {
+        let mut lines = self.lines(all).zip(self.lines(part));
+        lines.any(|(all, part)| all.amount > all.limit && part.amount > 0)
+    }
+
     /// The first resource of which `need` does not fit beside `others`, in words.
     fn shortfall(&self, others: &Usage, need: &Usage) -> Option<String> {
         let mut lines = self.lines(others).zip(self.lines(need));

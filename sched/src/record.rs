@@ -171,6 +171,8 @@ tagged! {
         32 => device_counts: BTreeMap<String, u32>,
         /// Their qualified names, such as `nvidia.com/gpu=0`. Messages leave them out.
         33 => devices: Vec<String>,
+        /// The revision of its namespace's quota when its slot was taken; 0 without a quota.
+        34 => quota_revision: u64,
     }
 }
 

@@ -6,6 +6,7 @@ use crate::app::{App, Revision};
 use crate::coordinator::is_done;
 use crate::msg::{Message, Offer, Refusal, brief};
 use crate::place::{Misfit, affinity, fits, has_room};
+use crate::quota::ledger;
 use crate::record::{ClaimRecord, ClaimState, claim_id};
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -194,7 +195,9 @@ impl Admit {
         for id in failed {
             self.remove(turn, &id);
         }
-        self.redeem_nomination(AppKey::new(&spec.namespace, &spec.app), slot);
+        let key = AppKey::new(&spec.namespace, &spec.app);
+        let quota_revision = ledger::revision_for(turn.view, &key, slot, app.is_daemon());
+        self.redeem_nomination(key, slot);
         let id = new_id(turn);
         let record = ClaimRecord {
             namespace: spec.namespace.clone(),
@@ -217,6 +220,7 @@ impl Admit {
             seat: self.free_seat(turn.view),
             device_counts: spec.devices(),
             devices: self.assign_devices(spec),
+            quota_revision,
             ..ClaimRecord::default()
         };
         self.local_pods.insert(

@@ -58,11 +58,11 @@ impl Turn<'_> {
         let under_way = slots.values().filter(|slot| slot.under_way()).count();
         let at_once = active.spec.parallelism.unwrap_or(u32::MAX) as usize;
         let mut budget = at_once.saturating_sub(under_way);
-        let allowed = coordination.restriction.as_ref().map_or(u32::MAX, |quota| quota.slots);
-        let waits = !coordination.waits.is_empty()
-            && !coordination.restriction.as_ref().is_some_and(|q| q.newest);
+        let quota = coordination.restriction.as_ref();
+        let allowed = |number: &u32| quota.is_none_or(|quota| quota.slots.contains(number));
+        let waits = !coordination.waits.is_empty() && !quota.is_some_and(|quota| quota.newest);
         let (mut new, mut old) = (Vec::new(), Vec::new());
-        for (number, slot) in slots.range(app.slots()).filter(|(number, _)| **number < allowed) {
+        for (number, slot) in slots.range(app.slots()).filter(|(number, _)| allowed(number)) {
             if !slot.live.is_empty() || slot.offered {
                 continue;
             }

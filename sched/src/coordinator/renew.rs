@@ -98,8 +98,9 @@ impl Turn<'_> {
                     continue;
                 }
                 tally.restore(self.view, &spec, &old.node);
-            } else if trial && old.ready && surge > 0 {
-                // New ones start beside the old while there is room for that.
+            } else if surge > 0 && ((trial && old.ready) || coordination.restriction.is_some()) {
+                // New ones start beside the old while there is room for that. At its quota, an app
+                // might not get an emptied slot back.
                 continue;
             }
             if waits && before.is_none() && old.ready {

@@ -91,7 +91,7 @@ impl Sched {
         if known != spec.map(Arc::as_ptr) {
             self.view.catalog.set(key, app.generation, spec);
             self.review_affinity(now_us);
-            self.quota_changed(now_us, key.namespace());
+            self.recount(now_us, key);
         }
     }
 

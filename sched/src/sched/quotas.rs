@@ -45,12 +45,23 @@ impl Sched {
             Some(quota) => self.view.catalog.quotas.insert(namespace.to_owned(), quota),
             None => self.view.catalog.quotas.remove(namespace),
         };
-        self.quota_changed(now_us, namespace);
+        self.drop_ledger(now_us, namespace);
         self.wake_all(now_us);
     }
 
-    /// A spec or the quota of a namespace changed.
-    pub(super) fn quota_changed(&mut self, now_us: u64, namespace: &str) {
+    /// What an app counts for may have changed.
+    pub(super) fn recount(&mut self, now_us: u64, key: &AppKey) {
+        let namespace = key.namespace();
+        if let Some(ledger) = self.quotas.ledgers.get_mut(namespace)
+            && let Some((_, quota)) = self.view.catalog.quotas.get(namespace)
+            && self.apps.get(key).is_some_and(|app| ledger.absorb(&self.view, key, app, quota))
+        {
+            return;
+        }
+        self.drop_ledger(now_us, namespace);
+    }
+
+    fn drop_ledger(&mut self, now_us: u64, namespace: &str) {
         self.quotas.ledgers.remove(namespace);
         if self.view.catalog.quotas.contains_key(namespace) {
             self.quotas.review_at.get_or_insert(now_us + REVIEW_US);
@@ -60,7 +71,7 @@ impl Sched {
     /// The nodes changed, and with them what daemons count for.
     pub(super) fn recount_daemons(&mut self, now_us: u64) {
         for key in self.view.catalog.daemons().clone() {
-            self.quota_changed(now_us, key.namespace());
+            self.recount(now_us, &key);
         }
     }
 

@@ -1,6 +1,8 @@
 //! The simulated figures of `cargo xtask bench sched`: one part by name, as a JSON object.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::ParseIntError;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rand::SeedableRng;
@@ -19,7 +21,7 @@ fn main() -> Result<(), String> {
     let figures = match std::env::args().nth(1).as_deref() {
         Some("placement") => placement(),
         Some("pair") => pair()?,
-        Some("contention") => contention(),
+        Some("contention") => contention(seeds()?),
         _ => return Err("name one of: placement, pair, contention".into()),
     };
     println!("{figures}");
@@ -41,8 +43,15 @@ fn pair() -> Result<Value, String> {
     }))
 }
 
-fn contention() -> Value {
-    let runs: Vec<_> = (0..200).map(|seed| (seed, world::contention(seed, None))).collect();
+/// The first and the last seed, from the further arguments.
+fn seeds() -> Result<RangeInclusive<u64>, String> {
+    let seed = |at, default| std::env::args().nth(at).map_or(Ok(default), |text| text.parse());
+    let range = || Ok(seed(2, 0)?..=seed(3, 199)?);
+    range().map_err(|error: ParseIntError| format!("usage: contention [FIRST LAST]: {error}"))
+}
+
+fn contention(seeds: RangeInclusive<u64>) -> Value {
+    let runs: Vec<_> = seeds.map(|seed| (seed, world::contention(seed, None))).collect();
     for (seed, run) in &runs {
         run.violations.iter().for_each(|violation| eprintln!("seed {seed}: {violation}"));
     }

@@ -35,8 +35,10 @@ fn a_machine_that_lost_the_gateway_too_starts_nothing() {
 
 #[test]
 fn priorities_and_quotas_hold_under_faults() {
-    let runs: Vec<_> = (0..4).map(|seed| contention(seed, None)).collect();
-    for (seed, run) in runs.iter().enumerate() {
+    // In 149 an app refills empty slots below its running ones.
+    let seeds = [0, 1, 2, 3, 149];
+    let runs = seeds.map(|seed| contention(seed, None));
+    for (seed, run) in seeds.iter().zip(&runs) {
         assert!(run.violations.is_empty(), "seed {seed}: {:?}", run.violations);
     }
     assert!(runs.iter().any(|run| run.preemptions > 0) && runs.iter().any(|run| run.quota_held));

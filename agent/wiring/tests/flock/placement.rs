@@ -211,6 +211,33 @@ fn a_lowered_quota_stops_nothing_and_an_oversized_update_waits() {
 }
 
 #[test]
+fn pods_above_a_lowered_quota_survive_a_drain() {
+    let mut flock = Flock::new(3, 1);
+    flock.submit(&app("a", "replicas = 6", ""), false);
+    flock.run(5 * S);
+    set_quota(&mut flock, 1, &pods(2));
+    flock.drain("n0", true);
+    flock.run(30 * S);
+    flock.whole("a", 6);
+    assert!(!nodes_of(&flock, "a").contains("n0"));
+}
+
+#[test]
+fn a_slot_taken_as_the_quota_is_lowered_is_given_back() {
+    let mut flock = Flock::new(3, 1);
+    set_quota(&mut flock, 1, &pods(2));
+    // The coordinator has not seen it yet.
+    let coordinator = flock.ranked("a").remove(0);
+    flock.step(&coordinator, Input::Quota { namespace: "default", quota: None });
+    flock.submit(&app("a", "replicas = 3", ""), false);
+    flock.run(S / 2);
+    flock.whole("a", 3);
+    set_quota(&mut flock, 1, &pods(2));
+    flock.run(20 * S);
+    assert_eq!(count(&flock, "a"), 2);
+}
+
+#[test]
 fn a_memory_quota_asks_for_memory_limits() {
     let mut flock = Flock::new(1, 1);
     set_quota(&mut flock, 0, &Quota { memory_bytes: Some(8 << 30), ..Quota::default() });

@@ -47,7 +47,10 @@ pub fn contention(seed: u64, bug: Option<InjectedBug>) -> Contention {
     }
     world.boot_all();
     let cpu_milli = world.machines.len() as u64 * 4_000 / 3;
-    world.set_quota(&Quota { cpu_milli: Some(cpu_milli), ..Quota::default() });
+    // Signed before every submission, whatever a clock is set to later; or, by a clock that is
+    // ahead, after all of them: then the apps count as older than their quota.
+    let revision = if seed % 4 == 3 { world.wall_ms(0) + 2 * FAULTS_US / 1000 } else { 1 };
+    world.set_quota(revision, &Quota { cpu_milli: Some(cpu_milli), ..Quota::default() });
     world.advance(world.now + 10 * S);
     world.queue.push(world.now, Ev::Fault);
     let (end, mut quota_held) = (world.now + FAULTS_US, false);
@@ -79,11 +82,11 @@ pub fn contention(seed: u64, bug: Option<InjectedBug>) -> Contention {
 }
 
 impl World {
-    fn set_quota(&mut self, quota: &Quota) {
+    fn set_quota(&mut self, revision: u64, quota: &Quota) {
         let (now, wall) = (self.local_us(0), self.wall_ms(0));
         let (key, body) = (Key::Quota("team").to_string(), Some(quota.encode().into()));
-        // Before every submission, whatever a clock is set to later.
-        let record = keys::sign(gossip::Record::new(&key, 1, wall, keys::OPERATOR.into(), 0, body));
+        let record =
+            keys::sign(gossip::Record::new(&key, revision, wall, keys::OPERATOR.into(), 0, body));
         let mut effects = Vec::new();
         if let Some(node) = &mut self.machines[0].node {
             node.hand_in(now, wall, record, &mut effects);
