@@ -40,11 +40,15 @@ impl fmt::Display for ClaimId {
 /// The first three octets of a pod's address; all four are zero until it is known.
 pub type Subnet = [u8; 3];
 
+/// A longer reason stays in the shape.
+const OWN_REASON_MAX: usize = 64;
+
 /// The fields that differ between replicas, besides node and id.
 #[derive(Serialize, Deserialize)]
 struct Own {
     slot: u32,
     seat: u32,
+    /// Twice the `seq`, plus 1 if the restart count and the reason follow.
     seq: u64,
     /// The address's last octet.
     host: u8,
@@ -68,8 +72,14 @@ pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, 
     };
     let created_ms = created_ms.wrapping_sub(claim.generation).cast_signed();
     let [subnet @ .., host] = ip.octets();
+    let has_restarted = claim.restarts > 0 && claim.reason.len() <= OWN_REASON_MAX;
+    let seq = seq.checked_mul(2)? + u64::from(has_restarted);
     let own = Own { slot, seat, seq, host, created_ms, started };
     let mut bytes = postcard::to_extend(&own, bytes).ok()?;
+    if has_restarted {
+        bytes = postcard::to_extend(&(claim.restarts, &claim.reason), bytes).ok()?;
+        (claim.restarts, claim.reason) = Default::default();
+    }
     // It is random, so a varint would be longer.
     bytes.extend(offer.to_le_bytes().iter().take(8 - offer.leading_zeros() as usize / 8));
     (claim.slot, claim.seat, claim.seq) = (0, 0, 0);
@@ -80,8 +90,11 @@ pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, 
 
 /// The inverse of [`split`], but for node and id.
 pub(crate) fn join(shape: &mut ClaimRecord, [a, b, c]: Subnet, own: &[u8]) -> Option<()> {
-    let (own, offer): (Own, &[u8]) = postcard::take_from_bytes(own).ok()?;
-    (shape.slot, shape.seat, shape.seq) = (own.slot, own.seat, own.seq);
+    let (own, mut offer): (Own, &[u8]) = postcard::take_from_bytes(own).ok()?;
+    if own.seq % 2 == 1 {
+        ((shape.restarts, shape.reason), offer) = postcard::take_from_bytes(offer).ok()?;
+    }
+    (shape.slot, shape.seat, shape.seq) = (own.slot, own.seat, own.seq / 2);
     shape.offer = offer.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
     shape.created_ms = shape.generation.wrapping_add_signed(own.created_ms);
     if let Some(after_ms) = own.started.checked_sub(1) {
@@ -147,12 +160,14 @@ mod tests {
             ip: format!("100.64.{}.254", slot % 256),
             created_ms: 1_800_000_000_000 + u64::from(slot),
             started_ms: 1_830_000_000_000,
+            restarts: slot,
+            reason: format!("container c exited with code {slot}"),
             ..ClaimRecord::default()
         }
     }
 
     #[test]
-    fn replicas_share_their_shape_even_after_a_year() {
+    fn replicas_share_their_shape_even_after_a_year_of_restarts() {
         let [one, other] = [1, 9_999].map(|slot| split_body(&replica(slot).encode()).unwrap());
         assert_eq!(one.0, other.0);
         assert_eq!(join_body("n9999", &one.0, other.1, &other.2), Some(replica(9_999).encode()));
@@ -166,10 +181,11 @@ mod tests {
                 any::<[u8; 4]>().prop_map(|ip| Ipv4Addr::from(ip).to_string()),
                 "|0\\.0\\.0\\.0|fd00::1|10\\.0\\.0\\.01",
             ],
+            (restarts, reason) in (0..3u32, "|é{1,40}"),
         ) {
             let [seq, offer, created_ms, started_ms, generation] = numbers;
-            let original =
-                ClaimRecord { seq, offer, created_ms, started_ms, generation, ip, ..replica(7) };
+            let base = ClaimRecord { restarts, reason, ..replica(7) };
+            let original = ClaimRecord { seq, offer, created_ms, started_ms, generation, ip, ..base };
             let mut claim = original.clone();
             if let Some((subnet, own)) = split(&mut claim, Vec::new()) {
                 join(&mut claim, subnet, &own).unwrap();

@@ -66,17 +66,14 @@ pub(crate) fn records(
         for seat in 0..PODS_PER_NODE {
             let pod = number * PODS_PER_NODE + seat;
             let App { image, claim, .. } = &apps[pod % apps.len()];
-            let created_ms = claim.generation + rand::random_range(0..60_000);
             let claim = ClaimRecord {
                 slot: (pod / apps.len()) as u32,
                 ip: Ipv4Addr::from_bits(prefix.gateway().to_bits() + 1 + seat as u32).to_string(),
-                created_ms,
-                started_ms: created_ms + rand::random_range(0..60_000),
                 offer: rand::random::<u32>().into(),
                 node: name.clone(),
                 id: claim_id(name, rand::random()),
                 seat: seat as u32,
-                ..claim.clone()
+                ..aged(claim.clone())
             };
             records.push(sign(node, Key::Claim(name, claim.seat), claim.encode()));
             images.insert(&image.manifest_digest.to_string());
@@ -86,6 +83,22 @@ pub(crate) fn records(
         records.push(sign(node, Key::Prefix(name), ipam::Claim { index }.encode()));
     }
     records
+}
+
+/// Gives a claim the history of an app that has run for three months: a third of its pods have been
+/// replaced since, and one in 20 has had a container restarted.
+fn aged(mut claim: ClaimRecord) -> ClaimRecord {
+    const MONTHS_MS: u64 = 90 * 86_400_000;
+    let delay_ms = |late: bool| rand::random_range(0..if late { MONTHS_MS } else { 60_000 });
+    let (was_replaced, has_restarted) = (rand::random_ratio(1, 3), rand::random_ratio(1, 20));
+    claim.created_ms = claim.generation + delay_ms(was_replaced);
+    claim.started_ms = claim.created_ms + delay_ms(has_restarted);
+    if has_restarted {
+        claim.restarts = rand::random_range(1..=5);
+        claim.seq += 2 * u64::from(claim.restarts);
+        claim.reason = "container main exited with code 1".into();
+    }
+    claim
 }
 
 fn app(

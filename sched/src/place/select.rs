@@ -1,8 +1,8 @@
 //! Chooses among the feasible nodes: the emptiest domain of each spread level, then the fewest pods
 //! of the app, then the best fit of a sample.
 //!
-//! Nodes are filtered and grouped by their domains once for a batch of slots. Each slot then costs a
-//! few passes over the groups, and one over the nodes of a group.
+//! Nodes are filtered and grouped by their domains once for a batch of slots. Each slot then costs
+//! a few passes over the groups, and one over the nodes of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
