@@ -182,7 +182,7 @@ impl Cluster {
         let mut outputs = Vec::new();
         let (now_us, wall_ms) = (self.clock.now_us(), self.clock.wall_ms());
         self.sched.step(now_us, wall_ms, input, &mut self.rng, &mut outputs);
-        out.queue(outputs.into_iter().map(Output::Sched));
+        out.queue(outputs.into_iter().map(Box::new).map(Output::Sched));
     }
 
     /// Writes or deletes a record of this node.

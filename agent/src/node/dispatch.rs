@@ -17,8 +17,8 @@ impl Node {
         self.apply_effects();
         match self.out.next_output() {
             Some(Output::Gossip(event)) => wiring::gossip_event(self, event),
-            Some(Output::Sched(output)) => wiring::sched_output(self, output),
-            Some(Output::Pods(action)) => self.pod_action(action),
+            Some(Output::Sched(output)) => wiring::sched_output(self, *output),
+            Some(Output::Pods(action)) => self.pod_action(*action),
             Some(Output::Ipam(output)) => wiring::ipam_output(self, output),
             None => return false,
         }

@@ -62,12 +62,12 @@ pub(super) enum Effect {
     Shutdown(wiring::shutdown::Input),
 }
 
-/// The output of a core, queued until it is dispatched to the next.
-#[expect(clippy::large_enum_variant, reason = "a few live for one turn: boxing would cost more")]
+/// The output of a core, queued until it is dispatched to the next. The large ones are boxed: when
+/// a flock comes back, thousands of gossip events wait here.
 pub(super) enum Output {
     Gossip(gossip::Event),
-    Sched(sched::Output),
-    Pods(pods::Action),
+    Sched(Box<sched::Output>),
+    Pods(Box<pods::Action>),
     Ipam(netshim::ipam::Output),
 }
 

@@ -131,7 +131,7 @@ impl LocalPods {
     pub(super) fn step(&mut self, input: Input, out: &mut Outbox) {
         let mut actions = Vec::new();
         self.reconciler.step(self.clock.now_us(), input, &mut actions);
-        out.queue(actions.into_iter().map(Output::Pods));
+        out.queue(actions.into_iter().map(Box::new).map(Output::Pods));
     }
 
     pub(super) fn image_added(&mut self, digest: &str) {

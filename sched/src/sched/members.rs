@@ -17,6 +17,9 @@ use crate::view::AppKey;
 
 /// A node that has just joined has heard of all apps by then, in microseconds.
 const SPEC_LATE_US: u64 = 60_000_000;
+/// In a large flock, coordinators look at their apps this long after a member came, microseconds.
+/// After a restart or a partition, hundreds come within a second.
+const JOINS_US: u64 = 100_000;
 
 impl Sched {
     pub(super) fn member(
@@ -60,11 +63,17 @@ impl Sched {
                 app.terms.remove(name);
             }
         }
-        if live != was_live {
+        if live && !was_live {
+            self.wake_all(self.after_joins(now_us));
+        } else if live != was_live {
             self.wake_all(now_us);
         } else {
             self.wake_active(now_us);
         }
+    }
+
+    fn after_joins(&self, now_us: u64) -> u64 {
+        now_us + if self.view.roster() > SMALL_FLOCK { JOINS_US } else { 0 }
     }
 
     /// A node's record changed; `before` is what [`Node::standing`](crate::view::Node) was.
@@ -89,9 +98,9 @@ impl Sched {
         for key in keys {
             let Some(app) = self.apps.get_mut(&key) else { continue };
             if live {
-                let rank = (hash::rank(key.namespace(), key.app(), name), name.to_owned());
-                if app.winner.as_ref().is_none_or(|w| rank > *w) {
-                    app.winner = Some(rank);
+                let rank = hash::rank(key.namespace(), key.app(), name);
+                if app.winner.as_ref().is_none_or(|(best, node)| (rank, name) > (*best, node)) {
+                    app.winner = Some((rank, name.to_owned()));
                 }
             } else if app.winner.as_ref().is_some_and(|(_, w)| w == name) {
                 app.winner = winner(&self.view, &key);
@@ -196,11 +205,13 @@ impl Sched {
             self.held_us = now_us;
         }
         if self.hold != hold {
+            // A hold that goes on only has other numbers.
+            let goes_on = self.hold.is_some() && hold.is_some();
             self.hold = hold;
             self.held = hold.map(|hold| hold.to_string());
             let reason = self.held.clone().unwrap_or_default();
             out.push(Output::Event(Event::Held { reason }));
-            self.wake_active(now_us);
+            self.wake_active(if goes_on { self.after_joins(now_us) } else { now_us });
         }
     }
 }

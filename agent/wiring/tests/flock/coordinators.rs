@@ -148,3 +148,19 @@ fn the_third_is_obeyed_once_the_first_two_are_dead() {
     let last = f.starts.last().unwrap().0;
     assert!(last - died <= 4 * S, "replaced after {} ms", (last - died) / MS);
 }
+
+#[test]
+fn members_that_return_together_cost_a_held_app_one_write() {
+    let mut f = Flock::new(24, 1);
+    f.submit(&app("web", "replicas = 24", ""), false);
+    f.run(5 * S);
+    let lost = f.ranked("web").split_off(4);
+    lost.iter().for_each(|node| f.kill(node));
+    f.run(10 * S);
+    f.written.clear();
+    for name in &lost[..5] {
+        f.step(&f.ranked("web")[0], Input::Member { name, state: sched::MemberState::Alive });
+    }
+    f.run(200 * MS);
+    assert_eq!(f.written.iter().filter(|key| key.starts_with("r/")).count(), 1);
+}

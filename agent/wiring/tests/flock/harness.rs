@@ -91,8 +91,8 @@ pub(crate) struct Flock {
     pub(crate) full: BTreeSet<String>,
     /// Members that a booting node is not told about.
     pub(crate) unknown: BTreeSet<String>,
-    /// Every key that was ever written.
-    pub(crate) written: BTreeSet<String>,
+    /// The key of every write, in order.
+    pub(crate) written: Vec<String>,
     /// The messages lost in those directions.
     pub(crate) lost: Vec<Vec<u8>>,
     /// Lowest number of ready claims of any app seen at the end of a millisecond, when watched.
@@ -143,7 +143,7 @@ impl Flock {
             events: Vec::new(),
             full: BTreeSet::new(),
             unknown: BTreeSet::new(),
-            written: BTreeSet::new(),
+            written: Vec::new(),
             lost: Vec::new(),
             watch_ready: None,
         };
@@ -329,7 +329,7 @@ impl Flock {
             let refused = gossip::Error::Quota { key: key.into(), writer: name.into() };
             return self.later(0, name, Ev::Said(gossip::Event::Refused(refused)));
         }
-        self.written.insert(key.into());
+        self.written.push(key.into());
         self.map.insert(key.into(), (body.clone(), name.into()));
         self.spread(name, key, Some(body));
     }

@@ -1,5 +1,7 @@
 //! The keys and records of claims.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 /// The map does not grow with the pods that have ended.
@@ -15,11 +17,8 @@ fn ten_thousand_pods_in_sequence_use_as_many_keys_as_ran_at_once() {
         f.run(60 * MS);
     }
     assert_eq!(f.starts.len(), 10_000);
-    let seats: Vec<&String> = f.written.iter().filter(|key| key.starts_with("a/")).collect();
-    assert_eq!(
-        seats,
-        (0..10).map(|n| format!("a/n0/{n}")).collect::<Vec<_>>().iter().collect::<Vec<_>>()
-    );
+    let seats = f.written.into_iter().filter(|key| key.starts_with("a/"));
+    assert_eq!(BTreeSet::from_iter(seats), (0..10).map(|n| format!("a/n0/{n}")).collect());
 }
 
 /// An older version of a record that comes back, and a deletion by somebody else, are put right.
