@@ -343,7 +343,7 @@ impl Sched {
 
     /// All claims known, in order of id: those of dead nodes too.
     pub fn claims(&self) -> impl Iterator<Item = ClaimRef<'_>> {
-        self.claims_after(None)
+        self.view.claims().map(|claim| claim.record)
     }
 
     /// Whether a pod serves: it is ready, and its node is not in maintenance.
@@ -364,9 +364,17 @@ impl Sched {
         running && self.view.carries_packets(&record.node)
     }
 
-    /// The same from the first id after this one on: a long list can be made in pieces.
-    pub fn claims_after(&self, after: Option<&str>) -> impl Iterator<Item = ClaimRef<'_>> {
-        self.view.claims_after(after.unwrap_or_default()).map(|claim| claim.record)
+    /// All claims in order of namespace, app and id, from the first after this one on: a long list
+    /// can be made in pieces.
+    pub fn claims_by_app<'a>(
+        &'a self,
+        after: Option<(&str, &str, &str)>,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        let after = after.map(|(namespace, app, id)| (AppKey::new(namespace, app), id));
+        let rest = after.as_ref().map(|(key, id)| self.view.claims_of_after(key, id));
+        let later = self.view.apps_after(after.as_ref().map(|(key, _)| key));
+        let later = later.flat_map(|key| self.view.claims_of(key));
+        rest.into_iter().flatten().chain(later).map(|claim| claim.record)
     }
 
     /// One claim, by its id.

@@ -315,12 +315,9 @@ impl View {
         ClaimId::parse(id).is_some_and(|id| self.gone.contains_key(&id))
     }
 
-    /// All claims from the first id after this one on, in order of id.
-    pub(crate) fn claims_after<'a>(
-        &'a self,
-        after: &str,
-    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        self.claims.all(after)
+    /// All claims, in order of id.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = ClaimView<'_>> {
+        self.claims.all()
     }
 
     /// The claims of an app, in order of id.

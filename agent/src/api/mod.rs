@@ -18,6 +18,7 @@ mod machine;
 mod metrics;
 mod net;
 pub mod netboot;
+mod pod_list;
 mod pods;
 pub mod programs;
 pub mod pulls;

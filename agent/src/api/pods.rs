@@ -1,22 +1,21 @@
-//! The list of pods, and the details and logs of this node's pods.
+//! The details and logs of this node's pods.
 
 use std::time::Duration;
 
-use axum::extract::{Extension, Path, Query, State};
+use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
 use client::types::{PodDetail, TerminatedPod};
 use containers::log::Tail;
 use hyper::body::Bytes;
 use pods::ended;
-use records::Grants;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::images::streamed;
 use super::server::{Answer, ApiError, ServerState};
 use crate::node::command::RefreshPod;
-use crate::node::{Cluster, LocalPods, views};
+use crate::node::{Cluster, LocalPods};
 
 /// The interval at which a followed log is polled.
 const FOLLOW_EVERY: Duration = Duration::from_millis(100);
@@ -26,26 +25,6 @@ const LOG_CHUNK_BYTES: usize = 64 * 1024;
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) type PodPath = Path<(String, String)>;
-
-pub(super) async fn list(
-    State(shared): State<ServerState>,
-    Extension(grants): Extension<Grants>,
-    Query(only): Query<client::types::Only>,
-) -> Answer<Vec<client::types::Pod>> {
-    let mut pods =
-        shared.core.list(move |cluster, after| views::pods_page(cluster, &only, after)).await?;
-    pods.retain(|pod| grants.reads(Some(&pod.namespace)));
-    pods.sort_by(|a, b| {
-        let by = |pod: &client::types::Pod| slot(&pod.name);
-        (&a.namespace, &a.app, by(a), &a.name).cmp(&(&b.namespace, &b.app, by(b), &b.name))
-    });
-    Ok(Json(pods))
-}
-
-/// The slot in a pod's name, so that `web.10` sorts after `web.9`.
-fn slot(pod: &str) -> u32 {
-    pod.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
-}
 
 pub(super) async fn detail(
     State(shared): State<ServerState>,

@@ -8,7 +8,8 @@ use client::routes::{Access, Route};
 use super::server::{ApiError, ServerState};
 use super::{
     access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
-    pods, programs, pulls, records, relay, restore, shares, site_copies, usage, volumes, watch,
+    pod_list, pods, programs, pulls, records, relay, restore, shares, site_copies, usage, volumes,
+    watch,
 };
 
 /// `None` for the routes that a node does not serve.
@@ -24,7 +25,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::Records => on(method, records::list),
         Route::Submit => on(method, records::submit),
         Route::Plan => on(method, records::plan),
-        Route::Pods => on(method, pods::list),
+        Route::Pods => on(method, pod_list::list),
         Route::Pod => on(method, pods::detail),
         Route::Logs => on(method, pods::logs),
         Route::Lookup => on(method, lookup::lookup),

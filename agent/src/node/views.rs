@@ -7,7 +7,7 @@ use std::sync::Arc;
 use client::types::{App, AppDetail, FilesOf, Node as NodeView, Only, Pod, PodUsage, Status, Why};
 use records::Grants;
 use sched::spec::{Schedule, schedule};
-use sched::{AppStatus, ClaimRecord, ClaimRef, NodeRecord, Sched};
+use sched::{AppStatus, ClaimRecord, NodeRecord, Sched};
 use storage::volumes::Owner;
 
 use super::pods::LocalPod;
@@ -93,7 +93,7 @@ fn names_hidden_app(cluster: &Cluster, text: &str, grants: &Grants) -> bool {
         && namespaces.into_iter().any(|name| !grants.reads(Some(name)) && exists(name))
 }
 
-/// Pods by claim id, including those on lost nodes until they are replaced.
+/// Pods by app and claim id, including those on lost nodes until they are replaced.
 pub(crate) fn pods_page(cluster: &Cluster, only: &Only, after: Option<&str>) -> Page<Pod> {
     claims_page(&cluster.sched, only, after, |node| cluster.is_live(node))
 }
@@ -309,15 +309,19 @@ fn claims_page(
         claim: record.id.clone(),
         devices: record.devices.clone(),
     };
-    let entry = |record: ClaimRef<'_>| {
-        (record.id.clone(), only.means(&record.namespace, &record.app).then(|| view(&record)))
-    };
-    match (&only.namespace, &only.app) {
-        (Some(namespace), Some(app)) => {
-            Page::take(sched.claims_of(namespace, app, after).map(entry), |id| id)
-        }
-        _ => Page::take(sched.claims_after(after).map(entry), |id| id),
+    if let (Some(namespace), Some(app)) = (&only.namespace, &only.app) {
+        let claims = sched.claims_of(namespace, app, after);
+        return Page::take(claims.map(|r| (r.id.clone(), Some(view(&r)))), |id| id);
     }
+    let after = after.and_then(|after| {
+        let (id, key) = after.split_once('\0')?;
+        key.split_once('\0').map(|(namespace, app)| (namespace, app, id))
+    });
+    let entries = sched.claims_by_app(after).map(|record| {
+        let pod = only.means(&record.namespace, &record.app).then(|| view(&record));
+        (record, pod)
+    });
+    Page::take(entries, |r| [r.id.as_str(), &r.namespace, &r.app].join("\0"))
 }
 
 #[cfg(test)]
@@ -384,7 +388,7 @@ mod tests {
         let sched = large();
         let (pods, pages) = all(&sched, &Only::default());
         assert_eq!(pods.len(), CLAIMS as usize);
-        assert!(pods.is_sorted_by(|a, b| a.claim < b.claim), "each once");
+        assert!(pods.is_sorted_by(|a, b| (&a.app, &a.claim) < (&b.app, &b.claim)), "each once");
         // The median, because on a virtual machine stolen time counts as CPU time.
         let median = pages[pages.len() / 2];
         assert!(pages.len() > 3 && median < Duration::from_millis(10), "{pages:?}");

@@ -442,7 +442,11 @@ impl Rig {
     }
 
     pub(crate) fn pods(&self) -> Vec<client::types::Pod> {
-        views::pods_page(self.cluster(), &Default::default(), None).items
+        let page =
+            |after: Option<&str>| views::pods_page(self.cluster(), &Default::default(), after);
+        let next =
+            |last: &crate::node::Page<_>| last.next.as_deref().map(|after| page(Some(after)));
+        std::iter::successors(Some(page(None)), next).flat_map(|page| page.items).collect()
     }
 
     /// The fake pod `APP.SLOT` of the namespace `default`.

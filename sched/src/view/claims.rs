@@ -86,18 +86,21 @@ impl Claims {
         self.view(self.position(id)?)
     }
 
-    /// All claims with an id after this text, in order of id.
-    pub(super) fn all<'a>(&'a self, after: &str) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        self.later_than(&self.by_id, after)
+    /// All claims, in order of id.
+    pub(super) fn all(&self) -> impl Iterator<Item = ClaimView<'_>> {
+        self.by_id.iter().filter_map(|at| self.view(*at))
     }
 
-    /// The same for one app.
+    /// An app's claims with an id after this text, in order of id.
     pub(super) fn of<'a>(
         &'a self,
         app: &AppKey,
         after: &str,
     ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        self.later_than(self.by_app.get(app).map_or(&[], Vec::as_slice), after)
+        let index = self.by_app.get(app).map_or(&[][..], Vec::as_slice);
+        let is_earlier = |at: &Handle| id_at(&self.entries, *at).digits()[..] <= *after.as_bytes();
+        let start = if after.is_empty() { 0 } else { index.partition_point(is_earlier) };
+        index[start..].iter().filter_map(|at| self.view(*at))
     }
 
     /// The apps that have claims, from the first one after this one on.
@@ -159,16 +162,6 @@ impl Claims {
 
     fn position(&self, id: ClaimId) -> Option<Handle> {
         search(&self.entries, &self.by_id, id).ok().map(|place| self.by_id[place])
-    }
-
-    fn later_than<'a>(
-        &'a self,
-        index: &'a [Handle],
-        after: &str,
-    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
-        let is_earlier = |at: &Handle| id_at(&self.entries, *at).digits()[..] <= *after.as_bytes();
-        let start = if after.is_empty() { 0 } else { index.partition_point(is_earlier) };
-        index[start..].iter().filter_map(|at| self.view(*at))
     }
 
     fn view(&self, at: Handle) -> Option<ClaimView<'_>> {
@@ -318,7 +311,7 @@ mod tests {
             let later = || model.values().filter(|claim| claim.record.id > after);
             let wanted = |c: &KnownClaim<ClaimRecord>| (c.record.clone(), c.acked_us, c.seen_us);
             let found = |c: ClaimView<'_>| (c.record.clone(), c.acked_us, c.seen_us);
-            prop_assert!(claims.all(&after).map(found).eq(later().map(wanted)));
+            prop_assert!(claims.all().map(found).eq(model.values().map(wanted)));
             let app = AppKey::new("", "app1");
             let of_app = later().filter(|claim| app.owns(&claim.record));
             prop_assert!(claims.of(&app, &after).map(found).eq(of_app.map(wanted)));

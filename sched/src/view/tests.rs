@@ -33,7 +33,7 @@ fn a_seat_that_is_used_again_drops_its_last_claim() {
         let id = id.to_owned();
         ClaimRecord { id, seat, ..claim("n", 1, ClaimState::Running) }
     };
-    let has = |v: &View| v.claims_after("").map(|c| c.record.id.clone()).collect::<Vec<_>>();
+    let has = |v: &View| v.claims().map(|c| c.record.id.clone()).collect::<Vec<_>>();
     v.set_seat(0, "n", 0, Some(X), true);
     v.put_claim(named(X, 0), None);
     // The next pod of the seat is heard of before the map says so.

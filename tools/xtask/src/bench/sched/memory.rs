@@ -66,6 +66,9 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         let pods = ps["pods"].as_array().context("no pods")?.iter();
         let ready = pods.filter(|pod| pod["ready"] == true && pod["node_alive"] == true).count();
         ensure!(ready == PODS, "the agent knows {ready} ready pods of {PODS}");
+        let status = std::fs::read_to_string(format!("/proc/{agent}/status"))?;
+        let listed = field_kb(&status, "VmRSS:") / 1024.0;
+        report.add(figure(format!("memory_{phase}_after_ps"), listed, "MiB"))?;
         if phase == "joined" {
             run::output(Command::new("kill").args(["-KILL", &agent]))?;
         }

@@ -1,0 +1,117 @@
+//! The list of pods. It is streamed app by app: that of a large flock, held whole, would take more
+//! memory than the rest of the agent.
+
+use axum::extract::{Extension, Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use client::types::{Only, Pod};
+use records::Grants;
+use tokio::sync::mpsc;
+
+use super::images::streamed;
+use super::server::{ApiError, ServerState};
+use crate::node::{Cluster, views};
+
+pub(super) async fn list(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Query(only): Query<Only>,
+) -> Result<Response, ApiError> {
+    let read = move |after: Option<String>| {
+        let only = only.clone();
+        move |cluster: &Cluster| views::pods_page(cluster, &only, after.as_deref())
+    };
+    let mut array = PodArray::default();
+    let mut encode = move |mut pods: Vec<Pod>, is_last| {
+        pods.retain(|pod| grants.reads(Some(&pod.namespace)));
+        array.push(pods, is_last)
+    };
+    // Only the first page may be refused.
+    let mut page = shared.core.read(read(None)).await?;
+    let json = [(header::CONTENT_TYPE, "application/json")];
+    if page.next.is_none() {
+        let body = encode(page.items, true).map_err(|error| ApiError(500, error.to_string()))?;
+        return Ok((json, body).into_response());
+    }
+    let (core, (sender, receiver)) = (shared.core.patient(), mpsc::channel(2));
+    tokio::spawn(async move {
+        loop {
+            let chunk = encode(page.items, page.next.is_none()).map(Into::into);
+            if sender.send(chunk).await.is_err() || page.next.is_none() {
+                return;
+            }
+            page = match core.read(read(page.next)).await {
+                Ok(page) => page,
+                Err(ApiError(_, message)) => {
+                    // It breaks the connection; the client may have gone already.
+                    return drop(sender.send(Err(std::io::Error::other(message))).await);
+                }
+            };
+        }
+    });
+    Ok((json, streamed(receiver)).into_response())
+}
+
+/// Encodes pods that arrive in order of app as a JSON array, sorted by slot within each app.
+#[derive(Default)]
+struct PodArray {
+    /// The pods of the last app so far: the next page may have more of them.
+    pending: Vec<Pod>,
+    has_elements: bool,
+}
+
+impl PodArray {
+    /// The next part of the array; it may be empty.
+    fn push(&mut self, page: Vec<Pod>, is_last: bool) -> std::io::Result<Vec<u8>> {
+        let mut json = Vec::new();
+        for pod in page {
+            let is_other = |last: &Pod| (&last.namespace, &last.app) != (&pod.namespace, &pod.app);
+            if self.pending.last().is_some_and(is_other) {
+                self.flush(&mut json)?;
+            }
+            self.pending.push(pod);
+        }
+        if is_last {
+            self.flush(&mut json)?;
+            json.extend_from_slice(if self.has_elements { b"]" } else { b"[]" });
+        }
+        Ok(json)
+    }
+
+    fn flush(&mut self, json: &mut Vec<u8>) -> std::io::Result<()> {
+        self.pending.sort_by(|a, b| (slot(&a.name), &a.name).cmp(&(slot(&b.name), &b.name)));
+        for pod in self.pending.drain(..) {
+            json.push(if std::mem::replace(&mut self.has_elements, true) { b',' } else { b'[' });
+            serde_json::to_writer(&mut *json, &pod)?;
+        }
+        Ok(())
+    }
+}
+
+/// The slot in a pod's name, so that `web.10` sorts after `web.9`.
+fn slot(pod: &str) -> u32 {
+    pod.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(name: &str) -> Pod {
+        Pod { app: name[..1].into(), name: name.into(), ..Pod::default() }
+    }
+
+    #[test]
+    fn the_array_is_the_same_wherever_its_pages_end() {
+        let pods = ["a.10", "a.9", "b.1", "b.0", "b.2", "c.0"].map(pod);
+        let sorted = ["a.9", "a.10", "b.0", "b.1", "b.2", "c.0"].map(pod);
+        for size in 1..=pods.len() {
+            let mut array = PodArray::default();
+            let pages = pods.chunks(size).map(|page| (page.to_vec(), false));
+            let pages = pages.chain([(Vec::new(), true)]);
+            let parts = pages.flat_map(|(page, is_last)| array.push(page, is_last).unwrap());
+            assert_eq!(parts.collect::<Vec<u8>>(), serde_json::to_vec(&sorted).unwrap());
+        }
+        assert_eq!(PodArray::default().push(Vec::new(), true).unwrap(), b"[]");
+    }
+}
