@@ -10,37 +10,47 @@ use tokio::sync::mpsc;
 
 use super::images::streamed;
 use super::server::{ApiError, ServerState};
-use crate::node::{Cluster, views};
+use crate::node::{Cluster, Page, views};
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
 ) -> Result<Response, ApiError> {
-    let read = move |after: Option<String>| {
+    respond(grants, move |after| {
+        // Only the first page may be refused.
+        let core = if after.is_some() { shared.core.patient() } else { shared.core.clone() };
         let only = only.clone();
-        move |cluster: &Cluster| views::pods_page(cluster, &only, after.as_deref())
-    };
+        let page = move |cluster: &Cluster| views::pods_page(cluster, &only, after.as_deref());
+        async move { core.read(page).await }
+    })
+    .await
+}
+
+/// `read` returns the page after a cursor. A single page is sent with its length.
+async fn respond<F: Future<Output = Result<Page<Pod>, ApiError>> + Send>(
+    grants: Grants,
+    read: impl Fn(Option<String>) -> F + Send + 'static,
+) -> Result<Response, ApiError> {
     let mut array = PodArray::default();
     let mut encode = move |mut pods: Vec<Pod>, is_last| {
         pods.retain(|pod| grants.reads(Some(&pod.namespace)));
         array.push(pods, is_last)
     };
-    // Only the first page may be refused.
-    let mut page = shared.core.read(read(None)).await?;
+    let mut page = read(None).await?;
     let json = [(header::CONTENT_TYPE, "application/json")];
     if page.next.is_none() {
         let body = encode(page.items, true).map_err(|error| ApiError(500, error.to_string()))?;
         return Ok((json, body).into_response());
     }
-    let (core, (sender, receiver)) = (shared.core.patient(), mpsc::channel(2));
+    let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(async move {
         loop {
             let chunk = encode(page.items, page.next.is_none()).map(Into::into);
             if sender.send(chunk).await.is_err() || page.next.is_none() {
                 return;
             }
-            page = match core.read(read(page.next)).await {
+            page = match read(page.next).await {
                 Ok(page) => page,
                 Err(ApiError(_, message)) => {
                     // It breaks the connection; the client may have gone already.
@@ -101,17 +111,35 @@ mod tests {
         Pod { app: name[..1].into(), name: name.into(), ..Pod::default() }
     }
 
+    /// The response's body for pages of `size` pods. The page that starts at `failing` fails.
+    fn body(names: &[&str], size: usize, failing: Option<usize>) -> Result<Vec<u8>, axum::Error> {
+        let pods: Vec<Pod> = names.iter().copied().map(pod).collect();
+        let read = move |after: Option<String>| {
+            let start = after.map_or(0, |after| after.parse().unwrap());
+            let items: Vec<Pod> = pods.iter().skip(start).take(size).cloned().collect();
+            let next = (items.len() == size).then(|| (start + size).to_string());
+            let error = (failing == Some(start)).then(|| ApiError(503, "stopping".into()));
+            std::future::ready(error.map_or(Ok(Page { items, next }), Err))
+        };
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+            let Ok(response) = respond(Grants::default(), read).await else { panic!("refused") };
+            axum::body::to_bytes(response.into_body(), usize::MAX).await.map(Vec::from)
+        })
+    }
+
+    const NAMES: [&str; 6] = ["a.10", "a.9", "b.1", "b.0", "b.2", "c.0"];
+
     #[test]
-    fn the_array_is_the_same_wherever_its_pages_end() {
-        let pods = ["a.10", "a.9", "b.1", "b.0", "b.2", "c.0"].map(pod);
+    fn the_body_is_the_same_wherever_its_pages_end() {
         let sorted = ["a.9", "a.10", "b.0", "b.1", "b.2", "c.0"].map(pod);
-        for size in 1..=pods.len() {
-            let mut array = PodArray::default();
-            let pages = pods.chunks(size).map(|page| (page.to_vec(), false));
-            let pages = pages.chain([(Vec::new(), true)]);
-            let parts = pages.flat_map(|(page, is_last)| array.push(page, is_last).unwrap());
-            assert_eq!(parts.collect::<Vec<u8>>(), serde_json::to_vec(&sorted).unwrap());
+        for size in 1..=NAMES.len() + 1 {
+            assert_eq!(body(&NAMES, size, None).unwrap(), serde_json::to_vec(&sorted).unwrap());
         }
-        assert_eq!(PodArray::default().push(Vec::new(), true).unwrap(), b"[]");
+        assert_eq!(body(&[], 1, None).unwrap(), b"[]");
+    }
+
+    #[test]
+    fn a_page_that_fails_breaks_the_body() {
+        assert!(body(&NAMES, 2, Some(4)).unwrap_err().to_string().contains("stopping"));
     }
 }

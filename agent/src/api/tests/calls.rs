@@ -37,19 +37,6 @@ fn certificates_of_evicted_nodes_are_refused() {
 }
 
 #[test]
-fn a_list_of_several_pages_is_complete_and_sorted() {
-    let mut rig = Rig::new();
-    for app in ["web", "api"] {
-        rig.run(&(spec(app, "replicas = 50") + "cpu = 0.01\nmemory = \"16Mi\"\n")).unwrap();
-    }
-    let slots = |app| (0..50).map(move |slot| format!("{app}.{slot}"));
-    let wanted: Vec<String> = slots("api").chain(slots("web")).collect();
-    rig.until("all are listed", |rig| {
-        rig.json::<Vec<Pod>>("/v1/pods").iter().map(|pod| &pod.name).eq(&wanted)
-    });
-}
-
-#[test]
 fn lists_sort_replica_10_after_replica_9() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 11"), 11);
