@@ -13,8 +13,8 @@ mod tests;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
+use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use containers::pod::{Device as DeviceNode, Edits, HookStage};
 /// The standard spec directories. A device defined in both comes from the second.
 pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 /// A larger file is reported as a problem. NVIDIA's spec for eight GPUs has about 40 KiB.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 /// Further files of a directory, in the order of their names, are reported as a problem.
 const FILES_MAX: usize = 256;
 /// By convention, the name for all devices of a kind together.
@@ -279,11 +279,8 @@ fn read_directory(directory: &Path, priority: usize, files: &mut Vec<SpecFile>) 
 
 fn read_file(path: &Path) -> io::Result<String> {
     // Opening a FIFO would block.
-    let metadata = fs::metadata(path)?;
-    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is not a regular file of at most 1 MiB"));
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
     }
-    let mut text = String::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(text)
+    abi::file::read_text(path, FILE_BYTES_MAX)
 }

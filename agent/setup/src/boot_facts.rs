@@ -16,8 +16,6 @@ use records::{LABEL_BYTES_MAX, LABELS_MAX};
 
 use crate::config::Discover;
 
-/// Bytes read of any of these files; the rest is ignored.
-pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// Seeds taken from the network; further ones are ignored.
 pub const SEEDS_MAX: usize = 64;
 /// Faults of one boot that are kept; further ones are ignored.
@@ -111,16 +109,9 @@ pub fn labels(text: &str) -> Vec<(String, String)> {
     labels
 }
 
-/// Reads at most [`FILE_BYTES_MAX`] of a file; empty if it does not exist.
+/// Reads a file of the kernel, of init or of the boot image; empty if it cannot be read.
 pub fn read(path: &Path) -> String {
-    use std::io::Read as _;
-
-    let mut bytes = Vec::new();
-    if let Ok(file) = std::fs::File::open(path) {
-        // After a read error, the bytes read so far are used.
-        let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 
 fn lines(text: &str) -> impl Iterator<Item = (&str, &str)> {

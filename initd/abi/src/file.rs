@@ -1,12 +1,35 @@
-//! Atomic replacement of a file: readers see the old content or the new, never a part.
+//! Whole files: bounded reads and atomic replacement. A reader never gets a part of the content.
 //!
-//! The content is written to `<name>.new` in the same directory, which is then renamed over the
+//! A new content is written to `<name>.new` in the same directory, which is then renamed over the
 //! target (rename(2)). One path must have only one writer at a time.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+/// Reads an input to its end.
+///
+/// # Errors
+/// [`io::ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes; or that of the read.
+pub fn read_whole(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take((bytes_max as u64).saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        let message = format!("it has more than {bytes_max} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Reads a text file.
+///
+/// # Errors
+/// As [`read_whole`]; or the file is not UTF-8.
+pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
+    String::from_utf8(read_whole(File::open(path)?, bytes_max)?)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.utf8_error()))
+}
 
 /// What a replaced file has to survive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,5 +119,15 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn an_input_is_read_whole_or_refused() {
+        assert_eq!(read_whole(&b"1234"[..], 4).unwrap(), b"1234");
+        for error in [read_whole(&b"12345"[..], 4), read_whole(io::repeat(0), 4)] {
+            let error = error.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+            assert_eq!(error.to_string(), "it has more than 4 bytes");
+        }
     }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::Read as _;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -27,8 +25,8 @@ const MESSAGES_MAX: usize = 64;
 const END_POLL_MS: u64 = 10;
 /// After this idle time, PID 1 releases the pages of its executable.
 const QUIET_MS: u64 = 1_000;
-/// Only this much of the configuration file is read.
-const CONFIG_BYTES_MAX: u64 = 64 << 10;
+/// A larger configuration file is left to the agent, which reads `maintenance` too.
+const CONFIG_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Shell<'a> {
     config: &'a Config,
@@ -331,8 +329,7 @@ fn start(agent: &[OsString], mode: AgentMode, reason: &str) -> crate::Result<(u3
 
 /// Reads only the mode from the file. The agent parses all of it.
 fn configured_mode(path: &Path) -> std::io::Result<SupervisorConfig> {
-    let mut text = String::new();
-    File::open(path)?.take(CONFIG_BYTES_MAX).read_to_string(&mut text)?;
+    let text = abi::file::read_text(path, CONFIG_BYTES_MAX)?;
     Ok(if asks_for_maintenance(&text) {
         SupervisorConfig::Maintenance
     } else {

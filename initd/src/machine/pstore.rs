@@ -5,15 +5,13 @@
 
 use super::console::log;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// See Documentation/admin-guide/pstore-blk.rst.
 const STORE: &str = "/sys/fs/pstore";
 /// The most records moved in one boot.
 const RECORDS_MAX: usize = 64;
-/// Longer records are truncated.
-const RECORD_BYTES_MAX: u64 = 256 << 10;
 /// Records are kept for this many boots.
 const BOOTS_MAX: usize = 16;
 /// The total size of the kept records.
@@ -45,10 +43,9 @@ fn take(store: &Path, kept: &Path, now_s: u64) -> io::Result<usize> {
     let mut taken = 0;
     for path in &names {
         let Some(name) = path.file_name() else { continue };
-        let mut bytes = Vec::new();
-        fs::File::open(path)?.take(RECORD_BYTES_MAX).read_to_end(&mut bytes)?;
-        let file = fs::File::create(into.join(name))?;
-        io::Write::write_all(&mut &file, &bytes)?;
+        // The firmware's store bounds the size of a record.
+        let mut file = fs::File::create(into.join(name))?;
+        io::copy(&mut fs::File::open(path)?, &mut file)?;
         // The copy must be durable before the original is deleted.
         file.sync_all()?;
         fs::remove_file(path)?;

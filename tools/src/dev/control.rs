@@ -1,17 +1,18 @@
 //! The supervisor's control socket: one JSON request and one JSON response per connection.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use abi::file::read_whole;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use super::registry::run_dir;
 
 /// The longest request or answer, in bytes.
-const MESSAGE_BYTES_MAX: u64 = 4096;
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// How long the supervisor may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,11 +42,7 @@ pub(super) fn send(request: &Request) -> Result<()> {
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(&serde_json::to_vec(request)?)?;
     stream.shutdown(std::net::Shutdown::Write)?;
-    let mut bytes = Vec::new();
-    stream
-        .take(MESSAGE_BYTES_MAX)
-        .read_to_end(&mut bytes)
-        .context("the supervisor does not answer")?;
+    let bytes = read_whole(stream, MESSAGE_BYTES_MAX).context("the supervisor does not answer")?;
     match serde_json::from_slice::<Answer>(&bytes)
         .context("the supervisor's response is invalid")?
     {
@@ -61,8 +58,7 @@ pub(super) fn send(request: &Request) -> Result<()> {
 pub(super) fn serve(mut stream: UnixStream, decide: impl FnOnce(Request) -> Answer) -> Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    let mut bytes = Vec::new();
-    (&mut stream).take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let bytes = read_whole(&mut stream, MESSAGE_BYTES_MAX)?;
     let answer = match serde_json::from_slice(&bytes) {
         Ok(request) => decide(request),
         Err(error) => Err(format!("not a request: {error}")),
