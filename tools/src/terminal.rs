@@ -42,6 +42,17 @@ pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal()
 }
 
+/// Refuses input from a terminal that may have lost the end of a line.
+pub(crate) fn check_typed(input: &[u8]) -> Result<()> {
+    // In canonical mode, Linux discards what exceeds this length (termios(3)).
+    const LINE_BYTES_MAX: usize = 4095;
+    anyhow::ensure!(
+        input.split(|byte| *byte == b'\n').all(|line| line.len() < LINE_BYTES_MAX),
+        "a terminal cuts lines at {LINE_BYTES_MAX} bytes: use --from-file or a pipe; nothing was changed"
+    );
+    Ok(())
+}
+
 /// Prompts for a line without echoing it.
 ///
 /// # Errors
@@ -58,6 +69,7 @@ pub fn prompt_hidden(question: &str) -> Result<Zeroizing<String>> {
     let read = stdin.read_line(&mut line);
     eprintln!();
     read.context("cannot read the terminal")?;
+    check_typed(line.as_bytes())?;
     Ok(Zeroizing::new(line.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
@@ -79,4 +91,16 @@ pub(crate) fn confirm(question: &str) -> std::io::Result<bool> {
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_that_fills_the_terminals_buffer_is_refused() {
+        let line = |bytes: usize| "x".repeat(bytes) + "\n";
+        check_typed(line(4094).repeat(2).as_bytes()).unwrap();
+        assert!(check_typed((line(1) + &line(4095)).as_bytes()).is_err());
+    }
 }

@@ -3,8 +3,8 @@
 //! A plain object is stored as its raw bytes, which all versions can read. Others use tagged
 //! fields.
 
-/// The largest config object, in bytes.
-pub const CONFIG_BYTES_MAX: usize = 1 << 20;
+/// The largest config object, in bytes. With its header it fits into a chunked record.
+pub const CONFIG_BYTES_MAX: usize = 2_000_000;
 /// The prefix of a body with tagged fields.
 const MAGIC: &[u8] = b"\0quelea config\0";
 /// The prefix of all self-describing bodies. Raw bytes that start with it must be wrapped.

@@ -251,7 +251,7 @@ fn password(user: &str, prefix: &str, source: &Source) -> Result<Zeroizing<Strin
     let password = if typed && terminal::is_interactive() {
         terminal::prompt_hidden(&format!("password for {user} at {prefix}: "))?
     } else {
-        let bytes = value::read(source)?;
+        let bytes = value::read(source, records::sealed::VALUE_BYTES_MAX)?;
         let text = std::str::from_utf8(&bytes).context("the password is not valid UTF-8")?;
         Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned())
     };

@@ -1,15 +1,16 @@
 //! `quelea secret` and `quelea config`: values for containers that do not belong in an image.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 
+use abi::file::read_whole;
 use anyhow::{Context as _, Result, bail, ensure};
 use gossip::Record;
 use records::registry::{LOGIN, login_prefix};
 use records::sealed::{
     Bind, Circle, Rule, SealedValue, SealingSecret, VALUE_BYTES_MAX, WrappedKeys, seal,
 };
-use records::{ConfigObject, Key, Keyring};
+use records::{CONFIG_BYTES_MAX, ConfigObject, Key, Keyring};
 use sched::Spec;
 use sched::spec::bounds::is_value_name;
 use sched::spec::{Allow, ValueMount};
@@ -20,6 +21,7 @@ use crate::cli::{Config, Format, Secret, Source};
 use crate::cmd::node::print_result;
 use crate::context::{Context, split_namespace};
 use crate::output::{self, Column, column};
+use crate::terminal;
 
 /// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
@@ -66,7 +68,7 @@ pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -
             output::list(format, &views, SECRETS, |v| v.name.clone())
         }
         Secret::Set { name, source, to } => {
-            let value = read(source)?;
+            let value = read(source, VALUE_BYTES_MAX)?;
             let (namespace, object) = split_namespace(name);
             let key = named(Key::Sealed(namespace, object), object)?;
             let nodes = seal_for(context, &key, &value, circle(to)).await?;
@@ -85,7 +87,7 @@ pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -
             let record = existing(context, "secret", &key).await?;
             let pages = context.records(&format!("{key}/")).await?;
             let opened = open(context, &record, &pages)?;
-            std::io::stdout().write_all(&opened).context("cannot write the value")
+            io::stdout().write_all(&opened).context("cannot write the value")
         }
         Secret::Rm { name } => remove(context, format, "secret", name).await,
     }
@@ -99,7 +101,7 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
             output::list(format, &views, CONFIGS, |v| v.name.clone())
         }
         Config::Set { name, source } => {
-            let value = read(source)?;
+            let value = read(source, CONFIG_BYTES_MAX)?;
             let (namespace, object) = split_namespace(name);
             let key = named(Key::Config(namespace, object), object)?;
             if object == crate::cmd::image::signature::POLICY {
@@ -126,7 +128,7 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
             let key = Key::Config(namespace, name).to_string();
             let record = existing(context, "config", &key).await?;
             let object = ConfigObject::from_body(record.body.as_deref().unwrap_or_default())?;
-            std::io::stdout().write_all(&object.bytes).context("cannot write the value")
+            io::stdout().write_all(&object.bytes).context("cannot write the value")
         }
         Config::Rm { name } => remove(context, format, "config", name).await,
     }
@@ -247,48 +249,49 @@ fn named(key: Key<'_>, name: &str) -> Result<String> {
     Ok(key.to_string())
 }
 
-/// Whether the value is one line with a newline, as `echo` writes. Keys and certificates have
-/// several.
+/// Whether the value is one line of text with a newline, as `echo` writes. Keys and certificates
+/// have several lines, and a binary key may end with that byte by chance.
 fn is_ended_line(value: &[u8]) -> bool {
-    value.iter().position(|byte| *byte == b'\n').is_some_and(|at| at + 1 == value.len())
+    ended_line(value).is_some()
 }
 
-/// Reads a value. A file or standard input keeps its final newline, which a program may need.
-pub(crate) fn read(source: &Source) -> Result<Zeroizing<Vec<u8>>> {
-    let mut value = Zeroizing::new(Vec::new());
-    let most = VALUE_BYTES_MAX as u64 + 1;
+/// The text of such a line.
+fn ended_line(value: &[u8]) -> Option<&str> {
+    let line = std::str::from_utf8(value).ok()?.strip_suffix('\n')?;
+    let line = line.strip_suffix('\r').unwrap_or(line);
+    (!line.contains(|c: char| c.is_control() && c != '\t')).then_some(line)
+}
+
+/// Reads a value of at most `bytes_max` bytes. It is unchanged, except that a command's single line
+/// loses its newline: password managers print one that is not part of the password.
+pub(crate) fn read(source: &Source, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>> {
+    let whole = |what: &dyn std::fmt::Display, read: io::Result<Vec<u8>>| match read {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => bail!(
+            "{what} is larger than {bytes_max} bytes, and every node would keep it in memory: put it in an image or a volume"
+        ),
+        read => read.map(Zeroizing::new).with_context(|| format!("cannot read {what}")),
+    };
     if let Some(path) = &source.from_file {
-        let file = std::fs::File::open(path);
-        let file = file.with_context(|| format!("cannot read {}", path.display()))?;
-        let read = file.take(most).read_to_end(&mut value);
-        read.with_context(|| format!("cannot read {}", path.display()))?;
-    } else if let Some(command) = &source.from_command {
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(command).stdin(Stdio::inherit()).stderr(Stdio::inherit());
-        let output = shell.output().with_context(|| format!("cannot run {command:?}"))?;
-        ensure!(
-            output.status.success(),
-            "{command:?} failed: {}; nothing was changed",
-            output.status
-        );
-        value = Zeroizing::new(output.stdout);
-        // Password managers print a final newline that is not part of the password.
-        if value.last() == Some(&b'\n') {
-            value.pop();
-            if value.last() == Some(&b'\r') {
-                value.pop();
-            }
-        }
-    } else {
-        std::io::stdin()
-            .take(most)
-            .read_to_end(&mut value)
-            .context("cannot read standard input")?;
+        let read = std::fs::File::open(path).and_then(|file| read_whole(file, bytes_max));
+        return whole(&path.display(), read);
     }
-    ensure!(
-        value.len() <= VALUE_BYTES_MAX,
-        "the value is larger than {VALUE_BYTES_MAX} bytes, and every node would keep it in memory: put it in an image or a volume"
-    );
+    let Some(command) = &source.from_command else {
+        let value = whole(&"standard input", read_whole(io::stdin(), bytes_max))?;
+        if terminal::is_interactive() {
+            terminal::check_typed(&value)?;
+        }
+        return Ok(value);
+    };
+    let shell = Command::new("sh").arg("-c").arg(command).stdout(Stdio::piped()).spawn();
+    let mut shell = shell.with_context(|| format!("cannot run {command:?}"))?;
+    // Closing the pipe ends a command that prints too much.
+    let read = read_whole(shell.stdout.take().context("`sh` has no output")?, bytes_max);
+    let status = shell.wait().with_context(|| format!("cannot run {command:?}"))?;
+    let mut value = whole(&format!("the output of {command:?}"), read)?;
+    ensure!(status.success(), "{command:?} failed: {status}; nothing was changed");
+    if let Some(length) = ended_line(&value).map(str::len) {
+        value.truncate(length);
+    }
     Ok(value)
 }
 
@@ -481,7 +484,7 @@ mod tests {
     fn a_value_that_cannot_be_read_is_named() {
         let folder = std::env::temp_dir();
         let source = Source { from_file: Some(folder.clone()), from_command: None };
-        let error = format!("{:#}", read(&source).unwrap_err());
+        let error = format!("{:#}", read(&source, 9).unwrap_err());
         assert!(error.starts_with(&format!("cannot read {}", folder.display())), "{error}");
     }
 
@@ -502,12 +505,31 @@ mod tests {
         }
     }
 
+    fn output_of(command: &str) -> Result<Zeroizing<Vec<u8>>> {
+        read(&Source { from_file: None, from_command: Some(command.into()) }, 16)
+    }
+
     #[test]
-    fn the_last_line_end_of_a_command_is_no_part_of_its_value() {
-        for command in ["echo pw", "printf 'pw\\r\\n'", "printf pw"] {
-            let source = Source { from_file: None, from_command: Some(command.into()) };
-            assert_eq!(&read(&source).unwrap()[..], b"pw", "{command}");
+    fn only_a_single_line_of_a_command_loses_its_newline() {
+        for (printed, value) in [
+            (r"pw\n", &b"pw"[..]),
+            (r"pw\r\n", b"pw"),
+            ("pw", b"pw"),
+            (r" p\tw \n", b" p\tw "),
+            (r"BEGIN\nEND\n", b"BEGIN\nEND\n"),
+            (r"a\r\nb\r\n", b"a\r\nb\r\n"),
+            (r"\377key\n", b"\xffkey\n"),
+            (r"\000key\n", b"\0key\n"),
+        ] {
+            assert_eq!(&output_of(&format!("printf '{printed}'")).unwrap()[..], value, "{printed}");
         }
+    }
+
+    #[test]
+    fn a_command_that_fails_or_prints_too_much_is_refused() {
+        let error = |command| output_of(command).unwrap_err().to_string();
+        assert!(error("yes").starts_with("the output of \"yes\" is larger than 16 bytes"));
+        assert!(error("echo half; false").contains("failed"));
     }
 
     #[test]

@@ -68,11 +68,24 @@ fn command(value: &ValueObject) -> String {
     let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
     match &value.source {
         Source::File(path) => format!("{set} --from-file {}", quoted(&shown(path))),
-        Source::Variable(name) => format!("printf %s \"${name}\" | {set}"),
-        Source::Inline => {
-            format!("printf %s {} | {set}", quoted(&String::from_utf8_lossy(&value.bytes)))
-        }
+        // The variable may come from `.env`. Unset in the shell, it would store an empty value.
+        Source::Variable(name) => format!(": \"${{{name}?}}\" && printf %s \"${name}\" | {set}"),
+        Source::Inline => format!("{} | {set}", printf(&value.bytes)),
     }
+}
+
+/// Returns a command of one line that prints exactly these bytes.
+fn printf(bytes: &[u8]) -> String {
+    if let Some(line) = std::str::from_utf8(bytes).ok().filter(|t| !t.contains(char::is_control)) {
+        return format!("printf %s {}", quoted(line));
+    }
+    let escaped = bytes.iter().map(|byte| match byte {
+        b'\n' => r"\n".to_owned(),
+        b'\\' => r"\\".to_owned(),
+        b' '..=b'~' => char::from(*byte).to_string(),
+        _ => format!("\\0{byte:03o}"),
+    });
+    format!("printf %b {}", quoted(&escaped.collect::<String>()))
 }
 
 /// Formats a path relative to the working directory, if it is inside it.
@@ -129,7 +142,7 @@ mod tests {
 # Before that:
 #   docker build --tag shop-web /x/web && quelea image push shop-web
 #   quelea config set shop/a.conf --from-file '/x/my a.conf'
-#   printf %s "$PW" | quelea secret set shop/pw
+#   : "${PW?}" && printf %s "$PW" | quelea secret set shop/pw
 #   printf %s 'it'\''s' | quelea config set shop/motd
 
 app = "shop/web"
@@ -139,5 +152,16 @@ app = "shop/web"
 app = "shop/db"
 "#;
         assert_eq!(text(&["compose.yaml".into()], &converted), expected);
+    }
+
+    #[test]
+    fn the_printed_command_reproduces_every_byte() {
+        let all: Vec<u8> = (0..=255).collect();
+        for bytes in [&all[..], b"-----BEGIN\r\n100% \\c\x017\n", "it's \\n é".as_bytes(), b""] {
+            let command = printf(bytes);
+            let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(output.stdout, bytes, "{command}");
+            assert!(!command.contains(char::is_control), "{command}");
+        }
     }
 }
