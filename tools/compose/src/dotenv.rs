@@ -18,12 +18,15 @@ pub(crate) fn parse(
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut entries: Vec<Entry> = Vec::new();
     let mut rest = text.as_str();
+    let (mut line, mut counted) = (1, 0);
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
             return Ok(entries);
         }
-        let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
+        let start = text.len() - rest.len();
+        line += text[counted..start].matches('\n').count();
+        counted = start;
         if rest.starts_with('#') {
             rest = rest.split_once('\n').map_or("", |(_, next)| next);
             continue;

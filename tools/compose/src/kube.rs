@@ -18,7 +18,7 @@ use crate::yaml::{Key, Node, Value};
 use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 
 /// Objects of one translation.
-const OBJECTS_MAX: usize = 2000;
+const OBJECTS_MAX: usize = 10_000;
 
 /// Kinds that can be dropped without loss.
 const NEEDLESS: [&str; 8] = [
@@ -113,7 +113,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     documents.iter().for_each(|document| flat(document, &mut nodes));
     if nodes.len() > OBJECTS_MAX {
         return Err(Error::new(format!(
-            "{} objects; at most {OBJECTS_MAX} are translated",
+            "{} objects; at most {OBJECTS_MAX} are translated at once: split the input",
             nodes.len()
         )));
     }
@@ -336,12 +336,12 @@ impl<'a> Cx<'a> {
     fn value(&self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<Vec<u8>> {
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
         let plain = if is_secret { "stringData" } else { "data" };
-        if let Some(text) = node.get(plain).and_then(|data| data.get(key)?.scalar()) {
-            return Some(text.into_bytes());
-        }
+        let text = |section: &str| {
+            let value = node.get(section)?.get(key)?;
+            value.literal().or(value.is_null().then_some(""))
+        };
         let coded = if is_secret { "data" } else { "binaryData" };
-        let text = node.get(coded)?.get(key)?.scalar()?;
-        base64(&text)
+        text(plain).map(Vec::from).or_else(|| base64(text(coded)?))
     }
 
     /// The keys of a ConfigMap or a Secret.
@@ -356,21 +356,9 @@ impl<'a> Cx<'a> {
     /// Turns one key of a ConfigMap or Secret into a value object and returns its name.
     fn given(&mut self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<String> {
         let bytes = self.value(is_secret, namespace, map, key)?;
-        let name = values::value_name(&format!("{map}.{key}"));
-        let known = |other: &ValueObject| {
-            other.is_secret == is_secret && other.name == name && other.namespace == namespace
-        };
-        if !self.values.iter().any(known) {
-            let (namespace, source) = (namespace.to_owned(), Source::Inline);
-            self.values.push(ValueObject {
-                is_secret,
-                namespace,
-                name: name.clone(),
-                bytes,
-                source,
-            });
-        }
-        Some(name)
+        let (namespace, name) = (namespace.to_owned(), format!("{map}.{key}"));
+        let value = ValueObject { is_secret, namespace, name, bytes, source: Source::Inline };
+        Some(values::add(&mut self.values, value))
     }
 }
 

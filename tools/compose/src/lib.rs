@@ -36,17 +36,18 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub use note::{Note, Weight};
-pub use yaml::At;
+pub use values::value_bytes_max;
+pub use yaml::{At, FILE_BYTES_MAX};
 
 /// The hint for unexpanded template braces.
 pub(crate) const TEMPLATE: &str = "`{{ }}` belongs to a template: run what fills it in first, as `helm template`, and give its output";
 
 /// The file system operations that a conversion needs.
 pub trait Files {
-    /// The bytes of a file, at most `most` of them.
+    /// All bytes of a file.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// It cannot be read; [`std::io::ErrorKind::FileTooLarge`] if it has more than `most` bytes.
     fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>>;
 
     /// The type of a path, or `None` if it does not exist.
@@ -193,11 +194,12 @@ pub fn is_foreign(text: &str) -> bool {
 /// The files are invalid, or their meaning would change in a way that [`Request::force`] does not
 /// accept.
 pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
-    if let Some(documents) = load::objects(files, request)? {
-        return kube::translate(request, &documents);
-    }
-    let project = load::load(files, request)?;
-    app::translate(files, request, project)
+    let converted = match load::objects(files, request)? {
+        Some(documents) => kube::translate(request, &documents)?,
+        None => app::translate(files, request, load::load(files, request)?)?,
+    };
+    converted.values.iter().try_for_each(values::check_size)?;
+    Ok(converted)
 }
 
 #[cfg(test)]

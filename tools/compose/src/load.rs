@@ -160,8 +160,13 @@ impl Loader<'_> {
         if self.read > FILES_MAX {
             return Err(place(format!("more than {FILES_MAX} files are included or extended")));
         }
-        let bytes = self.files.read(path, yaml::FILE_BYTES_MAX + 1);
-        let bytes = bytes.map_err(|e| place(format!("cannot read {}: {e}", path.display())))?;
+        let bytes = self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
+            let error = place(format!("cannot read {}: {e}", path.display()));
+            match e.kind() {
+                std::io::ErrorKind::FileTooLarge => error.help("split it into several files"),
+                _ => error,
+            }
+        })?;
         String::from_utf8(bytes)
             .map_err(|_| place(format!("{} is no text in UTF-8", path.display())))
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::load::{Project, is_true};
 use crate::note::{Notes, Weight};
+use crate::values::{is_private, value_bytes_max};
 use crate::yaml::{At, Node};
 use crate::{Entry, Error, Files, app};
 
@@ -18,8 +19,6 @@ pub(crate) fn is_kernel_path(target: &str) -> bool {
 /// A folder with at most this many small files becomes one config object per file.
 const FOLDER_FILES_MAX: usize = 16;
 const FOLDER_BYTES_MAX: u64 = 256 << 10;
-/// Bytes of a config object.
-pub(crate) const VALUE_BYTES_MAX: u64 = 1 << 20;
 /// System folders, which it is useless to copy.
 const SYSTEM: [&str; 10] = [
     "/proc",
@@ -259,14 +258,12 @@ impl Reader<'_> {
             return Some(self.host(at, source, notes));
         }
         match self.files.stat(source) {
-            Some(Entry::File { bytes, .. }) if bytes <= VALUE_BYTES_MAX => {
-                Some(From::Files(vec![(source.to_owned(), target.to_owned())]))
-            }
-            Some(Entry::File { .. }) => {
-                let note = format!(
-                    "{shown} has more than {} bytes: put it into the image",
-                    VALUE_BYTES_MAX
-                );
+            Some(Entry::File { bytes, mode }) => {
+                let most = value_bytes_max(is_private(mode));
+                if bytes <= most as u64 {
+                    return Some(From::Files(vec![(source.to_owned(), target.to_owned())]));
+                }
+                let note = format!("{shown} has more than {most} bytes: put it into the image");
                 notes.change("large-files", "volumes", service, at, note);
                 None
             }
@@ -282,8 +279,9 @@ impl Reader<'_> {
                 _ => Some(self.host(at, source, notes)),
             },
             Some(Entry::Other) => {
-                let note =
-                    format!("{shown} is a socket or a device: see `quelea spec --help devices`");
+                let note = format!(
+                    "{shown} is a socket or a device and is left out: a spec can mount it with `kind = \"host\"`, see `quelea spec --help volume`"
+                );
                 notes.add(Weight::Lacking, "volumes", service, at, note);
                 None
             }
@@ -298,7 +296,9 @@ impl Reader<'_> {
     }
 
     fn host(&self, at: &At, source: &Path, notes: &mut Notes) -> From {
-        let note = "a folder of a node, which has to grant it in its node.toml: [grants] host_paths = [...]";
+        let note = format!(
+            "a path of a node, which has to grant it in its node.toml: [grants] host_paths = [{source:?}]"
+        );
         notes.add(Weight::Lacking, "volumes", &source.display().to_string(), at, note);
         From::Host(source.to_owned())
     }

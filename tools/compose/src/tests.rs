@@ -3,6 +3,7 @@
 
 mod routes;
 mod scheduling;
+mod values;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +29,7 @@ impl Memory {
 impl Files for Memory {
     fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>> {
         let bytes = self.0.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(bytes.iter().take(most).copied().collect())
+        if bytes.len() > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.clone()) }
     }
 
     fn stat(&self, path: &Path) -> Option<Entry> {
@@ -349,11 +350,7 @@ configs: { motd: { content: "hi ${SET}" } }
         "what nobody else may read is sealed"
     );
     assert!(done.values.iter().any(|value| value.name == "motd" && value.bytes == b"hi v"));
-    assert!(
-        done.notes_text().contains("(/shop/full): a folder of a node"),
-        "{}",
-        done.notes_text()
-    );
+    assert!(done.notes_text().contains("(/shop/full): a path of a node"), "{}", done.notes_text());
 }
 
 #[test]
@@ -452,11 +449,11 @@ fn anchors_and_sizes_are_bounded() {
         bomb.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
     }
     let deep = format!("a: {}{}", "[".repeat(100), "]".repeat(100));
-    let large = format!("# {}\nservices: {{ a: {{ image: i }} }}", "x".repeat(10 << 20));
+    let large = format!("# {}\nservices: {{ a: {{ image: i }} }}", "x".repeat(FILE_BYTES_MAX));
     for (text, message) in [
         (bomb, "more than 200000 values"),
         (deep, "inside of each other"),
-        (large, "at most 2097152 are read"),
+        (large, "split it into several files"),
     ] {
         let files = Memory::new(&[("compose.yaml", &text)]);
         let error = convert(&files, &request(&["compose.yaml"])).unwrap_err().to_string();

@@ -4,11 +4,58 @@ use std::path::{Path, PathBuf};
 
 use crate::app::Cx;
 use crate::load::is_true;
-use crate::mounts::VALUE_BYTES_MAX;
 use crate::note::Weight;
 use crate::write::Table;
 use crate::yaml::{At, Node, Value};
 use crate::{Entry, Error, Source, ValueObject};
+
+const NAME_BYTES_MAX: usize = 63;
+const TOO_LARGE: &str = "every node keeps all values in memory: put it into the image or a volume";
+
+/// The size limit of a secret, or of a config.
+#[must_use]
+pub fn value_bytes_max(is_secret: bool) -> usize {
+    if is_secret { 1 << 20 } else { 2_000_000 }
+}
+
+/// Whether only its owner may read a file. It then becomes a secret.
+pub(crate) fn is_private(mode: u32) -> bool {
+    mode & 0o044 == 0
+}
+
+/// Refuses a value that the flock would refuse, before any other one is stored.
+pub(crate) fn check_size(value: &ValueObject) -> Result<(), Error> {
+    let ValueObject { is_secret, namespace, name, bytes, .. } = value;
+    let (word, most) = (if *is_secret { "secret" } else { "config" }, value_bytes_max(*is_secret));
+    if bytes.len() > most {
+        let message = format!("the {word} {namespace}/{name} has more than {most} bytes");
+        return Err(Error::new(message).help(TOO_LARGE));
+    }
+    Ok(())
+}
+
+/// Adds a value unless it is there, and returns its valid name.
+///
+/// Two names can become one by being shortened or having characters replaced. The later value then
+/// gets a hash of its full name as a suffix.
+pub(crate) fn add(values: &mut Vec<ValueObject>, mut value: ValueObject) -> String {
+    let mut hash = sched::hash::stable(&[value.name.as_bytes()]) as u32;
+    let stem = value_name(&value.name);
+    value.name.clone_from(&stem);
+    loop {
+        let place = (value.is_secret, &value.namespace, &value.name);
+        match values.iter().find(|other| (other.is_secret, &other.namespace, &other.name) == place)
+        {
+            Some(other) if other.bytes == value.bytes => return value.name,
+            Some(_) => value.name = format!("{stem:.0$}-{hash:08x}", NAME_BYTES_MAX - 9),
+            None => break,
+        }
+        hash = hash.wrapping_add(1);
+    }
+    let name = value.name.clone();
+    values.push(value);
+    name
+}
 
 impl Cx<'_> {
     /// Mounts a local file as a secret or config object.
@@ -21,12 +68,11 @@ impl Cx<'_> {
         table: &mut Table,
     ) {
         let Some(Entry::File { mode, .. }) = self.files.stat(path) else { return };
-        // A file that only its owner may read becomes a secret.
-        let is_secret = mode & 0o044 == 0;
+        let is_secret = is_private(mode);
         let value = match self.named.get(path) {
             Some(value) => value.clone(),
             None => {
-                let bytes = match self.files.read(path, VALUE_BYTES_MAX as usize) {
+                let bytes = match self.files.read(path, value_bytes_max(is_secret)) {
                     Ok(bytes) => bytes,
                     Err(e) => {
                         self.notes.change(
@@ -134,10 +180,8 @@ impl Cx<'_> {
         node: &Node,
     ) -> Result<String, Error> {
         let text = |key: &str| node.get(key).and_then(Node::scalar);
-        let value = value_name(
-            &text("name").filter(|_| is_true(node, "external")).unwrap_or_else(|| name.to_owned()),
-        );
         if is_true(node, "external") {
+            let value = value_name(&text("name").unwrap_or_else(|| name.to_owned()));
             let word = if is_secret { "secret" } else { "config" };
             let note = format!(
                 "`{value}` has to be there: quelea {word} set {}/{value}",
@@ -146,14 +190,14 @@ impl Cx<'_> {
             self.notes.add(Weight::Lacking, &format!("{word}s: external"), service, &node.at, note);
             return Ok(value);
         }
-        if self.values.iter().any(|other| other.name == value && other.is_secret == is_secret) {
-            return Ok(value);
-        }
         let (bytes, source) = if let Some(path) = text("file") {
             let path = PathBuf::from(path);
-            let bytes = self.files.read(&path, VALUE_BYTES_MAX as usize).map_err(|e| {
+            let bytes = self.files.read(&path, value_bytes_max(is_secret)).map_err(|e| {
                 let error = Error::at(&node.at, format!("cannot read {}: {e}", path.display()));
-                error.help("make the file; it stays on this machine, and the flock gets its value")
+                error.help(match e.kind() {
+                    std::io::ErrorKind::FileTooLarge => TOO_LARGE,
+                    _ => "make the file; it stays on this machine, and the flock gets its value",
+                })
             })?;
             (bytes, Source::File(path))
         } else if let Some(variable) = text("environment") {
@@ -164,17 +208,16 @@ impl Cx<'_> {
                 )
             })?;
             (bytes.into_bytes(), Source::Variable(variable))
-        } else if let Some(content) = text("content") {
-            (content.into_bytes(), Source::Inline)
+        } else if let Some(content) = node.get("content").and_then(Node::literal) {
+            (content.into(), Source::Inline)
         } else {
             return Err(Error::at(
                 &node.at,
                 format!("`{name}` has neither `file` nor `environment` nor `content`"),
             ));
         };
-        let namespace = self.project.name.clone();
-        self.values.push(ValueObject { is_secret, namespace, name: value.clone(), bytes, source });
-        Ok(value)
+        let (namespace, name) = (self.project.name.clone(), name.to_owned());
+        Ok(add(&mut self.values, ValueObject { is_secret, namespace, name, bytes, source }))
     }
 }
 
@@ -194,5 +237,5 @@ pub(crate) fn value_name(text: &str) -> String {
     let fine =
         |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') { c } else { '-' };
     let name: String = text.trim_start_matches(['.', '-']).chars().map(fine).collect();
-    name.chars().take(63).collect()
+    name.chars().take(NAME_BYTES_MAX).collect()
 }

@@ -9,10 +9,12 @@ use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError};
 
 use crate::Error;
 
-/// Bytes of one file.
-pub(crate) const FILE_BYTES_MAX: usize = 2 << 20;
-/// Nodes of one file, copies by aliases included: ten lines of anchors could make billions.
-const NODES_MAX: usize = 200_000;
+/// The size limit of a file. A chart with its resource definitions has several megabytes.
+pub const FILE_BYTES_MAX: usize = 32 << 20;
+/// Nodes that the aliases of one file may copy: ten lines of anchors could make billions.
+const COPIES_MAX: usize = 200_000;
+/// A text counts as one more node for each this many bytes.
+const NODE_BYTES: usize = 1024;
 /// How many misplaced closing brackets are re-indented, and by how much.
 const CLOSERS_MAX: usize = 100;
 const CLOSER_INDENT: &str =
@@ -85,6 +87,14 @@ impl Node {
         match &self.value {
             Value::Plain(text) => Some(crate::scalar::written(text)),
             Value::Text(text) => Some(text.clone()),
+            _ => None,
+        }
+    }
+
+    /// A scalar exactly as it is written, for data that must not be read as a number or a date.
+    pub(crate) fn literal(&self) -> Option<&str> {
+        match &self.value {
+            Value::Plain(text) | Value::Text(text) => Some(text),
             _ => None,
         }
     }
@@ -173,11 +183,6 @@ struct Open {
 /// It is no YAML, or more than a bound.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
     let mut builder = Builder { file: file.into(), ..Builder::default() };
-    if text.len() > FILE_BYTES_MAX {
-        let message =
-            format!("the file has {} bytes; at most {FILE_BYTES_MAX} are read", text.len());
-        return Err(Error::at(&builder.place(&Marker::new(0, 1, 0)), message));
-    }
     let mut text = Cow::Borrowed(text.trim_start_matches('\u{feff}'));
     for _ in 0..CLOSERS_MAX {
         match builder.read(&text) {
@@ -218,7 +223,7 @@ struct Builder {
     file: Arc<str>,
     open: Vec<Open>,
     anchors: BTreeMap<usize, (Node, usize)>,
-    nodes: usize,
+    copies: usize,
     done: Vec<Node>,
 }
 
@@ -280,7 +285,7 @@ impl Builder {
                     },
                     _ => Value::Text(text.into_owned()),
                 };
-                self.node(Node { at, value, merge: merge(suffix) }, anchor, 1)
+                self.node(Node { at, value, merge: merge(suffix) }, anchor)
             }
             Event::SequenceStart(anchor, tag) => {
                 self.begin(at, anchor, merge(tag.as_ref().map(|tag| tag.suffix.as_str())), false)
@@ -294,14 +299,18 @@ impl Builder {
                     true => Value::Map(merged(open.map)?),
                     false => Value::List(open.list),
                 };
-                self.node(Node { at: open.at, value, merge: open.merge }, open.anchor, 1)
+                self.node(Node { at: open.at, value, merge: open.merge }, open.anchor)
             }
             Event::Alias(anchor) => {
                 let Some((node, count)) = self.anchors.get(&anchor) else {
                     return Err(Error::at(&at, "an alias of a value that contains it"));
                 };
-                let (node, count) = (node.clone(), *count);
-                self.node(node, 0, count)
+                self.copies += count;
+                if self.copies > COPIES_MAX {
+                    let message = format!("the file's aliases copy more than {COPIES_MAX} values");
+                    return Err(Error::at(&at, message));
+                }
+                self.node(node.clone(), 0)
             }
             _ => Ok(()),
         }
@@ -317,13 +326,8 @@ impl Builder {
         Ok(())
     }
 
-    /// A whole value, and how many nodes it has.
-    fn node(&mut self, node: Node, anchor: usize, count: usize) -> Result<(), Error> {
-        self.nodes += count;
-        if self.nodes > NODES_MAX {
-            let message = format!("with its aliases the file has more than {NODES_MAX} values");
-            return Err(Error::at(&node.at, message));
-        }
+    /// Adds a complete value to the list or map that is open.
+    fn node(&mut self, node: Node, anchor: usize) -> Result<(), Error> {
         if anchor > 0 {
             let size = size(&node);
             self.anchors.insert(anchor, (node.clone(), size));
@@ -368,7 +372,8 @@ fn size(node: &Node) -> usize {
     let inner: usize = match &node.value {
         Value::List(list) => list.iter().map(size).sum(),
         Value::Map(map) => map.iter().map(|(_, node)| 1 + size(node)).sum(),
-        _ => 0,
+        Value::Plain(text) | Value::Text(text) => text.len() / NODE_BYTES,
+        Value::Null => 0,
     };
     inner + 1
 }

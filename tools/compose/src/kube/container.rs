@@ -312,8 +312,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
         let from = item.get("valueFrom");
         let of = |kind: &str, key: &str| from.and_then(|from| from.get(kind)?.get(key)?.scalar());
         if from.is_none() {
-            let value = item.get("value").and_then(Node::scalar).unwrap_or_default();
-            let value = local(&expanded(&value, &env)).replace("{{", "{{{{");
+            let value = item.get("value").and_then(Node::literal).unwrap_or_default();
+            let value = local(&expanded(value, &env)).replace("{{", "{{{{");
             env.set(&name, value);
         } else if let Some(path) = of("fieldRef", "fieldPath") {
             let ours = match path.as_str() {
@@ -409,6 +409,11 @@ fn mounts(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table, docume
                     items.iter().filter(|(_, below)| part.is_empty() || *below == part)
                 {
                     let Some(name) = cx.given(*is_secret, &pod.object.namespace, map, key) else {
+                        let note = format!(
+                            "{map} has no key `{key}`, or its value is not base64: the file is left out"
+                        );
+                        let Object { name, node, .. } = pod.object;
+                        cx.notes.add(Weight::Lacking, "volumeMounts", name, &node.at, note);
                         continue;
                     };
                     let target =

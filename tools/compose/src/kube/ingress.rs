@@ -130,11 +130,7 @@ fn tls(cx: &mut Cx<'_>, ingress: &Object<'_>, host: &str) -> String {
     else {
         return String::new();
     };
-    let name = values::value_name(&secret);
-    let (tls, bytes) = (format!("secret:{name}"), [certificate, key].join(&b'\n'));
+    let (name, bytes) = (secret, [certificate, key].join(&b'\n'));
     let value = ValueObject { is_secret: true, namespace, name, bytes, source: Source::Inline };
-    if !cx.values.contains(&value) {
-        cx.values.push(value);
-    }
-    tls
+    format!("secret:{}", values::add(&mut cx.values, value))
 }

@@ -160,7 +160,7 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
     }
     if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
         let note = format!(
-            "{path} is a folder of a node, which has to grant it in its node.toml: [grants] host_paths = [\"{path}\"]"
+            "{path} is a path of a node, which has to grant it in its node.toml: [grants] host_paths = [\"{path}\"]"
         );
         cx.notes.add(Weight::Lacking, "hostPath", &object.name, &node.at, note);
         let name = app::name(name);

@@ -5,10 +5,11 @@ mod parts;
 mod stack;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use abi::file::read_whole;
 use anyhow::{Context as _, Result, bail, ensure};
 use sched::Spec;
 use sched::spec::Kind;
@@ -18,8 +19,6 @@ use super::names;
 use crate::cli::{Apps, ComposeOptions};
 use crate::context::Context;
 
-/// The size limit of a spec file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The number of skipped files listed for a directory.
 const OTHERS_MAX: usize = 8;
 
@@ -192,8 +191,7 @@ fn change(what: &[String], args: &ComposeOptions) -> Result<Change> {
         };
         for part in parts::split(&text) {
             let document = names::with_dashes(part.text.to_owned());
-            // The padding makes errors show line numbers of the whole file.
-            match parse(&format!("{}{document}", "\n".repeat(part.lines_before)), &name) {
+            match parse_part(&document, &name, part.lines_before) {
                 Ok(spec) => {
                     sources.push(Source { name: name.clone(), document, spec, is_stale: false })
                 }
@@ -250,35 +248,52 @@ pub(crate) fn read(file: &Path) -> Result<String> {
     text(file).map(names::with_dashes)
 }
 
-/// Reads a file unchanged. Standard input and pipes are cached, because they are read twice.
+/// Reads a file of specs unchanged.
 fn text(file: &Path) -> Result<String> {
-    static READ: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
-    let is_stream = file == Path::new("-") || !file.is_file();
-    // Nothing panics while it holds the lock.
-    let mut read = READ.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(text) = read.get(file) {
-        return Ok(text.clone());
-    }
-    let opened = || -> std::io::Result<Box<dyn std::io::Read>> {
-        Ok(match file == Path::new("-") {
-            true => Box::new(std::io::stdin()),
-            false => Box::new(std::fs::File::open(file)?),
-        })
+    let what = if file == Path::new("-") { Path::new("on standard input") } else { file };
+    let cannot = || format!("cannot read the spec {}", what.display());
+    let bytes = match bytes(file) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            bail!("{}: {error}; split it into several files", cannot())
+        }
+        bytes => bytes.with_context(cannot)?,
     };
-    let mut text = String::new();
-    let done = opened().and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    done.with_context(|| format!("cannot read the spec {}", file.display()))?;
-    if is_stream {
-        read.insert(file.to_owned(), text.clone());
+    String::from_utf8(bytes).with_context(cannot)
+}
+
+/// Reads a file, a pipe or standard input (`-`) to its end.
+///
+/// A stream is asked for several times and can be read only once, so its content is kept. So is its
+/// error: a second read would return the rest as if that were all.
+fn bytes(file: &Path) -> io::Result<Vec<u8>> {
+    static STREAMS: Mutex<BTreeMap<PathBuf, io::Result<Vec<u8>>>> = Mutex::new(BTreeMap::new());
+    let is_stdin = file == Path::new("-");
+    let read = || match is_stdin {
+        true => read_whole(io::stdin(), compose::FILE_BYTES_MAX),
+        false => read_whole(std::fs::File::open(file)?, compose::FILE_BYTES_MAX),
+    };
+    if !is_stdin && file.is_file() {
+        return read();
     }
-    Ok(text)
+    // Nothing panics while it holds the lock.
+    let mut streams = STREAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    match streams.entry(file.to_owned()).or_insert_with(read) {
+        Ok(bytes) => Ok(bytes.clone()),
+        Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+    }
 }
 
 /// Parses a spec and prints its errors on standard error.
 pub(crate) fn parse(document: &str, name: &str) -> Result<Spec> {
+    parse_part(document, name, 0)
+}
+
+/// As [`parse`], for a spec that follows `lines_before` other lines of its file.
+fn parse_part(document: &str, name: &str, lines_before: usize) -> Result<Spec> {
     Spec::parse(document, name).map_err(|diagnostics| {
         let count = diagnostics.len();
-        for diagnostic in diagnostics {
+        for mut diagnostic in diagnostics {
+            diagnostic.line += lines_before;
             eprintln!("{diagnostic}\n");
         }
         let errors = if count == 1 { "error" } else { "errors" };
@@ -390,5 +405,41 @@ mod tests {
         assert_eq!(change.stack.unwrap().values.len(), 1);
         assert!(all(&[path("apps.toml")]).unwrap_err().to_string().contains("apps.toml: 1 error"));
         std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn files_of_several_mebibytes_are_read_to_their_end() {
+        let padding = format!("# {}\n---\n", "long ".repeat(6)).repeat(80_000);
+        let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: pod}\nspec: {containers: [{name: c, image: i}]}\n";
+        let files = [
+            ("apps.toml", format!("{}---\n{padding}{}", spec("first", ""), spec("last", ""))),
+            ("chart.yaml", format!("{padding}{pod}")),
+        ];
+        let dir = dir("large", &files);
+        let paths = files.map(|(name, _)| dir.join(name).display().to_string());
+        let change = change(&paths, &ComposeOptions::default()).unwrap();
+        let apps: Vec<String> = change.sources.iter().map(Source::app).collect();
+        assert_eq!(apps, ["default/first", "default/last", "default/pod"]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn an_endless_stream_is_refused_with_the_limit() {
+        let error = format!("{:#}", text(Path::new("/dev/zero")).unwrap_err());
+        let expected = format!("/dev/zero: it has more than {} bytes", compose::FILE_BYTES_MAX);
+        assert!(error.contains(&expected), "{error}");
+    }
+
+    #[test]
+    fn the_rest_of_a_pipe_does_not_pass_for_its_content() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(b"app = \"\xff\"").unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/proc/self/fd/{}", reader.as_raw_fd()));
+        assert!(text(&path).is_err() && text(&path).is_err());
+        assert_eq!(bytes(&path).unwrap(), b"app = \"\xff\"", "a secret need not be text");
     }
 }

@@ -1,12 +1,14 @@
 //! Reads and converts the Compose and Kubernetes files of a command line.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use compose::{Conversion, Entry, Files, Request, Weight};
+use abi::file::read_whole;
+use anyhow::{Context as _, Result, ensure};
+use compose::{Conversion, Entry, Files, Request, Source, Weight};
 
 use crate::cli::ComposeOptions;
 
@@ -25,11 +27,9 @@ impl Files for Disk {
         let is_stream = path.file_name().is_some_and(|name| name == "-");
         if is_stream || !path.metadata()?.is_file() {
             let path = if is_stream { Path::new("-") } else { path };
-            return super::text(path).map(String::into_bytes).map_err(std::io::Error::other);
+            return read_whole(super::bytes(path)?.as_slice(), most);
         }
-        let mut bytes = Vec::new();
-        std::fs::File::open(path)?.take(most as u64).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        read_whole(std::fs::File::open(path)?, most)
     }
 
     fn stat(&self, path: &Path) -> Option<Entry> {
@@ -69,10 +69,10 @@ pub(crate) fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conver
     let absolute = |path: &PathBuf| {
         std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let lossy = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-    };
-    let vars: BTreeMap<String, String> = std::env::vars_os().map(lossy).collect();
+    let environment: Vec<(String, OsString)> =
+        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into(), value)).collect();
+    let lossy = |(name, value): &(String, OsString)| (name.clone(), value.to_string_lossy().into());
+    let vars: BTreeMap<String, String> = environment.iter().map(lossy).collect();
     let request = Request {
         files: files.iter().map(absolute).collect::<Result<_>>()?,
         project: args.project.clone(),
@@ -81,7 +81,31 @@ pub(crate) fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conver
         vars,
         force: args.force.iter().cloned().collect(),
     };
-    Ok(compose::convert(&Disk, &request)?)
+    let mut converted = compose::convert(&Disk, &request)?;
+    for (name, value) in environment.into_iter().filter(|(_, value)| value.to_str().is_none()) {
+        restore_bytes(&mut converted, &name, value)?;
+    }
+    Ok(converted)
+}
+
+/// Gives values the bytes of a variable that is not UTF-8, in place of the converter's lossy text.
+///
+/// # Errors
+/// The variable was interpolated into a text.
+fn restore_bytes(converted: &mut Conversion, name: &str, bytes: OsString) -> Result<()> {
+    let lossy = bytes.to_string_lossy().into_owned();
+    let inline = converted.values.iter().filter(|value| value.source == Source::Inline);
+    let inline = inline.filter_map(|value| std::str::from_utf8(&value.bytes).ok());
+    let mut texts = converted.apps.iter().map(|app| app.text.as_str()).chain(inline);
+    ensure!(
+        !texts.any(|text| text.contains(&lossy)),
+        "the variable {name} is not UTF-8, so it cannot be part of a text: declare a secret with `environment: {name}`"
+    );
+    let (source, bytes) = (Source::Variable(name.to_owned()), bytes.into_vec());
+    for value in converted.values.iter_mut().filter(|value| value.source == source) {
+        value.bytes.clone_from(&bytes);
+    }
+    Ok(())
 }
 
 /// Prints the conversion notes, grouped by severity.
@@ -99,5 +123,34 @@ pub(crate) fn print_notes(converted: &Conversion) {
         }
         last = Some(heading);
         eprintln!("  {}", crate::output::hanging(&note.to_string(), 4));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_converter_has_the_limits_of_the_flock() {
+        assert_eq!(compose::value_bytes_max(true), records::sealed::VALUE_BYTES_MAX);
+        assert_eq!(compose::value_bytes_max(false), records::CONFIG_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_variable_that_is_not_text_keeps_its_bytes_or_is_refused() {
+        let latin = || OsString::from_vec(b"caf\xe9".to_vec());
+        let value = |source| compose::ValueObject {
+            is_secret: true,
+            namespace: "shop".into(),
+            name: "pw".into(),
+            bytes: "caf\u{fffd}".into(),
+            source,
+        };
+        let values = vec![value(Source::Variable("PW".into()))];
+        let mut converted = Conversion { values, ..Conversion::default() };
+        restore_bytes(&mut converted, "PW", latin()).unwrap();
+        assert_eq!(converted.values[0].bytes, b"caf\xe9");
+        converted.values.push(value(Source::Inline));
+        assert!(restore_bytes(&mut converted, "PW", latin()).is_err());
     }
 }
