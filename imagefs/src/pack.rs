@@ -48,6 +48,8 @@ pub struct PackOptions {
     pub architecture: Option<String>,
     /// Keep the owners found on disk; otherwise everything is 0:0.
     pub keep_owners: bool,
+    /// With `keep_owners`, a user and a group that become root's.
+    pub as_root: Option<(u32, u32)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -306,10 +308,13 @@ impl<W: Write> Packer<'_, W> {
                 }
             }
         }
-        let owner = |id| if self.options.keep_owners { id } else { 0 };
+        let PackOptions { keep_owners, as_root, .. } = *self.options;
+        let (root_uid, root_gid) = as_root.unwrap_or_default();
+        let owner = |id, root| if keep_owners && id != root { id } else { 0 };
         let size = if kind == b'0' { meta.len() } else { 0 };
         let (major, minor) = (rustix::fs::major(meta.rdev()), rustix::fs::minor(meta.rdev()));
-        let xattrs = if kind == b'1' { Vec::new() } else { xattrs(path)? };
+        let xattrs =
+            if kind == b'1' { Vec::new() } else { xattrs(path, keep_owners && as_root.is_none())? };
         let device = matches!(kind, b'3' | b'4');
         let head = header(&Header {
             path: inside,
@@ -317,8 +322,8 @@ impl<W: Write> Packer<'_, W> {
             kind,
             // A scratch directory is 0700; as a root directory it would lock every other user out.
             mode: if inside == b"./" { 0o755 } else { meta.mode() },
-            uid: owner(meta.uid()),
-            gid: owner(meta.gid()),
+            uid: owner(meta.uid(), root_uid),
+            gid: owner(meta.gid(), root_gid),
             size,
             // Some programs treat an mtime of 0 as unset: cron ignores such files.
             mtime_s: self.options.mtime_s.max(1),
@@ -354,8 +359,9 @@ impl<W: Write> Packer<'_, W> {
     }
 }
 
-/// The attributes worth shipping, sorted: the user's own and file capabilities.
-fn xattrs(path: &Path) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+/// The attributes worth shipping, sorted: the user's own, file capabilities and ACLs. ACLs name ids,
+/// so they are right only if the owners stay as they are.
+fn xattrs(path: &Path, with_acls: bool) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     use rustix::fs::{lgetxattr, llistxattr};
     use rustix::io::Errno;
     let mut names = vec![0u8; 64 << 10];
@@ -366,7 +372,8 @@ fn xattrs(path: &Path) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     };
     let mut out = Vec::new();
     for name in names.get(..len).unwrap_or_default().split(|b| *b == 0) {
-        if !name.starts_with(b"user.") && name != b"security.capability" {
+        let is_acl = with_acls && name.starts_with(b"system.posix_acl_");
+        if !name.starts_with(b"user.") && name != b"security.capability" && !is_acl {
             continue;
         }
         let mut value = vec![0u8; 64 << 10];

@@ -255,7 +255,7 @@ pub struct Source {
     /// Read the value from a file, unchanged [default: standard input]
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<PathBuf>,
-    /// Use a command's output without its final newline ('op read op://vault/db/password')
+    /// Use a command's output; a single line loses its newline ('op read op://vault/db/password')
     #[arg(long, value_name = "COMMAND")]
     pub from_command: Option<String>,
 }
@@ -335,6 +335,9 @@ pub enum Image {
         /// Name in the flock [default: the image's own name]
         #[arg(short, long)]
         tag: Option<String>,
+        /// Owners of the files, if PATH is a root file system
+        #[arg(long, value_enum, default_value_t)]
+        owners: Owners,
     },
     /// Pull an image from its registry onto two nodes
     Pull {
@@ -408,4 +411,19 @@ pub struct Pack {
     /// Signal that stops the container [default: SIGTERM]
     #[arg(long, default_value = "", hide_default_value = true, value_name = "SIGNAL")]
     pub stop_signal: String,
+    /// Owners of the files in the image
+    #[arg(long, value_enum, default_value_t)]
+    pub owners: Owners,
+}
+
+/// The owners of the files in an image that is made from a directory.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Owners {
+    /// As on disk; but if the directory is yours and has no file of root, your files become root's
+    #[default]
+    Auto,
+    /// As on disk
+    Keep,
+    /// All files belong to root
+    Root,
 }

@@ -1,6 +1,7 @@
 //! `quelea image`: pack, import, pull, inspect, ls and rm. The other subcommands are submodules.
 
 pub(super) mod export;
+mod owners;
 pub(super) mod push;
 pub(super) mod resolve;
 pub(super) mod scan;
@@ -49,7 +50,7 @@ pub(super) fn pack(args: &cli::Pack, format: Format) -> Result<()> {
         user: args.user.clone(),
         workdir: args.workdir.clone(),
         stop_signal: args.stop_signal.clone(),
-        ..PackOptions::default()
+        ..owners::options(&args.dir, args.owners)?
     };
     if let Some(bad) = args.env.iter().find(|pair| !pair.contains('=')) {
         bail!("--env {bad:?} is not KEY=VALUE");

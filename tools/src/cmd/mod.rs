@@ -196,8 +196,8 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             Command::Image(crate::cli::Image::Import { path, tag }) => {
                 image::import(&context, format, &path, tag.as_deref()).await?;
             }
-            Command::Image(crate::cli::Image::Push { what, tag }) => {
-                push::push(&context, format, &what, tag.as_deref()).await?;
+            Command::Image(crate::cli::Image::Push { what, tag, owners }) => {
+                push::push(&context, format, &what, tag.as_deref(), owners).await?;
             }
             Command::Image(crate::cli::Image::Pull { image }) => {
                 image::pull(&context, format, &image).await?;

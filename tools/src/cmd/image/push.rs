@@ -9,7 +9,7 @@ use records::Key;
 
 use super::name_record;
 use super::resolve::architectures;
-use crate::cli::Format;
+use crate::cli::{Format, Owners};
 use crate::cmd::data::restore::send_missing;
 use crate::context::Context;
 use crate::output;
@@ -51,8 +51,9 @@ pub(crate) async fn push(
     format: Format,
     what: &str,
     tag: Option<&str>,
+    owners: Owners,
 ) -> Result<()> {
-    let (image, sent) = send(context, what, tag).await?;
+    let (image, sent) = send(context, what, tag, owners).await?;
     print_summary(&image, sent, format)
 }
 
@@ -61,11 +62,12 @@ pub(crate) async fn send(
     context: &Context,
     what: &str,
     tag: Option<&str>,
+    owners: Owners,
 ) -> Result<(ImageRecord, u64)> {
     // Fail on a missing key before the slow part.
     context.operator()?;
     let scratch = Scratch::make()?;
-    let (source, tag) = find(what, tag, &scratch.0)?;
+    let (source, tag) = find(what, tag, owners, &scratch.0)?;
     let store = Store::open(scratch.0.join("store"))?;
     let mut progress = |progress| {
         if let Progress::Image { reference, layers } = progress
@@ -150,7 +152,12 @@ fn print_summary(record: &ImageRecord, sent: u64, format: Format) -> Result<()> 
 }
 
 /// Returns the path of an archive or layout with the image, and the image's name.
-fn find(what: &str, tag: Option<&str>, scratch: &Path) -> Result<(PathBuf, Option<String>)> {
+fn find(
+    what: &str,
+    tag: Option<&str>,
+    owners: Owners,
+    scratch: &Path,
+) -> Result<(PathBuf, Option<String>)> {
     let (path, tag) = (Path::new(what), tag.map(str::to_owned));
     if path.is_file() || path.join("index.json").exists() {
         return Ok((path.to_owned(), tag));
@@ -160,7 +167,8 @@ fn find(what: &str, tag: Option<&str>, scratch: &Path) -> Result<(PathBuf, Optio
             format!("{what} is a root directory and has no image name: pass --tag")
         })?;
         let layout = scratch.join("layout");
-        let options = PackOptions { reference: tag.clone(), ..PackOptions::default() };
+        let options =
+            PackOptions { reference: tag.clone(), ..super::owners::options(path, owners)? };
         imagefs::pack(path, &layout, &options).with_context(|| format!("cannot pack {what}"))?;
         return Ok((layout, Some(tag)));
     }

@@ -9,7 +9,7 @@ use records::{ConfigObject, Key};
 use sched::{Spec, spec};
 
 use super::Source;
-use crate::cli::Pull;
+use crate::cli::{Owners, Pull};
 use crate::cmd::data::value;
 use crate::cmd::image::push;
 use crate::cmd::image::resolve::Resolver;
@@ -51,7 +51,7 @@ pub(super) async fn build(context: &Context, stack: &Conversion) -> Result<()> {
         if !status.success() {
             bail!("{program} cannot build {image}: {status}");
         }
-        push::send(context, image, None).await?;
+        push::send(context, image, None, Owners::Auto).await?;
     }
     Ok(())
 }
