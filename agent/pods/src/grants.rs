@@ -35,10 +35,10 @@ pub struct GrantsFile {
     /// Absolute paths of host programs and their libraries. A directory includes everything below
     /// it.
     pub host_tools: Vec<PathBuf>,
-    /// Absolute host directories that pods may mount and that may hold volume copies. Each includes
-    /// everything below it.
+    /// Absolute host paths that pods may mount: directories, files, sockets and devices. A directory
+    /// includes everything below it, and may hold volume copies.
     pub host_paths: Vec<PathBuf>,
-    /// Name → device nodes.
+    /// Name → device nodes, or directories of them.
     pub devices: BTreeMap<String, Vec<PathBuf>>,
     /// Name → file of a system call filter.
     pub seccomp: BTreeMap<String, PathBuf>,
@@ -108,15 +108,20 @@ impl GrantsFile {
 
     fn host_paths(&self, opened: &mut HostGrants) {
         for path in &self.host_paths {
-            if path.is_dir() {
-                let text = path.display().to_string();
-                let text = format!("{}/", text.trim_end_matches('/'));
-                opened.features.insert(Demand::HostPath(text).feature(), 1);
-                opened.grants.directories.push(path.clone());
-            } else {
-                let path = path.display();
-                opened.conditions.push(format!("the granted directory {path} is missing"));
+            if !path.exists() {
+                opened.conditions.push(format!("the granted path {} is missing", path.display()));
+                continue;
             }
+            let mut text = path.display().to_string();
+            if path.is_dir() {
+                text = format!("{}/", text.trim_end_matches('/'));
+                opened.grants.directories.push(path.clone());
+            } else if is_device(path) && path.starts_with("/dev") {
+                // No name of a device has a slash, so only a host volume can ask for this one.
+                let grant = DeviceGrant { path: path.clone(), read_only: false };
+                opened.grants.devices.insert(text.clone(), vec![grant]);
+            }
+            opened.features.insert(Demand::HostPath(text).feature(), 1);
         }
     }
 
@@ -129,15 +134,18 @@ impl GrantsFile {
                     .push(format!("the granted device {name} is missing: no {missing}"));
                 continue;
             }
-            if let Some(other) = paths.iter().find(|p| !is_device(p)) {
+            let nodes: Vec<Vec<PathBuf>> = paths.iter().map(|path| device_nodes(path)).collect();
+            let is_unfit = |nodes: &Vec<PathBuf>| !(1..=GRANTS_MAX).contains(&nodes.len());
+            if let Some((other, _)) = paths.iter().zip(&nodes).find(|(_, nodes)| is_unfit(nodes)) {
                 let other = other.display();
                 opened.conditions.push(format!(
-                    "the granted device {name}: {other} is not a device; name the devices in a directory one by one"
+                    "the granted device {name}: {other} is not a device, or a directory below /dev with 1 to {GRANTS_MAX} of them"
                 ));
                 continue;
             }
-            let grant = |path: &PathBuf| DeviceGrant { path: path.clone(), read_only: false };
-            opened.grants.devices.insert(name.clone(), paths.iter().map(grant).collect());
+            let grant = |path: PathBuf| DeviceGrant { path, read_only: false };
+            let grants = nodes.into_iter().flatten().map(grant).collect();
+            opened.grants.devices.insert(name.clone(), grants);
             opened.features.insert(Demand::Device(name.clone()).feature(), 1);
         }
     }
@@ -185,7 +193,21 @@ impl GrantsFile {
 /// The directories that a node with these features grants to pods.
 pub fn directories(features: &Features) -> Vec<PathBuf> {
     let kind = Demand::HostPath(String::new()).feature();
-    features.keys().filter_map(|name| Some(PathBuf::from(name.strip_prefix(&kind)?))).collect()
+    let paths = features.keys().filter_map(|name| name.strip_prefix(&kind));
+    paths.filter(|path| path.ends_with('/')).map(PathBuf::from).collect()
+}
+
+/// The device at a path, or those in a directory such as /dev/dri. Links in it are not followed.
+fn device_nodes(path: &Path) -> Vec<PathBuf> {
+    if is_device(path) {
+        return vec![path.to_owned()];
+    }
+    // All of /dev would include the machine's disks.
+    let entries = std::fs::read_dir(path).ok().filter(|_| path != Path::new("/dev"));
+    let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut nodes: Vec<PathBuf> = paths.filter(|p| !p.is_symlink() && is_device(p)).collect();
+    nodes.sort();
+    nodes
 }
 
 fn is_device(path: &Path) -> bool {
@@ -224,7 +246,7 @@ mod tests {
         std::fs::write(dir.join("good"), "base default\ndeny ptrace\n").unwrap();
         std::fs::write(dir.join("bad"), "base default\nallow ptraze\n").unwrap();
         let text = format!(
-            "devices = {{ nil = [\"/dev/null\"], gone = [\"/dev/nothing-here\"], folder = [\"/dev/pts\"] }}\nhost_tools = [\"/usr/bin\", \"/bin/nothing-here\", \"/etc/hostname\"]\nhost_paths = [\"/usr\", \"/nothing-here\"]\nseccomp = {{ good = \"{0}/good\", bad = \"{0}/bad\" }}",
+            "devices = {{ nil = [\"/dev/null\"], gone = [\"/dev/nothing-here\"], folder = [\"/dev\"] }}\nhost_tools = [\"/usr/bin\", \"/bin/nothing-here\", \"/etc/hostname\"]\nhost_paths = [\"/usr\", \"/nothing-here\"]\nseccomp = {{ good = \"{0}/good\", bad = \"{0}/bad\" }}",
             dir.display()
         );
         let opened = file(&text).open(None);
@@ -243,7 +265,7 @@ mod tests {
         let told = opened.conditions.join("\n");
         for part in [
             "gone is missing",
-            "/dev/pts is not a device",
+            "/dev is not a device",
             "/bin/nothing-here is missing",
             "filter bad",
             "line 2",
@@ -265,5 +287,38 @@ mod tests {
             assert!(file(text).check().unwrap_err().contains(part), "{text}");
         }
         assert!(toml::from_str::<GrantsFile>("tools = []").is_err());
+    }
+
+    /// What a node grants after the line that `why` suggests was added to its node.toml.
+    fn after_advice(demand: &Demand) -> HostGrants {
+        let advice = demand.fix();
+        let granted = file(advice.split_once("[grants] ").unwrap().1);
+        granted.check().unwrap();
+        granted.open(None)
+    }
+
+    #[test]
+    fn the_line_that_why_suggests_meets_the_demand() {
+        let dir = scratch::temp_dir("grants-advice");
+        let path = |name: &str| dir.join(name).display().to_string();
+        std::fs::write(path("zone \"a\""), "").unwrap();
+        std::os::unix::fs::symlink(path("zone \"a\""), path("localtime")).unwrap();
+        let _socket = std::os::unix::net::UnixListener::bind(path("socket")).unwrap();
+        let paths = ["", "zone \"a\"", "localtime", "socket", "/dev/null"];
+        let others = [
+            Demand::Device("null".into()),
+            Demand::Device("pts".into()),
+            Demand::HostTool("/bin/sh".into()),
+        ];
+        for demand in paths.map(|name| Demand::HostPath(path(name))).into_iter().chain(others) {
+            assert!(demand.met(&after_advice(&demand).features), "{}", demand.fix());
+        }
+        let link = after_advice(&Demand::HostPath(path("localtime")));
+        assert!(!Demand::HostPath(path("socket")).met(&link.features));
+        assert!(!Demand::HostPath(path("localtime/below")).met(&link.features));
+        assert_eq!(directories(&link.features), [] as [PathBuf; 0]);
+        let filter = after_advice(&Demand::Seccomp("mine".into()));
+        assert!(filter.conditions[0].contains("/etc/quelea/seccomp/mine"));
+        std::fs::remove_dir_all(dir).unwrap();
     }
 }

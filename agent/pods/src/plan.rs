@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use containers::grants::Grants;
-use containers::pod::{Bind, ContainerSpec, File, PodSpec, Volume};
+use containers::pod::{Bind, ContainerSpec, Device, File, PodSpec, Volume};
 use imagefs::Image;
 use netshim::ipam::PodAddr;
 use sched::spec;
@@ -289,7 +289,24 @@ impl Plan {
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
         container.env = self.env(from, image)?;
         container.volumes.retain(|v| !volumes::is_persistent(&self.claim.spec, &v.volume));
-        container.binds.extend(volumes::binds(&self.data_dir(), &self.claim.spec, from));
+        for bind in volumes::binds(&self.data_dir(), &self.claim.spec, from) {
+            // Devices do not work through a bind mount, so a granted one gets a node of its own.
+            let is_device =
+                bind.source.to_str().is_some_and(|s| self.grants.devices.contains_key(s));
+            match bind.target.strip_prefix("/dev/").filter(|_| is_device) {
+                Some(name) => {
+                    let (name, read_only) = (name.to_owned(), bind.read_only);
+                    container.devices.push(Device { name, source: bind.source, read_only });
+                }
+                None if is_device => {
+                    let (source, target) = (bind.source.display(), &bind.target);
+                    return Err(format!(
+                        "{source} is a device: mount it below /dev, not at {target}"
+                    ));
+                }
+                None => container.binds.push(bind),
+            }
+        }
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.binds());
         // Each container gets its own copy, which programs may append to.

@@ -127,7 +127,7 @@ impl fmt::Display for Error {
             ),
             Self::LeadsOut { link, to, granted } => write!(
                 f,
-                "{} is a link to {}, which leads out of {}, the directory that the node grants; name the directory itself and have \
+                "{} is a link to {}, which leads out of {}, the directory that the node grants; name the target itself and have \
                  the node grant it: [grants] host_paths in node.toml",
                 link.display(),
                 to.display(),

@@ -43,7 +43,7 @@ pub enum Demand {
     Seccomp(String),
     /// The privilege to raise this rlimit above the machine's initial value.
     Rlimit(String),
-    /// A directory of the host that the node grants.
+    /// A directory or file of the host that the node grants.
     HostPath(String),
     /// A volume disk of this class.
     DiskClass(String),
@@ -101,33 +101,41 @@ impl Demand {
             Self::Controller(name) => {
                 format!("give the node the {name} controller of cgroup v2, or take the limit out")
             }
-            Self::Scheduling(_) => "upgrade the nodes: `quelea upgrade`".to_owned(),
+            Self::Scheduling(_) => "upgrade the nodes: `quelea upgrade --all`".to_owned(),
             Self::Cpus(_) => "name CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
-                    "set {page} pages aside on a node (vm.nr_hugepages or the kernel's command line)"
+                    "set {page} pages aside on a node (vm.nr_hugepages or the kernel's command line), then restart its agent"
                 )
             }
             Self::Device(name) => {
-                format!(
-                    "grant it in a node's node.toml: [grants] devices = {{ {name} = [\"/dev/...\"] }}"
-                )
+                // The Compose converter names /dev/net/tun `net-tun`.
+                let path = if name == "tun" { "net/tun".into() } else { name.replace('-', "/") };
+                let line = format!("[grants] devices = {{ {name} = [\"/dev/{path}\"] }}");
+                format!("check the device's path on a node, {}", in_node_toml(&line))
             }
             Self::HostTool(path) => {
-                format!("permit it in a node's node.toml: [grants] host_tools = [\"{path}\"]")
+                let line =
+                    format!(r#"[grants] host_tools = [{path:?}, "/lib", "/lib64", "/usr/lib"]"#);
+                format!("for the program and its libraries, {}", in_node_toml(&line))
             }
             Self::Seccomp(name) => {
-                format!(
-                    "put the filter on a node and name it in node.toml: [grants] seccomp = {{ {name} = ... }}"
-                )
+                let line =
+                    format!("[grants] seccomp = {{ {name} = \"/etc/quelea/seccomp/{name}\" }}");
+                format!("put the filter on a node, {}", in_node_toml(&line))
             }
             Self::HostPath(path) => {
-                format!("grant it in a node's node.toml: [grants] host_paths = [\"{path}\"]")
+                let grant = in_node_toml(&format!("[grants] host_paths = [{path:?}]"));
+                match path.starts_with("/dev/") {
+                    true => format!(
+                        "for a directory of devices, use `devices` instead; otherwise {grant}"
+                    ),
+                    false => grant,
+                }
             }
             Self::DiskClass(class) => {
-                format!(
-                    "say so in a node's node.toml: [capacity] disk_class = \"{class}\", or take `class` out"
-                )
+                let line = format!("[capacity] disk_class = \"{class}\"");
+                format!("take `class` out, or {}", in_node_toml(&line))
             }
             Self::Rlimit(name) => {
                 format!(
@@ -136,6 +144,12 @@ impl Demand {
             }
         }
     }
+}
+
+/// The advice to change node.toml. `setting` is a heading and a key, and ends the text so that it
+/// can be copied.
+fn in_node_toml(setting: &str) -> String {
+    format!("add these two lines to the node's node.toml and restart its agent: {setting}")
 }
 
 impl fmt::Display for Demand {
@@ -150,7 +164,7 @@ impl fmt::Display for Demand {
             Self::HostTool(path) => write!(f, "the permission to run {path} of the host"),
             Self::Seccomp(name) => write!(f, "a system call filter named {name}"),
             Self::Rlimit(name) => write!(f, "the right to raise the limit {name} so far"),
-            Self::HostPath(path) => write!(f, "the directory {path} of the host for pods"),
+            Self::HostPath(path) => write!(f, "the path {path} of the host for pods"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
             Self::Scheduling(_) => f.write_str(
                 "a build that knows `with`, `apart`, `priority`, [scale] and counted devices",

@@ -16,6 +16,7 @@ mod containers;
 mod crashes;
 mod disk_space;
 mod failures;
+mod grants;
 mod images;
 mod ingress;
 mod join;

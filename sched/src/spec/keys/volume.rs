@@ -21,7 +21,7 @@ pub const VOLUME: Section = Section {
         ),
         key(
             "path",
-            "The directory of the host; its node has to grant it in node.toml: [grants] host_paths.",
+            "A directory, file, socket or device of the host; its node has to grant it in node.toml: [grants] host_paths.",
             "kind = \"host\"\npath = \"/srv/media\"",
         ),
         key(
