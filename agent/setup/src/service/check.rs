@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::facts::Facts;
+use super::firewall;
 use crate::host;
 
 /// Free space that a new node needs, by directory. Images need more.
@@ -80,7 +81,7 @@ pub fn findings(facts: &Facts, clock_s: i64) -> Vec<Finding> {
         ("cgroup", format!("v2 with {}", facts.controllers), cgroup),
         ("disk", room(facts), disk),
         ("ports", format!("{PORTS} are free or used by the node"), ports),
-        ("firewall", "none that blocks nodes or pods".into(), firewall),
+        ("firewall", firewall::summary(facts), firewall),
         ("mtu", facts.mtu.map_or("unknown".into(), |mtu| mtu.to_string()), mtu),
         ("namespaces", "user namespaces are available".into(), namespaces),
         ("resolver", format!("{} in /etc/resolv.conf", facts.resolvers.join(", ")), resolver),
@@ -211,19 +212,8 @@ fn ports(facts: &Facts, check: &mut Check) {
 }
 
 fn firewall(facts: &Facts, check: &mut Check) {
-    // A rough match, because ports may be opened by number or by range.
-    let open = |ports: &str| ports.contains("7402") && ports.contains("740");
-    match &facts.ufw {
-        Some(ports) if !open(ports) => check
-            .warn(format!("ufw blocks {PORTS}"), "`ufw allow 7400:7401/udp`, `ufw allow 7402/tcp`"),
-        _ => {}
-    }
-    match &facts.firewalld {
-        Some(ports) if !open(ports) => check.warn(
-            format!("firewalld blocks {PORTS}"),
-            "`firewall-cmd --permanent --add-port=7400-7401/udp --add-port=7402/tcp`, `firewall-cmd --permanent --zone=trusted --add-interface=mesh0`, `firewall-cmd --reload`",
-        ),
-        _ => {}
+    for (found, mend) in firewall::problems(facts) {
+        check.warn(found, mend);
     }
     if facts.drops_forwarded {
         check.warn(
@@ -334,8 +324,7 @@ free_kib=9000000 /var/lib
             all.iter().map(|found| found.check).collect();
         assert_eq!((all.len(), checks.len()), (10, 10));
         assert!(all.iter().all(|found| found.level == Level::Ok && found.mend.is_empty()));
-        assert_eq!(wrong("ufw=22/tcp 7400:7401/udp 7402/tcp 7402/tcp \n"), []);
-        assert_eq!(wrong("firewalld=7400-7401/udp 7402/tcp\napparmor=0\n"), []);
+        assert_eq!(wrong("apparmor=0\n"), []);
     }
 
     #[test]
@@ -352,8 +341,9 @@ free_kib=9000000 /var/lib
             ("clock_s=4600\n", Fault, "timedatectl"),
             ("keeps_time=no\n", Warning, "systemd-timesyncd"),
             ("taken=UDP 7400 nginx\n", Fault, "UDP 7400 is taken by nginx"),
-            ("ufw=22/tcp \n", Warning, "`ufw allow 7400:7401/udp`"),
-            ("firewalld=\n", Warning, "--add-port=7400-7401/udp"),
+            ("ufw=Status: active\n", Warning, "`ufw allow 7400:7401/udp`"),
+            ("firewalld=zone: \n", Warning, "--add-port=7400-7401/udp"),
+            ("input=drop\n", Warning, "TCP 80 and TCP 443"),
             ("forward=drop\n", Warning, "iptables -I FORWARD -i mesh0"),
             ("mtu=1200\n", Fault, "mtu 1280"),
             ("user_namespaces=0\n", Fault, "user.max_user_namespaces=65536"),

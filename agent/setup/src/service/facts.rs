@@ -30,14 +30,18 @@ pub struct Facts {
     pub user_namespaces: Option<u64>,
     /// Whether AppArmor restricts unprivileged user namespaces.
     pub apparmor_limits: bool,
-    /// The MTU of the interface with the default route.
+    /// The interface with the default route.
+    pub link: String,
+    /// Its MTU.
     pub mtu: Option<u32>,
     /// Servers that /etc/resolv.conf names.
     pub resolvers: Vec<String>,
-    /// The ports that ufw allows, if it is active.
+    /// The output of `ufw status verbose`, if it is active.
     pub ufw: Option<String>,
-    /// The ports that firewalld allows, if it is running.
+    /// The zones of firewalld as `key: value` lines, if it is running.
     pub firewalld: Option<String>,
+    /// Whether rules of neither of the two drop incoming packets by default.
+    pub drops_incoming: bool,
     /// Whether iptables drops forwarded pod traffic.
     pub drops_forwarded: bool,
     /// Whether an NTP service is active.
@@ -85,10 +89,12 @@ impl Facts {
                 "tun" => facts.has_tun = value == "yes",
                 "user_namespaces" => facts.user_namespaces = value.parse().ok(),
                 "apparmor" => facts.apparmor_limits = value == "1",
+                "link" => facts.link = value.into(),
                 "mtu" => facts.mtu = value.parse().ok(),
                 "resolver" => facts.resolvers.push(value.into()),
-                "ufw" => facts.ufw = Some(value.into()),
-                "firewalld" => facts.firewalld = Some(value.into()),
+                "ufw" => line(facts.ufw.get_or_insert_default()),
+                "firewalld" => line(facts.firewalld.get_or_insert_default()),
+                "input" => facts.drops_incoming = value == "drop",
                 "forward" => facts.drops_forwarded = value == "drop",
                 "keeps_time" => facts.keeps_time = value == "yes",
                 "clock_s" => facts.clock_s = value.parse().unwrap_or_default(),

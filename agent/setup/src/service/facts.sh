@@ -19,6 +19,7 @@ fact controllers "$(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null)"
 fact user_namespaces "$(cat /proc/sys/user/max_user_namespaces 2>/dev/null)"
 fact apparmor "$(cat /proc/sys/kernel/apparmor_restrict_unprivileged_userns 2>/dev/null)"
 for link in $(awk '$2 == "00000000" { print $1; exit }' /proc/net/route); do
+    fact link "$link"
     fact mtu "$(cat "/sys/class/net/$link/mtu")"
 done
 sed -n 's/^[[:space:]]*nameserver[[:space:]]\{1,\}\([^[:space:]#;]*\).*/resolver=\1/p' /etc/resolv.conf 2>/dev/null
@@ -26,10 +27,33 @@ systemctl is-active chrony chronyd ntp ntpd ntpsec openntpd systemd-timesyncd 2>
     fact keeps_time yes
 
 # Firewalls: allowed ports, and whether pod traffic is forwarded.
-if output=$(ufw status 2>/dev/null) && [ "${output%%active*}" = 'Status: ' ]; then
-    fact ufw "$(echo "$output" | awk '/ALLOW/ { printf "%s ", $1 }')"
+if output=$(LC_ALL=C ufw status verbose 2>/dev/null) && [ "${output%%active*}" = 'Status: ' ]; then
+    printf '%s\n' "$output" | sed 's/^/ufw=/'
+elif [ "$(firewall-cmd --state 2>/dev/null)" != running ]; then
+    { iptables -S INPUT; nft list chains; } 2>/dev/null |
+        grep -Eq '^-P INPUT DROP|hook input .*policy drop' && fact input drop
 fi
-[ "$(firewall-cmd --state 2>/dev/null)" = running ] && fact firewalld "$(firewall-cmd --list-ports)"
+# Describes a zone of firewalld. Services are listed as their ports.
+zone() {
+    fact firewalld "ports: $(firewall-cmd --list-ports "$@")"
+    for service in $(firewall-cmd --list-services "$@"); do
+        case $service in
+        http) fact firewalld 'ports: 80/tcp' ;;
+        https) fact firewalld 'ports: 443/tcp' ;;
+        *) firewall-cmd --info-service="$service" | sed -n 's/^ *ports:/firewalld=ports:/p' ;;
+        esac
+    done
+    firewall-cmd --list-all "$@" | sed -nE 's/^[[:space:]]*((target|interfaces|sources):|rule )/firewalld=\1/p'
+}
+if [ "$(firewall-cmd --state 2>/dev/null)" = running ]; then
+    # The zone of the link with the default route comes first.
+    main=$(firewall-cmd --get-zone-of-interface="${link:-lo}") || main=$(firewall-cmd --get-default-zone)
+    fact firewalld "zone: $main"
+    zone ${main:+"--zone=$main"}
+    for name in $(firewall-cmd --get-active-zones | awk '/^[^ \t]/ { print $1 }'); do
+        [ "$name" = "$main" ] || { fact firewalld "zone: $name" && zone "--zone=$name"; }
+    done
+fi 2>/dev/null
 if output=$(iptables -S FORWARD 2>/dev/null); then
     case $output in *mesh0*) ;; *'-P FORWARD DROP'*) fact forward drop ;; esac
 fi

@@ -4,6 +4,7 @@
 pub mod check;
 pub mod facts;
 mod files;
+mod firewall;
 pub mod libc;
 pub mod plan;
 
