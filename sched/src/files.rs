@@ -176,7 +176,7 @@ impl Sched {
             }
             if at != from {
                 return Err(format!(
-                    "{from} says that it has the files of {app}.{slot}, others say {at} has them: `quelea volume restore {app}.{slot} --from NODE` says which count"
+                    "{from} says that it has the files of {app}.{slot}, others say {at} has them: `quelea volume restore {namespace}/{app}.{slot} --from NODE` says which count"
                 ));
             }
         }

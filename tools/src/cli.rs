@@ -1,5 +1,7 @@
 //! The arguments of `quelea`.
 
+#[cfg(test)]
+mod advice;
 mod apps;
 mod help;
 mod ingress;
@@ -303,7 +305,8 @@ pub enum Command {
     },
     /// Drain a node and uninstall Quelea from it over SSH
     ///
-    /// The node leaves the flock, and all of its data on the machine is deleted.
+    /// The node leaves the flock, and its credentials and configuration are deleted. Its volumes,
+    /// images and logs stay in /var/lib/quelea, unless you give --purge.
     Remove(crate::cmd::remove::Remove),
     /// Remove a dead or departed node from the member list
     ///

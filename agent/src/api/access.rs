@@ -122,7 +122,7 @@ pub(super) fn check_grant(
     Err(ApiError(
         403,
         format!(
-            "{name} may not do this: it needs the grant `{}`{place}, and {name} has: {}; who holds the flock's ca.key gives others by `quelea operator grant {name}`",
+            "{name} may not do this: it needs the grant `{}`{place}, and {name} has: {}; who holds the flock's ca.key replaces them by `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`",
             verb.as_str(),
             grants.words()
         ),
@@ -139,7 +139,7 @@ fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result
     Err(ApiError(
         403,
         format!(
-            "{name} may not read {what}, and {name} has: {}; who holds the flock's ca.key grants it by `quelea operator grant {name}` with --namespace, or with --read-all",
+            "{name} may not read {what}, and {name} has: {}; who holds the flock's ca.key replaces them by `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`, where --read-all lets it read every namespace",
             grants.words()
         ),
     ))

@@ -121,7 +121,7 @@ fn check_chunk_support(key: &str, cluster: &Cluster) -> Result<(), Refusal> {
     Err((
         426,
         format!(
-            "{of} has more than one record of {max} bytes holds, and {old} cannot read that with an earlier build: `quelea upgrade` first, or `quelea forget` what is gone"
+            "{of} has more than one record of {max} bytes holds, and {old} cannot read that with an earlier build: `quelea upgrade --all` first, or `quelea forget` what is gone"
         ),
     ))
 }

@@ -43,7 +43,7 @@ pub(super) async fn show(context: &Context, format: Format, target: &str) -> Res
     };
     if !pod.node_alive {
         bail!(
-            "{namespace}/{name} was on {}, which is lost; see `quelea why {}`",
+            "{namespace}/{name} was on {}, which is lost; see `quelea why {namespace}/{}`",
             pod.node,
             pod.app
         );

@@ -42,7 +42,7 @@ pub struct Remove {
 /// Drains, stops, uninstalls and forgets the node.
 ///
 /// # Errors
-/// The node cannot be drained or reached, or was volumes partly uninstalled.
+/// The node cannot be drained or reached, or was only partly uninstalled.
 pub fn run(args: &Remove, global: &Global) -> Result<()> {
     // With --force, another flock's node can be removed without that flock's keys.
     let dir = match flocks::directory(global) {

@@ -86,7 +86,7 @@ fn check_host_support(publish: &Publish, cluster: &Cluster) -> Result<(), Refusa
     Err((
         426,
         format!(
-            "{} cannot be published: {old} cannot read `host` in [[publish]] with an earlier build: `quelea upgrade` first, or `quelea forget` what is gone",
+            "{} cannot be published: {old} cannot read `host` in [[publish]] with an earlier build: `quelea upgrade --all` first, or `quelea forget` what is gone",
             publish.name()
         ),
     ))

@@ -207,7 +207,7 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
         // Files change hands: at no moment may the stolen node step in.
         let from = |f: &Flock, from: &str| f.nodes[third].sched.files_from(from, place.0, place.1);
         let refused = from(&f, thief).unwrap_err();
-        assert!(refused.contains("volume restore db.0") || claimed > 1 << 19, "{refused}");
+        assert!(refused.contains("volume restore default/db.0") || claimed > 1 << 19, "{refused}");
         moved(&mut f, &first, 1, second);
         f.run(S);
         assert!(from(&f, thief).is_err(), "they are on their way");

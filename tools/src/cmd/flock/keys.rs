@@ -137,7 +137,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     }
     for name in &args.without {
         report(format!(
-            "{name} was left behind: issue new credentials with `quelea init node {name}`"
+            "{name} was left behind: issue new credentials with `quelea init node {name} --out DIR`"
         ));
     }
     match format {

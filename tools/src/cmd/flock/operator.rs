@@ -88,7 +88,7 @@ async fn add(
     let (bundle, current) = lookup(context, name).await?;
     if current.is_some() {
         bail!(
-            "the flock has an operator {name} already: change their permissions with `quelea operator grant {name}`, or revoke their key with `quelea operator rm {name}`"
+            "the flock has an operator {name} already: replace their permissions with `quelea operator grant {name} --verb VERBS`, or revoke their key with `quelea operator rm {name}`"
         );
     }
     let record = bundle.issue_operator(name, &granted.record(), out)?;

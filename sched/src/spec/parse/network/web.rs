@@ -60,7 +60,10 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     let client_ca = table.read(cx, "client_ca", |text| match text.strip_prefix("config:") {
         _ if tls == Tls::None => Err("without `tls` clients show no certificate".into()),
         Some(name) if is_secret_name(name) => Ok(name.to_owned()),
-        _ => Err("write \"config:NAME\", and `quelea config set NAME --from-file ca.pem`".into()),
+        _ => {
+            Err("write \"config:NAME\", and `quelea config set NAMESPACE/NAME --from-file ca.pem`"
+                .into())
+        }
     });
     let body_bytes_max = table.read(cx, "max_body", crate::spec::units::size);
     let redirect = redirect.unwrap_or(tls != Tls::None);
