@@ -359,8 +359,8 @@ impl<W: Write> Packer<'_, W> {
     }
 }
 
-/// The attributes worth shipping, sorted: the user's own, file capabilities and ACLs. ACLs name ids,
-/// so they are right only if the owners stay as they are.
+/// The attributes worth shipping, sorted: the user's own, file capabilities and ACLs. ACLs name
+/// ids, so they are right only if the owners stay as they are.
 fn xattrs(path: &Path, with_acls: bool) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     use rustix::fs::{lgetxattr, llistxattr};
     use rustix::io::Errno;

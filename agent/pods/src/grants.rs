@@ -35,8 +35,8 @@ pub struct GrantsFile {
     /// Absolute paths of host programs and their libraries. A directory includes everything below
     /// it.
     pub host_tools: Vec<PathBuf>,
-    /// Absolute host paths that pods may mount: directories, files, sockets and devices. A directory
-    /// includes everything below it, and may hold volume copies.
+    /// Absolute host paths that pods may mount: directories, files, sockets and devices. A
+    /// directory includes everything below it, and may hold volume copies.
     pub host_paths: Vec<PathBuf>,
     /// Name → device nodes, or directories of them.
     pub devices: BTreeMap<String, Vec<PathBuf>>,

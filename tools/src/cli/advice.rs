@@ -64,7 +64,7 @@ fn mistake(quelea: &clap::Command, words: &[String]) -> Option<String> {
         });
         match (option, command.find_subcommand(word)) {
             (Some(option), _) if option.get_action().takes_values() && name == word => {
-                drop(rest.next())
+                rest.next();
             }
             (Some(_), _) => {}
             (None, Some(subcommand)) => command = subcommand,
