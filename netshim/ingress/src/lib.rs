@@ -23,7 +23,6 @@ pub mod control;
 pub mod counters;
 mod der;
 mod headers;
-mod p256;
 mod pages;
 mod proxy_protocol;
 mod request;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use p256::elliptic_curve::sec1::ToSec1Point as _;
 use ring::digest;
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -13,7 +14,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use crate::der::{self, BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, UTF8_STRING, value};
-use crate::p256;
 
 const ECDSA_WITH_SHA256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
 const EC_PUBLIC_KEY: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
@@ -45,7 +45,8 @@ impl From<ring::error::Unspecified> for KeyError {
     }
 }
 
-/// The key that all holders of `seed` share.
+/// The key that all holders of `seed` share. The seed is the private key; one in 2^32 is out of
+/// range, and is hashed first.
 ///
 /// # Errors
 /// [`KeyError`].
@@ -55,10 +56,14 @@ pub fn derive_key(
 ) -> Result<EcdsaKeyPair, KeyError> {
     let mut private = *seed;
     loop {
-        if let Some(public) = p256::public_key(&private) {
-            let rng = SystemRandom::new();
+        // `ring` signs, but cannot compute the public key of a given private one.
+        if let Ok(secret) = p256::SecretKey::from_bytes(&private.into()) {
+            let (public, rng) = (secret.public_key().to_sec1_point(false), SystemRandom::new());
             return EcdsaKeyPair::from_private_key_and_public_key(
-                algorithm, &private, &public, &rng,
+                algorithm,
+                &private,
+                public.as_bytes(),
+                &rng,
             )
             .map_err(|_| KeyError);
         }
@@ -258,4 +263,53 @@ fn name(common: &str) -> Vec<u8> {
 pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A flock's internal CA and its ACME account must survive an upgrade. The last three seeds are
+    /// out of range.
+    #[test]
+    fn derived_keys_are_those_of_the_releases() {
+        let bytes = |hex: &str| -> [u8; 32] {
+            std::array::from_fn(|n| u8::from_str_radix(&hex[2 * n..][..2], 16).unwrap())
+        };
+        for (seed, x, y) in [
+            (
+                "0707070707070707070707070707070707070707070707070707070707070707",
+                "1e18532fd4754c02f3041d9c75ceb33b83ffd81ac7ce4fe882ccb1c98bc5896e",
+                "a46c311c4e2ff40dd96a3653e6e45445d32dfe486eced75c7a90c6a18881c0a3",
+            ),
+            (
+                "0000000000000000000000000000000000000000000000000000000000000001",
+                "6b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296",
+                "4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5",
+            ),
+            (
+                "ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632550",
+                "6b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296",
+                "b01cbd1c01e58065711814b583f061e9d431cca994cea1313449bf97c840ae0a",
+            ),
+            (
+                "ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551",
+                "f27015864c735f9966230b40a18569ee0fff6863067f437de338e8359ef08b40",
+                "22e66569a241d222f2b7aea148fa4781fc4cbac95c1ac94391fb332eb3ff658f",
+            ),
+            (
+                "0000000000000000000000000000000000000000000000000000000000000000",
+                "893829bebc73eb4d24d7ed2f1444c907080834bd33671436269280bc603037af",
+                "3358543f1950b9a59242219f1405929127f77ffc1a23cdd9a0dcdcb90d750f19",
+            ),
+            (
+                "ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff",
+                "875977008e19851c57d237978f5c40b67bdd16dfc66ac95c55e5638076633d51",
+                "87d404842d21480472981ba032d4000d76e444813497dcf2ff1ac723011e97ef",
+            ),
+        ] {
+            let key = derive_key(&bytes(seed), &ECDSA_P256_SHA256_ASN1_SIGNING).unwrap();
+            assert_eq!(key.public_key().as_ref(), [&[4], &bytes(x)[..], &bytes(y)].concat());
+        }
+    }
 }

@@ -187,7 +187,7 @@ fn truncate(tag: hmac::Tag) -> Mac {
 }
 
 fn constant_time_eq(a: &Mac, b: &Mac) -> bool {
-    a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
+    subtle::ConstantTimeEq::ct_eq(a.as_slice(), b).into()
 }
 
 fn derive(label: &[u8], psk: &Psk, receiver: &PublicKey) -> [u8; 32] {
