@@ -10,6 +10,7 @@ use tokio::time::Sleep;
 
 use crate::connection::{BusyGuard, Client};
 use crate::counters::Meter;
+use crate::headers;
 use crate::pages::Page;
 
 fn data_bytes<E>(frame: Option<&Result<Frame<Bytes>, E>>) -> u64 {
@@ -48,7 +49,13 @@ impl Body for Upload {
     ) -> Poll<Option<Result<Frame<Bytes>, Page>>> {
         let this = &mut *self;
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
+        if let Poll::Ready(mut frame) = Pin::new(body).poll_frame(cx) {
+            // Some servers merge trailers into the headers.
+            if let Some(Ok(frame)) = &mut frame
+                && let Some(trailers) = frame.trailers_mut()
+            {
+                headers::strip_reserved(trailers);
+            }
             let bytes = data_bytes(frame.as_ref());
             this.meter.received(bytes);
             this.remaining_bytes = this.remaining_bytes.checked_sub(bytes).ok_or(Page::TooLarge)?;

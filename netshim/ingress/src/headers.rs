@@ -5,7 +5,7 @@
 //! the connection afterwards. Forwarded requests are serialized anew with exactly one framing,
 //! which prevents request smuggling.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::uri::Authority;
@@ -29,15 +29,6 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("client-cert");
 
-/// Whether only a proxy may set a header. CGI reads `X_Forwarded_For` as `X-Forwarded-For`.
-fn is_reserved(name: &str) -> bool {
-    if name.contains('_') {
-        return is_reserved(&name.replace('_', "-"));
-    }
-    name.starts_with("x-forwarded-")
-        || matches!(name, "forwarded" | "x-real-ip" | "client-cert" | "client-cert-chain")
-}
-
 /// A request's host name, in lower case and without the port. `None` if it has none, or several,
 /// since servers disagree on which one counts.
 pub(crate) fn host<B>(request: &Request<B>) -> Option<String> {
@@ -53,8 +44,18 @@ pub(crate) fn host<B>(request: &Request<B>) -> Option<String> {
         (Some(authority), ..) => authority.clone(),
         (None, Some(value), None) => of_header(value)?,
     };
-    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    (!host.is_empty() && !authority.as_str().contains('@')).then_some(host)
+    // Apps split `a.com:1,b.com` or `x,b.com` in ways of their own, and may find another host.
+    let host = authority.host();
+    let port = authority.as_str().strip_prefix(host)?;
+    let port = if port.is_empty() { port } else { port.strip_prefix(':')? };
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let is_ipv6 =
+        || host.starts_with('[') && host.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok();
+    (port.bytes().all(|b| b.is_ascii_digit()) && (host.split('.').all(is_label) || is_ipv6()))
+        .then(|| host.to_ascii_lowercase())
 }
 
 fn same(one: &Authority, other: &Authority) -> bool {
@@ -66,8 +67,43 @@ pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderVal
     let asked =
         tokens(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
     let to = headers.get(header::UPGRADE).filter(|_| asked && version == Version::HTTP_11)?;
-    // `h2c` is hop-by-hop. Replicas get HTTP/2 only for gRPC.
-    (!to.as_bytes().eq_ignore_ascii_case(b"h2c")).then(|| to.clone())
+    // A tunnel that carries HTTP would take requests past the routes.
+    let carries_http = |protocol: &str| {
+        let name = protocol.trim().split(['/', '-', ' ', ';']).next().unwrap_or_default();
+        ["h2c", "h2", "http", "tls"].iter().any(|known| name.eq_ignore_ascii_case(known))
+    };
+    (!to.to_str().ok()?.split(',').any(carries_http)).then(|| to.clone())
+}
+
+/// Whether a body has a transfer coding besides the one `chunked` that hyper removes. The header is
+/// not forwarded, so the app would take the coded bytes for the content.
+pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    tokens(headers, &header::TRANSFER_ENCODING).filter(|coding| !coding.is_empty()).count() > 1
+}
+
+/// Removes the headers that some frameworks prefer to the request's path.
+pub(crate) fn strip_path_overrides(headers: &mut HeaderMap) {
+    remove_if(headers, |name| matches!(name, "x-original-url" | "x-rewrite-url"));
+}
+
+/// Removes the fields that only a proxy may set.
+pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
+    remove_if(headers, |name| {
+        name.starts_with("x-forwarded-")
+            || matches!(name, "forwarded" | "x-real-ip" | "client-cert" | "client-cert-chain")
+    });
+}
+
+/// CGI reads `X_Forwarded_For` as `X-Forwarded-For`, so both spellings are removed.
+fn remove_if(headers: &mut HeaderMap, is_unwanted: fn(&str) -> bool) {
+    let is_unwanted = |name: &&HeaderName| match name.as_str() {
+        name if name.contains('_') => is_unwanted(&name.replace('_', "-")),
+        name => is_unwanted(name),
+    };
+    let unwanted: Vec<_> = headers.keys().filter(is_unwanted).cloned().collect();
+    for name in unwanted {
+        headers.remove(name);
+    }
 }
 
 fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
@@ -105,11 +141,7 @@ pub(crate) fn set_forwarded(
     host: &HeaderValue,
     https: bool,
 ) {
-    let forged: Vec<_> =
-        headers.keys().filter(|name| is_reserved(name.as_str())).cloned().collect();
-    for name in forged {
-        headers.remove(name);
-    }
+    strip_reserved(headers);
     // An address is visible ASCII.
     if let Ok(client) = HeaderValue::from_str(&client.to_canonical().to_string()) {
         headers.insert(FORWARDED_FOR, client);
@@ -167,6 +199,12 @@ mod tests {
             ("/", &[("host", "a.com"), ("host", "a.com")], None),
             ("/", &[("host", "user@a.com")], None),
             ("/", &[("host", "a.com/x")], None),
+            ("/", &[("host", "a.com@a.com")], None),
+            ("/", &[("host", "x,admin.a.com")], None),
+            ("/", &[("host", "a.com:1,admin.a.com")], None),
+            ("/", &[("host", ".a.com")], None),
+            ("/", &[("host", "a.com..")], None),
+            ("/", &[("host", "[::1]:80")], Some("[::1]")),
         ] {
             let found = super::host(&request(uri, headers));
             assert_eq!(found.as_deref(), host, "{uri} {headers:?}");
@@ -219,6 +257,21 @@ mod tests {
                 "x-own_header: stays",
             ]
         );
+    }
+
+    #[test]
+    fn no_upgrade_leads_to_a_tunnel_for_http() {
+        for (protocols, is_forwarded) in [
+            ("SPDY/3.1", true),
+            ("h2c", false),
+            ("websocket, H2C", false),
+            ("HTTP/2.0", false),
+            ("TLS/1.2, HTTP/1.1", false),
+        ] {
+            let request = request("/", &[("connection", "upgrade"), ("upgrade", protocols)]);
+            let upgrade = upgrade(Version::HTTP_11, request.headers());
+            assert_eq!(upgrade.is_some(), is_forwarded, "{protocols}");
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //!                                                  browsers ───────┘ ports 443 and 80
 //! ```
 //!
-//! - [`routes`]: routing by host and path; `headers`: header rewriting. Both are without IO.
+//! - [`routes`]: routing by host and path; `path`: how apps read a path; `headers`: header
+//!   rewriting. All are without IO.
 //! - [`certificate`]: PEM chains and keys; [`authority`]: the flock's internal CA.
 //! - [`wire`]: the control protocol; [`control`]: the agent's client for it.
 //! - [`counters`]: traffic per app, in shared memory.
@@ -24,6 +25,7 @@ pub mod counters;
 mod der;
 mod headers;
 mod pages;
+mod path;
 mod proxy_protocol;
 mod request;
 pub mod routes;

@@ -10,6 +10,10 @@ use hyper::{Response, StatusCode, Uri};
 pub(crate) enum Page {
     /// The request is invalid or ambiguous.
     Malformed,
+    /// Apps could read the path as that of another route.
+    AmbiguousPath,
+    /// The body has a transfer coding other than `chunked`.
+    UnknownCoding,
     /// No route matches the host and path.
     NoApp,
     /// The client's address is not allowed.
@@ -40,6 +44,13 @@ impl Page {
     fn message(self) -> (StatusCode, &'static str) {
         match self {
             Self::Malformed => (StatusCode::BAD_REQUEST, "This request is malformed."),
+            Self::AmbiguousPath => (
+                StatusCode::BAD_REQUEST,
+                "This path is ambiguous. Check its letter case, and write it without `..`, `;`, `\\` and encoded slashes.",
+            ),
+            Self::UnknownCoding => {
+                (StatusCode::NOT_IMPLEMENTED, "Only the transfer coding `chunked` is supported.")
+            }
             Self::NoApp => (StatusCode::NOT_FOUND, "No app answers at this address."),
             Self::Forbidden => (StatusCode::FORBIDDEN, "This app is not open to your address."),
             Self::NoReplica => (

@@ -50,8 +50,12 @@ async fn proxy(
     meter: &mut Meter,
 ) -> Result<Reply, Page> {
     let host = headers::host(&request).ok_or(Page::Malformed)?;
-    if request.method() == Method::CONNECT {
+    // A target that is only an authority has no path.
+    if request.method() == Method::CONNECT || request.uri().path().is_empty() {
         return Err(Page::Malformed);
+    }
+    if headers::has_unknown_coding(request.headers()) {
+        return Err(Page::UnknownCoding);
     }
     let (snapshot, path) = (client.server.shared.snapshot(), request.uri().path());
     if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
@@ -59,7 +63,10 @@ async fn proxy(
     {
         return Ok(pages::challenge(token, &snapshot.thumbprint).map(Either::Left));
     }
-    let route = snapshot.routes.find(&host, path).ok_or(Page::NoApp)?;
+    let (route, normalized) = snapshot.routes.find(&host, path)?;
+    if let Some(path) = normalized {
+        *request.uri_mut() = with_path(request.uri(), path)?;
+    }
     *meter = Meter(client.server.shared.counters.get().cloned().zip(route.slot));
     if route.redirect && !client.server.https {
         return Ok(pages::redirect(&host, request.uri()).map(Either::Left));
@@ -77,6 +84,9 @@ async fn proxy(
     let grpc = headers::is_grpc(request.headers());
     rewrite(&mut request, client, grpc)?;
     let headers = request.headers_mut();
+    if snapshot.routes.routes_by_path(&host) {
+        headers::strip_path_overrides(headers);
+    }
     if let Some(certificate) = certificate {
         headers.insert(headers::CLIENT_CERT, certificate);
     }
@@ -134,8 +144,33 @@ fn rewrite(request: &mut Request<Incoming>, client: &Client, grpc: bool) -> Resu
         headers.insert(header::TE, const { HeaderValue::from_static("trailers") });
     } else {
         headers.insert(header::HOST, authority);
+        frame_body(request);
     }
     Ok(())
+}
+
+/// Frames a body for HTTP/1.1, whatever the method (RFC 9112, section 6).
+fn frame_body(request: &mut Request<Incoming>) {
+    if request.body().is_end_stream() {
+        return;
+    }
+    // Without this header, hyper drops a GET's or HEAD's body of unknown length.
+    if request.body().size_hint().exact().is_none() {
+        let chunked = const { HeaderValue::from_static("chunked") };
+        request.headers_mut().insert(header::TRANSFER_ENCODING, chunked);
+    }
+    // An app that expects no body would read it as the next request, which no route has checked.
+    if request.method().is_safe() {
+        let close = const { HeaderValue::from_static("close") };
+        request.headers_mut().insert(header::CONNECTION, close);
+    }
+}
+
+fn with_path(uri: &Uri, mut path: String) -> Result<Uri, Page> {
+    path.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(path.try_into().map_err(|_| Page::Malformed)?);
+    Uri::from_parts(parts).map_err(|_| Page::Malformed)
 }
 
 /// Holds `_client` so that the tunnel counts as its connection.

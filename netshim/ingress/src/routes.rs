@@ -1,11 +1,14 @@
 //! Routing: by host name, then by the longest matching path prefix.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use crate::pages::Page;
+use crate::path::{self, Case, Readings};
 
 /// A route from host names and a path prefix to one app.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,15 @@ impl Route {
     pub fn admits(&self, client: IpAddr) -> bool {
         self.from.as_ref().is_none_or(|ranges| contains(ranges, client))
     }
+
+    /// Whether it may refuse or redirect a request that `other` forwards.
+    fn is_stricter_than(&self, other: &Self) -> bool {
+        let limit = |route: &Self| route.body_bytes_max.unwrap_or(u64::MAX);
+        self.client_ca.is_some() && self.client_ca != other.client_ca
+            || self.from.is_some() && self.from != other.from
+            || self.redirect && !other.redirect
+            || limit(self) < limit(other)
+    }
 }
 
 pub(crate) fn contains(ranges: &[(Ipv4Addr, u8)], ip: IpAddr) -> bool {
@@ -99,18 +111,66 @@ impl Table {
         self.hosts.get(host).is_some_and(|routes| routes.iter().any(|route| route.acme))
     }
 
-    /// Finds a request's route. An exact host hides a wildcard, even if only the wildcard has a
-    /// matching path.
-    #[must_use]
-    pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
-        let path = normalised(path);
-        let fits = |route: &&Arc<Route>| match route.path.as_str() {
-            "/" => true,
-            prefix => path
-                .strip_prefix(prefix)
-                .is_some_and(|rest| matches!(rest.as_bytes().first(), None | Some(b'/'))),
+    /// An exact host hides a wildcard, even if only the wildcard has a matching path.
+    fn of_host(&self, host: &str) -> &[Arc<Route>] {
+        covering(host).find_map(|name| self.hosts.get(&*name)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the path matters for requests to a host.
+    pub(crate) fn routes_by_path(&self, host: &str) -> bool {
+        self.of_host(host).iter().any(|route| route.path != "/")
+    }
+
+    /// The route with the longest prefix that a path literally begins with.
+    fn longest_match(&self, host: &str, path: &str) -> Option<&Route> {
+        let fits = |route: &&Route| {
+            let rest = path.strip_prefix(&route.path);
+            route.path == "/" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        covering(host).find_map(|name| self.hosts.get(&*name)).and_then(|all| all.iter().find(fits))
+        self.of_host(host).iter().map(|route| &**route).find(fits)
+    }
+
+    /// Finds a request's route, and the path to forward if that is not the client's.
+    ///
+    /// However the app reads the forwarded path, it belongs to this route. A path is normalized
+    /// only if that is needed to make it so.
+    pub(crate) fn find(&self, host: &str, path: &str) -> Result<(&Route, Option<String>), Page> {
+        if let Ok(route) = self.only_route(host, path) {
+            return Ok((route, None));
+        }
+        let names = self.of_host(host).iter().flat_map(|route| path::segments(&route.path));
+        let names: HashSet<&str> = names.collect();
+        let path = path::normalized(path, |name| names.contains(name));
+        Ok((self.only_route(host, &path)?, Some(path)))
+    }
+
+    fn only_route(&self, host: &str, path: &str) -> Result<&Route, Page> {
+        let route = self.longest_match(host, path).ok_or(Page::NoApp)?;
+        if !self.routes_by_path(host) {
+            return Ok(route);
+        }
+        let readings = Readings::of(path);
+        let depth = |route: &Route| path::segments(&route.path).count();
+        let is_candidate = |other: &Arc<Route>| {
+            // Paths are case-sensitive, but an app that ignores case must not undo a restriction.
+            let case = if other.is_stricter_than(route) { Case::Ignored } else { Case::Exact };
+            depth(other) > depth(route) && readings.may_enter(&other.path, case)
+        };
+        match readings.may_leave(&route.path) || self.of_host(host).iter().any(is_candidate) {
+            true => Err(Page::AmbiguousPath),
+            false => Ok(route),
+        }
+    }
+
+    /// For a path where an app requires client certificates: a route that refuses all clients, if
+    /// this table lacks that rule and would lead there by a more general route of the app.
+    #[must_use]
+    pub fn missing_guard(&self, app: &str, host: &str, path: &str) -> Option<Route> {
+        let open = self.longest_match(host, path)?;
+        (open.app == app && open.client_ca.is_none()).then(|| Route {
+            from: Some(Vec::new()),
+            ..Route::new(vec![host.to_owned()], path.to_owned(), app.to_owned(), open.to)
+        })
     }
 }
 
@@ -119,39 +179,6 @@ pub(crate) fn covering(host: &str) -> impl Iterator<Item = Cow<'_, str>> {
     let wildcard =
         host.split_once('.').into_iter().map(|(_, rest)| Cow::Owned(format!("*.{rest}")));
     [Cow::Borrowed(host)].into_iter().chain(wildcard)
-}
-
-/// Normalizes a path (RFC 3986, section 6.2.2). Otherwise `/x/../api` and `/%61pi` would bypass the
-/// route for `/api`.
-fn normalised(path: &str) -> Cow<'_, str> {
-    let plain = |part: &str| !matches!(part, "" | "." | "..");
-    let inner = path.strip_prefix('/').unwrap_or(path);
-    if !path.contains('%') && inner.strip_suffix('/').unwrap_or(inner).split('/').all(plain) {
-        return Cow::Borrowed(path);
-    }
-    let decoded = decoded(path);
-    let mut parts = Vec::new();
-    for part in decoded.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    Cow::Owned(format!("/{}", parts.join("/")))
-}
-
-/// Percent-decodes a path.
-fn decoded(path: &str) -> String {
-    let mut bytes = Vec::with_capacity(path.len());
-    let mut rest = path.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let digits = after.first_chunk::<2>().filter(|_| *first == b'%');
-        let byte = digits.and_then(|d| u8::from_str_radix(std::str::from_utf8(d).ok()?, 16).ok());
-        bytes.push(byte.unwrap_or(*first));
-        rest = if byte.is_some() { after.get(2..).unwrap_or_default() } else { after };
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -190,8 +217,111 @@ mod tests {
             ("b.com", "/", None),
             ("com", "/", None),
         ] {
-            let found = table.find(host, path).map(|route| &*route.app);
+            let found = table.find(host, path).ok().map(|(route, _)| &*route.app);
             assert_eq!(found, app, "{host}{path}");
+        }
+    }
+
+    fn guarded() -> Table {
+        Table::new([
+            route(&["a.com", "one.com", "*.a.com"], "/", "web"),
+            Route { client_ca: Some("CA".into()), ..route(&["a.com"], "/admin", "web") },
+            route(&["a.com"], "/admin/public", "web"),
+            route(&["a.com", "b.com"], "/api", "api"),
+        ])
+    }
+
+    #[test]
+    fn a_path_that_apps_may_read_as_another_route_is_refused() {
+        let table = guarded();
+        for path in [
+            "/admin/users/..%2F..%2Fx",
+            "/admin%2Fusers",
+            "/admin%5cusers",
+            "/admin\\users",
+            "/%2Fadmin",
+            "/\\host/admin",
+            "/x%2F..%2Fadmin",
+            "/x/..;/admin",
+            "/x/%252e%252e/admin",
+            "/x/%25%32%65./admin",
+            "/x/.%09./admin",
+            "/x/%c0%ae%c0%ae/admin",
+            "/x/%u002e%u002e/admin",
+            "/x/%EF%BC%8E%EF%BC%8E/admin",
+            "/%2561dmin",
+            "/admin;x=1/users",
+            "/;/admin",
+            "/.;x%2Fy/admin",
+            "/admin%00",
+            "/admin%3Fx",
+            "/admin%23",
+            "/admin%20",
+            "/admin%0A",
+            "/admin.",
+            "/ADMIN/users",
+            "/adm%C4%B1n",
+            "/admin/public/..;/users",
+            "/admin/public/..%5Cusers",
+            "/api/..%2Finternal",
+            "/api%2Fv1",
+        ] {
+            assert_eq!(table.find("a.com", path), Err(Page::AmbiguousPath), "{path}");
+        }
+        assert_eq!(table.find("b.com", "/api/..;/internal"), Err(Page::AmbiguousPath));
+        assert_eq!(table.find("b.com", "/api/../internal"), Err(Page::NoApp));
+    }
+
+    #[test]
+    fn a_path_with_one_route_in_all_readings_is_not_changed() {
+        let table = guarded();
+        for (host, path, prefix) in [
+            ("a.com", "/api/v4/projects/a%2Fb", "/api"),
+            ("a.com", "/api/v4/projects/a%2Fadmin/files/x%2F..%2Fy", "/api"),
+            ("a.com", "/api/a/../b//c;v=1/%252F%00", "/api"),
+            ("a.com", "/api/...", "/api"),
+            ("a.com", "/admin//users/a%2Fb", "/admin"),
+            ("a.com", "/admin/PUBLIC", "/admin"),
+            ("a.com", "/API", "/"),
+            ("a.com", "/administrator;jsessionid=1", "/"),
+            ("a.com", "/docs/admin/x%2F..%2Fy", "/"),
+            ("a.com", "/fetch/https://a.com/admin", "/"),
+            ("a.com", "/@scope%2fadmin", "/"),
+            ("a.com", "/100%/caf%C3%A9/%ff", "/"),
+            ("a.com", "*", "/"),
+            ("one.com", "//x/../..%2F\\admin", "/"),
+        ] {
+            let found = table.find(host, path).map(|(route, path)| (&*route.path, path));
+            assert_eq!(found, Ok((prefix, None)), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_is_routed_in_normal_form_is_forwarded_in_it() {
+        let table = guarded();
+        for (path, prefix, forwarded) in [
+            ("/admin/users/../../x", "/", "/x"),
+            ("/admin/%2e%2e", "/", "/"),
+            ("/x/../admin/", "/admin", "/admin/"),
+            ("//host/admin", "/", "/host/admin"),
+            ("//api/a%2Fb/%41", "/api", "/api/a%2Fb/%41"),
+            ("/%61pi/.", "/api", "/api/"),
+        ] {
+            let found = table.find("a.com", path).map(|(route, path)| (&*route.path, path));
+            assert_eq!(found, Ok((prefix, Some(forwarded.into()))), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_guarded_path_of_other_nodes_is_not_served_by_a_more_general_route() {
+        let table = guarded();
+        for (host, path) in [("one.com", "/admin"), ("staff.a.com", "/")] {
+            let guard = table.missing_guard("web", host, path).unwrap();
+            assert_eq!((&*guard.hosts[0], &*guard.path), (host, path));
+            assert!(!guard.admits(Ipv4Addr::LOCALHOST.into()));
+        }
+        for (host, path) in [("a.com", "/admin"), ("a.com", "/api/x"), ("other.com", "/")] {
+            assert_eq!(table.missing_guard("web", host, path), None, "{host}{path}");
         }
     }
 

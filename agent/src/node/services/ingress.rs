@@ -75,6 +75,7 @@ impl Ingress {
                 plan.routes.push(Route { hosts: vec![host.clone()], acme, ..route.clone() });
             }
         }
+        add_missing_guards(&mut plan.routes, cluster);
         if !acme_hosts.is_empty()
             && let Some((namespace, name)) = settings.eab_secret.split_once('/')
         {
@@ -186,6 +187,20 @@ fn route(
         scales_to_zero: spec.and_then(|spec| spec.scale.as_ref()).is_some_and(|s| s.min == 0),
         body_bytes_max: web.body_bytes_max,
         ..Route::new(Vec::new(), web.path.clone(), name, to)
+    }
+}
+
+/// A path with `client_ca` may be published on other nodes only. It stays closed on this one.
+fn add_missing_guards(routes: &mut Vec<Route>, cluster: &Cluster) {
+    let mut table = None;
+    for spec in cluster.sched.publishing() {
+        let webs = spec.publish.iter().filter_map(|publish| publish.web.as_ref());
+        for web in webs.filter(|web| web.client_ca.is_some()) {
+            let table = table.get_or_insert_with(|| ingress::routes::Table::new(routes.clone()));
+            let app = format!("{}/{}", spec.namespace, spec.app);
+            let guard = |host: &String| table.missing_guard(&app, host, &web.path);
+            routes.extend(web.hosts.iter().filter_map(guard));
+        }
     }
 }
 

@@ -118,6 +118,24 @@ fn nothing_is_smuggled_into_http1() {
 }
 
 #[test]
+fn a_get_keeps_its_streamed_body_and_its_path_is_checked() {
+    let (to, _seen) = replica("X-App: web\r\n");
+    let ingress = ingress("search", with_tls(super::requests::guarded(to)).0);
+    let frames = [frame(HEADERS, END_HEADERS, 1, GET), frame(DATA, END_STREAM, 1, b"query")];
+    let echo = Client::connect(&ingress, &frames.concat()).next(DATA).unwrap().1;
+    assert!(echo.ends_with(b"\r\n5\r\nquery\r\n0\r\n\r\n"), "{}", String::from_utf8_lossy(&echo));
+    for (path, answer) in
+        [("/admin/..%2Fx", "400 "), ("/x/../admin", "403 "), ("/admin/../x?y", "GET /x?y ")]
+    {
+        let head = [b"\x82\x87\x04", &[path.len() as u8][..], path.as_bytes(), &GET[3..]].concat();
+        let body =
+            Client::connect(&ingress, &frame(HEADERS, WHOLE, 1, &head)).next(DATA).unwrap().1;
+        assert!(body.starts_with(answer.as_bytes()), "{path}: {}", String::from_utf8_lossy(&body));
+    }
+    ingress.end();
+}
+
+#[test]
 fn idle_and_stalled_clients_are_cut_off_but_not_those_of_a_quiet_event_stream() {
     let (to, seen) = replica("");
     let mut ingress = ingress("stalled", with_tls(impatient(to)).0);

@@ -3,6 +3,7 @@
 
 mod http2;
 mod limits;
+mod requests;
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
@@ -123,9 +124,10 @@ fn answer_all(stream: TcpStream, more: &str) {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body).unwrap();
-        // Left unread, a chunked body would be answered as a second request.
-        if head.contains("transfer-encoding: chunked") && self::head(&mut reader).is_none() {
-            return;
+        if head.contains("transfer-encoding: chunked") {
+            // Chunks and trailers end with an empty line, as a head does.
+            let Some(chunks) = self::head(&mut reader) else { return };
+            body = chunks.into();
         }
         let said = format!("{head}{}", String::from_utf8_lossy(&body));
         let answer =
