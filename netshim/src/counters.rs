@@ -72,7 +72,7 @@ counters! {
         PendingFull = "pending_full",
         /// No session came up in time.
         NoSession = "no_session",
-        /// One piece of a split packet was lost.
+        /// A piece or a fragment of a packet was lost.
         Incomplete = "incomplete",
         /// The datagram is larger than the MTU of this machine's own link, which has just shrunk.
         UnderlayMtu = "underlay_mtu",

@@ -283,8 +283,8 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    /// Routes a packet of `len` bytes. `large` means that it will be segmented, and that its
-    /// segments were checked against the MTU.
+    /// Routes a packet of `len` bytes. `large` means that it may exceed the MTU, because it can be
+    /// segmented or fragmented.
     pub(crate) fn decide(&self, from: End, inner: &Inner, len: usize, large: bool) -> Verdict {
         if let Err(why) = self.check_source(from, inner.source) {
             return Verdict::Drop(why);

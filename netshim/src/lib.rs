@@ -23,6 +23,7 @@
 //! | [`sites`] | aliases of other sites' addresses, and the filter for their packets | no |
 //! | `session`, [`keys`] | handshakes, keys, replay windows | no |
 //! | `gso`, `wire` | segmentation and coalescing, packet formats | no |
+//! | `fragments` | IPv4 reassembly and fragmentation | no |
 //! | `pmtu`, `mss` | path MTU discovery, TCP MSS clamping | no |
 //! | [`podnet`] | namespaces, TUNs, addresses, routes, and their repair | rtnetlink, ioctl |
 //! | [`listening`] | listening sockets and open connections | sock_diag |
@@ -59,6 +60,7 @@ mod conntrack;
 mod counters;
 mod error;
 mod forwarding;
+mod fragments;
 #[doc(hidden)]
 pub mod fuzz;
 mod gso;

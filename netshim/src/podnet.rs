@@ -27,6 +27,10 @@ pub const POD_INTERFACE: &str = "eth0";
 /// The name of the interface between a node and the overlay.
 pub const HOST_INTERFACE: &str = "mesh0";
 
+/// The MTU of `mesh0`. With the pods' MTU the kernel would refuse larger datagrams that have the DF
+/// flag; the data thread fragments them instead, and clamps the MSS of TCP.
+const HOST_MTU: u16 = u16::MAX;
+
 /// The settings of a pod's network.
 #[derive(Debug, Clone)]
 pub struct PodConfig {
@@ -71,7 +75,7 @@ pub struct HostConfig {
     pub range4: Range4,
     /// The IPv6 overlay, routed through the interface.
     pub overlay6: Prefix6,
-    /// Largest packet, in bytes.
+    /// The pods' MTU.
     pub mtu: u16,
     /// As in [`PodConfig`].
     pub offload: bool,
@@ -122,7 +126,7 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
 
     let tun = open_tun(POD_INTERFACE, config.offload, &mut missing)?;
     let eth0 = index_of(POD_INTERFACE)?;
-    link_up(&mut netlink, eth0, POD_INTERFACE, config.mtu)?;
+    link_up(&mut netlink, eth0, POD_INTERFACE, config.mtu, config.mtu)?;
     let [any4, any6] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
     add_address(&mut netlink, eth0, config.ip4.into())?;
     add_route(&mut netlink, eth0, any4, 0, config.ip4.into())?;
@@ -243,7 +247,9 @@ pub fn update_host(config: &HostConfig) -> Result<(), Error> {
     // RFC 4862 link-local addresses mean nothing here; without the sysctl they merely exist.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/addr_gen_mode", "1");
     accept_loopback(HOST_INTERFACE)?;
-    link_up(&mut netlink, mesh0, HOST_INTERFACE, config.mtu)?;
+    link_up(&mut netlink, mesh0, HOST_INTERFACE, HOST_MTU, config.mtu)?;
+    // Only the sender may fragment IPv6. Without this sysctl it learns the size from an ICMP error.
+    let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/mtu", config.mtu.to_string());
     let wanted = config.addresses();
     for (addr, len) in addresses(&mut netlink, mesh0)? {
         if !wanted.iter().any(|(want, _, _)| *want == addr) {
@@ -275,7 +281,7 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     if !up {
         missing.push(format!("{HOST_INTERFACE} was down"));
     }
-    if mtu != u32::from(config.mtu) {
+    if mtu != u32::from(HOST_MTU) {
         missing.push(format!("{HOST_INTERFACE} had the MTU {mtu}"));
     }
     if accept_loopback(HOST_INTERFACE)? {
@@ -439,11 +445,17 @@ fn index_of(name: &str) -> Result<u32, Error> {
     })
 }
 
-fn link_up(netlink: &mut Rtnetlink, index: u32, name: &str, mtu: u16) -> Result<(), Error> {
+fn link_up(
+    netlink: &mut Rtnetlink,
+    index: u32,
+    name: &str,
+    mtu: u16,
+    segment_bytes: u16,
+) -> Result<(), Error> {
     let settings = LinkSettings {
         mtu: Some(mtu),
         queue_len: Some(QUEUE_LEN_MAX),
-        gso_max_segments: Some(crate::overlay::batch_segments(mtu)),
+        gso_max_segments: Some(crate::overlay::batch_segments(segment_bytes)),
     };
     netlink.link_up(index, settings).map_err(|errno| Error::Netlink {
         op: "bring up",

@@ -168,8 +168,6 @@ impl Policy {
     ) -> Result<(), PolicyDenial> {
         let byte = |at: usize| packet.get(inner.header_len + at).copied().unwrap_or_default();
         let begins = match inner.protocol {
-            // A later fragment is useless without the first, which is checked.
-            _ if inner.later_fragment => false,
             PROTOCOL_TCP => byte(13) & (SYN | ACK) == SYN,
             PROTOCOL_ICMP => byte(0) == 8,
             PROTOCOL_ICMPV6 => byte(0) == 128,
@@ -192,7 +190,7 @@ impl Policy {
         let (source, destination) = inner.ports.unwrap_or_default();
         let (from, to) = ((inner.source, source), (inner.destination, destination));
         let (sender, receiver) = (party(inner.source), party(inner.destination));
-        // A fragmented datagram shows no ports, so it may be for any.
+        // A fragmented IPv6 datagram shows no ports, so it may be for any.
         let ports = inner.ports.unzip();
         match self.rules.judge(sender, receiver, ports.1) {
             Ok(()) => {

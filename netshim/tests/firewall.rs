@@ -413,6 +413,48 @@ fn a_client_that_goes_on_sending_reaches_a_port_as_it_is_published_now() {
     servers[1].1.recv_from(&mut [0; 9]).expect_err("it is published no more");
 }
 
+/// The first datagram of each size must arrive: nobody repeats a syslog message.
+#[test]
+fn large_datagrams_pass_the_host_in_both_directions_with_and_without_df() {
+    if skip("large_datagrams_pass_the_host_in_both_directions_with_and_without_df") {
+        return;
+    }
+    let watched = WatchedNode::new();
+    let (switch, node) = (&watched.net.switch, watched.node());
+    switch.ip("addr add 10.99.0.200/24 dev br0");
+    let (host, to) = (watched.host.clone(), (watched.pod_ip, 514));
+    let port = PortMapping { tcp: false, port: 514, end_port: 514, address: None, to };
+    node.space.run(move || host.publish(&[port]).unwrap());
+    let bind = |address: &'static str| {
+        move || {
+            let socket = UdpSocket::bind(address).unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            socket
+        }
+    };
+    let (pod, outside) = (inside(&watched.pod, bind("0.0.0.0:514")), bind("10.99.0.200:4000"));
+    let (outside, local) = (switch.run(outside), node.space.run(bind("0.0.0.0:0")));
+    let pod_client = inside(&watched.pod, bind("0.0.0.0:0"));
+    let published = SocketAddr::from((node.underlay, 514));
+    for (client, to, server) in [
+        (&outside, published, &pod),
+        (&local, (Ipv4Addr::LOCALHOST, 514).into(), &pod),
+        (&pod_client, outside.local_addr().unwrap(), &outside),
+    ] {
+        // Linux sets DF on those that fit its link, and fragments the others.
+        for bytes in [1_373, 1_452, 1_472, 4_000, 65_507] {
+            let (sent, mut buffer) =
+                (Vec::from_iter((0..bytes).map(|n| n as u8)), vec![0; 1 << 16]);
+            client.send_to(&sent, to).unwrap();
+            let (len, from) =
+                server.recv_from(&mut buffer).unwrap_or_else(|e| panic!("{bytes} to {to}: {e}"));
+            server.send_to(&buffer[..len], from).unwrap();
+            let len = client.recv(&mut buffer).unwrap_or_else(|e| panic!("{bytes} from {to}: {e}"));
+            assert!(buffer[..len] == sent, "{bytes} to {to}");
+        }
+    }
+}
+
 #[test]
 fn a_node_that_leaves_takes_its_rules_along() {
     if skip("a_node_that_leaves_takes_its_rules_along") {

@@ -9,7 +9,9 @@ use rand::Rng;
 
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, Path, RESOLVER, Verdict, icmp};
+use crate::fragments::{self, Reassembly};
 use crate::gso::{Coalescer, LargePacket, OriginalHeaders, PushResult, open_checksum};
+use crate::mss;
 use crate::pmtu::Paths;
 use crate::policy::{Policy, PolicyDenial};
 use crate::service::Services;
@@ -87,6 +89,9 @@ pub(super) struct Engine<R> {
     /// Probes that are due.
     probes: Vec<(PeerId, usize)>,
     pieces: Pieces,
+    reassembly: Reassembly,
+    /// The IP id of the last packet that was fragmented for a peer.
+    fragment_id: u16,
     /// The latest time passed in.
     now_us: u64,
     /// Sessions were opened or closed since this flag was cleared.
@@ -123,6 +128,8 @@ impl<R: Rng> Engine<R> {
             paths,
             probes: Vec::new(),
             pieces: Pieces::default(),
+            reassembly: Reassembly::default(),
+            fragment_id: 0,
             now_us,
             sessions_changed: false,
             icmp_bucket: Bucket::new(icmp::ERRORS_PER_S_MAX, icmp::ERRORS_BURST, now_us),
@@ -154,24 +161,52 @@ impl<R: Rng> Engine<R> {
         };
         self.counters.add(Count::TunRxPackets, 1);
         self.counters.add(Count::TunRxBytes, packet.len() as u64);
-        let Some(mut inner) = Inner::parse(packet) else {
+        let Some(inner) = Inner::parse(packet) else {
             return self.counters.dropped(DropReason::Malformed);
         };
+        if !inner.fragment {
+            self.route_from_tun(now_us, from, header, inner, packet, ports);
+        } else if header.needs_checksum || header.gso_type != GSO_NONE {
+            self.counters.dropped(DropReason::BadOffload);
+        } else if let Some((inner, mut whole)) = self.reassemble(from, &inner, packet) {
+            self.route_from_tun(now_us, from, header, inner, &mut whole, ports);
+        }
+    }
+
+    fn route_from_tun(
+        &mut self,
+        now_us: u64,
+        from: End,
+        header: VnetHdr,
+        mut inner: Inner,
+        packet: &mut [u8],
+        ports: &mut impl Ports,
+    ) {
         let mut large = if header.gso_type == GSO_NONE {
             None
         } else {
             match LargePacket::parse(&header, &inner, packet) {
                 Some(large) if large.largest() <= usize::from(self.path.mtu) => Some(large),
+                Some(large) if from == End::Host && inner.protocol != PROTOCOL_TCP => {
+                    return self.one_by_one(&large, inner.header_len, packet, ports);
+                }
                 _ => return self.counters.dropped(DropReason::BadOffload),
             }
         };
         let open = header.needs_checksum;
+        if from == End::Host {
+            // The MTU of `mesh0` says nothing about the overlay's.
+            mss::clamp(packet, &inner, self.path.mtu.into(), open);
+        }
         let way = match &self.border {
             Some(border) => border.export(&mut inner, packet, open).map(Route::to),
             None => self.outward(now_us, from, &mut inner, packet, open, ports),
         };
         let Some(way) = way else { return };
-        let (len, is_large) = (packet.len(), large.is_some());
+        let len = packet.len();
+        let is_oversized = large.is_none() && len > usize::from(self.path.mtu);
+        let is_large =
+            large.is_some() || is_oversized && fragments::may_fragment(from, &inner, packet);
         let verdict = match way.to {
             Some(to) => self.path.pass(from, to, &inner, len, is_large),
             None => match self.route_across_sites(now_us, from, &mut inner, packet, open) {
@@ -189,6 +224,10 @@ impl<R: Rng> Engine<R> {
                 self.counters.dropped(why);
                 way.restore(packet, &mut inner, open);
                 self.refuse(now_us, from, reason, &inner, packet, ports);
+            }
+            Verdict::Forward(End::Peer(peer)) if is_oversized => {
+                wire::decrement_ttl(packet);
+                self.in_fragments(now_us, peer, &header, &inner, packet, ports);
             }
             Verdict::Forward(to) => {
                 let size = large.map_or(packet.len(), |l| l.largest());
@@ -478,10 +517,34 @@ impl<R: Rng> Engine<R> {
         buffer: &mut [u8],
         ports: &mut impl Ports,
     ) {
-        let Some(packet) = buffer.get_mut(range.clone()) else { return };
-        let Some(mut inner) = Inner::parse(packet) else {
+        let Some(packet) = buffer.get(range.clone()) else { return };
+        let Some(inner) = Inner::parse(packet) else {
             return self.counters.dropped(DropReason::Malformed);
         };
+        if packet.len() > usize::from(self.path.mtu) {
+            self.counters.dropped(DropReason::TooBig);
+        } else if !inner.fragment {
+            self.deliver(now_us, peer, meta, (inner, range), buffer, ports);
+        } else if meta.partial_checksum {
+            self.counters.dropped(DropReason::BadOffload);
+        } else if let Some((inner, mut whole)) = self.reassemble(End::Peer(peer), &inner, packet) {
+            // Coalescing works on one buffer at a time.
+            self.finish_coalesced(buffer, ports);
+            self.deliver(now_us, peer, Meta::WHOLE, (inner, 0..whole.len()), &mut whole, ports);
+        }
+    }
+
+    /// Routes a peer's whole packet, and writes or coalesces it.
+    fn deliver(
+        &mut self,
+        now_us: u64,
+        peer: PeerId,
+        meta: Meta,
+        (mut inner, range): (Inner, Range<usize>),
+        buffer: &mut [u8],
+        ports: &mut impl Ports,
+    ) {
+        let Some(packet) = buffer.get_mut(range.clone()) else { return };
         let from = End::Peer(peer);
         let seen = OriginalHeaders::of(peer, meta, packet);
         // The fast path is off until this packet is accepted, as it may change the decision.
@@ -497,9 +560,6 @@ impl<R: Rng> Engine<R> {
                 return self.refuse(now_us, from, reason, &inner, packet, ports);
             }
         };
-        if packet.len() > usize::from(self.path.mtu) {
-            return self.counters.dropped(DropReason::TooBig);
-        }
         if !meta.partial_checksum {
             self.finish_coalesced(buffer, ports);
             let Some(packet) = buffer.get(range) else { return };
@@ -528,11 +588,15 @@ impl<R: Rng> Engine<R> {
 
     /// When [`Engine::timer`] is due.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        let deadlines = [self.sessions.next_deadline(), self.paths.next_deadline()];
+        let deadlines = [
+            self.sessions.next_deadline(),
+            self.paths.next_deadline(),
+            self.reassembly.next_deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Runs the session and path timers.
+    /// Runs the session, path and reassembly timers.
     pub(super) fn timer(&mut self, now_us: u64, ports: &mut impl Ports) {
         self.now_us = now_us;
         if self.sessions.next_deadline().is_some_and(|at| at <= now_us) {
@@ -541,6 +605,7 @@ impl<R: Rng> Engine<R> {
             self.act(ports);
         }
         self.probe(now_us, ports);
+        self.reassembly.expire(now_us, &self.counters);
     }
 
     /// Drops the state of peers that were removed or have moved.

@@ -15,11 +15,15 @@ use rand::Rng;
 use super::pieces::PIECES_MAX;
 use super::{Engine, Ports, SendResult};
 use crate::counters::{Count, DropReason};
+use crate::forwarding::End;
+use crate::fragments;
 use crate::gso::LargePacket;
 use crate::mss;
 use crate::pmtu::SAFE_BYTES;
 use crate::session::PeerId;
-use crate::wire::{DATA_HEADER_LEN, DATA_OVERHEAD, DataHeader, Inner, Meta, Part};
+use crate::wire::{self, DATA_HEADER_LEN, DATA_OVERHEAD, DataHeader, Inner, Meta, Part, VnetHdr};
+
+const UDP_CHECKSUM_OFFSET: usize = 6;
 
 /// How a packet gets to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +96,65 @@ impl<R: Rng> Engine<R> {
             let meta = Meta { part: Part::Piece, partial_checksum, frame: count as u8, index };
             self.seal_to(now_us, peer, meta, piece.len(), ports, |out| {
                 (out.len() == piece.len()).then(|| out.copy_from_slice(piece))
+            });
+        }
+    }
+
+    /// Adds a fragment, and returns the packet that it completes.
+    pub(super) fn reassemble(
+        &mut self,
+        from: End,
+        inner: &Inner,
+        packet: &[u8],
+    ) -> Option<(Inner, Vec<u8>)> {
+        let whole = self.reassembly.push(self.now_us, from, (inner, packet), &self.counters)?;
+        Some((Inner::parse(&whole)?, whole))
+    }
+
+    /// Forwards the host's batch of UDP datagrams singly, because each exceeds the pods' MTU.
+    pub(super) fn one_by_one(
+        &mut self,
+        large: &LargePacket,
+        header_len: usize,
+        packet: &[u8],
+        ports: &mut impl Ports,
+    ) {
+        for index in 0..large.count() {
+            let mut single = vec![0; large.segment_len(index)];
+            let is_whole = large.write(packet, index, &mut single).is_some()
+                && wire::finish_checksum(&mut single, header_len, UDP_CHECKSUM_OFFSET);
+            let Some(inner) = Inner::parse(&single).filter(|_| is_whole) else {
+                return self.counters.dropped(DropReason::BadOffload);
+            };
+            let header = VnetHdr::default();
+            self.route_from_tun(self.now_us, End::Host, header, inner, &mut single, ports);
+        }
+    }
+
+    /// Sends an IPv4 packet above the pods' MTU as IP fragments, which peers of all builds accept.
+    pub(super) fn in_fragments(
+        &mut self,
+        now_us: u64,
+        peer: PeerId,
+        header: &VnetHdr,
+        inner: &Inner,
+        packet: &mut [u8],
+        ports: &mut impl Ports,
+    ) {
+        let (start, offset) = (header.checksum_start.into(), header.checksum_offset.into());
+        if header.needs_checksum && !wire::finish_checksum(packet, start, offset) {
+            return self.counters.dropped(DropReason::BadOffload);
+        }
+        let mtu = match self.fit(now_us, peer, self.path.mtu.into(), &mut None) {
+            Fit::Whole => self.path.mtu.into(),
+            Fit::Pieces(room) => room,
+            Fit::TooBig(room) => room.into(),
+        };
+        // The sender's id may be 0 in all its packets, or collide after address translation.
+        self.fragment_id = self.fragment_id.wrapping_add(1);
+        for fragment in fragments::split(inner, packet, mtu, self.fragment_id) {
+            self.seal_to(now_us, peer, Meta::WHOLE, fragment.len(), ports, |out| {
+                (out.len() == fragment.len()).then(|| out.copy_from_slice(&fragment))
             });
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of two engines connected in memory, including hostile pods and peers.
 
+mod fragmented;
 mod mtu;
 mod services;
 

@@ -204,9 +204,7 @@ impl<R: Rng> Engine<R> {
         ports: &mut impl Ports,
     ) -> Option<Route> {
         let known = matches!(inner.destination, IpAddr::V4(ip) if self.services.has(ip));
-        let echo = inner.protocol == PROTOCOL_ICMP
-            && !inner.fragment
-            && packet.get(inner.header_len) == Some(&8);
+        let echo = inner.protocol == PROTOCOL_ICMP && packet.get(inner.header_len) == Some(&8);
         if !self.is_service(inner.destination) {
             return Some(Route::default());
         }
