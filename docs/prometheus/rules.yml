@@ -10,6 +10,12 @@ groups:
       - alert: NodeDown
         expr: up{job="quelea"} == 0
         for: 5m
+      - alert: NodeUnhealthy
+        expr: quelea_node_failures > 0
+        for: 5m
+      - alert: VolumeCopyFailing
+        expr: quelea_node_missed_copies > 0
+        for: 5m
       - alert: AppDegraded
         expr: max by (namespace, app) (quelea_app_degraded) == 1
         for: 5m

@@ -32,6 +32,11 @@ pub(super) async fn scrape(
     };
     let (local, routes) = shared.core.read(read).await?;
     let mut out = shared.core.read(metrics::counters).await?;
+    let failures = shared.core.read(metrics::failures).await?;
+    out.family("node_failures", "Conditions that keep the node from doing its work.")
+        .sample(&[], failures.conditions.len() as u64);
+    out.family("node_missed_copies", "Slots whose scheduled volume copies fail or are overdue.")
+        .sample(&[], failures.copies.len() as u64);
     machine(&mut out, &shared);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);

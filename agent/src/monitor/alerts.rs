@@ -1,87 +1,168 @@
 //! Finds the flock's problems and posts them to the webhook.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::Instant;
 
-use client::types::{IngressRoute, Only};
+use client::types::{App, IngressRoute, Only};
 use fetch::registry::{Url, Wire};
 use gossip::State;
 use records::Grants;
 use serde_json::{Value, json};
-use telemetry::alerts::{Alerts, DiskTrend, Id, Notification};
+use storage::volumes::Owner;
+use telemetry::alerts::{Alerts, DiskTrend, Id, Notification, View};
 
 use super::{Health, TICK};
 use crate::api::server::{ApiError, ServerState};
+use crate::node::command::PublishAlerts;
 use crate::node::{Cluster, Services, metrics, views};
 
+// Every node observes these.
 const APP: &str = "AppDegraded";
+const NODE: &str = "NodeDown";
+const PUBLISH: &str = "PublishFailing";
+const UPDATE: &str = "UpdateFailed";
+// One node observes each of these; see `observer`.
+const CERTIFICATE: &str = "CertificateExpiring";
+const CONDITION: &str = "NodeUnhealthy";
+const COPY: &str = "VolumeCopyFailing";
+const DISK: &str = "DiskFilling";
+
 const CERTIFICATE_DAYS: u64 = 7;
 
+/// Explanations that may quote a container's output.
+type Details = BTreeMap<Id, String>;
+
+fn id(name: &str, subject: &str) -> Id {
+    Id { name: name.to_owned(), subject: subject.to_owned() }
+}
+
 pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiError> {
-    let (mut alerts, mut trend, start) = (Alerts::default(), DiskTrend::default(), Instant::now());
-    let mut health = Health::of("sending alerts");
+    let (mut alerts, mut trend) = (Alerts::new(&shared.name), DiskTrend::default());
+    let (mut health, start) = (Health::of("sending alerts"), Instant::now());
     loop {
         tokio::time::sleep(TICK).await;
         let settings = shared.core.read(metrics::settings).await?;
         let Ok(url) = Url::parse(&settings.webhook) else {
-            alerts = Alerts::default();
+            alerts = Alerts::new(&shared.name);
+            shared.core.command(PublishAlerts { records: BTreeMap::new() }).await?;
             continue;
         };
         let now_s = start.elapsed().as_secs();
-        let (is_sender, mut problems) = shared.core.read(nodes_and_certificates).await?;
-        let apps = shared
-            .core
-            .list(|cluster, after| views::apps_page(cluster, &Only::default(), after))
-            .await?;
-        for app in apps.iter().filter(|app| super::is_degraded(app)) {
-            let subject = format!("{}/{}", app.namespace, app.app);
-            let summary = format!(
-                "{subject} has {} of {} replicas ready ({})",
-                app.ready, app.desired, app.phase
-            );
-            problems.insert(Id { name: APP, subject, is_local: false }, summary);
-        }
-        if let Some(hours) = super::disk(shared).and_then(|(_, free)| trend.hours_left(now_s, free))
-        {
-            let summary = format!("the disk of {} is full within {} h", shared.name, hours + 1);
-            problems.insert(
-                Id { name: "DiskFilling", subject: shared.name.to_string(), is_local: true },
-                summary,
-            );
-        }
-        for due in alerts.step(now_s, settings.alert_after_s(), &problems) {
-            if is_sender || due.id.is_local {
-                let sent = telemetry::sink::post(wire, &url, &body(shared, &due).await?).await;
-                health.report(shared, sent.as_ref().err()).await;
-                if sent.is_err_and(|error| error.kind() != ErrorKind::InvalidData) {
-                    break;
-                }
+        let hours_left = super::disk(shared).and_then(|(_, free)| trend.hours_left(now_s, free));
+        let (view, details) = observe(shared, &alerts, hours_left).await?;
+        for due in alerts.step(now_s, settings.alert_after_s(), &view) {
+            let sent =
+                telemetry::sink::post(wire, &url, &body(shared, &due, &details).await?).await;
+            health.report(shared, sent.as_ref().err()).await;
+            if sent.is_err_and(|error| error.kind() != ErrorKind::InvalidData) {
+                break;
             }
-            alerts.delivered(&due);
+            alerts.delivered(now_s, due);
+            // The next request may hang, and this node may not outlive it.
+            shared.core.command(PublishAlerts { records: alerts.records() }).await?;
         }
+        shared.core.command(PublishAlerts { records: alerts.records() }).await?;
     }
 }
 
-/// Also returns whether this node sends the flock's alerts: the first live one by name does.
-fn nodes_and_certificates(cluster: &Cluster, services: &Services) -> (bool, BTreeMap<Id, String>) {
-    let mut problems = BTreeMap::new();
+async fn observe(
+    shared: &ServerState,
+    alerts: &Alerts,
+    disk_hours_left: Option<u64>,
+) -> Result<(View, Details), ApiError> {
+    let apps =
+        |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
+    let mut problems: BTreeMap<_, _> =
+        shared.core.list(apps).await?.iter().filter_map(app_problem).collect();
+    let (node, mut details) = (&*shared.name, Details::new());
+    if let Some(hours) = disk_hours_left {
+        let summary = format!("the disk of {node} is full within {} h", hours + 1);
+        problems.insert(id(DISK, node), summary);
+    }
+    let failures = shared.core.read(metrics::failures).await?;
+    if !failures.conditions.is_empty() {
+        let summary = format!("{node} is unhealthy\n{}", failures.conditions.join("\n"));
+        problems.insert(id(CONDITION, node), summary);
+    }
+    for (Owner { namespace, app, slot }, reasons) in failures.copies {
+        let subject = format!("{namespace}/{app}.{slot}");
+        let summary = format!("scheduled volume copies of {subject} on {node} fail or are overdue");
+        problems.insert(id(COPY, &subject), summary);
+        details.insert(id(COPY, &subject), reasons);
+    }
+    let open = alerts.open().cloned().collect();
+    let read =
+        move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
+    Ok((shared.core.read(read).await?, details))
+}
+
+fn app_problem(app: &App) -> Option<(Id, String)> {
+    let subject = format!("{}/{}", app.namespace, app.app);
+    if super::is_degraded(app) {
+        let App { ready, desired, phase, .. } = app;
+        let summary = format!("{subject} has {ready} of {desired} replicas ready ({phase})");
+        return Some((id(APP, &subject), summary));
+    }
+    let is_stuck = !app.stopped && !app.fault.is_empty() && !app.undone;
+    let summary = || format!("the update of {subject} has failed and was not rolled back");
+    is_stuck.then(|| (id(UPDATE, &subject), summary()))
+}
+
+/// Adds the problems of nodes, ports and certificates, and the observer of each alert.
+fn view(
+    cluster: &Cluster,
+    services: &Services,
+    mut problems: BTreeMap<Id, String>,
+    mut ids: BTreeSet<Id>,
+) -> View {
     for (name, state) in metrics::members(cluster).filter(|(_, state)| !state.is_live()) {
         let summary =
             format!("{name} {}", if state == State::Dead { "is dead" } else { "has left" });
-        problems.insert(Id { name: "NodeDown", subject: name.into(), is_local: false }, summary);
+        problems.insert(id(NODE, name), summary);
     }
-    for route in services
-        .ingress_routes(&Grants::default(), cluster)
-        .iter()
-        .filter(|route| route.nodes.first() == Some(&cluster.config.name))
-    {
-        let id = Id { name: "CertificateExpiring", subject: route.host.clone(), is_local: true };
-        problems.extend(certificate(route).map(|summary| (id, summary)));
+    for (app, reason) in Services::publish_failures(cluster) {
+        let summary = format!("a port or host name of {app} is not served\n{reason}");
+        problems.insert(id(PUBLISH, &app), summary);
     }
-    let first =
-        metrics::members(cluster).filter(|(_, state)| state.is_live()).map(|(name, _)| name).min();
-    (first == Some(&cluster.config.name), problems)
+    let routes = services.ingress_routes(&Grants::default(), cluster);
+    // A host may have several routes, on different nodes.
+    let mut hosts = BTreeMap::new();
+    for route in routes.iter().filter(|route| route.tls != "none" && !route.nodes.is_empty()) {
+        hosts.entry(route.host.as_str()).or_insert(route);
+    }
+    for (host, route) in &hosts {
+        if route.nodes.first() == Some(&cluster.config.name) {
+            problems.extend(certificate(route).map(|summary| (id(CERTIFICATE, host), summary)));
+        }
+    }
+    let published = metrics::published_alerts(cluster);
+    ids.extend(published.iter().map(|(_, sent)| sent.id()).chain(problems.keys().cloned()));
+    let observers = ids.into_iter().filter_map(|id| {
+        let node = observer(&id, &hosts, cluster)?.to_owned();
+        Some((id, node))
+    });
+    let members = metrics::members(cluster).map(|(name, state)| (name.to_owned(), state.is_live()));
+    View { members: members.collect(), published, problems, observers: observers.collect() }
+}
+
+/// The only node that can observe a problem. `None` if all can, or if its subject is gone.
+fn observer<'a>(
+    id: &'a Id,
+    hosts: &BTreeMap<&str, &'a IngressRoute>,
+    cluster: &'a Cluster,
+) -> Option<&'a str> {
+    match id.name.as_str() {
+        CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
+        CONDITION | DISK => Some(&id.subject),
+        COPY => {
+            let (namespace, pod) = id.subject.split_once('/')?;
+            let (app, slot) = pod.rsplit_once('.')?;
+            let owner = Owner::named(namespace.into(), app.into(), slot.parse().ok()?).ok()?;
+            metrics::copying_node(cluster, &owner)
+        }
+        _ => None,
+    }
 }
 
 fn certificate(route: &IngressRoute) -> Option<String> {
@@ -89,7 +170,7 @@ fn certificate(route: &IngressRoute) -> Option<String> {
         .expires_s
         .map(|at_s| at_s.saturating_sub(setup::host::wall_ms() / 1000).div_ceil(86_400));
     let state = match days {
-        None if route.tls != "none" => "is missing".into(),
+        None => "is missing".into(),
         Some(0) => "has expired".into(),
         Some(days @ ..=CERTIFICATE_DAYS) => format!("expires within {days} days"),
         _ => return None,
@@ -97,8 +178,13 @@ fn certificate(route: &IngressRoute) -> Option<String> {
     Some(format!("the certificate of {} {state}\n{}", route.host, route.errors.join("\n")))
 }
 
-async fn body(shared: &ServerState, due: &Notification) -> Result<Value, ApiError> {
-    let app = Some(due.id.subject.clone()).filter(|_| due.id.name == APP && due.is_firing);
+async fn body(
+    shared: &ServerState,
+    due: &Notification,
+    details: &Details,
+) -> Result<Value, ApiError> {
+    let is_about_app = matches!(due.name.as_str(), APP | PUBLISH | UPDATE);
+    let app = Some(due.subject.clone()).filter(|_| is_about_app && due.is_firing);
     let read = move |cluster: &Cluster, services: &Services| {
         let why = app.and_then(|app| {
             app.split_once('/')
@@ -111,7 +197,7 @@ async fn body(shared: &ServerState, due: &Notification) -> Result<Value, ApiErro
     // Chat servers render `text` as markup, so output of containers is kept out of it.
     let text = format!("[{status}] {flock}: {}", due.summary.trim_end());
     Ok(json!({
-        "status": status, "alert": due.id.name, "subject": due.id.subject,
-        "flock": flock, "text": text, "why": why,
+        "status": status, "alert": due.name, "subject": due.subject,
+        "flock": flock, "text": text, "why": details.get(&due.id()).unwrap_or(&why),
     }))
 }

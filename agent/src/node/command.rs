@@ -5,6 +5,7 @@
 //! longer, the answer holds a channel for its result. The effects of one command are dispatched
 //! before the next begins.
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -98,6 +99,9 @@ commands! { n:
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());
     /// Starts tracking changes of apps for a watch request.
     Watch {} -> (String, watch::Receiver<u64>) = n.cluster.watch();
+    /// Replaces this node's records of the alerts that it has sent.
+    PublishAlerts { records: BTreeMap<String, Vec<u8>> } -> ()
+        = super::metrics::publish_alerts(records, &mut n.cluster, &mut n.out);
     /// Adds an event.
     Report { about: &'static str, message: String } -> () = n.out.event(about, message);
 

@@ -1,11 +1,15 @@
-//! The state that metrics and monitoring read from the core thread.
+//! The state that metrics and monitoring read from the core thread, and the records of alerts.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use records::{Key, MonitorSettings};
+use storage::volumes::Owner;
+use telemetry::alerts::{self, Notification};
 use telemetry::exposition::Exposition;
 use telemetry::forwarder::Source;
 
+use super::volumes::Volumes;
 use super::{Cluster, Images, LocalPods, Network, Outbox, Services};
 
 /// A pod of this node.
@@ -75,6 +79,64 @@ pub(crate) fn members(cluster: &Cluster) -> impl Iterator<Item = (&str, gossip::
     let gossip = cluster.gossip();
     let others = gossip.members().filter(|member| member.name != gossip.me().name);
     others.chain([gossip.me()]).map(|member| (&*member.name, member.state))
+}
+
+/// Lasting failures that only this node observes.
+pub(crate) struct Failures {
+    pub(crate) conditions: Vec<String>,
+    /// Slots whose scheduled copies fail or are overdue, and the reasons.
+    pub(crate) copies: Vec<(Owner, String)>,
+}
+
+pub(crate) fn failures(
+    cluster: &Cluster,
+    pods: &LocalPods,
+    volumes: &Volumes,
+    out: &Outbox,
+) -> Failures {
+    let mut copies = volumes.missed_copies(cluster, pods);
+    copies.retain(|(owner, _)| copying_node(cluster, owner) == Some(cluster.name()));
+    Failures { conditions: out.failures().cloned().collect(), copies }
+}
+
+/// The node, live or not, that should make a slot's scheduled copies. `None` if none are wanted.
+pub(crate) fn copying_node<'a>(cluster: &'a Cluster, owner: &Owner) -> Option<&'a str> {
+    let Owner { namespace, app, slot } = owner;
+    let spec = cluster.sched.spec_of(namespace, app)?;
+    let status = cluster.sched.status(namespace, app)?;
+    let has_slot = spec.kind == sched::spec::Kind::Daemon || *slot < status.desired;
+    if status.stopped || !has_slot || spec.volumes.iter().all(|volume| volume.copy.is_none()) {
+        return None;
+    }
+    let holders = cluster.sched.holders((namespace, app), *slot);
+    let current = holders.filter(|(_, files)| !files.old_copy);
+    current.max_by_key(|(_, files)| files.epoch).map(|(node, _)| node)
+}
+
+/// The notifications that nodes have published, each with its sender.
+pub(crate) fn published_alerts(cluster: &Cluster) -> Vec<(String, Notification)> {
+    let decode = |record: gossip::Record| {
+        Some((record.writer.to_string(), Notification::decode(record.body.as_deref()?).ok()?))
+    };
+    cluster.gossip().range(alerts::PREFIX).filter_map(decode).collect()
+}
+
+/// Writes the records that have changed, and deletes those that are not wanted.
+pub(super) fn publish_alerts(
+    mut wanted: BTreeMap<String, Vec<u8>>,
+    cluster: &mut Cluster,
+    out: &mut Outbox,
+) {
+    let prefix = format!("{}{}/", alerts::PREFIX, cluster.name());
+    for record in Vec::from_iter(cluster.gossip().range(&prefix)) {
+        let body = wanted.remove(&*record.key);
+        if body.as_deref() != record.body.as_deref() {
+            cluster.write(&record.key, body, out);
+        }
+    }
+    for (key, body) in wanted {
+        cluster.write(&key, Some(body), out);
+    }
 }
 
 /// The counters of gossip, overlay, DNS and the core thread.

@@ -71,6 +71,16 @@ pub(super) enum Output {
     Ipam(netshim::ipam::Output),
 }
 
+/// The beginnings of the lasting conditions with which a node cannot do its work.
+const FAILURES: [&str; 6] = [
+    "gossip log:",
+    "history and audit log are not kept",
+    "no host names are answered",
+    "pods cannot look up names",
+    "pods have no network",
+    "pods reach no address",
+];
+
 /// A node condition that can clear again. Conditions are listed in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alert {
@@ -217,6 +227,17 @@ impl Outbox {
     /// Alerts, then lasting conditions.
     pub(super) fn conditions(&self) -> impl Iterator<Item = String> {
         self.alerts.values().chain(&self.conditions).cloned()
+    }
+
+    /// The conditions that are failures of the node, not features that it lacks. A full disk and
+    /// the ports of apps have webhook alerts of their own.
+    pub(super) fn failures(&self) -> impl Iterator<Item = &String> {
+        use Alert::{Discovery, DiskFull, DiskReserve, PortConflict};
+        let alerts = self.alerts.iter();
+        let alerts = alerts
+            .filter(|(kind, _)| !matches!(kind, Discovery | DiskFull | DiskReserve | PortConflict));
+        let is_failure = |text: &&String| FAILURES.iter().any(|start| text.starts_with(start));
+        alerts.map(|(_, text)| text).chain(self.conditions.iter().filter(is_failure))
     }
 
     /// Has this node's record rebuilt at the end of the turn, and published if it has changed.

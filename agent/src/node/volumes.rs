@@ -279,6 +279,15 @@ impl Volumes {
         }
     }
 
+    /// The slots whose scheduled copies fail or are overdue, and the reasons.
+    pub(super) fn missed_copies(
+        &self,
+        cluster: &Cluster,
+        pods: &LocalPods,
+    ) -> Vec<(Owner, String)> {
+        slots::missed_copies(&self.files, &NodeView::new(cluster, pods))
+    }
+
     /// Sets the volumes of an ended pod aside if another node runs its slot.
     pub(super) fn duplicate_ended(
         &mut self,

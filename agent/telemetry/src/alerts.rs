@@ -1,8 +1,21 @@
 //! When alerts fire and resolve. No IO.
 //!
-//! Every node tracks the flock's alerts and one sends them, so that a successor can take over.
+//! A node that sends a notification publishes it as a record, `w/<node>/<hash of the alert>`. The
+//! record with the highest sequence number says whether the alert is open, so any node can resolve
+//! it after its sender has died, restarted or been forgotten.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The prefix of the records.
+pub const PREFIX: &str = "w/";
+/// Records of one node. It keeps further notifications in memory only, so they end with its agent.
+const RECORDS_MAX: usize = 512;
+/// A longer summary is truncated in its record.
+const SUMMARY_BYTES_MAX: usize = 256;
+/// A resolution stays published for this long, so that every node sees it.
+const RESOLVED_KEEP_S: u64 = 60;
+/// An agent resolves nothing in its first seconds: it may not have found the problem again yet.
+const WARM_UP_S: u64 = 20;
 
 const DAY_S: u64 = 86_400;
 /// Minimum and maximum number of samples for the disk trend, one every ten minutes.
@@ -11,62 +24,155 @@ const TREND_STEP_S: u64 = 600;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
-    pub name: &'static str,
+    pub name: String,
     pub subject: String,
-    /// Only this node can observe it.
-    pub is_local: bool,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub struct Notification {
-    pub id: Id,
-    pub is_firing: bool,
-    pub summary: String,
+sched::tagged! {
+    /// A message to the webhook, and once that is delivered the body of its record.
+    pub struct Notification("alert", max 4096) {
+        1 => name: String,
+        2 => subject: String,
+        /// One more than that of the alert's previous notification.
+        3 => sequence: u64,
+        4 => is_firing: bool,
+        5 => summary: String,
+    }
 }
 
-struct State {
+impl Notification {
+    #[must_use]
+    pub fn id(&self) -> Id {
+        Id { name: self.name.clone(), subject: self.subject.clone() }
+    }
+}
+
+/// The flock as one node sees it.
+#[derive(Debug, Default)]
+pub struct View {
+    /// Each member, and whether it is live.
+    pub members: BTreeMap<String, bool>,
+    /// The published notifications, each with its sender.
+    pub published: Vec<(String, Notification)>,
+    /// The current problems, each with its summary.
+    pub problems: BTreeMap<Id, String>,
+    /// For problems that only one node can observe: that node, as long as the subject exists.
+    pub observers: BTreeMap<Id, String>,
+}
+
+impl View {
+    /// The one node that may send an alert's next notification. `opener` has sent it as firing.
+    fn sender<'a>(&'a self, id: &Id, opener: Option<&'a String>) -> Option<&'a String> {
+        let is_live = |node: &&String| self.members.get(*node) == Some(&true);
+        let observer = self.observers.get(id).filter(|node| self.members.contains_key(*node));
+        observer.or(opener.filter(is_live)).or_else(|| self.members.keys().find(is_live))
+    }
+}
+
+struct Latest {
+    sender: String,
+    notification: Notification,
     since_s: u64,
-    is_sent: bool,
-    summary: String,
 }
 
-#[derive(Default)]
-pub struct Alerts(BTreeMap<Id, State>);
+/// One node's state. Times are seconds since its agent started.
+pub struct Alerts {
+    node: String,
+    /// When each current problem was first seen.
+    problems_since_s: BTreeMap<Id, u64>,
+    latest: BTreeMap<Id, Latest>,
+}
 
 impl Alerts {
-    /// Notifications that are due. Each is repeated until it is [`delivered`](Self::delivered).
-    pub fn step(
-        &mut self,
-        now_s: u64,
-        hold_s: u64,
-        problems: &BTreeMap<Id, String>,
-    ) -> Vec<Notification> {
-        self.0.retain(|id, state| state.is_sent || problems.contains_key(id));
-        for (id, summary) in problems {
-            let state = self.0.entry(id.clone()).or_insert(State {
-                since_s: now_s,
-                is_sent: false,
-                summary: String::new(),
-            });
-            state.summary.clone_from(summary);
-        }
-        let due = self.0.iter().filter(|(id, state)| {
-            state.is_sent != problems.contains_key(id)
-                && (state.is_sent || now_s - state.since_s >= hold_s)
-        });
-        due.map(|(id, state)| Notification {
-            id: id.clone(),
-            is_firing: !state.is_sent,
-            summary: state.summary.clone(),
-        })
-        .collect()
+    #[must_use]
+    pub fn new(node: &str) -> Self {
+        Self { node: node.to_owned(), problems_since_s: BTreeMap::new(), latest: BTreeMap::new() }
     }
 
-    pub fn delivered(&mut self, notification: &Notification) {
-        match self.0.get_mut(&notification.id) {
-            Some(state) if notification.is_firing => state.is_sent = true,
-            _ => drop(self.0.remove(&notification.id)),
+    /// The alerts that are known to be open.
+    pub fn open(&self) -> impl Iterator<Item = &Id> {
+        self.latest.iter().filter(|(_, latest)| latest.notification.is_firing).map(|(id, _)| id)
+    }
+
+    /// Notifications that are due. Each is repeated until it is [`delivered`](Self::delivered).
+    pub fn step(&mut self, now_s: u64, hold_s: u64, view: &View) -> Vec<Notification> {
+        self.merge(now_s, view);
+        self.problems_since_s.retain(|id, _| view.problems.contains_key(id));
+        let mut due = Vec::new();
+        for (id, summary) in &view.problems {
+            let since_s = *self.problems_since_s.entry(id.clone()).or_insert(now_s);
+            let last = self.latest.get(id).map(|latest| &latest.notification);
+            if now_s - since_s >= hold_s
+                && last.is_none_or(|last| !last.is_firing)
+                && view.sender(id, None) == Some(&self.node)
+            {
+                due.push(Notification {
+                    name: id.name.clone(),
+                    subject: id.subject.clone(),
+                    sequence: last.map_or(0, |last| last.sequence).saturating_add(1),
+                    is_firing: true,
+                    summary: summary.clone(),
+                });
+            }
         }
+        for (id, Latest { sender, notification: last, .. }) in &self.latest {
+            if now_s >= WARM_UP_S
+                && last.is_firing
+                && !view.problems.contains_key(id)
+                && view.sender(id, Some(sender)) == Some(&self.node)
+            {
+                let sequence = last.sequence.saturating_add(1);
+                due.push(Notification { sequence, is_firing: false, ..last.clone() });
+            }
+        }
+        due
+    }
+
+    fn merge(&mut self, now_s: u64, view: &View) {
+        let others = view.published.iter().filter(|(sender, _)| *sender != self.node);
+        let of_others: BTreeSet<Id> = others.map(|(_, notification)| notification.id()).collect();
+        // The records of a forgotten node vanish with it, but its alerts are still open.
+        self.latest.retain(|_, Latest { sender, notification, .. }| {
+            *sender == self.node || notification.is_firing && !view.members.contains_key(sender)
+        });
+        for (sender, notification) in &view.published {
+            let is_newer = |known: &Latest| {
+                (notification.sequence, sender) > (known.notification.sequence, &known.sender)
+            };
+            if self.latest.get(&notification.id()).is_none_or(is_newer) {
+                let (sender, notification) = (sender.clone(), notification.clone());
+                self.latest
+                    .insert(notification.id(), Latest { sender, notification, since_s: now_s });
+            }
+        }
+        self.latest.retain(|id, Latest { sender, notification, since_s }| {
+            if !view.members.contains_key(sender) && view.sender(id, None) == Some(&self.node) {
+                sender.clone_from(&self.node);
+                notification.sequence = notification.sequence.saturating_add(1);
+            }
+            // Without the resolution, a dead node's record would open the alert again.
+            notification.is_firing || of_others.contains(id) || now_s < *since_s + RESOLVED_KEEP_S
+        });
+    }
+
+    pub fn delivered(&mut self, now_s: u64, mut notification: Notification) {
+        notification.summary.truncate(notification.summary.floor_char_boundary(SUMMARY_BYTES_MAX));
+        let (id, sender) = (notification.id(), self.node.clone());
+        self.latest.insert(id, Latest { sender, notification, since_s: now_s });
+    }
+
+    /// The records that this node should have, by key. It deletes all its others.
+    #[must_use]
+    pub fn records(&self) -> BTreeMap<String, Vec<u8>> {
+        let own = self.latest.iter().filter(|(_, latest)| latest.sender == self.node);
+        let record = |(id, latest): (&Id, &Latest)| {
+            let name = format!("{} {}", id.name, id.subject);
+            let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+            let hash =
+                u64::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default());
+            (format!("{PREFIX}{}/{hash:016x}", self.node), latest.notification.encode())
+        };
+        own.take(RECORDS_MAX).map(record).collect()
     }
 }
 
@@ -93,42 +199,4 @@ impl DiskTrend {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_alert_fires_after_its_hold_is_retried_and_resolves_once() {
-        let mut alerts = Alerts::default();
-        let id = Id { name: "A", subject: "a".into(), is_local: false };
-        for (now_s, is_broken, webhook_works, expected) in [
-            (0, true, true, None),
-            (200, false, true, None),
-            (300, true, true, None),
-            (600, true, false, Some(true)),
-            (610, true, true, Some(true)),
-            (620, true, true, None),
-            (630, false, true, Some(false)),
-            (640, true, true, None),
-        ] {
-            let due = alerts.step(
-                now_s,
-                300,
-                &BTreeMap::from_iter(is_broken.then(|| (id.clone(), String::new()))),
-            );
-            assert_eq!(due.first().map(|due| due.is_firing), expected, "{now_s}");
-            due.iter().filter(|_| webhook_works).for_each(|due| alerts.delivered(due));
-        }
-    }
-
-    #[test]
-    fn steady_growth_is_a_trend_and_one_step_is_not() {
-        let (mut steady, mut step) = (DiskTrend::default(), DiskTrend::default());
-        for at_s in (0..=7200).step_by(600) {
-            assert_eq!(
-                steady.hours_left(at_s, (36_000 - at_s) << 20),
-                (at_s >= 3600).then_some((36_000 - at_s) / 3600)
-            );
-            assert_eq!(step.hours_left(at_s, if at_s < 3000 { 9 << 30 } else { 1 << 30 }), None);
-        }
-    }
-}
+mod tests;

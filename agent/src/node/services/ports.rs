@@ -1,7 +1,7 @@
 //! Published ports: applies the allocation of [`wiring::ports`] to firewall and ingress, and
 //! reports the ports that apps did not get.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use client::types::PublishedPort;
@@ -99,6 +99,21 @@ impl Services {
         self.conflicts.get(&(namespace.to_owned(), app.to_owned())).map_or(&[], Vec::as_slice)
     }
 
+    /// By `NAMESPACE/APP`: the first live node that cannot serve a port or host name of the app,
+    /// and its reason.
+    pub(crate) fn publish_failures(cluster: &Cluster) -> BTreeMap<String, String> {
+        let mut failures = BTreeMap::new();
+        for (node, record) in cluster.nodes.iter().filter(|(node, _)| cluster.is_live(node)) {
+            for text in &record.conditions {
+                for app in apps_in(text) {
+                    let describe = || format!("{node}: {}", reason(text, app).unwrap_or_default());
+                    failures.entry(app.to_owned()).or_insert_with(describe);
+                }
+            }
+        }
+        failures
+    }
+
     /// Lines for `quelea why`: conflicts here, ports that no node publishes, pending certificates,
     /// and the errors that other nodes report.
     pub(crate) fn explain(&self, namespace: &str, app: &str, cluster: &Cluster) -> Vec<String> {
@@ -140,6 +155,11 @@ fn condition(refused: &Conflicts) -> String {
     let mut named = named.join("; ");
     named.truncate(named.floor_char_boundary(CONDITION_BYTES_MAX));
     named + &more(refused.len(), "apps")
+}
+
+/// The apps that such a condition names; none for other conditions.
+fn apps_in(condition: &str) -> impl Iterator<Item = &str> {
+    condition.rsplit(SEPARATOR).skip(1).filter_map(|part| part.rsplit("; ").next())
 }
 
 /// One app's part of such a condition.
@@ -195,5 +215,7 @@ mod tests {
         assert_eq!(reason(&condition, "ab/web"), Some("ab; x"));
         assert_eq!(reason(&condition, "b/web"), Some("b; x"));
         assert_eq!(reason(&condition, "c/web"), None);
+        assert_eq!(Vec::from_iter(apps_in(&condition)), ["b/web", "ab/web"]);
+        assert_eq!(apps_in("the disk is full").count(), 0);
     }
 }

@@ -191,6 +191,16 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(EndMove { owner, result: Err("it broke off".into()) });
         }
         "MoveRejected" => rig.command(MoveRejected { owner, to }),
+        "PublishAlerts" => {
+            let (name, subject) = ("NodeDown".into(), to);
+            let sent = telemetry::alerts::Notification { name, subject, ..Default::default() };
+            let key = format!("w/n1/{}", sent.subject);
+            rig.command(PublishAlerts { records: [(key, sent.encode())].into() });
+            assert_eq!(
+                crate::node::metrics::published_alerts(rig.cluster()),
+                [("n1".into(), sent)]
+            );
+        }
         "Report" => rig.command(Report { about: "monitor", message: to }),
         "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {

@@ -230,6 +230,7 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.until("it is noted", |rig| {
         rig.pods()[0].reason.contains("volume data is not copied: n2: no room")
     });
+    assert_eq!(missed_copies(&rig), [(owner(), "volume data: n2: no room".to_owned())]);
 
     let at_ms = rig.cluster().clock.wall_ms();
     rig.node.volumes.copied(
@@ -241,10 +242,16 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
         &mut rig.node.out,
     );
     rig.until("the note is taken back", |rig| rig.pods()[0].reason.is_empty());
+    assert_eq!(missed_copies(&rig), []);
     let now_us = rig.cluster().clock.now_us();
     tick_volumes(&mut rig.node, now_us + 900_000_000);
     let copies = rig.moves.try_iter().filter(|order| matches!(order.what, Action::Copy(_))).count();
     assert_eq!(copies, 0, "the next is due in an hour");
+}
+
+fn missed_copies(rig: &Rig) -> Vec<(Owner, String)> {
+    let node = &rig.node;
+    crate::node::metrics::failures(&node.cluster, &node.pods, &node.volumes, &node.out).copies
 }
 
 #[test]

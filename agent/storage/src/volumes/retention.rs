@@ -93,6 +93,14 @@ impl History {
         // If the clock was set back, this waits at most one extra period.
         last_ms == 0 || now_ms.abs_diff(last_ms) >= every_ms
     }
+
+    /// Whether a volume has gone two periods without a copy.
+    #[must_use]
+    pub fn is_overdue(&self, volume: &str, every_ms: u64, now_ms: u64) -> bool {
+        let last_ms = self.copied.get(volume).map_or(0, |last| last.at_ms);
+        let since_ms = last_ms.max(self.rests_ms).max(self.began_ms);
+        now_ms.saturating_sub(since_ms) >= every_ms.saturating_mul(2)
+    }
 }
 
 /// Describes a backup copy.
@@ -153,6 +161,16 @@ impl RetainedCopy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_is_overdue_two_periods_after_the_last_one_or_the_beginning() {
+        let mut history = History::begin(1_000);
+        assert!(!history.is_overdue("data", 100, 1_199) && history.is_overdue("data", 100, 1_200));
+        history.copied.insert("data".into(), LastCopy { at_ms: 1_150, ..LastCopy::default() });
+        assert!(!history.is_overdue("data", 100, 1_349) && history.is_overdue("data", 100, 1_350));
+        assert!(history.is_overdue("other", 100, 1_200));
+        assert!(!history.restore(2_000).is_overdue("data", 100, 2_199));
+    }
 
     fn of(copies: &[(u64, u64)]) -> Vec<RetainedCopy> {
         copies

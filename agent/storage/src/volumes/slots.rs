@@ -19,6 +19,7 @@ const OLD_COPY_RETENTION_US: u64 = 600_000_000;
 const MOVE_RETRY_US: u64 = 30_000_000;
 /// The handover is repeated at this interval until the target confirms it.
 const HANDOVER_RETRY_US: u64 = 5_000_000;
+/// A failed copy is tried again after this time, or after its period if that is shorter.
 const COPY_RETRY_US: u64 = 300_000_000;
 const SWEEP_INTERVAL_US: u64 = 3_600_000_000;
 /// Concurrent incoming transfers.
@@ -106,15 +107,15 @@ pub struct LocalVolume {
     bytes: u64,
     /// When their next copies are due.
     history: History,
-    /// No copy is tried again before then.
-    copy_retry_us: u64,
+    /// By volume: when its last copy failed, and why.
+    copy_failures: BTreeMap<String, (u64, String)>,
 }
 
 impl LocalVolume {
     fn live(owner: Owner, mark: Mark) -> Self {
         let Mark { epoch, bytes, history, .. } = mark;
-        let (moved, created_by, copy_retry_us) = (None, None, 0);
-        Self { owner, epoch, moved, created_by, bytes, history, copy_retry_us }
+        let (moved, created_by, copy_failures) = Default::default();
+        Self { owner, epoch, moved, created_by, bytes, history, copy_failures }
     }
 }
 
@@ -179,6 +180,28 @@ pub fn old_copies(files: &Files) -> (Vec<u64>, Vec<String>) {
 #[must_use]
 pub fn promised_bytes(files: &Files) -> u64 {
     files.values().map(|local| local.bytes).fold(0, u64::saturating_add)
+}
+
+/// The slots here with a scheduled copy that has failed or is a whole period late, and the reasons.
+#[must_use]
+pub fn missed_copies(files: &Files, view: &impl View) -> Vec<(Owner, String)> {
+    let missed = |local: &LocalVolume| {
+        let spec = view.sched().spec_of(&local.owner.namespace, &local.owner.app)?;
+        let reasons = spec.volumes.iter().filter_map(|volume| {
+            let (name, every_ms, now_ms) =
+                (&volume.name, volume.copy.as_ref()?.every_ms, view.now_ms());
+            let reason = match local.copy_failures.get(name) {
+                Some((_, reason)) if local.history.is_due(name, every_ms, now_ms) => reason,
+                _ if !local.history.is_overdue(name, every_ms, now_ms) => return None,
+                _ if view.pod(&local.owner)? => "its copy is overdue",
+                _ => "its copy is overdue, because the pod is not ready",
+            };
+            Some(format!("volume {name}: {reason}"))
+        });
+        let reasons = Vec::from_iter(reasons);
+        (!reasons.is_empty()).then(|| (local.owner.clone(), reasons.join("\n")))
+    };
+    files.values().filter(|local| local.moved.is_none()).filter_map(missed).collect()
 }
 
 impl Moves {
@@ -461,10 +484,11 @@ impl Slots<'_> {
         match result {
             Ok(copied) => {
                 local.history.copied.insert(volume.to_owned(), copied);
+                local.copy_failures.remove(volume);
                 String::new()
             }
             Err(reason) => {
-                local.copy_retry_us = now_us + COPY_RETRY_US;
+                local.copy_failures.insert(volume.to_owned(), (now_us, reason.clone()));
                 let last = local.history.copied.get(volume).map_or(String::new(), |last| {
                     let at = schedule::text(schedule::minute(last.at_ms));
                     format!("; the last one is of {at}, on {}", last.to)
@@ -481,13 +505,17 @@ impl Slots<'_> {
         for (_, local) in self.files.iter().filter(|(hash, _)| free(*hash)) {
             let Owner { namespace, app, slot } = &local.owner;
             let ready = view.pod(&local.owner) == Some(true);
-            if local.moved.is_some() || view.now_us() < local.copy_retry_us || !ready {
+            if local.moved.is_some() || !ready {
                 continue;
             }
             let Some(spec) = view.sched().spec_of(namespace, app) else { continue };
             for volume in &spec.volumes {
                 let Some(wanted) = &volume.copy else { continue };
-                if !local.history.is_due(&volume.name, wanted.every_ms, view.now_ms()) {
+                let retry_us = COPY_RETRY_US.min(wanted.every_ms.saturating_mul(1000));
+                let failure = local.copy_failures.get(&volume.name);
+                if failure.is_some_and(|(at_us, _)| view.now_us() < at_us + retry_us)
+                    || !local.history.is_due(&volume.name, wanted.every_ms, view.now_ms())
+                {
                     continue;
                 }
                 // A copy beside its files would be lost with them.

@@ -1,0 +1,170 @@
+//! Three nodes whose records replicate at once, and one webhook.
+
+use super::*;
+
+const TICK_S: u64 = 10;
+
+struct Node {
+    alerts: Alerts,
+    uptime_s: u64,
+    is_live: bool,
+    records: Vec<Vec<u8>>,
+}
+
+struct Flock {
+    nodes: BTreeMap<String, Node>,
+    is_broken: bool,
+    /// The only node that sees the problem.
+    observer: Option<&'static str>,
+    webhook_works: bool,
+}
+
+impl Flock {
+    fn new() -> Self {
+        let node = |name: &str| {
+            let alerts = Alerts::new(name);
+            (name.to_owned(), Node { alerts, uptime_s: 0, is_live: true, records: Vec::new() })
+        };
+        let nodes = ["n1", "n2", "n3"].map(node).into();
+        Self { nodes, is_broken: true, observer: None, webhook_works: true }
+    }
+
+    fn kill(&mut self, name: &str) {
+        self.nodes.get_mut(name).unwrap().is_live = false;
+    }
+
+    fn start(&mut self, name: &str) {
+        let node = self.nodes.get_mut(name).unwrap();
+        (node.alerts, node.uptime_s, node.is_live) = (Alerts::new(name), 0, true);
+    }
+
+    fn view(&self, name: &str) -> View {
+        let id = || Id { name: "A".into(), subject: "a".into() };
+        let is_seen = self.is_broken && self.observer.is_none_or(|observer| observer == name);
+        let published = self.nodes.iter().flat_map(|(name, node)| {
+            node.records.iter().map(|body| (name.clone(), Notification::decode(body).unwrap()))
+        });
+        View {
+            members: self.nodes.iter().map(|(name, node)| (name.clone(), node.is_live)).collect(),
+            published: published.collect(),
+            problems: is_seen.then(|| (id(), String::new())).into_iter().collect(),
+            observers: self.observer.map(|node| (id(), node.to_owned())).into_iter().collect(),
+        }
+    }
+
+    /// Returns what the webhook gets. The hold is 30 s.
+    fn run(&mut self, seconds: u64) -> Vec<String> {
+        let (mut got, names) = (Vec::new(), Vec::from_iter(self.nodes.keys().cloned()));
+        for name in (0..seconds / TICK_S).flat_map(|_| &names) {
+            let view = self.view(name);
+            let Some(node) = self.nodes.get_mut(name).filter(|node| node.is_live) else { continue };
+            node.uptime_s += TICK_S;
+            for due in node.alerts.step(node.uptime_s, 30, &view) {
+                if self.webhook_works {
+                    got.push(format!(
+                        "{name} {}",
+                        if due.is_firing { "fires" } else { "resolves" }
+                    ));
+                    node.alerts.delivered(node.uptime_s, due);
+                }
+            }
+            node.records = node.alerts.records().into_values().collect();
+        }
+        got
+    }
+
+    /// The problem ends. Only this node says so, once, and no record remains.
+    #[track_caller]
+    fn assert_resolved_by(mut self, sender: &str) {
+        self.is_broken = false;
+        assert_eq!(self.run(300), [format!("{sender} resolves")]);
+        let dead =
+            self.nodes.iter().filter(|(_, node)| !node.is_live).map(|(name, _)| name.clone());
+        Vec::from_iter(dead).iter().for_each(|name| self.start(name));
+        assert_eq!(self.run(300), [""; 0]);
+        assert!(self.nodes.values().all(|n| n.records.is_empty() && n.alerts.latest.is_empty()));
+    }
+}
+
+#[test]
+fn an_alert_fires_after_its_hold_is_retried_and_resolves_once() {
+    let mut flock = Flock::new();
+    for (is_broken, webhook_works, seconds, expected) in [
+        (true, true, 30, &[][..]),
+        (false, true, 10, &[]),
+        (true, true, 30, &[]),
+        (true, false, 30, &[]),
+        (true, true, 100, &["n1 fires"]),
+        (false, false, 100, &[]),
+        (false, true, 10, &["n1 resolves"]),
+        (true, true, 40, &["n1 fires"]),
+    ] {
+        (flock.is_broken, flock.webhook_works) = (is_broken, webhook_works);
+        assert_eq!(flock.run(seconds), expected);
+    }
+    flock.assert_resolved_by("n1");
+}
+
+#[test]
+fn an_alert_resolves_when_an_earlier_node_has_returned() {
+    let mut flock = Flock::new();
+    flock.kill("n1");
+    assert_eq!(flock.run(100), ["n2 fires"]);
+    flock.start("n1");
+    assert_eq!(flock.run(100), [""; 0]);
+    flock.assert_resolved_by("n2");
+}
+
+#[test]
+fn an_alert_outlives_its_sender() {
+    type Fate = fn(&mut Flock);
+    let fates: [(Fate, &str); 4] = [
+        (|flock| flock.kill("n1"), "n2"),
+        (|flock| flock.start("n1"), "n1"),
+        (|flock| drop(flock.nodes.remove("n1")), "n2"),
+        (|flock| ["n1", "n2", "n3"].into_iter().for_each(|name| flock.start(name)), "n1"),
+    ];
+    for (fate, sender) in fates {
+        let mut flock = Flock::new();
+        assert_eq!(flock.run(100), ["n1 fires"]);
+        fate(&mut flock);
+        assert_eq!(flock.run(100), [""; 0]);
+        flock.start("n2");
+        flock.assert_resolved_by(sender);
+    }
+}
+
+#[test]
+fn a_successor_sends_what_could_not_be_delivered() {
+    let mut flock = Flock { webhook_works: false, ..Flock::new() };
+    flock.run(100);
+    flock.kill("n1");
+    flock.webhook_works = true;
+    assert_eq!(flock.run(10), ["n2 fires"]);
+}
+
+#[test]
+fn a_dead_observers_alert_stays_open_until_it_or_the_subject_is_gone() {
+    let ends: [fn(&mut Flock); 2] =
+        [|flock| flock.observer = None, |flock| drop(flock.nodes.remove("n3"))];
+    for end in ends {
+        let mut flock = Flock { observer: Some("n3"), ..Flock::new() };
+        assert_eq!(flock.run(100), ["n3 fires"]);
+        flock.kill("n3");
+        assert_eq!(flock.run(100), [""; 0]);
+        end(&mut flock);
+        flock.assert_resolved_by("n1");
+    }
+}
+
+#[test]
+fn steady_growth_is_a_trend_and_one_step_is_not() {
+    let (mut steady, mut step) = (DiskTrend::default(), DiskTrend::default());
+    for at_s in (0..=7200).step_by(600) {
+        assert_eq!(
+            steady.hours_left(at_s, (36_000 - at_s) << 20),
+            (at_s >= 3600).then_some((36_000 - at_s) / 3600)
+        );
+        assert_eq!(step.hours_left(at_s, if at_s < 3000 { 9 << 30 } else { 1 << 30 }), None);
+    }
+}
