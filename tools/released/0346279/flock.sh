@@ -144,6 +144,10 @@ within() {
     done
 }
 
+# is_true FILTER: the input is JSON, and the filter has results, none of them false or null.
+# The exit status of jq cannot tell: in version 1.6 it is 0 for an empty input, whatever the filter.
+is_true() { [ "$(jq -s "[.[] | ($1)] | length > 0 and all")" = true ]; }
+
 # flock_up COUNT: so many nodes know each other, and their pods have addresses.
 flock_up() {
     local count=$1 n
@@ -152,15 +156,17 @@ flock_up() {
     done
 }
 flock_sees() {
-    quelea --node "unix:/run/n$1/api.sock" status -o json | jq -e --argjson n "$2" '.network_ready and .alive >= $n' &&
-        quelea --node "unix:/run/n$1/api.sock" nodes -o json | jq -e 'all(.nodes[] | select(.state == "alive"); .prefix != "")'
+    quelea --node "unix:/run/n$1/api.sock" status -o json | is_true ".network_ready and .alive >= $2" &&
+        quelea --node "unix:/run/n$1/api.sock" nodes -o json | is_true '.nodes[] | select(.state == "alive") | .prefix != ""'
 }
 
 # Whether each app that runs has all its replicas; else it says which have not.
 all_ready() {
-    local waiting
-    waiting=$(quelea ps -o json | jq -r '.apps[] | select((.stopped or .phase == "paused" | not) and (.kind == "service" or .kind == "daemon") and .ready < .desired) |
-        "\(.namespace)/\(.app)"') && [ -z "$waiting" ] && return
+    local apps waiting
+    apps=$(quelea ps -o json)
+    is_true '.apps | length > 0' <<<"$apps" || { echo "no app is listed"; return 1; }
+    waiting=$(jq -r '.apps[] | select((.stopped or .phase == "paused" | not) and (.kind == "service" or .kind == "daemon") and .ready < .desired) |
+        "\(.namespace)/\(.app)"' <<<"$apps") && [ -z "$waiting" ] && return
     echo "$waiting"
     return 1
 }

@@ -32,6 +32,7 @@ holds() {
 # compare FILE COMMAND: each line of the file is printed by the command before long.
 compare() {
     local end=$(($(date +%s) + PATIENCE)) missing
+    [ -s "$1" ] || { lost "the stored file $1 has no facts"; return; }
     while :; do
         $2 >now 2>said
         missing=$(grep -vxFf now "$1")
@@ -44,7 +45,7 @@ submit_late() {
     python3 -c 'import sys; sys.stdout.buffer.write(bytes.fromhex(open("late").read().strip()))' |
         curl -sS --fail-with-body --unix-socket /run/n1/api.sock --data-binary @- http://node/v1/records
 }
-late_runs() { quelea ps late -o json | jq -e '.apps[0].ready == 1'; }
+late_runs() { quelea ps late -o json | is_true '.apps[0].ready == 1'; }
 as() { # as OPERATOR COMMAND...: by its own bundle, over HTTPS
     QUELEA_FLOCK=$WORK/operators/$1 QUELEA_NODE=n1@10.77.0.1 "${@:2}"
 }
@@ -101,7 +102,13 @@ holds "an update that was paused" paused app half phase
 
 reach() { quelea exec web.0 -- /hello get "$1" | cut -d. -f1; }
 passes() { quelea net trace "$1" "$2" -o json | jq .passes; }
-not_tried_again() { ! for n in 1 2 3; do quelea --node "unix:/run/n$n/api.sock" events; done | grep 'default/fragile .*update failed'; }
+not_tried_again() {
+    local n events
+    for n in 1 2 3; do
+        events=$(quelea --node "unix:/run/n$n/api.sock" events) && [ -n "$events" ] || { echo "n$n lists no events"; return 1; }
+        ! grep 'default/fragile .*update failed' <<<"$events" || return 1
+    done
+}
 does "a version that failed is not tried again after a power cut" not_tried_again
 shut() { [ "$(passes ci/build shop/db.0:5432)$(passes ci/build shop/db.1:5432)" = falsefalse ] && [ "$(passes web shop/db:5432)" = true ]; }
 does "rules of [allow] do not go by an app that had the address before and has ended for good" within "$PATIENCE" shut
@@ -112,10 +119,11 @@ holds "a rule that lets web in" true passes web shop/db:5432
 holds "a rule that keeps others out" false passes ci/build shop/db:5432
 
 part "what can be done with it"
-refuses() {
+refuses() { # refuses WHAT COMMAND...: it ends with 1, and says why
     local what=$1
     shift
-    ! "$@" >said 2>&1 || lost "$what"
+    "$@" >said 2>&1
+    [ $? = 1 ] && [ -s said ] || lost "$what"
 }
 does "a bundle of an operator who may deploy in ci" as ci quelea stop ci/build
 refuses "who may deploy in ci alone is kept out of the namespace default" as ci quelea stop web
@@ -131,7 +139,7 @@ holds "the first generation of web" 1 in_pod web.0 env VERSION
 does "an update goes on that was paused" quelea resume --detach half
 does "the exported image comes in again" quelea image import hello.tar --tag exported:1
 for image in tool:1 hello:1 exported:1; do
-    holds "the image $image is whole" 0 bash -c "quelea image verify $image -o json | jq '[.[].damaged[]] | length'"
+    holds "the image $image is whole" 0 bash -c "quelea image verify $image -o json | jq 'select(length > 0) | [.[].damaged[]] | length'"
 done
 if [ $age -lt $((360 * 86400)) ]; then
     does "a deleted app runs again" quelea run "$here/data/specs/gone.toml"
