@@ -23,6 +23,10 @@ jobs:
           apt-get -qq update
           apt-get -qq -y --no-install-recommends install ca-certificates curl gcc git libc6-dev
       - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds the latest release from history.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Rust
         run: |
           curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal --component clippy,rustfmt

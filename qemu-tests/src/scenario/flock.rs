@@ -122,7 +122,7 @@ pub(super) fn kill9_reschedules_and_rejoins(env: &Env, test: &str) -> Result<Out
 
 pub(super) fn previous_build_shares_a_flock(env: &Env, test: &str) -> Result<Outcome> {
     let mut old = images::cpio::Archive::new();
-    old.file_from(images::image::QUELEAD, 0o755, &previous::quelead()?)?;
+    old.file_from(images::image::QUELEAD, 0o755, &previous::quelead(previous::Profile::Fast)?)?;
     let mut cluster = flock!(env, test, 3).extra_of(1, old).start()?;
     let mut ctls = up(&mut cluster)?;
     import(&mut ctls[0], "hello", &hello_dir(), "/hello")?;

@@ -1,43 +1,100 @@
-//! Builds the previous version of Quelea, for tests that mix both versions in one flock.
+//! Builds `quelead` of the latest release from git history, for tests that upgrade from it.
+//!
+//! The build shares this clone's compiled dependencies, and leaves the clone's own crates and
+//! binaries alone.
 
-use std::path::PathBuf;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The commit of the previous build: the last one whose formats may be in use.
-const COMMIT: &str = include_str!("../commit");
+/// The commit of the latest release.
+pub const COMMIT: &str = include_str!("../commit").trim_ascii();
 
-/// Builds the node binary of that commit, once per clone.
+/// Which of this clone's builds the release is compiled like.
+#[derive(Clone, Copy, Debug)]
+pub enum Profile {
+    /// Unoptimised, with the features of `cargo test --workspace`.
+    Test,
+    /// Optimised, and small enough for a test machine's memory.
+    Fast,
+}
+
+impl Profile {
+    /// Cargo's output directory, and the arguments that select the same features of the
+    /// dependencies as this clone's build does. Any test target enables those of dev-dependencies.
+    fn build(self) -> (&'static str, &'static [&'static str]) {
+        match self {
+            Self::Test => ("debug", &["--workspace", "--test", "cli"]),
+            Self::Fast => {
+                ("fast", &["--profile", "fast", "-p", "quelead", "-p", "quelea", "-p", "hello"])
+            }
+        }
+    }
+}
+
+/// Returns the path of the release's `quelead`, which is built once per clone and profile.
 ///
 /// # Errors
 /// The clone lacks the commit, or it does not build.
-pub fn quelead() -> Result<PathBuf> {
-    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    let (commit, dir) = (COMMIT.trim(), root.join("target/previous"));
-    let (tree, target) = (dir.join("tree"), dir.join("target"));
-    let built = dir.join(format!("quelead-{commit}"));
+pub fn quelead(profile: Profile) -> Result<PathBuf> {
+    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).canonicalize()?;
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), |d| root.join(d));
+    let dir = target.join("previous").join(COMMIT);
+    let (name, selection) = profile.build();
+    let built = dir.join(format!("quelead-{name}"));
     if built.exists() {
         return Ok(built);
     }
-    let run = |command: &mut Command| -> Result<()> {
-        let out = command.output().with_context(|| format!("cannot run {command:?}"))?;
-        ensure!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
-        Ok(())
-    };
-    std::fs::create_dir_all(&tree).with_context(|| format!("cannot make {}", tree.display()))?;
-    let archive = dir.join("tree.tar");
-    let mut git = Command::new("git");
-    git.current_dir(&root).args(["archive", "--output"]).arg(&archive).arg(commit);
-    run(&mut git).context("a clone with its history is needed for the build before this one")?;
-    run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&tree))?;
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--locked", "--profile", "fast", "-p", "agent"]);
-    run(build.current_dir(&tree).env("CARGO_TARGET_DIR", &target))?;
-    let triple = target.join(format!("{}-unknown-linux-gnu", std::env::consts::ARCH));
-    std::fs::rename(triple.join("fast/quelead"), &built).context("cargo left no quelead")?;
-    // Its build directory is as large as this clone's.
-    std::fs::remove_dir_all(&target).context("remove what is not needed any more")?;
+    let tree = check_out(&root, &dir)?;
+    // Cargo names a crate's files by its path within the workspace, so the release's crates would
+    // overwrite ours. A workspace wrapper changes those names, but not those of dependencies.
+    let wrapper = dir.join("rustc-wrapper");
+    fs::write(&wrapper, "#!/bin/sh\nexec \"$@\"\n")?;
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // From within the tree, cargo would read both `.cargo/config.toml` and double the flags.
+    cargo.current_dir(&root).args(["build", "--quiet", "--locked", "--manifest-path"]);
+    cargo.arg(tree.join("Cargo.toml")).args(selection).args(["--bin", "quelead"]);
+    cargo.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", dir.join("out"));
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper).env("CARGO_INCREMENTAL", "0");
+    forget_package(&mut cargo);
+    run(&mut cargo)?;
+    let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let output = dir.join("out").join(triple).join(name).join("quelead");
+    fs::rename(&output, &built).with_context(|| format!("cargo left no {}", output.display()))?;
     Ok(built)
+}
+
+/// Removes the variables that `cargo run` sets for its program. They would make a nested cargo
+/// rerun build scripts.
+pub fn forget_package(cargo: &mut Command) {
+    let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_", "CARGO_PRIMARY_"];
+    for (name, _) in std::env::vars_os() {
+        if ours.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+}
+
+/// Writes the release's sources below `dir`, and returns their root.
+fn check_out(root: &Path, dir: &Path) -> Result<PathBuf> {
+    let (tree, archive) = (dir.join("tree"), dir.join("tree.tar"));
+    fs::create_dir_all(&tree).with_context(|| format!("cannot create {}", tree.display()))?;
+    let mut git = Command::new("git");
+    git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(COMMIT);
+    run(&mut git).with_context(|| {
+        format!("cannot read release {COMMIT}; in a shallow clone, run `git fetch --unshallow`")
+    })?;
+    run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&tree))?;
+    fs::remove_file(archive)?;
+    Ok(tree)
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let out = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
+    Ok(())
 }

@@ -1,9 +1,11 @@
 //! Checks this build against each release's stored data and scripted interface, in
-//! `tools/released/COMMIT`.
+//! `tools/released/COMMIT`, and upgrades a running flock from the latest release.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 
 use crate::run;
 
@@ -11,17 +13,115 @@ use crate::run;
 const SCRIPTS: [&str; 2] = ["open.sh", "program.sh"];
 
 pub(crate) fn stage() -> Result<()> {
-    let built = run::build_plain()?;
-    let mut lost = Vec::new();
-    for release in std::fs::read_dir(run::root().join("tools/released"))? {
-        let release = release?.path();
-        for script in SCRIPTS.map(|name| release.join(name)) {
-            println!("{}", script.display());
-            if !Command::new(&script).arg(&built.dir).status()?.success() {
-                lost.push(script.display().to_string());
+    let built = run::build_plain()?.dir;
+    let upgrade = latest()?.join("upgrade.sh");
+    // The scripts mostly wait, so the release is built meanwhile.
+    let building = thread::spawn(|| previous::quelead(previous::Profile::Test));
+    let mut failed = Vec::new();
+    let mut check = |script: &Path, args: &[&Path]| -> Result<()> {
+        println!("{}", script.display());
+        // With RECORD set, a script would overwrite the expected results instead of comparing.
+        let status = Command::new(script).args(args).env_remove("RECORD").status();
+        if !status.with_context(|| format!("cannot run {}", script.display()))?.success() {
+            failed.push(script.display().to_string());
+        }
+        Ok(())
+    };
+    for release in releases()? {
+        SCRIPTS.iter().try_for_each(|name| check(&release.join(name), &[&built]))?;
+    }
+    let released = building.join().map_err(|_| anyhow!("the release's build panicked"))??;
+    check(&upgrade, &[&built, &released])?;
+    ensure!(failed.is_empty(), "this build is incompatible with a release: {}", failed.join(", "));
+    Ok(())
+}
+
+/// The directory of each release, named after its commit.
+fn releases() -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(run::root().join("tools/released"))?;
+    let mut releases = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    releases.sort();
+    Ok(releases)
+}
+
+/// The directory of the release that upgrades start from.
+fn latest() -> Result<PathBuf> {
+    let is_latest = |dir: &PathBuf| {
+        dir.file_name().is_some_and(|name| previous::COMMIT.starts_with(&*name.to_string_lossy()))
+    };
+    let found = releases()?.into_iter().find(is_latest);
+    found.context("tools/previous/commit names no release of tools/released")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Output without the object that a check asks about.
+    const EMPTY: [&str; 6] = ["", " ", "\n\n", "null", "[]", "{}"];
+
+    /// Whether a check passes when `quelea` succeeds and prints `output`. `library` is the file
+    /// that defines the check.
+    fn passes(library: &str, check: &str, output: &str) -> bool {
+        let library = run::root().join("tools/released").join(library);
+        let script = format!(
+            r#"here=$(dirname "$1") WORK=$(mktemp -d) && cd "$WORK" && mkdir tmp || exit 9
+            trap 'rm -r "$WORK"' EXIT
+            . "$here/../0346279/flock.sh" && . "$1" || exit 9
+            quelea() {{ printf %s "$OUTPUT"; }}
+            {check} && [ ! -s broken ] && [ ! -s losses ]"#
+        );
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &script, "bash"]).arg(library).env("OUTPUT", output);
+        let result = bash.output().unwrap();
+        assert!(matches!(result.status.code(), Some(0 | 1)), "{check}: {result:?}");
+        result.status.success()
+    }
+
+    #[test]
+    fn no_check_passes_for_a_command_that_prints_nothing() {
+        let (flock, first, second) = ("0346279/flock.sh", "0346279/checks.sh", "5157855/lab.sh");
+        let up = r#"{"network_ready":true,"alive":3,"nodes":[{"state":"alive","prefix":"p"}]}"#;
+        let ready = r#"{"apps":[{"kind":"service","ready":1,"desired":1}]}"#;
+        let mut checks = vec![
+            (flock, "flock_sees 1 3", up),
+            (flock, "all_ready", ready),
+            (first, "shape 'a:string?' what quelea", r#"{"a":null}"#),
+            (second, "echo fact >facts; tells facts quelea", "fact\n"),
+        ];
+        for library in [first, second] {
+            checks.extend([
+                (library, "json '.a == 1' what quelea", r#"{"a":1}"#),
+                (library, "json '.[] | select(.a == 1) | .b' what quelea", r#"[{"a":1,"b":2}]"#),
+                (library, "prints text what quelea", "text"),
+                (library, "matches '^t' what quelea", "text"),
+            ]);
+        }
+        for (library, check, right) in checks {
+            assert!(passes(library, check, right), "{library}: {check} fails for {right}");
+            for output in EMPTY {
+                assert!(!passes(library, check, output), "{library}: {check} takes {output:?}");
             }
         }
     }
-    ensure!(lost.is_empty(), "this build is incompatible with a release: {}", lost.join(", "));
-    Ok(())
+
+    #[test]
+    fn every_result_of_a_filter_counts() {
+        assert!(passes("0346279/flock.sh", "quelea | is_true '.[]'", "[true, 1]"));
+        assert!(!passes("0346279/flock.sh", "quelea | is_true '.[]'", "[false, true]"));
+    }
+
+    /// `is_true` is the way to test JSON: `jq -e` of version 1.6 succeeds on empty input.
+    #[test]
+    fn no_script_relies_on_the_exit_status_of_jq() {
+        let mut grep = Command::new("grep");
+        grep.args(["-rnE", "--include=*.sh", "--exclude=make.sh", "jq (-[a-z]*e|--exit-status)"]);
+        let found = grep.args(releases().unwrap()).output().unwrap();
+        assert_eq!(found.status.code(), Some(1), "{}", String::from_utf8_lossy(&found.stdout));
+    }
+
+    #[test]
+    fn upgrades_start_from_a_release() {
+        assert!(latest().unwrap().join("upgrade.sh").exists());
+    }
 }

@@ -84,7 +84,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "dashboard", what: "the page in a browser", run: dashboard::stage },
     Stage {
         name: "released",
-        what: "a release's stored data and scripts still work",
+        what: "the releases' stored data and scripts work; an upgrade restarts no pod",
         run: crate::released::stage,
     },
     Stage { name: "qemu", what: "the smoke tests on QEMU machines", run: qemu::smoke },

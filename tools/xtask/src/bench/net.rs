@@ -2,7 +2,6 @@
 //! request; and the cost of packets and DNS queries.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -196,18 +195,10 @@ fn answers(report: &mut Report) -> Result<()> {
     report.add(Figure::new("net", "answer_vs_dnsmasq", ratio, "ratio", Better::Lower).goal(1.5))
 }
 
-/// Starts the previous build, which would refuse the new configuration keys that this build's
-/// `quelea dev` writes.
-const START_BEFORE: &str = r#"#!/bin/sh
-for config; do :; done
-sed -i '/^second_copies/d; /^dev /d; /^no_proxy/d' "$config"
-exec "$(dirname "$0")/agent" "$@"
-"#;
-
-/// Measures connections through a service address while the agents are upgraded from the previous
-/// build to this one.
+/// Measures connections through a service address while the agents are upgraded from the latest
+/// release to this build.
 fn upgrade(report: &mut Report) -> Result<()> {
-    let before = previous::quelead()?;
+    let before = previous::quelead(previous::Profile::Fast)?;
     let built = run::build_quick()?.dir;
     let dir = std::env::temp_dir().join(format!("bench-upgrade-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
@@ -219,18 +210,13 @@ fn upgrade(report: &mut Report) -> Result<()> {
     };
     let load = place(&built.join("quelea"), "quelea")
         .and_then(|()| place(&built.join("hello"), "hello"))
-        .and_then(|()| place(&before, "agent"))
-        .and_then(|()| {
-            std::fs::write(dir.join("start"), START_BEFORE)?;
-            std::fs::set_permissions(dir.join("start"), std::fs::Permissions::from_mode(0o755))?;
-            place(&dir.join("start"), "quelead")
-        })
+        .and_then(|()| place(&before, "quelead"))
         .and_then(|()| {
             let net = Net::start(&dir, 0)?;
-            let load = held(&net, "kill", || place(&built.join("quelead"), "agent"))?;
+            let load = held(&net, "kill", || place(&built.join("quelead"), "quelead"))?;
             for pid in net.flock.agents()? {
                 let program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
-                if program != dir.join("agent") {
+                if program != dir.join("quelead") {
                     bail!("an agent still runs {}", program.display());
                 }
             }
