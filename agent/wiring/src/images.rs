@@ -113,7 +113,9 @@ impl Images {
             None => self.names.remove(name),
         };
         self.inventory.rename(name, old.as_deref(), digest);
-        if digest.is_none() {
+        if let Some(digest) = digest {
+            self.disowned.remove(digest);
+        } else {
             let nameless =
                 |old: &&String| self.inventory.contains(old) && !self.inventory.is_named(old);
             self.disowned.extend(old.iter().find(nameless).cloned());
@@ -128,6 +130,7 @@ impl Images {
         let mut old = self.others.remove(name).unwrap_or_default();
         for new in others.difference(&old) {
             self.inventory.rename(name, None, Some(new));
+            self.disowned.remove(new);
         }
         old.retain(|digest| !others.contains(digest) && Some(digest) != first.as_ref());
         for digest in &old {
@@ -496,5 +499,18 @@ mod tests {
         let mut turns = (1..10).filter(|turn| !world.seconds(turn * SCAN_EVERY_US).is_empty());
         assert_eq!(turns.next(), Some(4), "64 at a time");
         assert_eq!(world.images["n0"].next_deadline(), Some(4 * SCAN_EVERY_US + SCAN_EVERY_US));
+    }
+
+    #[test]
+    fn an_image_that_is_named_again_is_no_longer_to_be_deleted() {
+        let mut images = Images::default();
+        for digest in ["amd64", "arm64"] {
+            images.insert(digest);
+        }
+        for is_named in [true, false, true] {
+            images.name("web:1", is_named.then_some("amd64"));
+            images.name_others("web:1", is_named.then(|| "arm64".into()).into_iter().collect());
+            assert_eq!(["amd64", "arm64"].map(|digest| images.is_disowned(digest)), [!is_named; 2]);
+        }
     }
 }
