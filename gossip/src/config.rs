@@ -125,6 +125,9 @@ pub struct Limits {
     /// Key prefixes whose tombstones never expire and count against no quota, so that an old copy
     /// can never resurrect a record that an operator deleted.
     pub permanent_tombstones: &'static [&'static str],
+    /// Key prefixes whose tombstones expire, but are held for as long as a member may have missed
+    /// them. They count against no quota, and no absence makes a node drop these records.
+    pub held_tombstones: &'static [&'static str],
     /// Key prefixes under which each key has one possible writer. With no concurrent write to
     /// detect, their records omit [`crate::Record::prev`] and take less memory.
     pub single_writer: &'static [&'static str],
@@ -140,6 +143,11 @@ impl Limits {
     pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
         self.permanent_tombstones.iter().any(|prefix| key.starts_with(prefix))
     }
+
+    /// Whether the key is under [`Limits::held_tombstones`].
+    pub(crate) fn has_held_tombstone(&self, key: &str) -> bool {
+        self.held_tombstones.iter().any(|prefix| key.starts_with(prefix))
+    }
 }
 
 impl Default for Limits {
@@ -152,6 +160,7 @@ impl Default for Limits {
             writer_tombstones: 8_192,
             tombstone_ms: 30 * 24 * 3600 * 1000,
             permanent_tombstones: &[],
+            held_tombstones: &[],
             single_writer: &[],
         }
     }

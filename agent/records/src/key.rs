@@ -27,8 +27,8 @@
 //! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
 //!
 //! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
-//! are ordered by the writer's clock, and their tombstones never expire. A node's records are
-//! ordered by its counter.
+//! are ordered by the writer's clock, and their tombstones never expire, except those of image
+//! names ([`crate::limits`]). A node's records are ordered by its counter.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +41,8 @@ pub const AUTHORITY: &str = "ca";
 pub const SEATS_MAX: u32 = 1024;
 /// The records over which a gateway spreads another site's apps.
 pub const IMPORT_PAGES: u32 = 32;
-/// Key prefixes whose tombstones never expire, so that no old disk can resurrect a deletion by an
-/// operator or the CA.
+/// The key prefixes that operators and the CA write. A deletion under them reaches a node however
+/// long that was away.
 pub const PERMANENT_TOMBSTONES: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
 
 /// Labels that one node may have.

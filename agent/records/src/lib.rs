@@ -12,8 +12,8 @@
 //!   records agree.
 //! - No writer can write another's keys. Deleting or replacing a key record voids everything that
 //!   the old key signed.
-//! - Every table is bounded by what exists now. Only operators' deletions and evicted names are
-//!   kept forever.
+//! - Every table is bounded by what exists now. Only evicted names and operators' deletions, other
+//!   than those of image names, are kept forever.
 //!
 //! [`Key`] is the table of all record kinds. The crate has no IO and no clock; only [`sealed`]
 //! draws random keys.
@@ -55,9 +55,26 @@ pub fn limits() -> gossip::Limits {
     gossip::Limits {
         records: 400_000,
         bytes: 256 << 20,
-        permanent_tombstones: PERMANENT_TOMBSTONES,
+        // Without these, a stolen node could replay the signed record of a deleted app or key.
+        permanent_tombstones: &["k/", "s/", "x/", "c/", "m/", "l/", "g/", "q/"],
+        // CI gives every build a new image name, and a name by itself runs nothing.
+        held_tombstones: &["t/"],
         // Claims.
         single_writer: &["a/"],
         ..gossip::Limits::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletions_by_operators_outlast_any_absence_and_only_image_names_expire() {
+        let gossip::Limits { permanent_tombstones, held_tombstones, .. } = limits();
+        assert_eq!(held_tombstones, [Key::ImageName("").to_string()]);
+        for kind in PERMANENT_TOMBSTONES {
+            assert_ne!(permanent_tombstones.contains(kind), held_tombstones.contains(kind));
+        }
     }
 }

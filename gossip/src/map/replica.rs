@@ -1,5 +1,6 @@
 //! One node's replica of the map: local writes, and validating and merging remote records.
 
+mod absences;
 mod anti_entropy;
 mod broadcast;
 mod pull;
@@ -23,6 +24,7 @@ use crate::swim::table::Table;
 use crate::timers::Timers;
 use crate::trust::{Delivery, Trust};
 
+use absences::Absences;
 use broadcast::Broadcast;
 use pull::{Pull, PullRequest};
 
@@ -117,6 +119,7 @@ pub(crate) struct Replica {
     served_bytes: usize,
     /// The versions that were restored after an absence longer than the tombstone lifetime.
     too_old: Vec<Item>,
+    absences: Absences,
     /// Writers already reported as over quota.
     over_quota: BTreeSet<Arc<str>>,
     trust: Arc<dyn Trust>,
@@ -163,6 +166,7 @@ impl Replica {
             serve_slot: 0,
             served_bytes: 0,
             too_old: Vec::new(),
+            absences: Absences::default(),
             over_quota: BTreeSet::new(),
             trust,
             deferred: BTreeMap::new(),
@@ -209,7 +213,12 @@ impl Replica {
                 Timer::Pull(key) => self.pull_due(key, at_us, ctx),
                 Timer::Expire => {
                     self.timers.set(ctx.now_us + EXPIRE_INTERVAL_US, Timer::Expire);
-                    for key in self.store.expire(ctx.wall_ms) {
+                    let absent = ctx.table.others().filter(|(_, e)| !e.member.state.is_live());
+                    let is_member = |nid| ctx.table.get(nid).is_some();
+                    self.absences.observe(ctx.wall_ms, absent.map(|(nid, _)| nid), is_member);
+                    let mut gone = self.store.expire(ctx.wall_ms);
+                    gone.extend(self.store.release_held(self.absences.complete_ms()));
+                    for key in gone {
                         let key = key.to_string();
                         ctx.out.push(Output::Persist(Persist::Dropped { key }));
                     }
@@ -243,8 +252,7 @@ impl Replica {
         }
         for Item { key, hash, .. } in std::mem::take(&mut self.too_old) {
             let restored = self.store.by_hash(key).filter(|record| record.hash == hash);
-            // If a key's tombstones never expire, no deletion can have been missed.
-            if restored.is_some_and(|record| !self.store.has_permanent_tombstone(&record.key)) {
+            if restored.is_some_and(|record| !self.store.outlasts_absence(&record.key)) {
                 self.drop_record(key, ctx);
             }
         }

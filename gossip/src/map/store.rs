@@ -64,7 +64,10 @@ pub(crate) struct Store {
     root: u64,
     writers: BTreeMap<Arc<str>, Usage>,
     all: Usage,
+    /// The time and key hash of each tombstone that is removed by its age alone.
     tombstones: BTreeSet<(u64, u64)>,
+    /// The same for [`Limits::held_tombstones`].
+    held: BTreeSet<(u64, u64)>,
     /// Older tombstones are no longer replicated, and are removed a little later. The two steps
     /// keep nodes with skewed clocks from passing them back and forth.
     floor_ms: u64,
@@ -87,6 +90,7 @@ impl Store {
             writers: BTreeMap::new(),
             all: Usage::default(),
             tombstones: BTreeSet::new(),
+            held: BTreeSet::new(),
             floor_ms: 0,
             limits,
             merged: 0,
@@ -189,9 +193,16 @@ impl Store {
             || self.limits.has_permanent_tombstone(&record.key)
     }
 
-    /// Whether tombstones of this key never expire.
-    pub(crate) fn has_permanent_tombstone(&self, key: &str) -> bool {
-        self.limits.has_permanent_tombstone(key)
+    /// Whether a deletion of this key reaches a member however long that is away.
+    pub(crate) fn outlasts_absence(&self, key: &str) -> bool {
+        self.limits.has_permanent_tombstone(key) || self.limits.has_held_tombstone(key)
+    }
+
+    /// The expired tombstone that deletes a peer's version. [`Store::list`] omits it.
+    pub(crate) fn expired_deletion_of(&self, theirs: &Item) -> Option<Item> {
+        let Rev { rev, hash } = self.version(theirs.key).filter(|ours| ours.rev > theirs.number)?;
+        let ours = self.by_hash(theirs.key)?;
+        (!self.is_replicated(&ours)).then_some(Item { key: theirs.key, number: rev, hash })
     }
 
     /// Whether only one node may write this key.
@@ -264,7 +275,7 @@ impl Store {
         let same_writer = old.is_some_and(|old| old.writer == new.writer);
         if new.is_tombstone() {
             let replaces = same_writer && old.is_some_and(Record::is_tombstone);
-            return self.limits.has_permanent_tombstone(&new.key)
+            return self.outlasts_absence(&new.key)
                 || replaces
                 || usage.tombstones < self.limits.writer_tombstones;
         }
@@ -297,7 +308,9 @@ impl Store {
             None => self.writers.entry(record.writer.clone()).or_default().add(record),
         }
         if record.is_tombstone() && !self.limits.has_permanent_tombstone(&record.key) {
-            self.tombstones.insert((record.at_ms, hash));
+            let is_held = self.limits.has_held_tombstone(&record.key);
+            let by_age = if is_held { &mut self.held } else { &mut self.tombstones };
+            by_age.insert((record.at_ms, hash));
         }
     }
 
@@ -313,6 +326,7 @@ impl Store {
         }
         if record.is_tombstone() {
             self.tombstones.remove(&(record.at_ms, hash));
+            self.held.remove(&(record.at_ms, hash));
         }
     }
 
@@ -332,8 +346,8 @@ impl Store {
     pub(crate) fn expire(&mut self, wall_ms: u64) -> Vec<Arc<str>> {
         let floor_ms = wall_ms.saturating_sub(self.limits.tombstone_ms);
         let (low, high) = (floor_ms.min(self.floor_ms), floor_ms.max(self.floor_ms));
-        let crossed: Vec<u64> =
-            self.tombstones.range((low, 0)..(high, 0)).map(|(_, hash)| *hash).collect();
+        let crossed = [&self.tombstones, &self.held].map(|set| set.range((low, 0)..(high, 0)));
+        let crossed: Vec<u64> = crossed.into_iter().flatten().map(|(_, hash)| *hash).collect();
         // At the lower floor the crossed tombstones are replicated, so this toggles them in the
         // bucket hashes.
         self.floor_ms = low;
@@ -343,8 +357,23 @@ impl Store {
             }
         }
         self.floor_ms = floor_ms;
-        let gone_ms = floor_ms.saturating_sub(self.limits.tombstone_ms / 8);
-        let gone: Vec<(u64, u64)> = self.tombstones.range(..(gone_ms, 0)).copied().collect();
-        gone.into_iter().filter_map(|(_, hash)| self.remove(hash)).map(|r| r.key).collect()
+        let gone = self.tombstones.range(..(self.removal_ms(floor_ms), 0));
+        self.remove_all(gone.map(|(_, hash)| *hash).collect())
+    }
+
+    /// Removes the expired held tombstones that were written before `complete_ms`, the time up to
+    /// which every member has all deletions. Returns their keys.
+    pub(crate) fn release_held(&mut self, complete_ms: u64) -> Vec<Arc<str>> {
+        let gone = self.held.range(..(self.removal_ms(complete_ms.min(self.floor_ms)), 0));
+        self.remove_all(gone.map(|(_, hash)| *hash).collect())
+    }
+
+    /// A somewhat earlier time, which allows for skewed clocks.
+    fn removal_ms(&self, ms: u64) -> u64 {
+        ms.saturating_sub(self.limits.tombstone_ms / 8)
+    }
+
+    fn remove_all(&mut self, hashes: Vec<u64>) -> Vec<Arc<str>> {
+        hashes.into_iter().filter_map(|hash| self.remove(hash)).map(|r| r.key).collect()
     }
 }

@@ -167,7 +167,8 @@ impl Node {
             trust: keys::trust(&name),
             codec: Some(&records::ClaimCodec),
             limits: gossip::Limits {
-                permanent_tombstones: records::PERMANENT_TOMBSTONES,
+                permanent_tombstones: records::limits().permanent_tombstones,
+                held_tombstones: records::limits().held_tombstones,
                 single_writer: records::limits().single_writer,
                 ..boot.gossip.limits
             },

@@ -119,8 +119,9 @@ impl Replica {
             None => true,
             Some(t) => (ours.number, ours.hash) != (t.number, t.hash) && ours.number >= t.number,
         };
-        let extra: Vec<Item> =
-            self.store.list(first, last).filter(newer).take(ROUND_ITEMS_MAX).collect();
+        let deleted = theirs.iter().filter_map(|item| self.store.expired_deletion_of(item));
+        let extra = deleted.chain(self.store.list(first, last).filter(newer));
+        let extra: Vec<Item> = extra.take(ROUND_ITEMS_MAX).collect();
         push_adverts(dest, &extra, ctx);
     }
 }
