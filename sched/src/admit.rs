@@ -1,7 +1,7 @@
 //! Admission: accepts or refuses offers against the node's real capacity. It is the only writer of
 //! `a/<me>/*` and `n/<me>`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::{Output, PodObservation};
@@ -114,7 +114,7 @@ pub(crate) struct Admit {
     drain: bool,
     record: Option<NodeRecord>,
     pub(crate) local_pods: BTreeMap<String, LocalPod>,
-    answered: VecDeque<(u64, String)>,
+    answered: offers::Answers,
     parked: Vec<ParkedOffer>,
     /// Failures of a daemon here, and when it may start again.
     pub(crate) daemons: BTreeMap<AppKey, (u32, u64)>,

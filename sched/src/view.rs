@@ -26,6 +26,9 @@ pub(crate) const CLAIMS_MAX: usize = 500_000;
 const DEPARTED_US: u64 = 600_000_000;
 /// Claims known to be gone whose older record may still arrive; the oldest is dropped.
 const GONE_MAX: usize = 4096;
+/// Messages and records are late by seconds, so ended claims and answered offers are forgotten
+/// after this time. Otherwise a quiet node's memory would grow for weeks, up to the count limits.
+pub(crate) const RECENT_US: u64 = 600_000_000;
 
 /// Resources held or asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,8 +161,8 @@ pub(crate) struct View {
     unconfirmed: BTreeSet<ClaimId>,
     /// Claims that are gone, and whether the map says so, too.
     gone: BTreeMap<ClaimId, bool>,
-    /// The same, oldest first.
-    gone_order: VecDeque<ClaimId>,
+    /// The same, oldest first, each with the time at which it went.
+    gone_order: VecDeque<(ClaimId, u64)>,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
     pub(crate) lost_sites: BTreeSet<String>,
@@ -432,7 +435,7 @@ impl View {
             // Its node rewrote it after losing to a tombstone from before its clock was set back.
             Some(true) if acked_us.is_none() => {
                 self.gone.remove(&id);
-                self.gone_order.retain(|gone| *gone != id);
+                self.gone_order.retain(|(gone, _)| *gone != id);
             }
             Some(_) => return false,
             None => {}
@@ -486,12 +489,13 @@ impl View {
         let id = ClaimId::parse(id)?;
         if for_good && !self.gone.contains_key(&id) {
             self.gone.insert(id, false);
-            self.gone_order.push_back(id);
-            if self.gone_order.len() > GONE_MAX
-                && let Some(oldest) = self.gone_order.pop_front()
+            while let Some(&(oldest, gone_us)) = self.gone_order.front()
+                && (self.gone_order.len() >= GONE_MAX || gone_us + RECENT_US < self.now_us)
             {
+                self.gone_order.pop_front();
                 self.gone.remove(&oldest);
             }
+            self.gone_order.push_back((id, self.now_us));
         }
         let record = self.claims.remove(id)?;
         self.unconfirmed.remove(&id);

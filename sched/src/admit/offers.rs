@@ -1,5 +1,7 @@
 //! Offers: accepted, refused, or parked until their spec arrives.
 
+use std::collections::VecDeque;
+
 use super::{Admit, LocalPod, ParkedOffer, Phase};
 use crate::api::{Claim, Output};
 use crate::app::{App, Revision};
@@ -9,7 +11,7 @@ use crate::place::{Misfit, affinity, fits, has_room};
 use crate::quota::ledger;
 use crate::record::{ClaimRecord, ClaimState, claim_id};
 use crate::turn::Turn;
-use crate::view::AppKey;
+use crate::view::{AppKey, RECENT_US};
 
 /// Answered offers that are remembered. A retransmission older than these counts as new, and its
 /// pod as a duplicate.
@@ -18,6 +20,25 @@ const ANSWERED_MAX: usize = 1024;
 const PARKED_MAX: usize = 64;
 /// How long an offer waits for its spec, or for the news that its slot is free, milliseconds.
 const PARKED_MS: u64 = 800;
+
+/// Recently accepted offers, oldest first: the offer's id, its claim's id, and the time.
+#[derive(Debug, Default)]
+pub(super) struct Answers(VecDeque<(u64, String, u64)>);
+
+impl Answers {
+    fn claim_of(&self, offer: u64) -> Option<&String> {
+        self.0.iter().find(|(id, ..)| *id == offer).map(|(_, claim, _)| claim)
+    }
+
+    fn push(&mut self, now_us: u64, offer: u64, claim: String) {
+        while let Some((.., at_us)) = self.0.front()
+            && (self.0.len() >= ANSWERED_MAX || at_us + RECENT_US < now_us)
+        {
+            self.0.pop_front();
+        }
+        self.0.push_back((offer, claim, now_us));
+    }
+}
 
 impl Admit {
     /// Takes or refuses an offer. With `preempts` it evicts pods if room is all that is lacking.
@@ -29,7 +50,7 @@ impl Admit {
         offer: Offer,
         preempts: bool,
     ) {
-        let is_copy = || self.answered.iter().any(|(id, _)| *id == offer.id);
+        let is_copy = || self.answered.claim_of(offer.id).is_some();
         if preempts
             && !is_copy()
             && offer.term >= app.term_of(from)
@@ -54,7 +75,7 @@ impl Admit {
         offer: Offer,
         until: u64,
     ) {
-        if let Some((_, id)) = self.answered.iter().find(|(o, _)| *o == offer.id) {
+        if let Some(id) = self.answered.claim_of(offer.id) {
             // A retransmission gets the same answer, if that still holds.
             let id = id.clone();
             if self.local_pods.contains_key(&id) {
@@ -230,10 +251,7 @@ impl Admit {
         self.publish(turn, &id);
         self.start(turn, &id);
         if offer != 0 {
-            if self.answered.len() == ANSWERED_MAX {
-                self.answered.pop_front();
-            }
-            self.answered.push_back((offer, id.clone()));
+            self.answered.push(turn.now_us, offer, id.clone());
         }
         id
     }
@@ -317,5 +335,21 @@ fn new_id(turn: &mut Turn<'_>) -> String {
         if !turn.view.knew_claim(&id) {
             return id;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_are_bounded_by_age_and_by_count() {
+        let mut answers = Answers::default();
+        for minute in 0..100 {
+            answers.push(minute * 60_000_000, minute, minute.to_string());
+        }
+        assert_eq!((answers.claim_of(88), answers.claim_of(89)), (None, Some(&"89".into())));
+        (100..5_000).for_each(|offer| answers.push(100 * 60_000_000, offer, String::new()));
+        assert_eq!(answers.0.len(), ANSWERED_MAX);
     }
 }

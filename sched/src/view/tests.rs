@@ -27,6 +27,18 @@ fn usage_follows_claims_in_any_order() {
 }
 
 #[test]
+fn ended_claims_are_bounded_by_age_and_by_count() {
+    let (mut v, id) = (View::new("me"), |n: u64| format!("{n:012x}"));
+    for minute in 0..100 {
+        v.now_us = minute * 60_000_000;
+        v.drop_claim(&id(minute), true);
+    }
+    assert_eq!((v.gone.len(), v.dropped(&id(88)), v.dropped(&id(89))), (11, false, true));
+    (100..5_000).for_each(|n| drop(v.drop_claim(&id(n), true)));
+    assert_eq!((v.gone.len(), v.gone_order.len()), (GONE_MAX, GONE_MAX));
+}
+
+#[test]
 fn a_seat_that_is_used_again_drops_its_last_claim() {
     let mut v = View::new("me");
     let named = |id: &str, seat| {

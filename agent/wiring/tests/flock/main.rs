@@ -8,6 +8,7 @@ mod coordinators;
 mod ends;
 mod files;
 mod harness;
+mod memory;
 mod placement;
 mod rollback;
 mod seats;
