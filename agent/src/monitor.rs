@@ -22,8 +22,7 @@ const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
 pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> {
     let shared = ServerState { core: shared.core.patient(), ..shared };
-    let wire = Wire::new(config.registry.settings().proxy, false, String::new())
-        .with_trust_command("update-ca-certificates");
+    let wire = Wire::new(config.registry.settings().proxy, false, String::new());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // They end with the core thread.
     let run = move || {

@@ -117,6 +117,7 @@ pub(super) async fn answer(
     headers: &HeaderMap,
 ) -> Result<Authorization, Fault> {
     let origin = target.to_string();
+    let advice = Some(target.trust_command.as_str());
     let refused = |status, retry_s, words: String| Fault::Refused {
         origin: origin.clone(),
         status,
@@ -168,19 +169,19 @@ pub(super) async fn answer(
             let form: Vec<String> = fixed.into_iter().chain(parameters).map(pair).collect();
             let kind = "application/x-www-form-urlencoded".to_owned();
             let headers = [(header::CONTENT_TYPE, kind)];
-            wire.send(Method::POST, &url, &headers, &form.join("&").into()).await
+            wire.send_advising(advice, Method::POST, &url, &headers, &form.join("&").into()).await
         }
         None => {
             parameters.for_each(|(name, value)| url.add_query(name, &escape(value)));
             let login = target.login.map(|login| (header::AUTHORIZATION, basic(&login.words())));
-            wire.send(Method::GET, &url, login.as_slice(), &Bytes::new()).await
+            wire.send_advising(advice, Method::GET, &url, login.as_slice(), &Bytes::new()).await
         }
     };
     let unreachable = |words| Fault::Unreachable {
         origin: origin.clone(),
         words: format!("its token server {}: {words}", url.host()),
     };
-    let answer = sent.map_err(unreachable)?;
+    let answer = sent.map_err(|error| unreachable(error.to_string()))?;
     let (status, retry_s) = (answer.status(), retry_after(answer.headers()));
     let body = read_body(answer, 4 * ERROR_BYTES_MAX).await.map_err(unreachable)?;
     if status.is_server_error() {

@@ -83,6 +83,8 @@ pub(super) struct Target<'a> {
     pub(super) login: Option<&'a Login>,
     /// A mirror's 404 does not mean that the registry lacks the image.
     pub(super) is_mirror: bool,
+    /// The command that adds a CA for this image, for errors.
+    pub(super) trust_command: String,
 }
 
 impl fmt::Display for Target<'_> {
@@ -109,6 +111,7 @@ pub(super) fn targets<'a>(settings: &'a Settings, remote: &Remote) -> Vec<Target
         let fitting = settings.logins.iter().filter(|login| covers(&login.prefix, &origin));
         fitting.max_by_key(|login| login.prefix.len())
     };
+    let command = trust_command(route, &remote.host);
     let mut found = Vec::new();
     for mirror in route.iter().flat_map(|route| &route.mirrors) {
         // Mirror URLs were validated when they were set.
@@ -119,22 +122,60 @@ pub(super) fn targets<'a>(settings: &'a Settings, remote: &Remote) -> Vec<Target
             folder => format!("{folder}/{}", remote.repository),
         };
         let login = login(url.host(), &repository);
-        found.push(Target { base: url, repository, login, is_mirror: true });
+        found.push(Target {
+            base: url,
+            repository,
+            login,
+            is_mirror: true,
+            trust_command: command.clone(),
+        });
     }
     if !route.is_some_and(|route| route.strict) {
         let host = if remote.host == imagefs::DOCKER { DOCKER_API } else { &remote.host };
         if let Ok(base) = Url::parse(&format!("https://{host}")) {
             let login = login(&remote.host, &remote.repository);
             let repository = remote.repository.clone();
-            found.push(Target { base, repository, login, is_mirror: false });
+            found.push(Target {
+                base,
+                repository,
+                login,
+                is_mirror: false,
+                trust_command: command,
+            });
         }
     }
     found
 }
 
+/// A node uses only the CAs of prefixes that cover the image, also for a mirror, a token server or
+/// blob storage. `registry set` replaces a prefix's settings, so the command repeats its mirrors.
+fn trust_command(route: Option<&Route>, host: &str) -> String {
+    let mut words = vec!["quelea registry set", route.map_or(host, |route| &route.prefix)];
+    if let Some(route) = route {
+        words.extend(route.mirrors.iter().flat_map(|mirror| ["--mirror", mirror]));
+        words.extend(route.strict.then_some("--only-mirrors"));
+    }
+    words.join(" ") + " --ca FILE"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advised_command_covers_the_image_and_keeps_its_mirrors() {
+        let mirrors = vec!["https://harbor.example/hub".to_owned()];
+        let route = Route { prefix: "docker.io".into(), mirrors, strict: true, ..Route::default() };
+        let settings = Settings { routes: vec![route], ..Settings::default() };
+        for (image, words) in [
+            ("registry.example/shop/web:1", "registry.example"),
+            ("registry.example:5000/web", "registry.example:5000"),
+            ("nginx", "docker.io --mirror https://harbor.example/hub --only-mirrors"),
+        ] {
+            let found = targets(&settings, &Remote::parse(image).unwrap());
+            assert_eq!(found[0].trust_command, format!("quelea registry set {words} --ca FILE"));
+        }
+    }
 
     fn asked(settings: &Settings, reference: &str) -> Vec<String> {
         let remote = Remote::parse(reference).unwrap();

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use std::error::Error as _;
 use std::fmt::Write as _;
 use std::io;
-use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -15,29 +14,19 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{HOST, HeaderName, USER_AGENT};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::auth::basic;
 use super::dns;
 use super::proxy::Proxy;
+use super::trust::Trust;
 
 /// Includes the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server that sends nothing for this long is given up.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
-/// Where distributions keep the certificates that they trust.
-const BUNDLES: [&str; 5] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// `http` or `https`, a host, a port, a path with its query.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,12 +141,11 @@ impl Url {
 
 /// An HTTP client for servers outside the flock.
 pub struct Wire {
-    /// The command that adds a CA, for errors; by default that of registries.
+    /// The command that adds a CA, for errors. Without one they point to the machine's trust store.
     trust_command: Option<&'static str>,
     proxy: Option<Proxy>,
     proxy_loopback: bool,
-    authorities: String,
-    tls: OnceLock<Result<Arc<ClientConfig>, String>>,
+    pub(super) trust: Trust,
     /// Registries on this machine that speak no TLS.
     plain: Mutex<BTreeSet<String>>,
 }
@@ -178,8 +166,7 @@ impl Wire {
         Self {
             proxy,
             proxy_loopback,
-            authorities,
-            tls: OnceLock::new(),
+            trust: Trust::new(authorities),
             plain: Mutex::default(),
             trust_command: None,
         }
@@ -202,24 +189,38 @@ impl Wire {
         headers: &[(HeaderName, String)],
         body: &Bytes,
     ) -> Result<Response<Incoming>, String> {
+        self.send_advising(self.trust_command, method, url, headers, body)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// As [`Wire::send`], with the command that adds a CA for this request's server.
+    pub(super) async fn send_advising(
+        &self,
+        trust_command: Option<&str>,
+        method: Method,
+        url: &Url,
+        headers: &[(HeaderName, String)],
+        body: &Bytes,
+    ) -> io::Result<Response<Incoming>> {
         let plain = || self.plain.lock().unwrap_or_else(PoisonError::into_inner);
         let without = Url { tls: false, ..url.clone() };
-        if plain().contains(url.host()) {
-            return self
-                .send_as(&method, &without, headers, body)
-                .await
-                .map_err(SendError::message);
-        }
-        match self.send_as(&method, url, headers, body).await {
-            Err(SendError::Handshake(_)) if url.tls && url.is_loopback() => {
-                let answer = self.send_as(&method, &without, headers, body).await;
-                if answer.is_ok() {
-                    plain().insert(url.host().to_owned());
-                }
-                answer.map_err(SendError::message)
+        let first = if plain().contains(url.host()) { &without } else { url };
+        let mut answer = self.send_as(&method, first, headers, body).await;
+        if matches!(answer, Err(SendError::Handshake(_))) && url.is_loopback() {
+            answer = self.send_as(&method, &without, headers, body).await;
+            if answer.is_ok() {
+                plain().insert(url.host().to_owned());
             }
-            answer => answer.map_err(SendError::message),
         }
+        answer.map_err(|error| {
+            io::Error::other(match error {
+                SendError::Certificate(server, why) => {
+                    format!("{server}: {}", self.trust.explain(&why, trust_command))
+                }
+                SendError::Handshake(message) | SendError::Other(message) => message,
+            })
+        })
     }
 
     async fn send_as(
@@ -280,23 +281,16 @@ impl Wire {
         if !url.tls {
             return Ok(Box::pin(stream));
         }
-        let tls = self.tls.get_or_init(|| client_config(&self.authorities));
-        let tls = tls.clone().map_err(SendError::Other)?;
+        let tls = self.trust.config().map_err(|e| SendError::Other(format!("{host}: {e}")))?;
         let name = ServerName::try_from(host.to_owned());
         let name = name.map_err(|e| SendError::Other(format!("{host}: {e}")))?;
         let handshake = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
         let stream = handshake.map_err(|e| {
-            let inner = e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-            let command = format!("quelea registry set {host}:{port} --ca FILE");
-            let command = self.trust_command.unwrap_or(&command);
-            match inner {
-                Some(error @ rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })) => {
-                    SendError::Other(format!("{host}:{port}: {error}: is this machine's clock right?"))
-                }
+            match e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
                 // A server with an untrusted certificate is never retried over plain HTTP.
-                Some(rustls::Error::InvalidCertificate(why)) => SendError::Other(format!(
-                    "{host}:{port}: its certificate does not count here ({why:?}): where its authority is your own, give it by `{command}`"
-                )),
+                Some(rustls::Error::InvalidCertificate(why)) => {
+                    SendError::Certificate(format!("{host}:{port}"), why.clone())
+                }
                 _ => SendError::Handshake(format!("{host}:{port}: {e}")),
             }
         })?;
@@ -307,15 +301,9 @@ impl Wire {
 enum SendError {
     /// The other end speaks no TLS, or none that we speak.
     Handshake(String),
+    /// The certificate of this `HOST:PORT` was rejected.
+    Certificate(String, rustls::CertificateError),
     Other(String),
-}
-
-impl SendError {
-    fn message(self) -> String {
-        match self {
-            Self::Handshake(message) | Self::Other(message) => message,
-        }
-    }
 }
 
 /// A connection to the first address of a host that takes one.
@@ -357,37 +345,6 @@ async fn through(proxy: &Proxy, host: &str, port: u16) -> io::Result<TcpStream> 
         Some("200") => Ok(stream),
         _ => Err(io::Error::other(line.to_owned())),
     }
-}
-
-/// Trusts the machine's CAs and the operators'. It uses all of rustls's algorithms, since the
-/// flock's own list is too short for public servers.
-fn client_config(authorities: &str) -> Result<Arc<ClientConfig>, String> {
-    let mut roots = RootCertStore::empty();
-    let given = std::env::var_os("SSL_CERT_FILE");
-    let bundles = given.iter().map(Path::new).chain(BUNDLES.iter().map(Path::new));
-    for bundle in bundles {
-        let Ok(certificates) = CertificateDer::pem_file_iter(bundle) else { continue };
-        // Some lists hold one that is malformed; the others count.
-        let (added, _) = roots.add_parsable_certificates(certificates.flatten());
-        if added > 0 {
-            break;
-        }
-    }
-    let own = CertificateDer::pem_slice_iter(authorities.as_bytes());
-    roots.add_parsable_certificates(own.flatten());
-    if roots.is_empty() {
-        return Err(format!(
-            "this machine trusts no certificate authority (looked at {}): install ca-certificates, or name the registry's own by `quelea registry set HOST --ca FILE`",
-            BUNDLES.join(", ")
-        ));
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub mod known;
 mod proxy;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -38,6 +39,7 @@ pub use dns::addresses;
 pub use hosts::{IDENTITY, Login, Route, Settings, covers};
 pub use http::{Url, Wire, connect};
 pub use proxy::Proxy;
+pub use trust::are_authorities;
 
 /// Redirects followed for one answer.
 const REDIRECTS_MAX: usize = 5;
@@ -365,9 +367,15 @@ impl Client {
             }
             let answer = self
                 .wire
-                .send(method.clone(), &url, &headers, &Bytes::new())
+                .send_advising(
+                    Some(&target.trust_command),
+                    method.clone(),
+                    &url,
+                    &headers,
+                    &Bytes::new(),
+                )
                 .await
-                .map_err(&unreachable)?;
+                .map_err(|error| unreachable(error.to_string()))?;
             let status = answer.status();
             if status.is_success() {
                 return Ok(answer);

@@ -625,3 +625,36 @@ fn retry_after_of_a_token_server_is_passed_on() {
     let error = get_manifest(&keys, &host).unwrap_err();
     assert!(matches!(error, Fault::Refused { status: 429, retry_s: Some(90), .. }), "{error}");
 }
+
+#[test]
+fn a_running_client_follows_the_machines_trust_store() {
+    let keys = Keys::new();
+    let host = keys.serve(|_| answer("200 OK", "", b""));
+    let url = Url::parse(&format!("https://{host}/")).unwrap();
+    let bundle = std::env::temp_dir().join(format!("quelea-trust-{}.pem", std::process::id()));
+    let mut wire = Wire::new(None, false, String::new());
+    wire.trust = trust::Trust::of(vec![bundle.clone()], String::new());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let get = || runtime.block_on(wire.send(Method::GET, &url, &[], &Bytes::new())).map(drop);
+    assert!(get().unwrap_err().contains("install ca-certificates"));
+    let other = Keys::new().authority;
+    std::fs::write(&bundle, &other).unwrap();
+    let refused = get().unwrap_err();
+    assert!(refused.contains("not trusted; for a private CA"), "{refused}");
+    std::fs::write(&bundle, other.clone() + &keys.authority).unwrap();
+    assert_eq!(get(), Ok(()));
+    std::fs::write(&bundle, &other).unwrap();
+    assert_eq!(get(), Err(refused), "a CA that was removed");
+    std::fs::remove_file(&bundle).unwrap();
+}
+
+#[test]
+fn no_ca_is_advised_for_a_certificate_of_another_name() {
+    let keys = Keys::new();
+    let host = keys.serve(|_| answer("200 OK", "", b"")).replace("localhost", "127.0.0.1");
+    let url = Url::parse(&format!("https://{host}/")).unwrap();
+    let wire = Wire::new(None, false, keys.authority.clone());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let error = runtime.block_on(wire.send(Method::GET, &url, &[], &Bytes::new())).unwrap_err();
+    assert!(error.contains("not valid for name") && !error.contains("private CA"), "{error}");
+}
