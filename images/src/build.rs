@@ -6,7 +6,7 @@ use crate::{
     bootdir::{self, MANIFEST, Manifest, hex},
     deb,
     image::put,
-    ipxe,
+    ipxe, roots,
     uki::{Parts, Uki},
 };
 use serde::Serialize;
@@ -34,6 +34,8 @@ pub struct Build {
     pub cache: PathBuf,
     /// Kernel arguments after the set's own.
     pub cmdline: String,
+    /// Certificates of private CAs as PEM, trusted beside the public ones.
+    pub authorities: String,
     /// Further files of the initramfs.
     pub extra: Vec<Extra>,
     /// The directory to write.
@@ -53,6 +55,8 @@ pub struct BuildReport {
     pub modules_bytes: u64,
     /// Bytes of quelead.
     pub quelead_bytes: u64,
+    /// The number of trusted CAs, private ones included.
+    pub root_certificates: usize,
     /// Bytes of each file.
     pub files: BTreeMap<String, u64>,
     /// sha256 of each file, hex.
@@ -80,7 +84,8 @@ impl Build {
     /// As [`Kernel::fetch`] and [`Initramfs::build`]; [`Error::Pe`]; [`Error::Io`].
     pub fn run(&self) -> Result<BuildReport> {
         let kernel = self.kernel()?;
-        let image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?;
+        let image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?
+            .with_roots(&self.cache, &self.authorities)?;
         let read = |path: &Path| std::fs::read(path).map_err(Error::io("read", path));
         let vmlinuz = read(&kernel.vmlinuz)?;
         let initramfs = image.to_bytes()?;
@@ -120,6 +125,7 @@ impl Build {
         }
         // Strings and a table of strings: serialising them cannot fail.
         put(&self.out.join(MANIFEST), toml::to_string(&manifest).unwrap_or_default().as_bytes())?;
+        let bundle = image.archive.get(roots::BUNDLE).unwrap_or_default();
         Ok(BuildReport {
             set: manifest.set,
             release: manifest.release,
@@ -127,6 +133,7 @@ impl Build {
             modules: image.closure.modules.len(),
             modules_bytes: image.module_bytes,
             quelead_bytes: image.quelead_bytes,
+            root_certificates: String::from_utf8_lossy(bundle).matches("-----BEGIN").count(),
             files: files.iter().map(|(name, b)| ((*name).to_owned(), b.len() as u64)).collect(),
             sha256: manifest.sha256,
             initramfs_bytes_max: self.set.initramfs_bytes_max(),

@@ -8,6 +8,7 @@ use crate::{
     kernel::Kernel,
     modinfo,
     modules::{Closure, Tree},
+    roots,
     set::{ALWAYS, Set},
     vmlinux,
 };
@@ -115,6 +116,16 @@ impl Initramfs {
         let made = Self { set, release, archive, closure, module_bytes, quelead_bytes };
         made.verify()?;
         Ok(made)
+    }
+
+    /// Adds the trust store: the public CAs, and `own` as PEM.
+    ///
+    /// # Errors
+    /// As [`roots::public`].
+    pub fn with_roots(mut self, cache: &Path, own: &str) -> Result<Self> {
+        let bundle = roots::public(cache)? + &roots::certificates(own);
+        self.archive.file(roots::BUNDLE, 0o644, bundle)?;
+        Ok(self)
     }
 
     /// Checks the finished tree: every module of the closure and everything it depends on is a file

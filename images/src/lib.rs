@@ -3,7 +3,7 @@
 //! ```text
 //! linux-image-6.12-* ─apt, dpkg-deb─▶ Kernel ─.modinfo─▶ Closure ─┐
 //!                                       │                         ├─▶ Initramfs
-//! quelead (static) ─────────────────────┼─────────────────────────┘
+//! quelead (static), root certificates ──┼─────────────────────────┘
 //! /etc/quelea of one node ──────────────┴─▶ a second, small cpio
 //!
 //! systemd-boot-efi, ipxe ─▶ stub, iPXE ─▶ BootDir (all files) ─▶ serve: DHCP, TFTP, HTTP
@@ -39,6 +39,8 @@ pub mod modinfo;
 pub mod modules;
 pub mod node;
 pub mod pe;
+#[cfg(feature = "build")]
+pub mod roots;
 #[cfg(feature = "serve")]
 pub mod serve;
 #[cfg(feature = "build")]

@@ -105,6 +105,8 @@ fn vmlinux_is_an_elf_with_a_pvh_entry() {
     assert!([4, 8].iter().any(|n| elf.windows(16).any(|w| w == note(*n))));
 }
 
+const PRIVATE_CA: &str = "-----BEGIN CERTIFICATE-----\nb3Vycw==\n-----END CERTIFICATE-----\n";
+
 /// A boot directory in a place of its own, with its builder's report.
 fn boot_dir(test: &str, set: Set) -> Option<(PathBuf, images::BuildReport)> {
     kernel(test, set)?;
@@ -115,6 +117,7 @@ fn boot_dir(test: &str, set: Set) -> Option<(PathBuf, images::BuildReport)> {
         quelead: "/bin/true".into(),
         cache: cache(),
         cmdline: "quelea.label=row=a".into(),
+        authorities: PRIVATE_CA.into(),
         extra: Vec::new(),
         out: out.clone(),
     };
@@ -138,6 +141,10 @@ fn uki_is_what_objcopy_and_objdump_see() {
         std::fs::read(again.0.join("uki.efi")).unwrap()
     );
     assert!(!built.cmdline.contains("console="), "{}", built.cmdline);
+    let (tree, _) = unpacked(&std::fs::read(dir.join("initramfs.cpio")).unwrap());
+    let tree = String::from_utf8_lossy(&tree);
+    assert!(tree.contains("etc/ssl/certs/ca-certificates.crt\0") && tree.contains(PRIVATE_CA));
+    assert!(built.root_certificates > 100, "{} root certificates", built.root_certificates);
     let run = |program: &str, args: &[&std::ffi::OsStr]| {
         let out = std::process::Command::new(program).args(args).output().unwrap();
         assert!(out.status.success(), "{program}: {}", String::from_utf8_lossy(&out.stderr));

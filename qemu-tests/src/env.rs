@@ -96,7 +96,8 @@ impl Env {
         let out = target.join(if options.oldest { "qemu-image-oldest" } else { "qemu-image" });
         // The helper stands in until there is a quelead to measure.
         let product = |program: &Path| -> Result<_> {
-            let image = Initramfs::build(Set::Qemu, &kernel, program, &[])?;
+            let image =
+                Initramfs::build(Set::Qemu, &kernel, program, &[])?.with_roots(&cache, "")?;
             // The oldest is packed by LZ4.
             Ok((image.write(&kernel, &out, !options.oldest)?, image.quelead_bytes))
         };

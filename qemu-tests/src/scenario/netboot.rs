@@ -74,6 +74,7 @@ fn boot_dir(env: &Env, test: &str, rack: String) -> Result<Archive> {
         cache: env.cache.clone(),
         // Skips work that is slow under emulation and irrelevant to the test.
         cmdline: "quiet mitigations=off no_timer_check tsc=reliable".into(),
+        authorities: String::new(),
         extra: Vec::new(),
         out: out.clone(),
     }

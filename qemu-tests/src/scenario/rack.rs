@@ -30,6 +30,7 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
         quelead: env.quelead.clone().context("no quelead")?,
         cache: env.cache.clone(),
         cmdline: String::new(),
+        authorities: String::new(),
         extra: Vec::new(),
         out: out.clone(),
     }

@@ -39,6 +39,7 @@ pub(super) fn build(args: &Build, format: Format) -> Result<()> {
         quelead: args.quelead.clone(),
         cache,
         cmdline: args.cmdline.clone(),
+        authorities: args.ca.iter().map(|path| authorities(path)).collect::<Result<_>>()?,
         extra: Vec::new(),
         out: args.out.clone(),
     }
@@ -70,6 +71,7 @@ fn print(built: &BuildReport, args: &Build, format: Format) -> Result<()> {
             output::bytes(built.modules_bytes),
             output::bytes(built.quelead_bytes)
         );
+        println!("nodes trust {} root certificates", built.root_certificates);
         println!("kernel arguments: {}", built.cmdline);
         println!("written to {}; next: quelea boot serve {0}", args.out.display());
     }
@@ -89,6 +91,20 @@ fn check_binary(path: &std::path::Path) -> Result<()> {
     Ok(())
 }
 
+/// The certificates of a `--ca` file. A node would skip a damaged one without a word.
+fn authorities(path: &std::path::Path) -> Result<String> {
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let pem = images::roots::certificates(&text);
+    if !fetch::registry::are_authorities(&text) || !fetch::registry::are_authorities(&pem) {
+        bail!(
+            "--ca {}: no PEM certificate, or a damaged one; convert a DER file with `openssl x509 -inform der -in FILE`",
+            path.display()
+        );
+    }
+    Ok(pem)
+}
+
 fn cache_dir() -> Result<PathBuf> {
     let var = |name| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let dir = var("XDG_CACHE_HOME").or_else(|| Some(var("HOME")?.join(".cache")));
@@ -98,6 +114,18 @@ fn cache_dir() -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ca_file_without_a_usable_certificate_is_refused() {
+        let path = std::env::temp_dir().join(format!("quelea-boot-ca-{}", std::process::id()));
+        let damaged = b"-----BEGIN CERTIFICATE-----\nb3Vycw==\n-----END CERTIFICATE-----\n";
+        for bytes in [&b""[..], b"\x30\x82\x01\xff", damaged] {
+            std::fs::write(&path, bytes).unwrap();
+            let error = authorities(&path).unwrap_err().to_string();
+            assert!(error.contains("no PEM certificate, or a damaged one"), "{error}");
+        }
+        std::fs::remove_file(path).unwrap();
+    }
 
     #[test]
     fn a_dynamic_or_foreign_binary_is_refused() {

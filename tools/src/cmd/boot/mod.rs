@@ -104,6 +104,9 @@ pub struct Build {
     /// Additional kernel arguments, such as console=ttyS1,115200 where there is such a port
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
+    /// A private CA that nodes trust beside the public ones, as PEM; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub ca: Vec<PathBuf>,
     /// Where unpacked packages are kept [default: $XDG_CACHE_HOME/quelea, or ~/.cache/quelea]
     #[arg(long, value_name = "DIR")]
     pub cache: Option<PathBuf>,
