@@ -9,6 +9,7 @@
 //! quelea.join=IP:PORT[,…]      seed nodes; repeatable; before those from DHCP (option 225)
 //! quelea.discover=on | auto | off
 //!                              for the agent: whether to discover nodes on the link
+//! quelea.dns=IP[,…]            name servers; before those from DHCP (option 6)
 //! quelea.ntp=IP[:PORT][,…]     time servers; before those from DHCP (option 42)
 //! quelea.state=auto | memory | disk | format:WHICH
 //!                              default auto; also read from /etc/quelea/state
@@ -38,6 +39,7 @@ pub const SEEDS_MAX: usize = 16;
 pub const NTP_MAX: usize = 4;
 /// RFC 5905.
 const NTP_PORT: u16 = 123;
+const DNS_PORT: u16 = 53;
 
 /// A network device as an operator names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +107,8 @@ pub struct Cmdline {
     pub seeds: Vec<SocketAddr>,
     /// The discovery setting, passed to the agent unparsed.
     pub discover: Option<String>,
+    /// Name servers, in order.
+    pub dns: Vec<SocketAddr>,
     /// Time servers, in order.
     pub ntp: Vec<SocketAddr>,
     /// One sentence for the console about each ignored argument.
@@ -125,6 +129,7 @@ impl Default for Cmdline {
             labels: Vec::new(),
             seeds: Vec::new(),
             discover: None,
+            dns: Vec::new(),
             ntp: Vec::new(),
             warnings: Vec::new(),
         }
@@ -159,6 +164,9 @@ impl Cmdline {
                 }
                 self.discover = Some(value.to_owned());
             }
+            "dns" => extend(&mut self.dns, value, abi::resolv::SERVERS_MAX, "not an IP", |one| {
+                Some(SocketAddr::new(one.parse().ok()?, DNS_PORT)).filter(seed_is_valid)
+            })?,
             "ntp" => extend(&mut self.ntp, value, NTP_MAX, "not IP or IP:PORT", |one| {
                 let bare = |ip: IpAddr| SocketAddr::new(ip, NTP_PORT);
                 one.parse().ok().or_else(|| one.parse().ok().map(bare)).filter(seed_is_valid)
@@ -391,6 +399,7 @@ mod tests {
             "quelea.join=10.0.0.1:0",
             "quelea.join=10.0.0.1:7400,host:7400",
             "quelea.discover=yes",
+            "quelea.dns=10.0.0.1:53",
             "quelea.ntp=pool.ntp.org",
             "quelea.ntp=224.0.1.1",
             "quelea.ntp=10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5",

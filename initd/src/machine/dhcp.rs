@@ -5,6 +5,7 @@
 //! replies that [`gate`] passes. A NAK restarts the client after an exponential backoff.
 
 mod gate;
+mod replay;
 
 use super::cmdline::NTP_MAX;
 use gate::Gate;
@@ -28,13 +29,14 @@ const TEXT_BYTES_MAX: usize = 255;
 const OPT_LABELS: u8 = 224;
 /// Seed nodes as `IP:PORT`, separated by spaces or commas. The code is from the same range.
 const OPT_SEEDS: u8 = 225;
+const OPT_ROUTER: u8 = 3;
 const OPT_NTP: u8 = 42;
 const OPT_HOSTNAME: u8 = 12;
 const OPT_LEASE: u8 = 51;
 /// The requested options: subnet mask, router, DNS, host name, time servers, lease time, labels and
 /// seeds.
 const REQUESTED_OPTIONS: &[u8] =
-    &[1, 3, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
+    &[1, OPT_ROUTER, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
 /// The backoff after the first NAK; each further one doubles it.
 const NAK_BACKOFF_US: u64 = 1_000_000;
 /// The longest backoff after a NAK.
@@ -61,6 +63,13 @@ pub(super) struct Lease {
     pub(super) labels: Option<String>,
     pub(super) ntp: Vec<Ipv4Addr>,
     pub(super) seeds: Option<String>,
+}
+
+impl Lease {
+    /// RFC 2131 §3.3.
+    pub(super) fn is_infinite(&self) -> bool {
+        self.lease_s == Some(u32::MAX)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,6 +103,8 @@ impl Client {
         retry.discover_timeout = Duration::from_secs(2);
         retry.initial_request_timeout = Duration::from_secs(2);
         retry.request_retries = 3;
+        // The default is half of the remaining time, which for an infinite lease is never.
+        retry.max_renew_timeout = retry.min_renew_timeout;
         socket.set_retry_config(retry);
         socket.set_parameter_request_list(REQUESTED_OPTIONS);
         // smoltcp borrows the buffer for the socket's lifetime. One is leaked per device.
@@ -123,7 +134,8 @@ impl Client {
                 Change::Granted(Lease {
                     address: config.address.address(),
                     prefix: config.address.prefix_len(),
-                    gateway: config.router,
+                    // smoltcp ignores the option if it lists several routers.
+                    gateway: option(OPT_ROUTER).and_then(|all| addresses(all).first().copied()),
                     dns: config.dns_servers.iter().copied().collect(),
                     server: config.server.identifier,
                     lease_s: option(OPT_LEASE)
@@ -151,6 +163,31 @@ impl Client {
             let _ = self.interface.routes_mut().add_default_ipv4_route(gateway);
         }
         Some(change)
+    }
+
+    /// The frame that granted the current lease.
+    pub(super) fn ack(&self) -> &[u8] {
+        self.gate.ack()
+    }
+
+    /// A client that holds the lease of an earlier [`Client::ack`], without any server. `None` if
+    /// the frame grants this device no infinite lease.
+    pub(super) fn resume(
+        mac: [u8; 6],
+        seed: u64,
+        now_us: u64,
+        ack: &[u8],
+    ) -> Option<(Self, Lease)> {
+        let mut client = Self::new(mac, seed, now_us);
+        let mut server = replay::Replay::new(ack);
+        // Each step of the exchange may take a poll, and the offer is held back for a while.
+        let lease = [0, 0, 1, 1, 1].into_iter().find_map(|waits| {
+            match client.poll(now_us + waits * gate::OFFERS_US, &mut server)? {
+                Change::Granted(lease) => Some(lease),
+                Change::Lost => None,
+            }
+        })?;
+        lease.is_infinite().then_some((client, lease))
     }
 
     /// When [`Client::poll`] is due even without a frame.

@@ -18,7 +18,7 @@ use super::{
     cmdline::{Cmdline, Ip},
     coldplug::Coldplug,
     console::log,
-    dhcp::{Change, Client, Lease},
+    dhcp::{Change, Lease},
     identity,
     netlink::request,
     state, sys,
@@ -35,10 +35,11 @@ use rustix::{
 use std::{
     collections::BTreeMap,
     io::Write as _,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
 };
 
+pub(super) use clock::CLOCK_FILE;
 pub(super) use links::{first_mac, lowest_mac};
 
 /// The name (argv\[0\]) this role runs under.
@@ -218,8 +219,10 @@ impl Netd {
                 nic.grant(given(address, prefix, gateway), self.orders);
             }
             Ip::Dhcp => {
-                log!("net: {} asking for an address", nic.link.name);
-                nic.client = Some(Client::new(nic.link.mac, seed(), now));
+                if let Some(lease) = nic.start_client(now) {
+                    self.orders += 1;
+                    nic.grant(lease, self.orders);
+                }
             }
         }
         self.nics.insert(nic.link.index, nic);
@@ -230,18 +233,18 @@ impl Netd {
         let leased = self.nics.iter().filter(|(_, nic)| nic.lease.is_some());
         self.primary = choose(self.primary, leased.map(|(index, nic)| (*index, nic.order)));
         let primary = self.primary.and_then(|index| self.nics.get(&index));
-        if let Some((nic, lease)) = primary.and_then(|nic| Some((nic, nic.lease.as_ref()?))) {
-            if let Some(gateway) = lease.gateway {
-                let route = |rt: &mut Rtnetlink| rt.default_route_add(nic.link.index, gateway);
-                if let Err(e) = request("default route", &nic.link.name, route) {
-                    log!("net: {e}");
-                }
+        let lease = primary.and_then(|nic| nic.lease.as_ref());
+        if let Some((nic, gateway)) = primary.zip(lease.and_then(|lease| lease.gateway)) {
+            let route = |rt: &mut Rtnetlink| rt.default_route_add(nic.link.index, gateway);
+            if let Err(e) = request("default route", &nic.link.name, route) {
+                log!("net: {e}");
             }
-            if !lease.dns.is_empty() {
-                let lines: String =
-                    lease.dns.iter().map(|ip| format!("nameserver {ip}\n")).collect();
-                let _ = replace(Path::new("/etc/resolv.conf"), &lines);
-            }
+        }
+        let given = self.cmdline.dns.iter().map(SocketAddr::ip);
+        let leased = lease.into_iter().flat_map(|lease| &lease.dns).map(|ip| IpAddr::V4(*ip));
+        let lines: String = given.chain(leased).map(|ip| format!("nameserver {ip}\n")).collect();
+        if !lines.is_empty() {
+            let _ = replace(Path::new("/etc/resolv.conf"), &lines);
         }
         self.publish();
     }

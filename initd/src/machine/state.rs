@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Holds `floor_s=<unix seconds>`, the build time of the image's kernel. An earlier clock is wrong.
 const IMAGE_FILE: &str = "/etc/quelea/image";
+/// Holds `floor_s=<unix seconds>`, the boot server's time when it sent the node's files.
+const SERVED_FILE: &str = "/etc/quelea/served";
 /// A host name given with the node's files.
 const HOSTNAME_FILE: &str = "/etc/quelea/hostname";
 /// How long the boot waits for entropy, which key generation needs. A timeout is reported as a
@@ -22,7 +24,11 @@ const ENTROPY_MS: u64 = 5_000;
 /// Runs the phase and returns a sentence for each failure.
 pub(super) fn settle(cmdline: &Cmdline, from_network: Option<&str>) -> Vec<String> {
     hostname(cmdline, from_network);
-    clock_floor(&read(IMAGE_FILE));
+    clock_floor(&read(IMAGE_FILE), "this image was made");
+    // A time server knows better than the boot server.
+    if read(netd::CLOCK_FILE).is_empty() {
+        clock_floor(&read(SERVED_FILE), "the boot server's time");
+    }
     let mut faults = Vec::new();
     if !entropy() {
         faults.push(format!("no randomness after {ENTROPY_MS} ms; keys will wait for it"));
@@ -52,14 +58,11 @@ fn fallback_hostname() -> String {
 }
 
 /// Certificates and records have dates, so a clock with a flat battery must not start in 1970.
-fn clock_floor(image: &str) {
-    let Some(floor_s) = floor(image) else { return };
+fn clock_floor(file: &str, what: &str) {
+    let Some(floor_s) = floor(file) else { return };
     let now = clock_gettime(ClockId::Realtime);
     if now.tv_sec < floor_s {
-        log!(
-            "state: the clock stands {} s before this image was made; set to that",
-            floor_s - now.tv_sec
-        );
+        log!("state: the clock stands {} s before {what}; set to that", floor_s - now.tv_sec);
         if let Err(e) = clock_settime(ClockId::Realtime, Timespec { tv_sec: floor_s, tv_nsec: 0 }) {
             log!("state: set the clock: {e}");
         }

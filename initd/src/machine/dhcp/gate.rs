@@ -43,6 +43,8 @@ pub(super) struct Gate {
     offers: BTreeMap<Ipv4Addr, Vec<u8>>,
     choose_at_us: Option<u64>,
     server: Option<Ipv4Addr>,
+    /// The last acknowledgement that passed.
+    ack: Vec<u8>,
     refused: bool,
     noted: BTreeSet<String>,
     notes: Vec<String>,
@@ -83,6 +85,10 @@ impl Gate {
             // An ARP reply, or garbage that the client drops itself.
             None => Some(frame),
             Some(Verdict::Pass) => Some(frame),
+            Some(Verdict::Ack) => {
+                self.ack.clone_from(&frame);
+                Some(frame)
+            }
             Some(Verdict::Drop) => None,
             Some(Verdict::Gather(server)) => {
                 if self.offers.len() < OFFERS_MAX || self.offers.contains_key(&server) {
@@ -113,6 +119,10 @@ impl Gate {
     /// When [`Gate::due`] will return an offer.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.choose_at_us
+    }
+
+    pub(super) fn ack(&self) -> &[u8] {
+        &self.ack
     }
 
     /// Whether a NAK has arrived since the last call.
@@ -155,7 +165,7 @@ impl Gate {
                     return Verdict::Drop;
                 }
                 self.server = Some(server);
-                Verdict::Pass
+                Verdict::Ack
             }
             DhcpMessageType::Nak => {
                 let server = message.server_identifier.unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -181,6 +191,7 @@ impl Gate {
 
 enum Verdict {
     Pass,
+    Ack,
     Drop,
     Gather(Ipv4Addr),
 }
@@ -203,7 +214,7 @@ fn lacks(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, &'static str> {
 }
 
 /// Parses the DHCP message in a sent or received frame.
-fn with_message<T>(frame: &[u8], read: impl FnOnce(&DhcpRepr<'_>) -> T) -> Option<T> {
+pub(super) fn with_message<T>(frame: &[u8], read: impl FnOnce(&DhcpRepr<'_>) -> T) -> Option<T> {
     let ethernet = EthernetFrame::new_checked(frame).ok()?;
     let ip = Ipv4Packet::new_checked(ethernet.payload()).ok()?;
     let udp = UdpPacket::new_checked(ip.payload()).ok()?;

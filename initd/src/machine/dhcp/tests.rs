@@ -39,6 +39,7 @@ struct Server {
     /// The second server's reply to a request.
     other_reply: Option<DhcpMessageType>,
     t1_t2: Option<(u32, u32)>,
+    is_infinite: bool,
 }
 
 impl Wire for Server {
@@ -92,6 +93,7 @@ impl Server {
         let (t1, t2) = self.t1_t2.unwrap_or((300, 525));
         let (t1, t2) = (t1.to_be_bytes(), t2.to_be_bytes());
         let options = [
+            DhcpOption { kind: OPT_ROUTER, data: &[10, 0, 0, 1, 10, 0, 0, 2] },
             DhcpOption { kind: 58, data: &t1 },
             DhcpOption { kind: 59, data: &t2 },
             DhcpOption { kind: OPT_HOSTNAME, data: b"n7" },
@@ -112,7 +114,7 @@ impl Server {
             client_ip: Ipv4Addr::UNSPECIFIED,
             your_ip: if fault(Fault::NoAddress) { Ipv4Addr::UNSPECIFIED } else { offered },
             server_ip: from,
-            router: Some(SERVER),
+            router: None,
             subnet_mask: (!fault(Fault::NoMask)).then_some(mask),
             relay_agent_ip: Ipv4Addr::UNSPECIFIED,
             broadcast: false,
@@ -124,6 +126,7 @@ impl Server {
             lease_duration: match self.fault {
                 Fault::NoLease => None,
                 Fault::LeaseOfNothing => Some(0),
+                _ if self.is_infinite => Some(u32::MAX),
                 _ => Some(600),
             },
             renew_duration: None,
@@ -342,6 +345,39 @@ fn a_silent_server_at_renewal_loses_the_lease_when_it_ends_and_not_before() {
     assert_eq!(changes, []);
     let changes = run(&mut client, &mut server, &mut now, 700_000_000);
     assert_eq!(changes.first(), Some(&Change::Lost));
+}
+
+#[test]
+fn an_infinite_lease_outlasts_its_server_and_is_renewed_by_the_next() {
+    let mut server = Server { is_infinite: true, ..Server::default() };
+    let (mut client, mut now) = (client(), 0);
+    run(&mut client, &mut server, &mut now, 1_000_000);
+    server.fault = Fault::Silent;
+    let day_us = 86_400_000_000;
+    assert_eq!(run(&mut client, &mut server, &mut now, day_us), []);
+    server.fault = Fault::None;
+    let until_us = now.min(day_us + 60_000_000) + 61_000_000;
+    let changes = run(&mut client, &mut server, &mut now, until_us);
+    assert_eq!(granted(&changes).map(|lease| lease.address), Some(OFFERED));
+    assert_eq!(discovers(&server), 1);
+}
+
+#[test]
+fn only_an_infinite_lease_of_this_device_is_resumed() {
+    let acquire = |is_infinite| {
+        let (mut client, mut server) = (client(), Server { is_infinite, ..Server::default() });
+        let changes = run(&mut client, &mut server, &mut 0, 1_000_000);
+        (granted(&changes).unwrap().clone(), client.ack().to_vec())
+    };
+    let (lease, ack) = acquire(true);
+    let (mut resumed, again) = Client::resume(MAC, 2, 0, &ack).unwrap();
+    assert_eq!(again, lease);
+    let mut server = Server::with(Fault::Silent);
+    assert_eq!(run(&mut resumed, &mut server, &mut 0, 900_000_000), []);
+    assert!(!server.requests.is_empty() && discovers(&server) == 0, "{:?}", server.requests);
+    assert!(Client::resume([2; 6], 2, 0, &ack).is_none());
+    assert!(Client::resume(MAC, 2, 0, &acquire(false).1).is_none());
+    assert!((0..ack.len()).all(|len| Client::resume(MAC, 2, 0, &ack[..len]).is_none()));
 }
 
 #[test]

@@ -6,11 +6,12 @@ use super::super::{
     netlink::request,
     sys,
 };
-use super::{LISTEN_US, SCAN_US, links::Link, via};
+use super::{LISTEN_US, SCAN_US, links::Link, seed, via};
 use rustix::{
     fd::OwnedFd,
     net::{RecvFlags, SendFlags, recv, send},
 };
+use std::path::PathBuf;
 
 /// A device that has, or is to get, an IPv4 address.
 pub(super) struct Nic {
@@ -40,6 +41,40 @@ impl Wire for Packets {
 }
 
 impl Nic {
+    /// Starts the DHCP client. Returns the lease if an infinite one is stored.
+    pub(super) fn start_client(&mut self, now_us: u64) -> Option<Lease> {
+        let mac = self.link.mac;
+        let ack = std::fs::read(self.lease_file()).ok();
+        if let Some((client, lease)) = ack.and_then(|ack| Client::resume(mac, seed(), now_us, &ack))
+        {
+            log!("net: {} resumes its infinite lease", self.link.name);
+            self.client = Some(client);
+            return Some(lease);
+        }
+        log!("net: {} asking for an address", self.link.name);
+        self.client = Some(Client::new(mac, seed(), now_us));
+        None
+    }
+
+    /// Holds the acknowledgement of an infinite lease, whose server may be long gone. An upgrade
+    /// takes `/etc/quelea` along to the next kernel.
+    fn lease_file(&self) -> PathBuf {
+        let mac: String = self.link.mac.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("/etc/quelea/lease-{mac}").into()
+    }
+
+    fn store_lease(&self) {
+        let path = self.lease_file();
+        match (&self.client, &self.lease) {
+            (Some(client), Some(lease)) if lease.is_infinite() => {
+                if let Err(e) = abi::file::replace(&path, client.ack()) {
+                    log!("net: write {}: {e}", path.display());
+                }
+            }
+            _ => drop(std::fs::remove_file(path)),
+        }
+    }
+
     pub(super) fn poll(&mut self, now_us: u64) -> Option<Change> {
         let client = self.client.as_mut()?;
         let due = client.next_deadline(now_us).is_some_and(|at| at <= now_us);
@@ -86,6 +121,11 @@ impl Nic {
         }) {
             log!("net: {e}");
         }
+        if let Some(gateway) = old.and_then(|old| old.gateway).filter(|_| lease.gateway.is_none()) {
+            let _ = request("default route", &link.name, |rt| {
+                rt.default_route_delete(link.index, gateway)
+            });
+        }
         if old.is_none_or(|old| old.address != address) {
             let via = via(&lease);
             log!("net: up device={} address={address}/{prefix} via={via}", link.name);
@@ -94,10 +134,12 @@ impl Nic {
             self.order = order;
         }
         self.lease = Some(lease);
+        self.store_lease();
     }
 
     pub(super) fn lose(&mut self, why: &str) {
         let Some(old) = self.lease.take() else { return };
+        self.store_lease();
         let link = &self.link;
         if let Some(gateway) = old.gateway {
             let _ = request("default route", &link.name, |rt| {
