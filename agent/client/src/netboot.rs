@@ -9,6 +9,10 @@
 //! | 2 connection | node | number to accept it by (4), IPv4 and port (6), MAC (6) |
 //! | 3 close | operator | socket (2) |
 //! | 4 ping | operator | nothing |
+//! | 5 probe | both | IPv4 and any port (6), MAC (6) |
+//!
+//! An operator sends a probe, without a MAC, only if [`Hello::probes`] is set. The node returns it
+//! with the MAC if a machine answers ARP for the address.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -34,6 +38,22 @@ pub struct Hello {
     pub interface: String,
     pub address: Ipv4Addr,
     pub prefix: u8,
+    /// The node understands [`Frame::Probe`].
+    #[serde(default)]
+    pub probes: bool,
+    #[serde(default)]
+    pub uplink: Uplink,
+}
+
+/// The servers that a machine uses itself: the defaults of a DHCP server that runs on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Uplink {
+    /// The gateways of its default routes.
+    pub gateways: Vec<Ipv4Addr>,
+    pub dns: Vec<Ipv4Addr>,
+    /// IPv4 addresses or host names.
+    pub ntp: Vec<String>,
 }
 
 /// A peer on the provisioning network.
@@ -53,6 +73,7 @@ pub enum Frame {
     /// Closes a connected socket.
     Close(u16),
     Ping,
+    Probe(Peer),
 }
 
 impl Frame {
@@ -67,7 +88,7 @@ impl Frame {
         match self {
             Self::Hello(hello) => {
                 out.push(0);
-                // Three plain fields: serialising them cannot fail.
+                // Plain fields: serialising them cannot fail.
                 out.extend(serde_json::to_vec(hello).unwrap_or_default());
             }
             Self::Datagram(socket, from, bytes) => {
@@ -86,6 +107,10 @@ impl Frame {
                 out.extend(socket.to_be_bytes());
             }
             Self::Ping => out.push(4),
+            Self::Probe(of) => {
+                out.push(5);
+                peer(&mut out, of);
+            }
         }
         let length = u16::try_from(out.len() - 2).unwrap_or(u16::MAX).to_be_bytes();
         out.splice(..2, length);
@@ -117,6 +142,10 @@ impl Frame {
             }
             3 => Some(Self::Close(u16::from_be_bytes(body.try_into().ok()?))),
             4 => body.is_empty().then_some(Self::Ping),
+            5 => {
+                let (peer, rest) = peer(body)?;
+                rest.is_empty().then_some(Self::Probe(peer))
+            }
             _ => None,
         }
     }
@@ -158,7 +187,10 @@ mod tests {
 
     #[test]
     fn frames_round_trip() {
-        let hello = Hello { interface: "eth0".into(), address: [10, 0, 0, 1].into(), prefix: 24 };
+        // As a node of an earlier release sends it.
+        let old = r#"{"interface": "eth0", "address": "10.0.0.1", "prefix": 24}"#;
+        let hello: Hello = serde_json::from_str(old).unwrap();
+        assert!(!hello.probes);
         let mac = Some([0x52, 0x54, 0, 1, 2, 3]);
         for frame in [
             Frame::Hello(hello),
@@ -167,6 +199,7 @@ mod tests {
             Frame::Connection(7, peer(mac)),
             Frame::Close(16),
             Frame::Ping,
+            Frame::Probe(peer(mac)),
         ] {
             let bytes = frame.bytes();
             let (length, rest) = bytes.split_first_chunk::<2>().unwrap();

@@ -1,5 +1,5 @@
 //! How a machine becomes a node: configuration ([`config`]), facts from boot ([`boot_facts`]) and
-//! about the host ([`host`]), adoption ([`adopt`]), the systemd service ([`service`]) and kernel
+//! about the host ([`host`], [`uplink`]), adoption ([`adopt`]), the systemd service ([`service`]) and kernel
 //! upgrades ([`upgrade`]).
 
 pub mod adopt;
@@ -11,3 +11,4 @@ pub mod service;
 mod units;
 pub mod unknown_keys;
 pub mod upgrade;
+pub mod uplink;

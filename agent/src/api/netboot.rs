@@ -10,7 +10,7 @@
 //! disconnects or times out.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -38,6 +38,12 @@ const SESSIONS_MAX: usize = 64;
 const PENDING_MAX: usize = 64;
 /// Frames queued for the operator; further datagrams are dropped.
 const QUEUE_MAX: usize = 256;
+/// With this many tasks in a tunnel, further probes are dropped.
+const TASKS_MAX: usize = 4 * SESSIONS_MAX;
+/// A probe looks at the ARP table this often, for a second in all.
+const PROBE_POLLS: u32 = 40;
+/// The port of the discard service (RFC 863).
+const DISCARD: u16 = 9;
 const DATAGRAM_BYTES_MAX: usize = 2048;
 /// Per direction.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -137,7 +143,14 @@ fn find_interface(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, St
         };
         if matches {
             let prefix = u8::try_from(u32::from(mask).count_ones()).unwrap_or(32);
-            return Ok(Hello { interface: item.interface_name, address, prefix });
+            let uplink = setup::uplink::read();
+            return Ok(Hello {
+                interface: item.interface_name,
+                address,
+                prefix,
+                probes: true,
+                uplink,
+            });
         }
         if !address.is_loopback() {
             seen.push(format!("{} ({address})", item.interface_name));
@@ -226,12 +239,30 @@ async fn tunnel(
                     task.abort();
                 }
             }
-            Frame::Ping | Frame::Hello(_) | Frame::Connection(..) => {}
+            Frame::Probe(peer) if tasks.len() < TASKS_MAX => {
+                tasks.spawn(probe(link.clone(), *peer.at.ip(), frames.clone()));
+            }
+            Frame::Ping | Frame::Probe(_) | Frame::Hello(_) | Frame::Connection(..) => {}
         }
         while tasks.try_join_next().is_some() {}
     }
     writer.abort();
     Ok(())
+}
+
+/// Reports the machine that uses an address, if any. An empty datagram makes the kernel ask by ARP.
+async fn probe(link: Hello, address: Ipv4Addr, frames: mpsc::Sender<Frame>) {
+    let at = SocketAddrV4::new(address, DISCARD);
+    if let Ok(socket) = udp(&link, link.address, 0).await {
+        let _ = socket.send_to(&[], at).await;
+    }
+    for _ in 0..PROBE_POLLS {
+        if let mac @ Some(_) = neighbour(&link.interface, address) {
+            let _ = frames.send(Frame::Probe(Peer { at, mac })).await;
+            return;
+        }
+        tokio::time::sleep(Duration::from_secs(1) / PROBE_POLLS).await;
+    }
 }
 
 async fn listen(number: u16, socket: Arc<UdpSocket>, device: String, frames: mpsc::Sender<Frame>) {

@@ -10,7 +10,7 @@ use super::{
     dhcp::{Client, Kind, Mac, Reply, Request, Verdict},
     event::Event,
     http::{self, Target},
-    lease::{LEASE, Pool},
+    lease::{INFINITE, Options, Pool},
     rack::{Machine, Rack},
 };
 use crate::ipxe;
@@ -60,8 +60,21 @@ pub struct Config {
     pub window: Duration,
     /// Addresses to lease; `None` for proxy DHCP beside the site's own server.
     pub pool: Option<Pool>,
+    /// Sent with each lease; unused without a pool.
+    pub options: Options,
     /// Kernel arguments of every machine.
     pub cmdline: String,
+}
+
+impl Config {
+    fn mask(&self) -> Ipv4Addr {
+        u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0).into()
+    }
+
+    /// Whether another machine of the served network can have this address.
+    fn is_neighbour(&self, address: Ipv4Addr) -> bool {
+        address & self.mask() == self.server & self.mask() && address != self.server
+    }
 }
 
 /// A random one-time token in a download's URL.
@@ -93,6 +106,8 @@ pub struct ConfigHandout {
     pub machine: Machine,
     /// Its `node.toml`.
     pub node_toml: String,
+    /// All of its kernel arguments.
+    pub cmdline: String,
     /// Whether its keys go with it.
     pub credentials: bool,
     /// As an EFI image with kernel and initramfs.
@@ -128,6 +143,7 @@ pub struct Core {
 impl Core {
     #[must_use]
     pub fn new(mut config: Config, rack: Rack) -> Self {
+        let ends = [config.server & config.mask(), config.server | !config.mask()];
         if let Some(pool) = &mut config.pool {
             for (mac, address) in rack.addresses() {
                 if let IpAddr::V4(address) = address {
@@ -136,6 +152,10 @@ impl Core {
             }
             // Never lease the server's own address. No Ethernet device has the zero MAC.
             pool.reserve(config.server, Mac([0; 6]));
+            // A /31 has no network and broadcast address (RFC 3021).
+            let ends = ends.iter().filter(|_| config.prefix < 31);
+            let Options { router, dns, ntp, .. } = &config.options;
+            router.iter().chain(dns).chain(ntp).chain(ends).for_each(|ip| pool.exclude(*ip));
         }
         Self { config, rack, seen: BTreeMap::new() }
     }
@@ -151,6 +171,42 @@ impl Core {
     #[must_use]
     pub fn name_of(&self, mac: Mac) -> String {
         self.machine(mac).map(|machine| machine.name).unwrap_or_default()
+    }
+
+    /// The infinite leases, which must survive this server.
+    #[must_use]
+    pub fn permanent_leases(&self) -> Vec<(Ipv4Addr, Mac)> {
+        self.config.pool.iter().flat_map(Pool::permanent).collect()
+    }
+
+    /// The address that this datagram would newly be offered, and the client. The caller checks
+    /// that nobody uses it before it calls [`Core::dhcp`] (RFC 2131, 4.3.1).
+    #[must_use]
+    pub fn address_to_probe(&self, now: Duration, bytes: &[u8]) -> Option<(Ipv4Addr, Mac)> {
+        let pool = self.config.pool.as_ref()?;
+        let Request { kind, mac, wanted, .. } = Request::parse(bytes).ok()?;
+        let is_answered = kind == Kind::Discover && self.machine(mac).is_some();
+        let address = pool.choose(now, mac, wanted).filter(|_| is_answered)?;
+        (pool.holder(now, address) != Some(mac)).then_some((address, mac))
+    }
+
+    /// Notes that `user` has the address meant for `mac`. Returns whether `mac` can get another.
+    pub fn conflict(
+        &mut self,
+        now: Duration,
+        (address, mac): (Ipv4Addr, Mac),
+        user: Mac,
+    ) -> (bool, Vec<Event>) {
+        let Some(pool) = &mut self.config.pool else { return (false, Vec::new()) };
+        if pool.fixed(mac) != Some(address) {
+            pool.decline(now, mac, address);
+            return (true, Vec::new());
+        }
+        let detail = format!(
+            "not answered: {user} uses {address}; switch that machine off, or change `address` in rack.toml"
+        );
+        let event = Event::new("error", mac).machine(&self.name_of(mac)).detail(&detail);
+        (false, self.deduplicate(now, event))
     }
 
     /// Handles a datagram on port 67, or on 4011 (`late`), where PXE clients that already have an
@@ -176,6 +232,12 @@ impl Core {
         if self.is_full_for(mac) {
             let event = Event::new("unknown", mac).detail("too many machines seen: not answered");
             return (None, vec![event]);
+        }
+        let is_exhausted = |pool: &Pool| pool.choose(now, mac, request.wanted).is_none();
+        if request.kind == Kind::Discover && self.config.pool.as_ref().is_some_and(is_exhausted) {
+            let detail = "not answered: no address is free; widen --dhcp, or stop the server and delete retired machines from its lease file";
+            let event = Event::new("error", mac).machine(&machine.name).detail(detail);
+            return (None, self.deduplicate(now, event));
         }
         let (file, class, mut events) = self.boot_file(now, &request, &machine, new_token);
         let send = if late {
@@ -245,6 +307,8 @@ impl Core {
         class: Option<&'static str>,
     ) -> Option<Send> {
         let (mac, server) = (request.mac, self.config.server);
+        let is_renewal = request.is_node && self.config.is_neighbour(request.ciaddr);
+        let length = self.lease_length(request);
         let pool = self.config.pool.as_mut()?;
         if request.server.is_some_and(|chosen| chosen != server) {
             return None;
@@ -254,7 +318,14 @@ impl Core {
             Kind::Request => {
                 let had = Some(request.ciaddr).filter(|a| !a.is_unspecified());
                 let address = request.wanted.or(had)?;
-                if pool.take(now, mac, address) {
+                let granted = if is_renewal && had == Some(address) {
+                    pool.renew_node(now, mac, address)
+                } else {
+                    // A client without an address gets only one that was probed and offered.
+                    (had.is_some() || pool.holder(now, address) == Some(mac))
+                        && pool.take(now, mac, address, length)
+                };
+                if granted {
                     (Verdict::Ack, address)
                 } else {
                     return Some(self.reply(request, Verdict::Nak, None, None, None, BROADCAST));
@@ -281,6 +352,12 @@ impl Core {
         Some(self.reply(request, verdict, given, file, class, to))
     }
 
+    /// Infinite for nodes, and for whatever else a machine of `rack.toml` runs after its firmware.
+    fn lease_length(&self, request: &Request) -> Duration {
+        let is_listed = request.client == Client::Other && self.rack.find(request.mac).is_some();
+        if request.is_node || is_listed { INFINITE } else { self.config.options.lease }
+    }
+
     fn reply(
         &self,
         request: &Request,
@@ -292,13 +369,13 @@ impl Core {
     ) -> Send {
         let mut options = Vec::new();
         if self.config.pool.is_some() && verdict != Verdict::Nak {
-            let mask = u32::MAX.checked_shl(32 - u32::from(self.config.prefix)).unwrap_or(0);
-            options.push((1, mask.to_be_bytes().to_vec()));
+            options.push((1, self.config.mask().octets().to_vec()));
+            options.extend(self.config.options.servers());
             if let Some((_, name)) = given {
-                let seconds = u32::try_from(LEASE.as_secs()).unwrap_or(u32::MAX);
                 options.push((12, name.as_bytes().to_vec()));
-                options.push((51, seconds.to_be_bytes().to_vec()));
+                options.extend(self.config.options.times(self.lease_length(request)));
             }
+            options.sort();
         }
         let reply = Reply {
             verdict,
@@ -415,7 +492,8 @@ impl Core {
         } else {
             Vec::new()
         };
-        let given = ConfigHandout { mac, machine, node_toml, credentials: guarded, uki };
+        let cmdline = crate::bootdir::join(&self.config.cmdline, &machine.cmdline);
+        let given = ConfigHandout { mac, machine, node_toml, cmdline, credentials: guarded, uki };
         (Answer::Node(Box::new(given)), events)
     }
 

@@ -47,6 +47,7 @@ impl World {
             credentials: true,
             window: s(120),
             pool: None,
+            options: Options::default(),
             cmdline: "panic=30".into(),
         };
         change(&mut config);
@@ -181,7 +182,8 @@ fn uefi_http_boot_may_send_head_and_resume() {
     let url = world.file(s(0), 1, &[(60, HTTP)]).unwrap();
     assert!(url.ends_with("/uki.efi"), "{url}");
     let head = world.ask(s(1), 9, Some(1), &url, true, false);
-    assert!(matches!(head, Answer::Node(given) if given.uki));
+    let Answer::Node(given) = head else { panic!() };
+    assert!(given.uki && given.cmdline == "panic=30 quiet", "{}", given.cmdline);
     assert_eq!(world.core.progress().0, 0, "a size is no configuration");
     assert!(matches!(world.get(s(2), 9, Some(1), &url), Answer::Node(_)));
     assert!(matches!(world.ask(s(3), 9, Some(1), &url, false, true), Answer::Node(_)));
@@ -249,6 +251,106 @@ fn a_full_server_leases_addresses_to_all() {
     let boots = world.dhcp(s(3), false, &message(raw(1), &[(53, &[1]), (60, BIOS)])).unwrap();
     assert!(boots.bytes[108..].starts_with(b"undionly.kpxe"));
     assert!(!boots.bytes.windows(9).any(|w| w == b"PXEClient"));
+}
+
+/// What a node asks for.
+const NODE: (u8, &[u8]) = (55, &[1, 3, 6, 12, 42, 51, 224, 225]);
+
+/// A server with a range, a router, name servers, a time server and the stored leases.
+fn full_server(range: &str, stored: &[(Ipv4Addr, Mac)]) -> World {
+    World::new(|config| {
+        let pool = config.pool.insert(Pool::parse(range).unwrap());
+        stored.iter().for_each(|(address, mac)| pool.restore(*address, *mac));
+        let (dns, ntp) = (vec![ip(53), Ipv4Addr::new(10, 1, 0, 53)], vec![ip(123)]);
+        config.options = Options { router: Some(ip(254)), dns, ntp, lease: s(80) };
+    })
+}
+
+fn option(send: &Send, code: u8) -> Option<Vec<u8>> {
+    let packet = smoltcp::wire::DhcpPacket::new_checked(&send.bytes[..]).unwrap();
+    packet.options().find(|option| option.kind == code).map(|option| option.data.to_vec())
+}
+
+impl World {
+    /// A discover and a request; the address and the acknowledgement.
+    fn acquire(&mut self, now: Duration, mac: u8, more: (u8, &[u8])) -> Option<(Ipv4Addr, Send)> {
+        let offer = self.dhcp(now, false, &message(raw(mac), &[(53, &[1]), more]))?;
+        let address = <[u8; 4]>::try_from(&offer.bytes[16..20]).unwrap();
+        let ack = self.dhcp(now, false, &message(raw(mac), &[(53, &[3]), (50, &address), more]))?;
+        assert_eq!(option(&ack, 53), Some(vec![5]));
+        Some((address.into(), ack))
+    }
+
+    /// Whether a node's renewal is acknowledged.
+    fn renews(&mut self, now: Duration, mac: u8, address: Ipv4Addr) -> bool {
+        let mut bytes = message(raw(mac), &[(53, &[3]), NODE]);
+        bytes[12..16].copy_from_slice(&address.octets());
+        option(&self.dhcp(now, false, &bytes).unwrap(), 53) == Some(vec![5])
+    }
+}
+
+#[test]
+fn a_lease_carries_router_dns_and_ntp_and_a_nodes_never_ends() {
+    let mut world = full_server("10.0.0.100-10.0.0.109", &[]);
+    let (_, ack) = world.acquire(s(0), 7, NODE).unwrap();
+    assert_eq!(option(&ack, 3).unwrap(), [10, 0, 0, 254]);
+    assert_eq!(option(&ack, 6).unwrap(), [10, 0, 0, 53, 10, 1, 0, 53]);
+    assert_eq!(option(&ack, 42).unwrap(), [10, 0, 0, 123]);
+    assert_eq!(option(&ack, 51).unwrap(), [255; 4]);
+    assert_eq!([58, 59].map(|code| option(&ack, code).unwrap()), [[0, 0, 0, 40], [0, 0, 0, 70]]);
+    let (_, visitor) = world.acquire(s(0), 8, (55, &[1, 3, 6])).unwrap();
+    assert_eq!(option(&visitor, 51).unwrap(), [0, 0, 0, 80]);
+    // The node reboots: its firmware gets the same address, and the lease stays on record.
+    let stored = world.core.permanent_leases();
+    assert_eq!(stored, [(world.acquire(s(9), 7, (60, BIOS)).unwrap().0, Mac(raw(7)))]);
+    assert_eq!(world.core.permanent_leases(), stored);
+}
+
+#[test]
+fn a_restarted_server_gives_a_nodes_address_to_no_other() {
+    let range = "10.0.0.100-10.0.0.100";
+    let mut first = full_server(range, &[]);
+    first.acquire(s(0), 7, NODE).unwrap();
+    let mut second = full_server(range, &first.core.permanent_leases());
+    let year = s(365 * 86_400);
+    assert!(second.acquire(year, 8, NODE).is_none());
+    assert!(second.events[0].detail.contains("no address is free"), "{:?}", second.events);
+    assert!(!second.renews(year, 8, ip(100)));
+    assert_eq!(second.acquire(year, 7, NODE).unwrap().0, ip(100));
+}
+
+#[test]
+fn a_running_node_keeps_its_address_without_records_and_outside_the_range() {
+    let mut world = full_server("10.0.0.100-10.0.0.100", &[]);
+    assert!(world.renews(s(0), 7, ip(100)) && world.renews(s(0), 8, ip(40)));
+    assert!(world.acquire(s(9000), 9, NODE).is_none());
+    assert_eq!(world.acquire(s(9000), 8, NODE).unwrap().0, ip(40));
+    assert!(!world.renews(s(0), 9, Ipv4Addr::new(10, 0, 1, 40)), "another network");
+    assert!(!world.renews(s(0), 9, ip(1)), "the server's");
+    // rack.toml has since promised this address to a machine that has not booted yet.
+    assert!(world.renews(s(0), 9, ip(200)));
+}
+
+#[test]
+fn the_addresses_of_router_servers_and_broadcast_are_not_leased() {
+    for range in ["10.0.0.254-10.0.0.255", "10.0.0.0-10.0.0.1", "10.0.0.53-10.0.0.53"] {
+        assert!(full_server(range, &[]).acquire(s(0), 7, NODE).is_none(), "{range}");
+    }
+}
+
+#[test]
+fn a_fixed_address_that_another_machine_uses_is_reported() {
+    let mut world = full_server("10.0.0.100-10.0.0.109", &[(ip(200), Mac(raw(7)))]);
+    let discover = message(raw(2), &[(53, &[1])]);
+    let candidate = world.core.address_to_probe(s(0), &discover).unwrap();
+    assert_eq!(candidate, (ip(200), Mac(raw(2))));
+    let (again, events) = world.core.conflict(s(0), candidate, Mac(raw(7)));
+    assert!(!again && events[0].detail.contains("52:54:00:00:00:07 uses 10.0.0.200"));
+    let unoffered = message(raw(2), &[(53, &[3]), (50, &[10, 0, 0, 200])]);
+    assert_eq!(option(&world.dhcp(s(0), false, &unoffered).unwrap(), 53), Some(vec![6]));
+    // Once the other machine is gone, rack.toml wins over the record.
+    world.acquire(s(1), 2, NODE).unwrap();
+    assert_eq!(world.core.permanent_leases(), [candidate]);
 }
 
 #[test]

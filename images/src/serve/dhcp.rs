@@ -93,6 +93,8 @@ pub struct Request {
     pub server: Option<Ipv4Addr>,
     /// The client's UUID (option 97), echoed in the reply.
     pub uuid: Option<Vec<u8>>,
+    /// The client is a node: it asks for labels and seeds, options 224 and 225.
+    pub is_node: bool,
 }
 
 impl Request {
@@ -142,6 +144,9 @@ impl Request {
             server: address(54),
             // RFC 4578: type 0 and 16 bytes.
             uuid: options.get(97).filter(|uuid| uuid.len() == 17).map(<[u8]>::to_vec),
+            is_node: options
+                .get(55)
+                .is_some_and(|asked| asked.contains(&224) && asked.contains(&225)),
         })
     }
 }

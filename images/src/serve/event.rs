@@ -7,8 +7,8 @@ use std::net::IpAddr;
 /// Something that happened to one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// What: `pxe`, `ipxe`, `http-boot`, `tftp`, `fetch`, `script`, `configured`, `refused`,
-    /// `unknown`, `error`.
+    /// What: `pxe`, `ipxe`, `http-boot`, `tftp`, `fetch`, `script`, `configured`, `lease`,
+    /// `refused`, `unknown`, `error`.
     pub event: &'static str,
     #[serde(serialize_with = "as_text")]
     pub mac: Mac,

@@ -1,21 +1,67 @@
-//! DHCP leases for an isolated provisioning network. No IO.
+//! The addresses and options of a full DHCP server. No IO.
+//!
+//! The server usually runs only while machines boot, so nodes get infinite leases (RFC 2131's
+//! "automatic allocation"). These are stored, and survive a restart of the server.
 
 use super::dhcp::Mac;
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
 /// Addresses one range may have. Larger ranges are refused.
 pub const POOL_MAX: usize = 4096;
-/// The lease time.
+/// Beyond this many leases, none is renewed that the server has no record of.
+const LEASES_MAX: usize = 2 * POOL_MAX;
+/// The default lease time.
 pub const LEASE: Duration = Duration::from_secs(3600);
+/// The lease time of a node.
+pub const INFINITE: Duration = Duration::MAX;
 /// How long an offered address stays reserved.
 pub const OFFER: Duration = Duration::from_secs(60);
+/// How long an address that was found in use is not offered.
+const CONFLICT: Duration = Duration::from_secs(3600);
+
+/// What clients get beside an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Options {
+    pub router: Option<Ipv4Addr>,
+    pub dns: Vec<Ipv4Addr>,
+    pub ntp: Vec<Ipv4Addr>,
+    /// The lease time of other clients than nodes. All clients renew after half of it.
+    pub lease: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { router: None, dns: Vec::new(), ntp: Vec::new(), lease: LEASE }
+    }
+}
+
+impl Options {
+    /// Options 3, 6 and 42 of RFC 2132, unless they are empty.
+    pub(super) fn servers(&self) -> impl Iterator<Item = (u8, Vec<u8>)> {
+        [(3, self.router.as_slice()), (6, &self.dns), (42, &self.ntp)]
+            .into_iter()
+            .filter(|(_, list)| !list.is_empty())
+            .map(|(code, list)| (code, list.iter().flat_map(Ipv4Addr::octets).collect()))
+    }
+
+    /// The lease time, T1 and T2. An infinite lease is renewed too: that brings changed options to
+    /// the node, and tells a server without its records which addresses are taken.
+    pub(super) fn times(&self, length: Duration) -> [(u8, Vec<u8>); 3] {
+        // The largest number means infinity (RFC 2131, 3.3).
+        let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+        [(51, length), (58, self.lease / 2), (59, self.lease * 7 / 8)]
+            .map(|(code, time)| (code, seconds(time).to_be_bytes().to_vec()))
+    }
+}
 
 /// An address range and its leases.
 #[derive(Debug, Clone)]
 pub struct Pool {
     first: u32,
     last: u32,
-    reserved: BTreeMap<Ipv4Addr, Mac>,
+    /// Fixed addresses with their machines; `None` for those that nobody gets.
+    reserved: BTreeMap<Ipv4Addr, Option<Mac>>,
+    /// The client and the end of each offer or lease; no client for an address found in use.
     lent: BTreeMap<Ipv4Addr, (Option<Mac>, Duration)>,
 }
 
@@ -46,59 +92,111 @@ impl Pool {
 
     /// Keeps an address, within the range or not, for one machine.
     pub fn reserve(&mut self, address: Ipv4Addr, mac: Mac) {
-        self.reserved.insert(address, mac);
+        self.reserved.insert(address, Some(mac));
     }
 
-    /// An address for a machine: its reserved one, the one it has or had, the one it wants, or a
+    /// Keeps an address from all machines, unless it is reserved for one.
+    pub fn exclude(&mut self, address: Ipv4Addr) {
+        self.reserved.entry(address).or_insert(None);
+    }
+
+    /// The infinite leases, in order of their addresses.
+    pub fn permanent(&self) -> impl Iterator<Item = (Ipv4Addr, Mac)> + '_ {
+        let infinite = self.lent.iter().filter(|(_, (_, until))| *until == INFINITE);
+        infinite.filter_map(|(address, (mac, _))| Some((*address, (*mac)?)))
+    }
+
+    /// Adds an infinite lease of an earlier run. It may lie outside today's range.
+    pub fn restore(&mut self, address: Ipv4Addr, mac: Mac) {
+        self.lent.insert(address, (Some(mac), INFINITE));
+    }
+
+    /// The machine's fixed address.
+    #[must_use]
+    pub fn fixed(&self, mac: Mac) -> Option<Ipv4Addr> {
+        self.reserved.iter().find(|(_, own)| **own == Some(mac)).map(|(address, _)| *address)
+    }
+
+    /// The address to offer a machine: its fixed one, the one it has or had, the one it wants, or a
     /// free one. The choice among free ones starts at a hash of the hardware address, so that a
-    /// restarted server chooses the same again.
+    /// server without its records mostly chooses the same again.
+    #[must_use]
+    pub fn choose(&self, now: Duration, mac: Mac, wanted: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+        let is_free = |address: &Ipv4Addr| self.is_free(now, *address, mac);
+        let had = self.lent.iter().filter(|(_, (own, _))| *own == Some(mac)).map(|(a, _)| *a);
+        let size = self.last - self.first + 1;
+        let start = hash(mac) % size;
+        let range = (0..size).map(|n| Ipv4Addr::from(self.first + (start + n) % size));
+        self.fixed(mac).or_else(|| had.chain(wanted).chain(range).find(is_free))
+    }
+
+    /// Reserves the address of [`Pool::choose`] for a while.
     pub fn offer(&mut self, now: Duration, mac: Mac, wanted: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let own = self.reserved.iter().find(|(_, m)| **m == mac).map(|(a, _)| *a);
-        let had = || self.lent.iter().find(|(_, (m, _))| *m == Some(mac)).map(|(a, _)| *a);
-        let chosen = own
-            .or_else(had)
-            .or_else(|| wanted.filter(|a| self.is_free(now, *a, mac)))
-            .or_else(|| {
-                let size = self.last - self.first + 1;
-                let start = hash(mac) % size;
-                let nth = |n: u32| Ipv4Addr::from(self.first + (start + n) % size);
-                (0..size).map(nth).find(|a| self.is_free(now, *a, mac))
-            })?;
-        let until = self.lent.get(&chosen).map_or(now, |(_, until)| *until).max(now + OFFER);
+        let chosen = self.choose(now, mac, wanted)?;
+        let own = self.lent.get(&chosen).filter(|(own, _)| *own == Some(mac));
+        let until = own.map_or(now, |(_, until)| *until).max(now + OFFER);
         self.lent.insert(chosen, (Some(mac), until));
         Some(chosen)
     }
 
+    /// The machine that has a current offer or lease of this address.
+    #[must_use]
+    pub fn holder(&self, now: Duration, address: Ipv4Addr) -> Option<Mac> {
+        self.lent.get(&address).filter(|(_, until)| *until >= now)?.0
+    }
+
     /// Leases a requested address; `false` if it is in use or outside the pool.
-    pub fn take(&mut self, now: Duration, mac: Mac, address: Ipv4Addr) -> bool {
-        let fits = self.is_free(now, address, mac);
+    pub fn take(&mut self, now: Duration, mac: Mac, address: Ipv4Addr, length: Duration) -> bool {
+        let other = self.holder(now, address).is_some_and(|holder| holder != mac);
+        let fits = !other && self.is_free(now, address, mac);
         if fits {
-            self.lent.retain(|_, (m, _)| *m != Some(mac));
-            self.lent.insert(address, (Some(mac), now + LEASE));
+            self.lend(mac, address, now.saturating_add(length));
         }
         fits
+    }
+
+    /// Renews a node's lease, unless another machine has one of that address. A running node cannot
+    /// change its address, so neither a new range nor lost records take it away.
+    pub fn renew_node(&mut self, now: Duration, mac: Mac, address: Ipv4Addr) -> bool {
+        let has_room = self.lent.len() < LEASES_MAX;
+        let fits = self.holder(now, address).map_or(has_room, |holder| holder == mac);
+        if fits {
+            self.lend(mac, address, INFINITE);
+        }
+        fits
+    }
+
+    fn lend(&mut self, mac: Mac, address: Ipv4Addr, until: Duration) {
+        // The short lease of a node's firmware does not replace the node's own.
+        if self.lent.get(&address) != Some(&(Some(mac), INFINITE)) {
+            self.release(mac);
+            self.lent.insert(address, (Some(mac), until));
+        }
     }
 
     pub fn release(&mut self, mac: Mac) {
         self.lent.retain(|_, (m, _)| *m != Some(mac));
     }
 
-    /// Withholds an address for a while, because a client found it in use.
+    /// Withholds an address meant for `mac` for a while, because it was found in use.
     pub fn decline(&mut self, now: Duration, mac: Mac, address: Ipv4Addr) {
         if self.is_free(now, address, mac) {
-            self.lent.insert(address, (None, now + LEASE));
+            self.lent.insert(address, (None, now + CONFLICT));
         }
     }
 
     fn is_free(&self, now: Duration, address: Ipv4Addr, mac: Mac) -> bool {
-        if let Some(own) = self.reserved.get(&address) {
-            return *own == mac;
-        }
-        (self.first..=self.last).contains(&u32::from(address))
-            && match self.lent.get(&address) {
-                Some((holder, until)) => *holder == Some(mac) || *until < now,
-                None => true,
+        let lent = self.lent.get(&address);
+        let is_kept = lent == Some(&(Some(mac), INFINITE));
+        match self.reserved.get(&address) {
+            Some(Some(own)) => *own == mac,
+            _ if is_kept => true,
+            Some(None) => false,
+            None => {
+                (self.first..=self.last).contains(&u32::from(address))
+                    && lent.is_none_or(|(holder, until)| *holder == Some(mac) || *until < now)
             }
+        }
     }
 }
 
@@ -125,15 +223,15 @@ mod tests {
         let three: Vec<_> = (1..=3).map(|n| pool.offer(s(0), mac(n), None).unwrap()).collect();
         assert!(three[0] != three[1] && three[1] != three[2] && three[0] != three[2]);
         assert_eq!(pool.offer(s(1), mac(4), None), None, "a full range offers nothing");
-        assert!(pool.take(s(1), mac(1), three[0]));
-        assert!(!pool.take(s(1), mac(4), three[0]), "another's");
-        assert!(!pool.take(s(1), mac(4), Ipv4Addr::new(10, 0, 0, 13)), "not ours");
+        assert!(pool.take(s(1), mac(1), three[0], LEASE));
+        assert!(!pool.take(s(1), mac(4), three[0], LEASE), "another's");
+        assert!(!pool.take(s(1), mac(4), Ipv4Addr::new(10, 0, 0, 13), LEASE), "not ours");
         // Offers that were not taken end; leases do not yet.
         let late = pool.offer(s(62), mac(4), None).unwrap();
         assert_ne!(late, three[0]);
         assert_eq!(pool.offer(s(3000), mac(1), None), Some(three[0]));
         pool.release(mac(1));
-        assert!(pool.take(s(3000), mac(5), three[0]));
+        assert!(pool.take(s(3000), mac(5), three[0], LEASE));
     }
 
     #[test]
@@ -168,7 +266,7 @@ mod tests {
                 match what {
                     0 => { pool.release(who); held.retain(|_, (m, _)| *m != who); }
                     _ => if let Some(address) = pool.offer(now, who, None)
-                        && pool.take(now, who, address) {
+                        && pool.take(now, who, address, LEASE) {
                         if let Some((other, until)) = held.get(&address) {
                             proptest::prop_assert!(*other == who || *until < now);
                         }

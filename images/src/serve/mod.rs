@@ -16,11 +16,12 @@
 //! network who impersonates the machine while it boots or sniffs its traffic: HTTP is not
 //! encrypted. Provision on a network that only the rack is on, or serve without credentials.
 //!
-//! Invariants: the server is read-only and serves only fixed names; a datagram gets at most one
+//! Invariants: the server serves only fixed names and takes no uploads; a datagram gets at most one
 //! reply, sent only to its sender; a proxy never assigns addresses.
 
 pub mod core;
 pub mod dhcp;
+mod dhcp_port;
 pub mod event;
 pub mod http;
 pub mod lease;
@@ -40,6 +41,7 @@ pub use rack::Rack;
 use self::core::{Answer, Core, Token};
 use crate::{BootDir, Error, Result, Uki};
 use bytes::Bytes;
+use dhcp_port::answer_dhcp;
 use ports::{Connection, Neighbours, Opener, Port, Web};
 use std::{
     cell::RefCell,
@@ -69,6 +71,9 @@ pub trait Keys {
     fn files(&self, mac: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String>;
 }
 
+/// Stores all infinite leases durably, in place of the earlier ones.
+pub type SaveLeases = Box<dyn Fn(&[(Ipv4Addr, Mac)]) -> std::io::Result<()>>;
+
 /// A boot server's files, configuration and event sink.
 pub struct Server {
     pub dir: BootDir,
@@ -76,6 +81,7 @@ pub struct Server {
     pub config: Config,
     /// Keys for machines; `None`: none are given.
     pub keys: Option<Box<dyn Keys>>,
+    pub save_leases: SaveLeases,
     pub events: Box<dyn FnMut(Event)>,
 }
 
@@ -83,6 +89,7 @@ struct ServerState {
     core: RefCell<Core>,
     dir: BootDir,
     keys: Option<Box<dyn Keys>>,
+    save_leases: SaveLeases,
     events: RefCell<Box<dyn FnMut(Event)>>,
     public_uki: RefCell<Option<Vec<Bytes>>>,
     start: Instant,
@@ -101,6 +108,7 @@ pub async fn run(server: Server, ports: Ports, stop: impl Future<Output = ()>) -
         core: RefCell::new(Core::new(server.config, server.rack)),
         dir: server.dir,
         keys: server.keys,
+        save_leases: server.save_leases,
         events: RefCell::new(server.events),
         public_uki: RefCell::default(),
         start: Instant::now(),
@@ -192,32 +200,6 @@ fn random_token() -> Token {
             .unwrap_or(0);
     }
     token
-}
-
-async fn answer_dhcp(shared: &ServerState, port: &mut Port, late: bool) -> std::io::Error {
-    let mut buffer = [0; dhcp::MESSAGE_BYTES_MAX + 1];
-    loop {
-        let (len, from) = match port.receive(&mut buffer, &shared.neighbours).await {
-            Ok(got) => got,
-            Err(error) if is_transient(&error) => continue,
-            Err(error) => return error,
-        };
-        let SocketAddr::V4(from) = from else { continue };
-        let (send, events) = shared.core.borrow_mut().dhcp(
-            shared.now(),
-            late,
-            from,
-            &buffer[..len],
-            &mut random_token,
-        );
-        shared.emit(events);
-        if let Some(send) = send
-            && let Err(error) = port.send(&send.bytes, send.to).await
-            && !is_transient(&error)
-        {
-            return error;
-        }
-    }
 }
 
 /// Whether an error concerns only one client.

@@ -145,6 +145,15 @@ fn inodes(table: &str, port: u16) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Makes the kernel send an ARP request, by an empty datagram to the discard port. Unlike a ping,
+/// ARP is answered by a machine with a firewall too.
+pub(super) fn solicit(interface: &str, address: Ipv4Addr) -> std::io::Result<()> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
+    socket.bind_device(Some(interface.as_bytes()))?;
+    socket.set_nonblocking(true)?;
+    socket.send_to(&[], &SocketAddrV4::new(address, 9).into()).map(drop)
+}
+
 /// The hardware address of a neighbour, as the kernel's ARP table knows it.
 #[must_use]
 pub fn neighbour(interface: &str, address: Ipv4Addr) -> Option<Mac> {

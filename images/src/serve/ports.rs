@@ -7,10 +7,10 @@ use super::{
 };
 use crate::Result;
 use std::{
-    cell::RefCell,
     collections::BTreeMap,
     io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    sync::{Arc, Mutex, PoisonError},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -157,14 +157,24 @@ impl Opener {
 pub enum Neighbours {
     /// This machine's ARP table, for this interface.
     Local(String),
-    /// The relay's latest reports.
-    Relay(RefCell<BTreeMap<Ipv4Addr, Mac>>),
+    Relay(RelayNeighbours),
 }
 
-impl Neighbours {
-    fn learn(&self, address: Ipv4Addr, mac: Option<Mac>) {
-        let Self::Relay(known) = self else { return };
-        let mut known = known.borrow_mut();
+/// The neighbours of a relay, as it last reported them.
+#[derive(Default)]
+pub struct RelayNeighbours {
+    pub reports: Reports,
+    /// Asks the relay for a report on an address; `None` if it is too old for that.
+    pub probe: Option<Box<dyn Fn(Ipv4Addr)>>,
+}
+
+/// Hardware addresses by IP address. Clones share them.
+#[derive(Clone, Default)]
+pub struct Reports(Arc<Mutex<BTreeMap<Ipv4Addr, Mac>>>);
+
+impl Reports {
+    pub fn learn(&self, address: Ipv4Addr, mac: Option<Mac>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= TRACKED_MAX {
             known.clear();
         }
@@ -174,10 +184,36 @@ impl Neighbours {
         };
     }
 
+    fn find(&self, address: Ipv4Addr) -> Option<Mac> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&address).copied()
+    }
+}
+
+impl Neighbours {
+    fn learn(&self, address: Ipv4Addr, mac: Option<Mac>) {
+        if let Self::Relay(relay) = self {
+            relay.reports.learn(address, mac);
+        }
+    }
+
     pub(super) fn find(&self, address: Ipv4Addr) -> Option<Mac> {
         match self {
             Self::Local(interface) => net::neighbour(interface, address),
-            Self::Relay(known) => known.borrow().get(&address).copied(),
+            Self::Relay(relay) => relay.reports.find(address),
+        }
+    }
+
+    /// Starts to resolve an address, so that [`Neighbours::find`] soon knows its user. Returns
+    /// whether that is possible.
+    pub(super) fn probe(&self, address: Ipv4Addr) -> bool {
+        match self {
+            Self::Local(interface) => net::solicit(interface, address).is_ok(),
+            Self::Relay(RelayNeighbours { reports, probe: Some(probe) }) => {
+                reports.learn(address, None);
+                probe(address);
+                true
+            }
+            Self::Relay(_) => false,
         }
     }
 }
@@ -219,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_latest_report_of_a_neighbour_wins() {
-        let known = Neighbours::Relay(RefCell::default());
+        let known = Neighbours::Relay(RelayNeighbours::default());
         let (ip, mac) = ([10, 0, 0, 7].into(), "52:54:00:12:34:56".parse().unwrap());
         known.learn(ip, Some(mac));
         assert_eq!(known.find(ip), Some(mac));

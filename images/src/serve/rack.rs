@@ -6,6 +6,12 @@
 //! labels = { row = "a" }
 //! cmdline = "console=ttyS1,115200"  # further kernel arguments
 //!
+//! [dhcp]                            # with --dhcp; flags of the same names override these
+//! router = "10.0.0.1"
+//! dns = ["10.0.0.2"]
+//! ntp = ["ntp.example.com"]
+//! lease = "1h"
+//!
 //! [[machine]]
 //! mac = "52:54:00:12:34:56"
 //! name = "a3-01"                    # [a-z0-9-]{1,63}, unique
@@ -44,9 +50,20 @@ const GOSSIP_PORT: u16 = 7400;
 /// `rack.toml`, read and checked.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rack {
+    pub dhcp: Dhcp,
     defaults: Settings,
     exact: BTreeMap<Mac, Machine>,
     globs: Vec<([Option<u8>; 6], Machine)>,
+}
+
+/// The table `[dhcp]`, as written. The command checks it together with its flags.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Dhcp {
+    pub router: Option<String>,
+    pub dns: Option<Vec<String>>,
+    pub ntp: Option<Vec<String>>,
+    pub lease: Option<String>,
 }
 
 /// Settings for one machine, or defaults for all.
@@ -62,6 +79,8 @@ struct Settings {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    #[serde(default)]
+    dhcp: Dhcp,
     #[serde(default)]
     defaults: Settings,
     #[serde(default)]
@@ -110,7 +129,7 @@ impl Rack {
         if file.machine.len() > MACHINES_MAX {
             return Err(format!("{} machines, {MACHINES_MAX} are allowed", file.machine.len()));
         }
-        let mut rack = Self { defaults: file.defaults, ..Self::default() };
+        let mut rack = Self { dhcp: file.dhcp, defaults: file.defaults, ..Self::default() };
         join(&rack.defaults.join).map_err(|error| format!("[defaults] {error}"))?;
         let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for entry in file.machine {

@@ -119,9 +119,11 @@ impl TestServer {
                     credentials: true,
                     window: Duration::from_secs(60),
                     pool,
+                    options: lease::Options::default(),
                     cmdline: "panic=30".into(),
                 },
                 keys: Some(Box::new(FixedKeys)),
+                save_leases: Box::new(|_| Ok(())),
                 events: Box::new(move |event| sink.lock().unwrap().push(event)),
             };
             let runtime =
@@ -154,8 +156,8 @@ impl TestServer {
     }
 }
 
-/// The file that a discover of this hardware address is answered with.
-fn discover(mac: u8, class: &[u8]) -> String {
+/// The reply to a discover of this hardware address.
+fn offer(mac: u8, class: &[u8]) -> [u8; 1500] {
     let socket = Std::bind("0.0.0.0:68").unwrap();
     socket.set_broadcast(true).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -168,6 +170,12 @@ fn discover(mac: u8, class: &[u8]) -> String {
     let mut answer = [0; 1500];
     let len = socket.recv(&mut answer).unwrap();
     assert!(len > 236);
+    answer
+}
+
+/// The file that a discover of this hardware address is answered with.
+fn discover(mac: u8, class: &[u8]) -> String {
+    let answer = offer(mac, class);
     let file = &answer[108..236];
     String::from_utf8(file[..file.iter().position(|b| *b == 0).unwrap()].to_vec()).unwrap()
 }
@@ -248,6 +256,25 @@ fn a_machine_gets_its_files_and_no_other_gets_its_keys() {
     assert_eq!(told("configured"), 2, "{events:?}");
     assert!(told("tftp") == 1 && told("script") == 1 && told("refused") >= 3, "{events:?}");
     assert!(events.iter().any(|e| e.progress == Some((1, 2))), "{events:?}");
+    running.stop().unwrap();
+}
+
+/// The client's namespace has 10.9.0.2 and 10.9.0.4, of which the server has no record.
+#[test]
+fn an_address_that_answers_arp_is_not_offered_to_another_machine() {
+    let Some(cable) = Cable::lay("arp") else { return };
+    let add = format!("-n {} addr add 10.9.0.4/24 dev v1", cable.client);
+    assert!(Command::new("ip").args(add.split(' ')).status().unwrap().success());
+    let range = "10.9.0.2-10.9.0.4";
+    let first_choice = lease::Pool::parse(range).unwrap().choose(
+        Duration::ZERO,
+        Mac([0x52, 0x54, 0, 9, 0, 3]),
+        None,
+    );
+    assert_ne!(first_choice, Some([10, 9, 0, 3].into()), "the test would prove nothing");
+    let running = TestServer::start(&cable, Some(range));
+    let answer = Cable::inside(&cable.client, || offer(3, b"")).join().unwrap();
+    assert_eq!(answer[16..20], [10, 9, 0, 3]);
     running.stop().unwrap();
 }
 

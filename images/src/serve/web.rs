@@ -6,7 +6,7 @@ use super::{
     dhcp::Mac,
     http::{self, Range, range},
 };
-use crate::{Uki, node_archive};
+use crate::{Uki, node_archive, uki};
 use bytes::Bytes;
 use hyper::{
     Method, Response, StatusCode,
@@ -97,7 +97,10 @@ pub(super) fn answer<B>(
 
 /// A machine's own archive, or the image with it inside.
 fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> Result<Vec<Bytes>, String> {
+    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let mut files = vec![
+        // Without a time server this is all that corrects a clock with a flat battery.
+        ("served".to_owned(), format!("floor_s={now_s}\n").into_bytes()),
         ("node.toml".to_owned(), given.node_toml.clone().into_bytes()),
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),
     ];
@@ -109,7 +112,8 @@ fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> Result<Vec<
     if !given.uki {
         return Ok(vec![archive]);
     }
-    let parts = shared.dir.parts(&given.machine.cmdline, Some(archive));
+    let cmdline = given.cmdline.clone();
+    let parts = uki::Parts { cmdline, ..shared.dir.parts("", Some(archive)) };
     Uki::new(&parts).map(|uki| uki.segments).map_err(|error| error.to_string())
 }
 

@@ -1,6 +1,8 @@
 //! `quelea boot`: builds boot images and serves them over the network.
 
 mod build;
+mod dhcp;
+mod leases;
 mod relay;
 mod serve;
 
@@ -28,7 +30,7 @@ pub enum Boot {
     /// machine's MAC, under a one-time URL. They travel in plain HTTP: anyone who can sniff the
     /// network, or impersonate the machine while it boots, gets them. Provision on a network that
     /// only the rack is on, or use --no-credentials.
-    Serve(Serve),
+    Serve(Box<Serve>),
 }
 
 /// `quelea boot serve`.
@@ -55,8 +57,24 @@ pub struct Serve {
     #[arg(long, value_name = "TEMPLATE", default_value = "m-{mac6}")]
     pub names: String,
     /// Be the DHCP server, with these addresses; only on a network that has none
+    ///
+    /// Nodes keep their addresses when the server has stopped.
     #[arg(long, value_name = "FIRST-LAST")]
     pub dhcp: Option<String>,
+    /// The router that --dhcp hands out, or `none` [default: the serving machine's gateway on that
+    /// network, else this machine if it forwards packets]
+    #[arg(long, value_name = "ADDRESS", requires = "dhcp")]
+    pub router: Option<String>,
+    /// The name servers that --dhcp hands out, or `none` [default: the serving machine's]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', requires = "dhcp")]
+    pub dns: Option<Vec<String>>,
+    /// The time servers that --dhcp hands out, or `none` [default: the serving machine's]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "dhcp")]
+    pub ntp: Option<Vec<String>>,
+    /// The lease time of --dhcp. Nodes renew after half of it, but their leases never end
+    /// [default: 1h]
+    #[arg(long, value_name = "DURATION", requires = "dhcp")]
+    pub lease: Option<String>,
     /// Send no keys, for machines that have theirs on a state disk
     #[arg(long)]
     pub no_credentials: bool,
@@ -66,7 +84,7 @@ pub struct Serve {
     /// Additional kernel arguments
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
-    /// Where issued credentials are stored, so that each boot gets the same [default: DIR/machines]
+    /// Where credentials and leases are stored, so that each boot gets the same [default: DIR/machines]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
     /// Port of the web server

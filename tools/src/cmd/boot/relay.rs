@@ -1,17 +1,18 @@
 //! `quelea boot serve --on NODE`: runs the server here and relays its sockets through a node.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, bail};
-use client::netboot::{Frame, PATH, PING_EVERY, PORTS, PROTOCOL, Peer, SESSION_FIRST};
+use client::netboot::{Frame, PATH, PING_EVERY, PORTS, PROTOCOL, Peer, SESSION_FIRST, Uplink};
 use client::{Endpoint, empty};
 use hyper_util::rt::TokioIo;
 use images::serve::Interface;
 use images::serve::TFTP_SESSIONS_MAX;
 use images::serve::ports::{
-    Connection, Datagram, Neighbours, Opener, Port, Ports, RelaySocket, Web,
+    Connection, Datagram, Neighbours, Opener, Port, Ports, RelayNeighbours, RelaySocket, Reports,
+    Web,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -38,7 +39,7 @@ pub(super) async fn open(
     endpoint: Endpoint,
     interface: Option<&str>,
     http_port: u16,
-) -> Result<(Interface, Ports)> {
+) -> Result<(Interface, Uplink, Ports)> {
     let mut path = format!("{PATH}?http={http_port}");
     if let Some(name) = interface {
         // Other characters would change the query string.
@@ -65,11 +66,23 @@ pub(super) async fn open(
     drop(ports);
     let (accepted, connections) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(write(to, queue));
-    tokio::spawn(read(from, Arc::clone(&inboxes), endpoint, accepted));
+    let reports = Reports::default();
+    tokio::spawn(read(from, Arc::clone(&inboxes), endpoint, accepted, reports.clone()));
+    let probe = hello.probes.then(|| prober(frames.clone()));
     let place = Interface { name: hello.interface, address: hello.address, prefix: hello.prefix };
     let opener = Opener::Relay(opener(inboxes, frames));
-    let (web, neighbours) = (Web::Relay(connections), Neighbours::Relay(RefCell::default()));
-    Ok((place, Ports { dhcp, late, files, web, opener, neighbours }))
+    let (web, neighbours) =
+        (Web::Relay(connections), Neighbours::Relay(RelayNeighbours { reports, probe }));
+    Ok((place, hello.uplink, Ports { dhcp, late, files, web, opener, neighbours }))
+}
+
+fn prober(frames: mpsc::Sender<Frame>) -> Box<dyn Fn(Ipv4Addr)> {
+    Box::new(move |address| {
+        if frames.capacity() > TFTP_SESSIONS_MAX {
+            let peer = Peer { at: SocketAddrV4::new(address, 0), mac: None };
+            let _ = frames.try_send(Frame::Probe(peer));
+        }
+    })
 }
 
 fn relay_socket(
@@ -93,7 +106,7 @@ fn relay_socket(
 fn opener(
     inboxes: Inboxes,
     frames: mpsc::Sender<Frame>,
-) -> Box<dyn Fn(std::net::SocketAddrV4) -> RelaySocket> {
+) -> Box<dyn Fn(SocketAddrV4) -> RelaySocket> {
     let next = std::cell::Cell::new(SESSION_FIRST);
     Box::new(move |_| {
         let socket = next.get();
@@ -133,6 +146,7 @@ async fn read(
     inboxes: Inboxes,
     endpoint: Endpoint,
     accepted: mpsc::Sender<Connection>,
+    reports: Reports,
 ) {
     while let Ok(frame) = Frame::read(&mut from).await {
         match frame {
@@ -146,6 +160,7 @@ async fn read(
             Frame::Connection(number, peer) => {
                 tokio::spawn(fetch(endpoint.clone(), number, peer, accepted.clone()));
             }
+            Frame::Probe(peer) => reports.learn(*peer.at.ip(), peer.mac.map(images::serve::Mac)),
             Frame::Hello(_) | Frame::Close(_) | Frame::Ping => {}
         }
     }
@@ -166,8 +181,7 @@ async fn fetch(endpoint: Endpoint, number: u32, peer: Peer, accepted: mpsc::Send
 mod tests {
     use super::*;
 
-    const ANY: std::net::SocketAddrV4 =
-        std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 69);
+    const ANY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 69);
 
     /// The node reads nothing. A session beyond the limit starts out closed.
     #[test]

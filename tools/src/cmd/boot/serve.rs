@@ -7,14 +7,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
+use client::netboot::Uplink;
 use client::printable::printable;
 use images::BootDir;
 use images::serve::{
-    Config, Event, Interface, Keys, Mac, Ports, Rack, Server, UnlistedPolicy, lease::Pool, rack,
+    Config, Event, Interface, Keys, Mac, Ports, Rack, Server, UnlistedPolicy, lease::Options,
+    ports::Neighbours, rack,
 };
 use serde::Serialize;
 
-use super::{Serve, UnknownName};
+use super::leases::LeaseFile;
+use super::{Serve, UnknownName, dhcp};
 use crate::cli::{Format, Global};
 use crate::context::Context;
 use crate::output;
@@ -22,8 +25,8 @@ use crate::output;
 /// Files of a node's credentials, as `quelea init node` writes them.
 const CREDENTIALS: [&str; 6] =
     ["flock.json", "ca.pem", "gossip.key", "node.pem", "node.key", identity::KEYRING_FILE];
-/// Where machines' credentials are kept, below the boot directory.
-const CREDENTIALS_DIR: &str = "machines";
+/// Where machines' credentials and leases are kept, below the boot directory.
+const STATE_DIR: &str = "machines";
 
 pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
     let dir = BootDir::open(&args.dir)?;
@@ -47,15 +50,40 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let (interface, ports) = match &args.on {
+    let (interface, uplink, ports) = match &args.on {
         Some(node) => runtime.block_on(open_relay(node, args, global))?,
         None => {
             let interface = Interface::find(args.interface.as_deref())?;
             let ports = runtime.block_on(async { Ports::local(&interface, args.http_port) })?;
-            (interface, ports)
+            (interface, setup::uplink::read(), ports)
         }
     };
-    let pool = args.dhcp.as_deref().map(|range| pool(range, &interface)).transpose()?;
+    let leases = LeaseFile::new(&state_dir(args), &interface);
+    let (pool, options, mut network) = match &args.dhcp {
+        Some(range) => {
+            let mut pool = dhcp::pool(range, &interface)?;
+            let stored = leases.restore(&mut pool)?;
+            let forwards = args.on.is_none() && dhcp::forwards(&interface);
+            let network = dhcp::Network { interface: &interface, uplink, forwards };
+            let (options, mut lines) = runtime.block_on(network.options(args, &rack.dhcp))?;
+            let (first, last) = pool.ends();
+            lines.insert(0, format!("DHCP server of this network: {first} to {last}"));
+            lines.push(format!("  leases: nodes keep theirs for good; {stored} in {leases}"));
+            (Some(pool), options, lines)
+        }
+        None => {
+            let line = "beside the site's own DHCP server, which gives the addresses";
+            (None, Options::default(), vec![line.to_owned()])
+        }
+    };
+    if pool.is_none() && rack.dhcp != rack::Dhcp::default() {
+        network.push("[dhcp] of rack.toml has no effect without --dhcp".into());
+    }
+    if pool.is_some()
+        && matches!(&ports.neighbours, Neighbours::Relay(node) if node.probe.is_none())
+    {
+        network.push("  the relaying node is too old to report its servers or to check that an address is unused; upgrade it".into());
+    }
     let config = Config {
         server: interface.address,
         prefix: interface.prefix,
@@ -69,12 +97,14 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         credentials: keys.is_some(),
         window: Duration::from_secs(args.window),
         pool,
+        options,
         cmdline: images::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
     };
-    banner(&config, &dir, &rack, (&interface, args.on.as_deref()), global.output);
+    banner(&config, &dir, &rack, &network, (&interface, args.on.as_deref()), global.output);
     let format = global.output;
-    let server =
-        Server { dir, rack, config, keys, events: Box::new(move |event| print(&event, format)) };
+    let save_leases = Box::new(move |all: &[_]| leases.save(all));
+    let events = Box::new(move |event| print(&event, format));
+    let server = Server { dir, rack, config, keys, save_leases, events };
     let served = runtime.block_on(async {
         let stop = async {
             let terminated = async {
@@ -97,13 +127,19 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         None => served?,
     }
     if format != Format::Json {
-        println!("stopped; machines that are up are not touched");
+        println!(
+            "stopped; running nodes keep their addresses, but need this server to boot from the network again"
+        );
     }
     Ok(())
 }
 
 /// Opens the server's sockets on a node, given as NAME or as NAME@ADDRESS.
-async fn open_relay(node: &str, args: &Serve, global: &Global) -> Result<(Interface, Ports)> {
+async fn open_relay(
+    node: &str,
+    args: &Serve,
+    global: &Global,
+) -> Result<(Interface, Uplink, Ports)> {
     let endpoint = if node.contains('@') {
         let options = Global { node: Some(node.to_owned()), ..global.clone() };
         Context::find(&options)?.endpoint
@@ -127,8 +163,11 @@ fn keys(args: &Serve, global: &Global) -> Result<Option<Box<dyn Keys>>> {
     let bundle = Bundle::open(flock).with_context(|| {
         format!("{} holds no flock; make one with `quelea init flock`", flock.display())
     })?;
-    let dir = args.state.clone().unwrap_or_else(|| args.dir.join(CREDENTIALS_DIR));
-    Ok(Some(Box::new(CredentialStore { bundle, dir, lock: RefCell::new(()) })))
+    Ok(Some(Box::new(CredentialStore { bundle, dir: state_dir(args), lock: RefCell::new(()) })))
+}
+
+fn state_dir(args: &Serve) -> PathBuf {
+    args.state.clone().unwrap_or_else(|| args.dir.join(STATE_DIR))
 }
 
 /// Credentials by hardware address: issued at the first boot, the same at every later one.
@@ -179,30 +218,19 @@ impl CredentialStore {
     }
 }
 
-fn pool(range: &str, interface: &Interface) -> Result<Pool> {
-    let pool = Pool::parse(range).map_err(|why| anyhow::anyhow!("--dhcp {why}"))?;
-    let (first, last) = pool.ends();
-    let mask = u32::MAX.checked_shl(32 - u32::from(interface.prefix)).unwrap_or(0);
-    let net = |address: std::net::Ipv4Addr| u32::from(address) & mask;
-    if net(first) != net(interface.address) || net(last) != net(interface.address) {
-        bail!(
-            "--dhcp {range} is not within {}/{} of {}",
-            interface.address,
-            interface.prefix,
-            interface.name
-        );
-    }
-    Ok(pool)
-}
-
 fn banner(
     config: &Config,
     dir: &BootDir,
     rack: &Rack,
+    network: &[String],
     (interface, on): (&Interface, Option<&str>),
     format: Format,
 ) {
     if format == Format::Json {
+        // Standard output is for events only.
+        if config.pool.is_some() {
+            network.iter().for_each(|line| eprintln!("{line}"));
+        }
         return;
     }
     let manifest = &dir.manifest;
@@ -211,13 +239,7 @@ fn banner(
         "serving the {} set, Linux {}, on {}{of} {}/{}",
         manifest.set, manifest.release, interface.name, interface.address, interface.prefix
     );
-    match &config.pool {
-        Some(pool) => {
-            let (first, last) = pool.ends();
-            println!("DHCP server of this network: {first} to {last}");
-        }
-        None => println!("beside the site's own DHCP server, which gives the addresses"),
-    }
+    network.iter().for_each(|line| println!("{line}"));
     let others = match config.unknown {
         UnlistedPolicy::Maintenance => "others boot into maintenance",
         UnlistedPolicy::Ignore => "others are not answered",
@@ -285,14 +307,5 @@ mod tests {
         assert_eq!(mode("52-54-00-12-34-56/node.key"), 0o600);
         assert_eq!(mode("52-54-00-12-34-56"), 0o700);
         std::fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn a_range_of_another_network_is_refused() {
-        let interface =
-            Interface { name: "eth0".into(), address: "10.0.0.1".parse().unwrap(), prefix: 24 };
-        assert!(pool("10.0.0.100-10.0.0.199", &interface).is_ok());
-        let error = pool("10.0.1.100-10.0.1.199", &interface).unwrap_err().to_string();
-        assert!(error.contains("not within 10.0.0.1/24 of eth0"), "{error}");
     }
 }
