@@ -66,6 +66,8 @@ pub struct Env {
     pub cache: PathBuf,
     /// The operator's binary on this machine.
     pub quelea: Option<PathBuf>,
+    /// The example workload on this machine.
+    pub hello: Option<PathBuf>,
     pub seed: u64,
     /// Keep every test's directory.
     pub keep: bool,
@@ -91,6 +93,7 @@ impl Env {
         };
         let quelead = find(&options.quelead, "quelead");
         let quelea = find(&options.quelea, "quelea");
+        let hello = find(&options.hello, "hello").ok();
 
         let bare = Initramfs::build(Set::Qemu, &kernel, &guest, &[])?;
         let out = target.join(if options.oldest { "qemu-image-oldest" } else { "qemu-image" });
@@ -114,7 +117,7 @@ impl Env {
                         source: quelea.clone(),
                     });
                 }
-                if let Ok(hello) = find(&options.hello, "hello") {
+                if let Some(hello) = hello.clone() {
                     extra.push(Extra { path: HELLO.into(), mode: 0o755, source: hello });
                 }
                 let mut image = Initramfs::build(Set::Qemu, &kernel, quelead, &extra)?;
@@ -142,6 +145,7 @@ impl Env {
             quelead: quelead.ok(),
             cache,
             quelea: quelea.ok(),
+            hello,
             seed: options.seed,
             keep: options.keep,
         })

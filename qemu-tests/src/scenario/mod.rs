@@ -301,6 +301,12 @@ pub const ALL: &[Scenario] = &[
         run: netboot::through_a_node,
     },
     Scenario {
+        name: "pxe_own_dhcp_serves_https",
+        about: "`boot serve --dhcp` alone: the node pulls by name from another subnet, serves Pebble's certificate, and keeps its address without the server",
+        smoke: false,
+        run: netboot::serves_https,
+    },
+    Scenario {
         name: "rack_image_boots",
         about: "the image of racks on server NICs and disk controllers: drivers, state disks, one flock",
         smoke: false,

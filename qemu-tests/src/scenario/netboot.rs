@@ -1,6 +1,10 @@
 //! Blank machines that boot over the network from a running node, beside the site's own DHCP
 //! server.
 
+mod own_dhcp;
+
+pub(super) use own_dhcp::serves_https;
+
 use super::{Outcome, operator::*, passed};
 use crate::{
     Cluster, Env,

@@ -134,6 +134,8 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     if !options.smoke {
         // For `database_outlives_power`.
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
+        // For `pxe_own_dhcp_serves_https`.
+        run::install(&[("curl", "curl"), ("openssl", "openssl")])?;
         // For the `debian_*` scenarios.
         run::install(&[
             ("mmdebstrap", "mmdebstrap"),
