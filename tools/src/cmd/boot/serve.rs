@@ -15,6 +15,8 @@ use images::serve::{
     ports::Neighbours, rack,
 };
 use serde::Serialize;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::leases::LeaseFile;
 use super::{Serve, UnknownName, dhcp};
@@ -100,28 +102,14 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         options,
         cmdline: images::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
     };
+    // Before "ready" is printed: a script may stop the server as soon as it reads that.
+    let stop = stop_signal(&runtime).context("cannot handle signals")?;
     banner(&config, &dir, &rack, &network, (&interface, args.on.as_deref()), global.output);
     let format = global.output;
     let save_leases = Box::new(move |all: &[_]| leases.save(all));
     let events = Box::new(move |event| print(&event, format));
     let server = Server { dir, rack, config, keys, save_leases, events };
-    let served = runtime.block_on(async {
-        let stop = async {
-            let terminated = async {
-                use tokio::signal::unix::{SignalKind, signal};
-
-                match signal(SignalKind::terminate()) {
-                    Ok(mut signal) => signal.recv().await,
-                    Err(_) => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                _ = tokio::signal::ctrl_c() => {}
-                _ = terminated => {}
-            }
-        };
-        images::serve::run(server, ports, stop).await
-    });
+    let served = runtime.block_on(images::serve::run(server, ports, stop));
     match &args.on {
         Some(node) => served.with_context(|| format!("{node} stopped relaying"))?,
         None => served?,
@@ -132,6 +120,19 @@ pub(super) fn serve(args: &Serve, global: &Global) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Catches SIGINT and SIGTERM from now on; the future ends with the first of them.
+fn stop_signal(runtime: &Runtime) -> std::io::Result<impl Future<Output = ()> + use<>> {
+    let _context = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 /// Opens the server's sockets on a node, given as NAME or as NAME@ADDRESS.
