@@ -129,14 +129,19 @@ fn apart_targets(spec: &Spec) -> impl Iterator<Item = Option<AppKey>> {
 }
 
 impl Spec {
-    /// Whether a pod can be replaced on another node without losing files or work.
-    pub(crate) fn is_movable(&self) -> bool {
-        self.kind == crate::spec::Kind::Service && !self.has_data() && !self.ends()
+    fn is_stateless_service(&self) -> bool {
+        self.kind == crate::spec::Kind::Service && !self.has_data()
     }
 
-    /// Whether a slot may run on both sides of an even split.
+    /// Whether a pod can be replaced on another node without losing files or work.
+    pub(crate) fn is_movable(&self) -> bool {
+        self.is_stateless_service() && !self.runs_once()
+    }
+
+    /// Whether a slot may run on both sides of an even split. The restart policy has no say: most
+    /// Compose services have none.
     pub(crate) fn tolerates_duplicates(&self) -> bool {
-        self.is_movable() && !self.place.unique_host && self.partition.duplicates
+        self.is_stateless_service() && !self.place.unique_host && self.partition.duplicates
     }
 
     /// The most replicas that this spec allows.

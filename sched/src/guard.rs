@@ -41,8 +41,9 @@ impl std::fmt::Display for Hold {
             Hold::EvenSplit { live, roster } => write!(
                 f,
                 "only {live} of {roster} known nodes are alive; they reach the tiebreaker, so \
-                 replicas without volumes are replaced, while updates, jobs and `unique` apps \
-                 wait; `quelea forget` removes nodes that will not come back"
+                 replicas without volumes are replaced, while updates, jobs and apps with \
+                 `unique` or `duplicates = false` wait; `quelea forget` removes nodes that will \
+                 not come back"
             ),
             Hold::MassLoss { lost, roster } => {
                 write!(
