@@ -13,6 +13,7 @@ use crate::spec::{Kind, Spec, schedule};
 use crate::turn::{Turn, backoff_ms};
 use crate::view::{Amounts, AppKey, View};
 
+mod fence;
 mod leave;
 mod memory;
 mod offers;
@@ -63,6 +64,8 @@ pub(crate) struct LocalPod {
     rewrite_at: Option<u64>,
     /// An operator's request to move it holds until then.
     move_until_us: u64,
+    /// When it stops being provisional; set when it first becomes ready.
+    confirm_at: Option<u64>,
 }
 
 impl LocalPod {
@@ -79,6 +82,7 @@ impl LocalPod {
             unseen: String::new(),
             rewrite_at: None,
             move_until_us: 0,
+            confirm_at: None,
         }
     }
 
@@ -256,6 +260,7 @@ impl Admit {
         observed: PodObservation,
     ) {
         let me = turn.me().to_owned();
+        record.provisional &= turn.view.claim(id).is_some_and(|known| known.record.provisional);
         if let Some(known) = turn.view.claim(id).map(|c| c.record) {
             record.seq = record.seq.max(known.seq);
             // The agent stored the record as admitted. The pod keeps the age and restart count that
@@ -417,6 +422,7 @@ impl Admit {
     pub(crate) fn timers(&mut self, turn: &mut Turn<'_>) {
         self.unpark(turn, None);
         self.review_placement(turn);
+        self.confirm_replacements(turn);
         let now_us = turn.now_us;
         let lost = |m: &LocalPod| m.rewrite_at.is_some_and(|at| at <= now_us);
         let lost = self.local_pods.iter().filter(|(_, m)| lost(m)).map(|(id, _)| id.clone());
@@ -456,7 +462,8 @@ impl Admit {
         let daemons = self.daemons.values().map(|(_, at)| *at).filter(|at| *at != 0);
         let rewrites = self.local_pods.values().filter_map(|m| m.rewrite_at);
         let leaves = self.local_pods.values().filter_map(|m| Some(m.leave.as_ref()?.ask_at));
-        let rewrites = rewrites.chain(leaves);
+        let confirmations = self.local_pods.values().filter_map(|m| m.confirm_at);
+        let rewrites = rewrites.chain(leaves).chain(confirmations);
         phases.chain(parked).chain(daemons).chain(rewrites).chain(self.fence_at).min()
     }
 

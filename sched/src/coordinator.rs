@@ -432,7 +432,17 @@ impl Turn<'_> {
                 coordination.stayed.insert(loser.id.clone(), self.now_us);
                 return;
             }
+            // The original is back, but not ready while its node is fenced.
+            let returns = best.provisional
+                && loser.current == best.current
+                && !loser.ready
+                && !loser.draining
+                && self
+                    .view
+                    .claim(&loser.id)
+                    .is_some_and(|c| c.record.state == ClaimState::Running);
             if coordination.kept.contains_key(&loser.id)
+                || (returns && best.ready)
                 || (keep_old && best.current && !loser.current && loser.ready)
             {
                 continue;

@@ -30,6 +30,9 @@ pub const CORDON: &str = "cordon";
 pub const DRAIN: &str = "drain";
 /// How long pods of a node whose agent left without them are taken for running, milliseconds.
 pub const STAYS_MS: u64 = 60_000;
+/// How long a replacement must have been ready before it is kept in favour of the original pod.
+/// After a short outage the original has nearly all of the state that exists only in memory.
+pub const PROVISIONAL_MS: u64 = 20_000;
 
 tagged! {
     /// A node's capacity, labels and state.
@@ -173,6 +176,9 @@ tagged! {
         33 => devices: Vec<String>,
         /// The revision of its namespace's quota when its slot was taken; 0 without a quota.
         34 => quota_revision: u64,
+        /// It replaces a pod of a lost node, and gives way if that pod returns: see
+        /// [`PROVISIONAL_MS`].
+        35 => provisional: bool,
     }
 }
 

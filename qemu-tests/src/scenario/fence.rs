@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the node stands still.
-const STILL: Duration = seconds(30);
+/// How long the node stands still after its pod was replaced. The replacement is permanent by then.
+const STILL: Duration = seconds(25);
 /// How long a slot may have two ready replicas.
 const DOUBLE_S_MAX: f64 = 2.0;
 
@@ -90,7 +90,7 @@ fn frozen(
         Ok(())
     })?;
     let replaced = start.elapsed().as_secs_f64();
-    std::thread::sleep(STILL.saturating_sub(start.elapsed()));
+    std::thread::sleep(STILL);
     still(&cluster.vms[victim], false)?;
     let (gone, longest) = after_resume(&cluster, &mut ctls, victim)?;
     // Exactly three replicas, on any of the machines.

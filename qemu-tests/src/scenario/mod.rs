@@ -176,7 +176,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "frozen_then_resumed_node_fenced",
-        about: "a machine paused for 30 s, with its clock, stops its pods that were replaced",
+        about: "a machine paused for half a minute, with its clock, stops its pods that were replaced",
         smoke: false,
         run: fence::frozen_then_resumed_node_fenced,
     },

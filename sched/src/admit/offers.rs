@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Admit, LocalPod, ParkedOffer, Phase};
+use super::{Admit, LocalPod, ParkedOffer, Phase, fence};
 use crate::api::{Claim, Output};
 use crate::app::{App, Revision};
 use crate::coordinator::is_done;
@@ -218,6 +218,7 @@ impl Admit {
         }
         let key = AppKey::new(&spec.namespace, &spec.app);
         let quota_revision = ledger::revision_for(turn.view, &key, slot, app.is_daemon());
+        let provisional = fence::is_provisional(turn.view, &key, revision, slot);
         self.redeem_nomination(key, slot);
         let id = new_id(turn);
         let record = ClaimRecord {
@@ -242,6 +243,7 @@ impl Admit {
             device_counts: spec.devices(),
             devices: self.assign_devices(spec),
             quota_revision,
+            provisional,
             ..ClaimRecord::default()
         };
         self.local_pods.insert(

@@ -3,9 +3,8 @@
 use super::{Admit, Phase};
 use crate::api::{Event, LOCAL_TRIES_MAX, Output, PodObservation};
 use crate::msg::shorten;
-use crate::record::{ClaimRecord, ClaimState};
+use crate::record::{ClaimState, PROVISIONAL_MS};
 use crate::turn::{Turn, backoff_ms};
-use crate::view::AppKey;
 
 /// First wait before a local retry, milliseconds.
 const RETRY_MS: u64 = 500;
@@ -50,6 +49,9 @@ impl Admit {
         }
         let before = local_pod.record.clone();
         local_pod.ready = matches!(observed, PodObservation::Running { ready: true, .. });
+        if local_pod.ready && local_pod.record.provisional {
+            local_pod.confirm_at.get_or_insert(turn.now_us + PROVISIONAL_MS * 1000);
+        }
         let shown = local_pod.ready && self.fence_at.is_none();
         let r = &mut local_pod.record;
         match observed {
@@ -94,52 +96,6 @@ impl Admit {
         }
     }
 
-    /// Fences this node: no pod counts as ready until it knows which were replaced.
-    pub(crate) fn away(&mut self, turn: &mut Turn<'_>) {
-        self.fence_at = Some(turn.now_us);
-        let named = |r: &ClaimRecord| r.ready || r.state == ClaimState::Running;
-        let shown =
-            self.local_pods.iter().filter(|(_, m)| named(&m.record)).map(|(id, _)| id.clone());
-        for id in shown.collect::<Vec<_>>() {
-            if let Some(local_pod) = self.local_pods.get_mut(&id) {
-                local_pod.record.ready = false;
-            }
-            self.publish(turn, &id);
-        }
-    }
-
-    pub(crate) fn fence_due(&self, now_us: u64) -> bool {
-        self.fence_at.is_some_and(|at| at <= now_us)
-    }
-
-    pub(crate) fn schedule_fence_check(&mut self, at_us: u64) {
-        self.fence_at = self.fence_at.map(|_| at_us);
-    }
-
-    /// Lifts the fence: replaced pods are stopped, the others carry on.
-    pub(crate) fn back(&mut self, turn: &mut Turn<'_>) {
-        self.fence_at = None;
-        let ids: Vec<String> = self.local_pods.keys().cloned().collect();
-        for id in ids {
-            let Some(local_pod) = self.local_pods.get(&id) else { continue };
-            if local_pod.phase != Phase::Active {
-                continue;
-            }
-            if replaced(turn, &local_pod.record) {
-                let (app, slot) =
-                    (AppKey::of(&local_pod.record).to_string(), local_pod.record.slot);
-                let node = turn.me().to_owned();
-                turn.event(Event::Duplicate { app, slot, node });
-                self.stop(turn, &id);
-            } else if (local_pod.ready || local_pod.record.fenced)
-                && let Some(local_pod) = self.local_pods.get_mut(&id)
-            {
-                local_pod.record.ready = local_pod.ready;
-                self.publish(turn, &id);
-            }
-        }
-    }
-
     fn failed(&mut self, turn: &mut Turn<'_>, id: &str, mut reason: String, retryable: bool) {
         shorten(&mut reason, REASON_MAX);
         let Some(local_pod) = self.local_pods.get_mut(id) else { return };
@@ -162,15 +118,6 @@ impl Admit {
         }
         self.publish(turn, id);
     }
-}
-
-/// Whether another live node serves the slot of this claim.
-fn replaced(turn: &Turn<'_>, record: &ClaimRecord) -> bool {
-    let serves = |r: &ClaimRecord| {
-        r.slot == record.slot && r.node != record.node && r.ready && r.state == ClaimState::Running
-    };
-    let mut others = turn.view.claims_of(&AppKey::of(record));
-    !record.daemon && others.any(|c| serves(&c.record) && turn.view.is_live(&c.record))
 }
 
 fn exit_text(code: Option<i32>, signal: Option<i32>, oom: bool, reason: &str) -> String {

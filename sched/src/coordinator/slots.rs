@@ -20,6 +20,8 @@ pub(crate) struct RankedClaim {
     pub(crate) draining: bool,
     /// It has completed or failed for good.
     pub(crate) over: bool,
+    /// It is a recent replacement, which gives way to the original.
+    pub(super) provisional: bool,
     pub(crate) acked_us: Option<u64>,
     pub(super) created_ms: u64,
 }
@@ -88,6 +90,7 @@ pub(crate) fn gather(
                     ready: done,
                     draining: false,
                     over: true,
+                    provisional: false,
                     acked_us: Some(turn.now_us),
                     created_ms: r.created_ms,
                 });
@@ -113,6 +116,7 @@ pub(crate) fn gather(
                 ready: turn.view.is_ready(r),
                 draining: turn.view.must_leave(r),
                 over: false,
+                provisional: r.provisional,
                 acked_us: if r.node == turn.view.me {
                     Some(turn.now_us)
                 } else {
@@ -125,13 +129,13 @@ pub(crate) fn gather(
     }
     for (number, slot) in &mut slots {
         slot.offered = coordination.offers.contains_key(number);
-        // Best first: right template, ready, not draining, one whose node has refused to end it,
-        // oldest; the hash only breaks ties.
+        // Best first: right template, ready, not draining, not provisional, one whose node has
+        // refused to end it, oldest; the hash only breaks ties.
         if slot.live.len() > 1 {
             slot.live.sort_by_key(|h| {
                 let tie = hash::stable(&[h.id.as_bytes()]);
                 let leaves = !coordination.stayed.contains_key(&h.id);
-                (!h.current, !h.ready, h.draining, leaves, h.created_ms, tie)
+                (!h.current, !h.ready, h.draining, h.provisional, leaves, h.created_ms, tie)
             });
         }
     }

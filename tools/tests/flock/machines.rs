@@ -295,7 +295,7 @@ fn is_descendant(pid: &str, ancestor: &str) -> bool {
 }
 
 #[test]
-fn paused_node_does_not_serve_replaced_pods() {
+fn paused_node_keeps_its_pods_after_a_short_outage() {
     let flock = Flock::up("frozen", 3);
     let spec = flock.file("hello.toml", &hello_spec(6, ""));
     flock.ok(&["run", &spec]);
@@ -309,7 +309,7 @@ fn paused_node_does_not_serve_replaced_pods() {
     eventually("the others have taken over", || {
         let pods = flock.pods("n1", "hello");
         let elsewhere: Vec<Value> = pods.into_iter().filter(|p| p["node"] != "n3").collect();
-        ready_on(&elsewhere, None) == 6 && since.elapsed() > Duration::from_secs(10)
+        ready_on(&elsewhere, None) == 6 && since.elapsed() > Duration::from_secs(4)
     });
     for pid in &frozen {
         kill(*pid, Signal::SIGCONT).unwrap();
@@ -337,7 +337,7 @@ fn paused_node_does_not_serve_replaced_pods() {
         assert!(resumed.elapsed() < Duration::from_secs(30), "{pods:?}");
     }
     eprintln!("settled {:?} after it went on", resumed.elapsed());
-    assert_eq!(count_on(&flock.pods("n1", "hello"), "n3"), 0, "what took over stays");
+    assert_eq!(count_on(&flock.pods("n1", "hello"), "n3"), 2, "the originals stay");
     let events = flock.ok(&["--node", "n3", "events"]);
     assert!(events.contains("count as not ready until"), "{events}");
 }

@@ -9,6 +9,7 @@ mod ends;
 mod files;
 mod harness;
 mod memory;
+mod outages;
 mod placement;
 mod rollback;
 mod seats;
@@ -495,50 +496,6 @@ fn a_newcomer_that_met_nobody_starts_nothing() {
     f.run(10 * S);
     f.whole("hello", 0);
     assert!(f.why("hello").held.contains("has not met its flock"), "{}", f.why("hello"));
-}
-
-/// A resumed machine's pods are not ready until it knows which were replaced.
-#[test]
-fn a_node_that_was_away_is_fenced_until_it_knows_what_was_replaced() {
-    let mut f = Flock::new(3, 3);
-    f.submit(&app("hello", "replicas = 6", ""), false);
-    f.run(2 * S);
-    f.pause("n1");
-    f.run(10 * S);
-    f.whole("hello", 6);
-    let before = f.starts.len();
-    let resumed = f.now;
-    f.resume("n1");
-    f.step("n1", Input::Away);
-    while f.nodes["n1"].pods.values().any(|c| c.spec.app == "hello") {
-        assert_eq!(f.ready_on("n1", "hello"), 0, "none is shown as ready while it is one too many");
-        assert!(f.now < resumed + 2 * S, "the duplicates still run");
-        f.run(10 * MS);
-    }
-    f.run(8 * S);
-    f.whole("hello", 6);
-    assert_eq!(f.starts.len(), before, "nothing is started");
-}
-
-/// Nobody took over: what was ready is ready again, without a restart.
-#[test]
-fn a_node_that_was_away_for_a_moment_goes_on() {
-    let mut f = Flock::new(3, 3);
-    f.submit(&app("hello", "replicas = 6", ""), false);
-    f.run(2 * S);
-    let before = f.starts.len();
-    let running = |f: &Flock| {
-        let sched = &f.nodes["n0"].sched;
-        sched.claims().filter(|r| r.node == "n1" && sched.is_running(r)).count()
-    };
-    assert_eq!(running(&f), 2);
-    f.step("n1", Input::Away);
-    f.run(100 * MS);
-    assert_eq!((f.ready_on("n1", "hello"), running(&f)), (0, 0), "no name leads to them");
-    f.run(4 * S);
-    assert_eq!((f.ready_on("n1", "hello"), running(&f)), (2, 2));
-    f.whole("hello", 6);
-    assert_eq!(f.starts.len(), before);
 }
 
 #[test]
