@@ -51,7 +51,7 @@ async fn trim_heap() -> Result<(), ApiError> {
 
 pub(crate) fn is_degraded(app: &App) -> bool {
     let serves = matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed";
-    !app.stopped && (app.phase == "failed" || serves && app.ready < app.desired)
+    !app.stopped && (app.phase == "failed" || serves && app.available < app.desired)
 }
 
 /// Bytes of the state disk: all, and free beyond the reserve.

@@ -94,6 +94,8 @@ pub struct AppStatus {
     pub desired: u32,
     /// Slots ready on the newest template.
     pub ready: u32,
+    /// Slots ready on any template.
+    pub available: u32,
     /// Claims on live nodes that hold resources.
     pub running: u32,
     /// The node that coordinates it, as seen from here; empty when there is none.

@@ -22,12 +22,15 @@ const COUNTS_US: u64 = 1_000_000;
 pub(crate) struct Counts {
     pub(crate) desired: u32,
     pub(crate) ready: u32,
+    /// Slots ready on any template.
+    pub(crate) available: u32,
     pub(crate) running: u32,
     /// Slots that are done, and those of them that failed.
     pub(crate) over: (u32, u32),
 }
 
 pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
+    // For each slot that is ready, whether it is so on the newest template.
     let mut slots: BTreeMap<(u32, String), bool> = BTreeMap::new();
     let mut counts = Counts { desired: app.slots().len() as u32, ..Counts::default() };
     let daemon = app.is_daemon();
@@ -37,23 +40,25 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
     }
     for claim in view.claims_of(key) {
         let r = &claim.record;
+        let slot = || (r.slot, if daemon { r.node.clone() } else { String::new() });
         if is_done(view, app, r) && (daemon || app.has_slot(r.slot)) {
             let broken = r.state == ClaimState::Broken;
             counts.over = (counts.over.0 + 1, counts.over.1 + u32::from(broken));
-            let slot = (r.slot, if daemon { r.node.clone() } else { String::new() });
-            *slots.entry(slot).or_default() |= !broken;
+            if !broken {
+                slots.insert(slot(), true);
+            }
         }
         if !r.holds() || !view.is_live(r) {
             continue;
         }
         counts.running += 1;
-        let slot = (r.slot, if daemon { r.node.clone() } else { String::new() });
         // A job is ready when it is done.
-        let good = view.is_ready(r) && app.is_current(r) && r.state != ClaimState::Stopping && !job;
-        if daemon || app.has_slot(r.slot) {
-            *slots.entry(slot).or_default() |= good;
+        let serves = view.is_ready(r) && r.state != ClaimState::Stopping && !job;
+        if serves && (daemon || app.has_slot(r.slot)) {
+            *slots.entry(slot()).or_default() |= app.is_current(r);
         }
     }
+    counts.available = slots.len() as u32;
     counts.ready = slots.values().filter(|ready| **ready).count() as u32;
     counts
 }
@@ -335,6 +340,7 @@ impl Sched {
             undone: app.undone,
             desired: counts.desired,
             ready: counts.ready,
+            available: counts.available,
             running: counts.running,
             coordinator: app.winner.as_ref().map(|(_, w)| w.clone()).unwrap_or_default(),
             rollout: app.rollout(),

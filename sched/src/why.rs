@@ -29,6 +29,9 @@ pub struct Why {
     pub desired: u32,
     /// Slots with a ready pod of the newest template.
     pub ready: u32,
+    /// Slots with a ready pod of any template.
+    #[serde(default)]
+    pub available: u32,
     /// The node that coordinates it, as seen from here.
     pub coordinator: String,
     /// Why all starts are held; empty when they are not.
@@ -125,6 +128,9 @@ impl fmt::Display for Why {
             "{name} generation {}: {} of {} ready",
             self.generation, self.ready, self.desired
         )?;
+        if self.available > self.ready {
+            write!(f, ", {} more in an earlier version", self.available - self.ready)?;
+        }
         if !self.coordinator.is_empty() {
             write!(f, ", coordinated by {}", self.coordinator)?;
         }
@@ -167,7 +173,7 @@ impl Sched {
         (why.fault, why.undone) = (app.fault.clone(), app.undone);
         why.generation = app.generation;
         why.desired = counts.desired;
-        why.ready = counts.ready;
+        (why.ready, why.available) = (counts.ready, counts.available);
         why.coordinator = app.winner.as_ref().map(|(_, w)| w.clone()).unwrap_or_default();
         why.held = self.held().map_or_else(|| Sched::trouble(app), str::to_owned);
         // Unready pods are listed by slot below.

@@ -73,8 +73,13 @@ export function appState(app) {
     const updated = app.pods.filter((pod) => pod.ready && pod.generation === app.generation);
     return ['warn', `updating, ${updated.length} of ${app.desired} new`];
   }
-  if (app.kind === 'job' || app.ready >= app.desired) return ['good', app.phase];
-  return [app.ready ? 'warn' : 'bad', app.phase === 'steady' ? 'degraded' : app.phase];
+  if (app.kind === 'job' || serving(app) >= app.desired) return ['good', app.phase];
+  return [serving(app) ? 'warn' : 'bad', app.phase === 'steady' ? 'degraded' : app.phase];
+}
+
+// Replicas that are ready in any version. Older nodes report only those of the newest.
+export function serving(app) {
+  return app.available ?? app.ready;
 }
 
 export function nodeState(node) {

@@ -1,7 +1,7 @@
 // The panel of one app or node: state, actions, history, pods, why and logs.
 
 import {
-  $, appState, byName, call, flock, get, h, link, mayOperate, nodeState, note, show, sleep, table, toned,
+  $, appState, byName, call, flock, get, h, link, mayOperate, nodeState, note, serving, show, sleep, table, toned,
 } from './base.js';
 import { charts } from './charts.js';
 
@@ -38,7 +38,7 @@ function actions(kind, name) {
 
 function about(app, node) {
   if (app) {
-    const facts = ` · ${app.ready} of ${app.desired} ready · generation ${app.generation}`;
+    const facts = ` · ${serving(app)} of ${app.desired} ready · generation ${app.generation}`;
     return h('p', {}, toned(...appState(app)), `${facts} by ${app.operator}`);
   }
   if (!node) return note('It is gone.');

@@ -1,7 +1,7 @@
 // The first view, kept live by the watch stream and the event log.
 
 import {
-  $, appState, byName, bytes, call, clock, flock, get, h, link, nodeState, show, sleep, table, toned,
+  $, appState, byName, bytes, call, clock, flock, get, h, link, nodeState, serving, show, sleep, table, toned,
 } from './base.js';
 import { open, renderDetail } from './detail.js';
 
@@ -30,7 +30,7 @@ function renderApps() {
   apps.sort((a, b) => a.rank - b.rank || byName(a.name, b.name));
   show($('apps'), table(apps, flock.apps.size ? 'No app matches.' : 'None yet: quelea run IMAGE', {
     App: (app) => link('app', app.name),
-    Ready: (app) => `${app.ready}/${app.desired}`,
+    Ready: (app) => `${serving(app)}/${app.desired}`,
     State: (app) => toned(...appState(app)),
     Restarts: (app) => app.pods.reduce((sum, pod) => sum + pod.restarts, 0),
   }));

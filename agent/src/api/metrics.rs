@@ -71,7 +71,8 @@ fn apps(out: &mut Exposition, apps: &[App]) {
         }
     };
     add("app_desired_replicas", |app| app.desired.into(), "Replicas wanted.");
-    add("app_ready_replicas", |app| app.ready.into(), "Replicas ready.");
+    add("app_ready_replicas", |app| app.available.into(), "Replicas ready, in any version.");
+    add("app_updated_replicas", |app| app.ready.into(), "Replicas ready in the newest version.");
     add("app_generation", |app| app.generation, "Submissions of the spec.");
     add(
         "app_degraded",

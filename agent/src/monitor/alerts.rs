@@ -100,8 +100,8 @@ async fn observe(
 fn app_problem(app: &App) -> Option<(Id, String)> {
     let subject = format!("{}/{}", app.namespace, app.app);
     if super::is_degraded(app) {
-        let App { ready, desired, phase, .. } = app;
-        let summary = format!("{subject} has {ready} of {desired} replicas ready ({phase})");
+        let App { available, desired, phase, .. } = app;
+        let summary = format!("{subject} has {available} of {desired} replicas ready ({phase})");
         return Some((id(APP, &subject), summary));
     }
     let is_stuck = !app.stopped && !app.fault.is_empty() && !app.undone;

@@ -139,6 +139,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
         next_run: spec.schedule.as_deref().filter(|_| !status.stopped).and_then(next_run),
         desired: if status.stopped { 0 } else { status.desired },
         ready: status.ready,
+        available: status.available,
         generation: stored.map_or(0, |s| s.envelope.generation),
         rev: stored.map_or(0, |s| s.rev),
         stopped: status.stopped,

@@ -73,7 +73,7 @@ pub(super) async fn nodes(context: &Context, format: Format) -> Result<()> {
 const APP_COLUMNS: &[Column<App>] = &[
     column("APP", |a| format!("{}/{}", a.namespace, a.app)),
     column("KIND", |a| a.kind.clone()),
-    column("READY", |a| format!("{}/{}", a.ready, a.desired)),
+    column("READY", |a| format!("{}/{}", a.serving(), a.desired)),
     column("PHASE", |a| match &a.next_run {
         Some(next) if a.phase == "scheduled" => format!("next {next}"),
         _ => a.phase.clone(),
@@ -82,6 +82,7 @@ const APP_COLUMNS: &[Column<App>] = &[
     column("COORDINATOR", |a| a.coordinator.clone()),
     wide("ADDRESS", |a| or_dash(&a.address)),
     wide("SIGNED BY", |a| a.operator.clone()),
+    wide("UP-TO-DATE", |a| a.ready.to_string()),
 ];
 
 const POD_COLUMNS: &[Column<Pod>] = &[

@@ -32,7 +32,10 @@ pub struct App {
     /// `service` or `daemon`.
     pub kind: String,
     pub desired: u32,
+    /// Replicas that are ready in the newest version.
     pub ready: u32,
+    /// Replicas that are ready in any version; 0 from older nodes, so see [`App::serving`].
+    pub available: u32,
     /// Counts the app's submissions.
     pub generation: u64,
     /// The revision of its record in the map.
@@ -58,6 +61,14 @@ pub struct App {
     pub operator: String,
     /// Its service address.
     pub address: String,
+}
+
+impl App {
+    /// Replicas that are ready in any version, as far as the answering node's build reports them.
+    #[must_use]
+    pub fn serving(&self) -> u32 {
+        self.available.max(self.ready)
+    }
 }
 
 /// An app with its spec.

@@ -46,7 +46,7 @@ pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
     for app in context.endpoint.get::<Vec<App>>(&routes::apps()).await? {
         let stack = stacks.entry(app.namespace.clone()).or_default();
         if matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed" {
-            stack.ready += app.ready;
+            stack.ready += app.serving();
             stack.desired += app.desired;
         }
         stack.name = app.namespace;

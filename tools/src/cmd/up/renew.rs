@@ -162,12 +162,13 @@ async fn check_health(context: &Context) -> Result<()> {
         );
     }
     let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-    let lacks = |app: &&App| !app.stopped && app.ready < app.desired && app.phase != "completed";
+    let lacks =
+        |app: &&App| !app.stopped && app.serving() < app.desired && app.phase != "completed";
     if let Some(app) = apps.iter().find(lacks) {
         let name = crate::output::name(&app.namespace, &app.app);
         bail!(
             "{name} has {} of {} replicas ready: `quelea why {name}`; `quelea up --upgrade HOST` upgrades one machine regardless",
-            app.ready,
+            app.serving(),
             app.desired
         );
     }
