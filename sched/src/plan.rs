@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
-use crate::place::{Placement, Tally, fits};
+use crate::place::{Misfit, Placement, Tally, fits};
 use crate::record::ClaimState;
 use crate::sched::Sched;
-use crate::spec::{Kind, Spec};
+use crate::spec::{Kind, Spec, schedule};
 use crate::view::{Amounts, AppKey};
 use crate::why::SlotWhy;
 
@@ -48,20 +48,40 @@ impl Sched {
         let spec = app.wanted().map_or(spec, |scaled| scaled);
         let mut plan = Plan { quota, ..Plan::default() };
         let (mut staying, mut ending) = (Vec::new(), Vec::new());
+        let (is_cron, is_daemon) = (spec.kind == Kind::Cron, spec.kind == Kind::Daemon);
+        // The slots and nodes of completed pods. An app that has failed is run again as a whole.
+        let mut done = Vec::new();
+        let mut has_failed = false;
         for claim in self.view.claims_of(&key) {
             let r = &claim.record;
-            if !r.holds() || r.state == ClaimState::Stopping || !self.view.is_live(r) {
+            let is_live = self.view.is_live(r);
+            if r.state.is_over() && r.template == template && is_live && !is_cron {
+                has_failed |= r.state == ClaimState::Broken;
+                done.push((r.slot, r.node.clone()));
+            }
+            if !r.holds() || r.state == ClaimState::Stopping || !is_live {
                 continue;
             }
-            let slot = r.daemon || r.slot < spec.replicas;
-            if r.template == template && slot && r.daemon == (spec.kind == Kind::Daemon) {
+            let is_wanted = match spec.kind {
+                // A run that has begun keeps its version.
+                Kind::Cron => schedule::is_run(r.slot),
+                Kind::Daemon => r.template == template && !self.is_evicted(spec, &r.node),
+                Kind::Service | Kind::Job => r.template == template && r.slot < spec.replicas,
+            };
+            if is_wanted && r.daemon == is_daemon {
                 staying.push((r.slot, r.node.clone()));
             } else {
                 ending.push((r.node.clone(), Amounts::of(r)));
             }
         }
         (plan.stay, plan.end) = (staying.len() as u32, ending.len() as u32);
-        if spec.kind == Kind::Daemon {
+        if is_cron && !staying.is_empty() {
+            return plan;
+        }
+        if !has_failed || !staying.is_empty() {
+            staying.extend(done);
+        }
+        if is_daemon {
             let meant = |n: &crate::view::Node| {
                 n.live() && n.record.as_ref().is_some_and(|r| fits(spec, r).is_ok())
             };
@@ -110,6 +130,16 @@ impl Sched {
                 node.used = node.used.plus(*amounts);
             }
         }
+        if is_cron {
+            // Its next run has a place, but starts on schedule.
+            plan.start.clear();
+        }
         plan
+    }
+
+    /// Whether a daemon's pod has to leave a node. A taint only keeps new pods away.
+    fn is_evicted(&self, spec: &Spec, node: &str) -> bool {
+        let misfit = self.record_of(node).and_then(|record| fits(spec, record).err());
+        misfit.is_some_and(|misfit| misfit != Misfit::Taint)
     }
 }

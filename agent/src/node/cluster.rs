@@ -375,7 +375,13 @@ impl Cluster {
     /// What a submission would change.
     pub(super) fn plan(&mut self, body: &[u8]) -> Result<sched::Plan, String> {
         let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
-        let spec = wiring::read(&submission.namespace, &submission.app, body)?.spec;
+        let key = (submission.namespace.clone(), submission.app.clone());
+        // A submission inherits these when it is signed.
+        let last = self.apps.get(&key).map(|app| app.whole()).unwrap_or_default();
+        let restarted_ms = last.restarted_ms.max(submission.restarted_ms);
+        let files = last.files.into_iter().chain(submission.files.clone()).collect();
+        let body = Submission { restarted_ms, files, ..submission }.encode();
+        let spec = wiring::read(&key.0, &key.1, &body)?.spec;
         let conflicts = super::services::conflicts::with_other_apps(&spec, self);
         Ok(sched::Plan { conflicts, ..self.sched.plan(&spec) })
     }

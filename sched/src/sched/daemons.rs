@@ -47,7 +47,7 @@ impl Sched {
     /// of those before it are still without a ready pod of the new template.
     fn daemon_reached(&self, key: &AppKey) -> bool {
         let Some(app) = self.apps.get(key) else { return false };
-        let Some(spec) = app.wanted() else { return false };
+        let Some(spec) = app.wanted().filter(|spec| !spec.update.paused) else { return false };
         let rank = |node: &str| (hash::rank(key.namespace(), key.app(), node), node.to_owned());
         let local_pod = rank(&self.config.node);
         // A draining node gets no new pod and must not block the others.

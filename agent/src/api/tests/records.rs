@@ -56,6 +56,18 @@ fn a_plan_says_what_would_change_and_changes_nothing() {
 }
 
 #[test]
+fn pods_of_a_restarted_app_stay_in_the_plan_of_its_spec() {
+    let mut rig = Rig::new();
+    let wanted = rig.submission(&spec("web", ""));
+    let restarted = records::Submission { restarted_ms: 7, ..wanted.clone() };
+    rig.put("s/default/web", Some(restarted.encode())).unwrap();
+    rig.until("it runs", |rig| rig.pods().len() == 1);
+    let plan: sched::Plan =
+        serde_json::from_str(&post(&mut rig, "/v1/plan", wanted.encode()).1).unwrap();
+    assert_eq!((plan.stay, plan.end), (1, 0));
+}
+
+#[test]
 fn versions_of_an_app_are_kept_and_read_back_as_they_were_signed() {
     let mut rig = Rig::new();
     for more in ["", "replicas = 2", "replicas = 3"] {

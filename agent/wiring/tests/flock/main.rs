@@ -11,6 +11,7 @@ mod harness;
 mod memory;
 mod outages;
 mod placement;
+mod plans;
 mod rollback;
 mod seats;
 mod thief;
