@@ -63,6 +63,16 @@ impl Machine {
             Some(power @ (Power::Off | Power::Reboot | Power::Halt)) => power,
             _ => return Err((400, format!("{power:?}: off, reboot or halt is needed"))),
         };
+        // PID 1 takes a second request as an order to kill the pods at once.
+        if self.shutdown.moves_away() {
+            let name = cluster.name();
+            return Err((
+                409,
+                format!(
+                    "{name} is already draining to reboot or power off; see `quelea node {name}`"
+                ),
+            ));
+        }
         self.request(&ToInit::Power(power), cluster, out)
     }
 

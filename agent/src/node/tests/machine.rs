@@ -68,6 +68,8 @@ fn an_operator_ends_the_machine_by_its_pid_1() {
     assert_eq!(refusal.try_recv(), Err(TryRecvError::Empty));
     rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
     rig.until("there is none", |_| refusal.try_recv() == Err(TryRecvError::Closed));
+    let (status, words) = rig.command(RequestPower { power: "off".into() }).unwrap_err();
+    assert!(status == 409 && words.contains("already draining"), "{words}");
 }
 
 #[test]
