@@ -59,29 +59,30 @@ impl Node {
 
     /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
     fn start_pod(&mut self, claim: sched::Claim) -> Result<(), String> {
-        let Self { cluster, network, pods, images, volumes, services, out, .. } = self;
+        let Self { cluster, network, pods, images, volumes, out, .. } = self;
         let values = values::resolve(&claim.spec, cluster)?;
         let addr = network.allocate_address(cluster)?;
         let epoch =
             volumes.claim(&claim, out).inspect_err(|_| network.release_address(addr, cluster))?;
         pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
-        // The pod queries DNS as soon as it starts.
-        services.schedule_update();
         Ok(())
     }
 
+    /// Has the worker build a pod, once its names and rules are in place.
+    pub(super) fn prepare_pod(&mut self, claim: String) {
+        let Self { cluster, network, pods, images, out, .. } = self;
+        let denial = pods.get(&claim).and_then(|pod| {
+            let mut digests = pod.checkpoint.images.iter();
+            digests.find_map(|digest| images.denial(&pod.record().namespace, digest, cluster))
+        });
+        pods.prepare(claim, denial, cluster, network, out);
+    }
+
     fn pod_action(&mut self, action: Action) {
-        let Self { cluster, network, pods, images, volumes, out, .. } = self;
+        let Self { cluster, network, pods, images, volumes, services, out, .. } = self;
         match action {
             Action::Fetch { digest } => images.fetch(digest, cluster, out),
-            Action::Prepare { claim } => {
-                let denial = pods.get(&claim).and_then(|pod| {
-                    let mut digests = pod.checkpoint.images.iter();
-                    digests
-                        .find_map(|digest| images.denial(&pod.record().namespace, digest, cluster))
-                });
-                pods.prepare(claim, denial, cluster, network, out);
-            }
+            Action::Prepare { claim } => services.hold_start(claim, cluster),
             Action::StopShim { claim, grace_ms } => pods.stop_shim(claim, grace_ms, out),
             Action::CheckIdle { claim } => pods.check_idle(claim, out),
             Action::Teardown { claim } => pods.tear_down(claim, network, out),

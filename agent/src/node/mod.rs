@@ -298,12 +298,13 @@ impl Node {
         network.update_peers(cluster, out);
         services.apps_changed(network.check_claims(cluster));
         pods.update_peer_files(cluster, network, out);
-        services.update(cluster, network, pods, out);
+        let startable = services.update(cluster, network, pods, out);
         #[cfg(test)]
         if out.is_empty() {
             services.assert_current(cluster, network, pods, out);
         }
         sites.update(cluster, network, pods, services, out);
+        startable.into_iter().for_each(|claim| self.prepare_pod(claim));
         if self.out.is_record_stale() {
             self.publish_record();
         }

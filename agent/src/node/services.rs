@@ -7,6 +7,7 @@ mod directory;
 mod ingress;
 mod policy;
 mod ports;
+mod start_gate;
 mod table;
 mod trace;
 
@@ -30,6 +31,7 @@ pub(crate) use self::ingress::ingress_authority;
 use self::policy::Policy;
 pub(super) use self::policy::{effective, labels_of};
 pub(super) use self::ports::unpublished;
+use self::start_gate::StartGate;
 use super::cluster::AppKey;
 use super::{Cluster, LocalPods, Network, Outbox};
 
@@ -70,6 +72,7 @@ pub(crate) struct Services {
     firewall: Firewall,
     conflicts: Conflicts,
     ingress: Ingress,
+    start_gate: StartGate,
 }
 
 impl Services {
@@ -97,6 +100,11 @@ impl Services {
     /// Schedules an update of ports, ingress and DNS clients. Changed apps schedule their own.
     pub(super) fn schedule_update(&mut self) {
         self.backlog.is_due = true;
+    }
+
+    /// Holds a pod until an update has covered it; [`Services::update`] then returns its claim.
+    pub(super) fn hold_start(&mut self, claim: String, cluster: &Cluster) {
+        self.start_gate.hold(claim, cluster.clock.now_us());
     }
 
     /// Schedules a sweep over all apps.
@@ -149,7 +157,12 @@ impl Services {
         self.next_update().into_iter().chain(self.ingress.next_deadline(now_us)).min()
     }
 
+    /// A pod that waits does not wait for the pause too.
     fn next_update(&self) -> Option<u64> {
+        self.next_paced_update().into_iter().chain(self.start_gate.next_deadline()).min()
+    }
+
+    fn next_paced_update(&self) -> Option<u64> {
         if self.backlog.is_due {
             return Some(self.paused_until_us);
         }
@@ -181,17 +194,17 @@ impl Services {
         }
     }
 
-    /// Hands over what has changed, if an update is due.
+    /// Hands over what has changed, if an update is due. Returns the pods that may start now.
     pub(super) fn update(
         &mut self,
         cluster: &Cluster,
         network: &Network,
         pods: &LocalPods,
         out: &mut Outbox,
-    ) {
+    ) -> Vec<String> {
         self.backlog.is_due |= self.backlog.cursor != cluster.sched.changes();
         if self.next_update().is_none_or(|at| at > cluster.clock.now_us()) {
-            return;
+            return Vec::new();
         }
         let began = Instant::now();
         self.failover_until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
@@ -202,6 +215,7 @@ impl Services {
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
         self.backlog.is_due = self.backlog.is_sweeping();
         self.updates += 1;
+        self.start_gate.release(&self.rules, cluster, pods)
     }
 
     fn update_apps(

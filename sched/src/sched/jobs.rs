@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Sched;
+use crate::app::App;
 use crate::record::ClaimState;
 use crate::spec::Kind;
+use crate::status::counts;
 use crate::view::{AppKey, ClaimView};
 
 impl Sched {
@@ -21,6 +23,19 @@ impl Sched {
             return None;
         }
         newest.spec.before.iter().find_map(|name| self.lacks(&AppKey::new(key.namespace(), name)))
+    }
+
+    /// Whether this node sees the services ready that a pod of this app waited for. The
+    /// coordinator may have learned of them first.
+    #[must_use]
+    pub fn sees_dependencies(&self, namespace: &str, app: &str) -> bool {
+        let names = self.spec_of(namespace, app).into_iter().flat_map(|spec| &spec.before);
+        names.map(|name| AppKey::new(namespace, name)).all(|key| {
+            let known = self.apps.get(&key).filter(|app| app.spec.is_some());
+            let serves = |app: &App| app.wanted().is_some_and(|spec| !spec.kind.is_work());
+            known.is_some_and(|app| !serves(app) || counts(&self.view, &key, app).available > 0)
+                || self.lacks(&key).is_none()
+        })
     }
 
     /// Why an app does not yet satisfy its dependents.

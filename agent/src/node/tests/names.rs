@@ -123,3 +123,42 @@ fn a_replica_that_runs_is_named_before_it_is_ready() {
     rig.until("it runs", |rig| entry(rig, "web").pods[0].is(Condition::Running));
     assert!(!entry(&rig, "web").pods[0].is(Condition::Ready));
 }
+
+/// Updates of the directory are paced, and a pod must not overtake them.
+#[test]
+fn names_and_rules_are_in_place_before_a_pod_is_built() {
+    let mut rig = Rig::new();
+    rig.up(&spec("db", "[allow]\nfrom = []"), 1);
+    for count in 2..8 {
+        let covered = |rig: &Rig| {
+            let services = rig.part::<Services>();
+            let pods = services.directory().client_namespaces.clone();
+            pods.keys().filter(|ip| services.rules.pods.contains_key(ip)).count()
+        };
+        let mut covered_before = covered(&rig);
+        rig.run(&spec(&format!("web{count}"), "")).unwrap();
+        rig.until("the next pod is built", |rig| {
+            // A pod is built in the turn after its job was queued.
+            let built = rig.machine.pods.len();
+            assert!(built <= covered_before, "{built} pods, but names for {covered_before}");
+            covered_before = covered(rig);
+            built == count
+        });
+    }
+}
+
+/// The coordinator may see a dependency ready before the node of the pod does.
+#[test]
+fn a_node_knows_whether_it_sees_the_dependencies_of_an_app() {
+    let mut rig = Rig::new();
+    rig.machine.by_hand = true;
+    let sees = |rig: &Rig| rig.cluster().sched.sees_dependencies("default", "web");
+    rig.run(&spec("web", "before = [\"db\"]")).unwrap();
+    rig.settle();
+    assert!(!sees(&rig), "db is not known yet");
+    rig.run(&spec("db", "")).unwrap();
+    rig.until("db is built", |rig| rig.machine.pods.len() == 1);
+    assert!(!sees(&rig), "db is not ready yet");
+    rig.pod("db.0").start();
+    rig.until("db is ready", |rig| sees(rig));
+}
