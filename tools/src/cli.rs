@@ -119,7 +119,7 @@ pub enum Command {
     Scale(Scale),
     /// Stop an app and keep its spec
     Stop(Stop),
-    /// Start a stopped app
+    /// Start an app that is stopped, has completed or has failed
     Start(Start),
     /// Replace an app's pods a few at a time, or rerun a job
     Restart(Start),

@@ -1,7 +1,9 @@
 //! Commands for a deployed app: `start`, `restart`, `rollback`, `pause`, `resume`, `rm`, `spec`.
 
 pub(super) mod changes;
+pub(super) mod deployed;
 pub(super) mod history;
+pub(super) mod run_now;
 pub(super) mod scale;
 pub(super) mod stack;
 pub(super) mod watch;
@@ -12,13 +14,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use client::routes;
-use client::types::AppDetail;
+use client::types::{AppDetail, Pod};
+use client::{only, routes};
 use gossip::Record;
 use records::{Key, Submission};
-use sched::spec::{Kind, schedule};
+use sched::spec::Kind;
 use serde::Serialize;
 
+use self::deployed::{Deployment, original, restored};
 use self::history::load_generation;
 use super::deploy::outcome::{End, Outcome};
 use super::deploy::submit::{newest, submit};
@@ -35,13 +38,31 @@ pub(super) async fn start(
     args: &cli::Start,
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app);
-    let submission =
-        newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    if !submission.stopped {
-        eprintln!("{namespace}/{app} is not stopped");
-        return Outcome::unchanged(&submission).finish(context, format);
+    let now = Deployment::get(context, namespace, app).await?;
+    let has_ended = match now.newest.stopped {
+        // A node that has not seen the stop yet would keep its completed pods.
+        true => {
+            let pods = only(&routes::pods(), namespace, app);
+            context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over)
+        }
+        false => matches!(now.phase(), "completed" | "failed"),
+    };
+    if !now.newest.stopped && !has_ended {
+        let state = now.status.as_ref().filter(|status| status.serving() < status.desired);
+        let state = state.map_or_else(String::new, |status| {
+            let (ready, desired) = (status.serving(), status.desired);
+            format!(
+                ", but {ready} of {desired} replicas are ready; see `quelea why {namespace}/{app}`"
+            )
+        });
+        eprintln!("{namespace}/{app} is not stopped{state}");
+        return Outcome::unchanged(&now.newest).finish(context, format);
     }
-    submit_and_wait(context, format, args, Submission { stopped: false, ..submission }).await
+    let mut submission = Submission { stopped: false, ..now.in_effect()? };
+    if has_ended {
+        (submission.restarted_ms, submission.paused) = (now.restart_ms(), false);
+    }
+    submit_and_wait(context, format, args, submission).await
 }
 
 /// Submits a change and, unless `--detach` is set, waits for it.
@@ -51,8 +72,16 @@ pub(super) async fn submit_and_wait(
     args: &cli::Start,
     submission: Submission,
 ) -> Result<ExitCode> {
+    let is_stopped = submission.stopped;
+    let has_no_pods = submission.spec().is_ok_and(|spec| spec.serve.is_for_others());
     let ours = submit(context, submission).await?;
-    let outcome = match args.detach {
+    if is_stopped {
+        let outcome = Outcome::of(&ours, End::Stopped);
+        let name = outcome.name();
+        eprintln!("{name} is stopped: the change takes effect with `quelea start {name}`");
+        return outcome.finish(context, format);
+    }
+    let outcome = match args.detach || has_no_pods {
         true => Outcome::of(&ours, End::Submitted),
         false => wait(context, &ours, Duration::from_secs(args.timeout)).await?,
     };
@@ -66,7 +95,8 @@ pub(super) async fn restart(
     args: &cli::Start,
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app);
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
+    let deployment = Deployment::get(context, namespace, app).await?;
+    let now = deployment.in_effect()?;
     if now.stopped {
         bail!("{namespace}/{app} is stopped: start it with `quelea start {namespace}/{app}`");
     }
@@ -78,7 +108,13 @@ pub(super) async fn restart(
         Some((_, true)) => bail!("{namespace}/{app} is only a service address: it has no pods"),
         _ => {}
     }
-    let submission = Submission { restarted_ms: setup::host::wall_ms(), paused: false, ..now };
+    if deployment.is_rolled_back() {
+        eprintln!(
+            "{namespace}/{app}: its last update was rolled back; restarting generation {}",
+            now.origin
+        );
+    }
+    let submission = Submission { restarted_ms: deployment.restart_ms(), paused: false, ..now };
     submit_and_wait(context, format, args, submission).await
 }
 
@@ -90,19 +126,13 @@ pub(super) async fn rollback(
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app.app);
     let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    let (before, origin) = match args.generation {
-        Some(generation) => {
-            (load_generation(context, namespace, app, generation, false).await?.1, 0)
-        }
-        None => {
-            let before = previous(context, &now).await?.with_context(|| {
-                format!(
-                    "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea history {namespace}/{app}` and pass --generation"
-                )
-            })?;
-            let origin = original(&before);
-            (before, origin)
-        }
+    let before = match args.generation {
+        Some(generation) => load_generation(context, namespace, app, generation, false).await?.1,
+        None => previous(context, &now).await?.with_context(|| {
+            format!(
+                "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea history {namespace}/{app}` and pass --generation"
+            )
+        })?,
     };
     if before.document == now.document && before.digests() == now.digests() {
         bail!(
@@ -111,17 +141,12 @@ pub(super) async fn rollback(
         );
     }
     eprintln!("rolling {namespace}/{app} back to generation {}", before.generation);
-    let (stopped, run) = (now.stopped, now.run);
-    let submission = Submission { stopped, run, paused: false, origin, ..before };
-    submit_and_wait(context, format, &args.app, submission).await
-}
-
-/// Returns the generation in which this version first appeared; a rollback restores an older one.
-fn original(submission: &Submission) -> u64 {
-    match submission.origin {
-        0 => submission.generation,
-        origin => origin,
+    let mut submission = restored(before, &now);
+    if args.generation.is_some() {
+        // The next rollback then returns to the version that this one leaves.
+        submission.origin = 0;
     }
+    submit_and_wait(context, format, &args.app, submission).await
 }
 
 /// Returns the last healthy version before the current one. After a rollback this is older than the
@@ -146,39 +171,28 @@ async fn previous(context: &Context, now: &Submission) -> Result<Option<Submissi
     }
 }
 
-/// `quelea run-now`.
-pub(super) async fn run_now(context: &Context, format: Format, app: &str) -> Result<ExitCode> {
-    let (namespace, app) = split_namespace(app);
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    let spec = now.spec().ok();
-    if spec.is_none_or(|spec| spec.kind != Kind::Cron) {
-        bail!(
-            "{namespace}/{app} is not a cron app; to run a job again, use `quelea stop` and `quelea start`"
-        );
-    }
-    if now.stopped {
-        bail!("{namespace}/{app} is stopped: run `quelea start {namespace}/{app}` first");
-    }
-    let run = schedule::minute(setup::host::wall_ms());
-    let ours = submit(context, Submission { run, ..now }).await?;
-    eprintln!(
-        "{namespace}/{app}.{run} is starting; `quelea logs -f {namespace}/{app}` shows its output"
-    );
-    Outcome { run: Some(run), ..Outcome::of(&ours, End::Submitted) }.finish(context, format)
-}
-
 /// `quelea pause`.
 pub(super) async fn pause(context: &Context, format: Format, app: &str) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(app);
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    let outcome = match now.paused {
-        true => Outcome::unchanged(&now),
+    let name = format!("{namespace}/{app}");
+    let now = Deployment::get(context, namespace, app).await?;
+    if now.is_rolled_back() {
+        eprintln!("{name} has no rollout to pause: its last update was rolled back");
+        return Outcome::unchanged(&now.newest).finish(context, format);
+    }
+    let is_idle =
+        matches!(now.phase(), "steady" | "stopped" | "completed" | "failed" | "scheduled");
+    let outcome = match now.newest.paused {
+        true => Outcome::unchanged(&now.newest),
         false => {
-            let ours = submit(context, Submission { paused: true, ..now }).await?;
+            let ours = submit(context, Submission { paused: true, ..now.newest }).await?;
             Outcome::of(&ours, End::Submitted)
         }
     };
-    eprintln!("{namespace}/{app}: rollout paused; continue with `quelea resume {namespace}/{app}`");
+    if is_idle {
+        eprintln!("{name} has no rollout in progress, and the next `quelea run` ends the pause");
+    }
+    eprintln!("{name}: rollout paused; continue with `quelea resume {name}`");
     outcome.finish(context, format)
 }
 
@@ -189,8 +203,24 @@ pub(super) async fn resume(
     args: &cli::Start,
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app);
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
-    submit_and_wait(context, format, args, Submission { paused: false, ..now }).await
+    let name = format!("{namespace}/{app}");
+    let now = Deployment::get(context, namespace, app).await?;
+    if now.is_rolled_back() {
+        bail!(
+            "{name} is not paused: its last update failed and was rolled back. To try that again, submit it with `quelea run`"
+        );
+    }
+    let has_failed = now.status.as_ref().is_some_and(|status| !status.fault.is_empty());
+    if !now.newest.paused && !has_failed {
+        let hint = if now.newest.stopped {
+            format!("; `quelea start {name}` starts it")
+        } else {
+            String::new()
+        };
+        eprintln!("{name} is not paused{hint}");
+        return Outcome::unchanged(&now.newest).finish(context, format);
+    }
+    submit_and_wait(context, format, args, Submission { paused: false, ..now.newest }).await
 }
 
 /// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.

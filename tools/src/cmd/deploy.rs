@@ -31,7 +31,8 @@ use specs::Source;
 pub(super) use wait::wait;
 
 use self::outcome::{End, Outcome};
-use self::submit::{current, newest, resolve, submit};
+use self::submit::{newest, resolve, submit};
+use super::app::deployed::Deployment;
 use super::app::watch::AppWatcher;
 use crate::cli::{self, Format};
 use crate::context::{Context, split_namespace};
@@ -57,11 +58,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
             format!("{image} is not a file, and cannot be run as an image")
         })?,
     };
-    let submission = match spec.kind {
-        Kind::Job => rerun_if_failed(context, submission).await?,
-        _ => submission,
-    };
-    let ours = submit(context, submission).await?;
+    let ours = submit(context, rerun_if_failed(context, submission).await?).await?;
     let outcome = if args.detach || spec.serve.is_for_others() {
         Outcome::of(&ours, End::Submitted)
     } else {
@@ -110,20 +107,26 @@ async fn one(context: &Context, args: &cli::Apps) -> Result<Source> {
     Ok(Source { name, document, spec, is_stale: false })
 }
 
-/// Handles an unchanged job: it runs again if it failed, but not if it completed.
+/// Handles an unchanged app whose pods have ended: it runs again if it failed, but not if it
+/// completed.
 async fn rerun_if_failed(context: &Context, submission: Submission) -> Result<Submission> {
     let (namespace, app) = (&submission.namespace, &submission.app);
-    let Some(last) = newest(context, namespace, app).await? else { return Ok(submission) };
-    if last.document != submission.document || last.digests() != submission.digests() {
+    if !submission.spec().is_ok_and(|spec| spec.ends() && spec.kind != Kind::Cron) {
         return Ok(submission);
     }
-    let state = current(&mut context.endpoint.kept(), namespace, app).await?;
-    match state.as_ref().map(|state| state.phase.as_str()) {
-        Some("failed") => {
+    let Some(last) = Deployment::find(context, namespace, app).await? else {
+        return Ok(submission);
+    };
+    if last.newest.document != submission.document || last.newest.digests() != submission.digests()
+    {
+        return Ok(submission);
+    }
+    match last.phase() {
+        "failed" => {
             eprintln!("{namespace}/{app} has failed: running it again");
-            Ok(Submission { restarted_ms: setup::host::wall_ms(), ..submission })
+            Ok(Submission { restarted_ms: last.restart_ms(), ..submission })
         }
-        Some("completed") => {
+        "completed" => {
             eprintln!(
                 "{namespace}/{app} has completed; `quelea restart {namespace}/{app}` runs it again"
             );
@@ -150,7 +153,7 @@ async fn stop_app(context: &Context, namespace: &str, app: &str) -> Result<Recor
     let record = context.record(&Key::App(namespace, app).to_string()).await?;
     let last = record.filter(|record| record.body.is_some());
     let last = last.ok_or_else(|| no_app(namespace, app))?;
-    let submission = Submission::from_body(last.body.as_deref().unwrap_or_default())?;
+    let submission = Deployment::get(context, namespace, app).await?.in_effect()?;
     if submission.stopped {
         return Ok(last);
     }

@@ -156,7 +156,7 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             Command::Scale(args) => return scale::scale(&context, format, &args).await,
             Command::Plan(args) => plan::plan(&context, format, &args).await?,
             Command::Rollback(args) => return app::rollback(&context, format, &args).await,
-            Command::RunNow { app } => return app::run_now(&context, format, &app).await,
+            Command::RunNow { app } => return app::run_now::run_now(&context, format, &app).await,
             Command::Pause { app } => return app::pause(&context, format, &app).await,
             Command::Resume(args) => return app::resume(&context, format, &args).await,
             Command::Ls => stack::ls(&context, format).await?,

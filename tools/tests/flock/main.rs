@@ -11,6 +11,7 @@ mod api;
 mod apps;
 mod backup;
 mod bad_input;
+mod commands;
 mod compose;
 mod containers;
 mod crashes;

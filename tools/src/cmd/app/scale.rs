@@ -8,11 +8,9 @@ use sched::Spec;
 use sched::spec::Kind;
 use toml::de::DeTable;
 
+use super::deployed::Deployment;
 use super::submit_and_wait;
 use crate::cli::{self, Format};
-use crate::cmd::deploy::no_app;
-use crate::cmd::deploy::outcome::{End, Outcome};
-use crate::cmd::deploy::submit::{current, newest, submit};
 use crate::context::{Context, split_namespace};
 
 /// `quelea scale`.
@@ -23,27 +21,15 @@ pub(crate) async fn scale(
 ) -> Result<ExitCode> {
     let (namespace, app) = split_namespace(&args.app.app);
     let name = format!("{namespace}/{app}");
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
+    let now = Deployment::get(context, namespace, app).await?.in_effect()?;
     let spec = now
         .spec()
         .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
     if let Some(instead) = instead_of_replicas(&spec) {
         bail!("{name} {instead}: edit the spec that `quelea spec {name}` prints");
     }
-    let state = current(&mut context.endpoint.kept(), namespace, app).await?;
-    if state.is_some_and(|state| state.undone && state.generation == now.generation) {
-        bail!(
-            "the last update of {name} failed and was rolled back, but its spec is still the newest: run `quelea rollback {name}` first, or submit a corrected spec"
-        );
-    }
     let document = with_replicas(&now.document, args.replicas)?;
-    let submission = Submission { document, origin: 0, ..now };
-    if !submission.stopped {
-        return submit_and_wait(context, format, &args.app, submission).await;
-    }
-    let ours = submit(context, submission).await?;
-    eprintln!("{name} is stopped: the change takes effect with `quelea start {name}`");
-    Outcome::of(&ours, End::Stopped).finish(context, format)
+    submit_and_wait(context, format, &args.app, Submission { document, origin: 0, ..now }).await
 }
 
 /// Explains what sets the number of pods for apps that do not use `replicas`.

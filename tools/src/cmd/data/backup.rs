@@ -6,6 +6,7 @@
 //!     flock/     the flock's bundle without its gossip keys
 //!     records    the signed records of [`records::PERMANENT_TOMBSTONES`], one per line, in hex
 //!     completed  keys and revisions of completed apps, one per line
+//!     undone     the same for apps whose newest version was rolled back
 //!     blobs/     manifests, configs and layers of images, by SHA-256
 //! ```
 //!
@@ -39,8 +40,10 @@ use crate::output;
 /// A download fails if the node sends nothing for this long.
 const READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// Lists the completed apps, which a restore must not run again.
-const COMPLETED: &str = "completed";
+/// Lists the completed apps, which a restore runs again only for other apps.
+pub(super) const COMPLETED: &str = "completed";
+/// Lists the apps whose last update failed, which a restore must not try again.
+pub(super) const UNDONE: &str = "undone";
 
 pub(crate) struct Backup(PathBuf);
 
@@ -57,9 +60,10 @@ impl Backup {
         self.0.join("blobs").join(blob.digest.hex())
     }
 
-    /// Returns the keys and revisions of completed apps; empty for a backup from an older build.
-    pub(crate) fn completed(&self) -> Result<BTreeSet<(String, u64)>> {
-        let path = self.0.join(COMPLETED);
+    /// Returns the keys and revisions in [`COMPLETED`] or [`UNDONE`]; none for a backup from an
+    /// older build.
+    pub(super) fn apps_in(&self, list: &str) -> Result<BTreeSet<(String, u64)>> {
+        let path = self.0.join(list);
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(BTreeSet::new());
@@ -70,8 +74,8 @@ impl Backup {
             let (key, rev) = line.rsplit_once(' ')?;
             Some((key.to_owned(), rev.parse().ok()?))
         };
-        let completed: Option<BTreeSet<_>> = text.lines().map(read).collect();
-        completed.with_context(|| format!("{} is damaged", path.display()))
+        let apps: Option<BTreeSet<_>> = text.lines().map(read).collect();
+        apps.with_context(|| format!("{} is damaged", path.display()))
     }
 
     /// Returns the verified records of all kinds that this build knows.
@@ -186,7 +190,10 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     }
     let lines: String =
         records.iter().map(|record| identity::hex::encode(&record.encode()) + "\n").collect();
-    replace(&dir.join(COMPLETED), completed(context).await?.as_bytes())?;
+    let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
+    let completed = app_list(&apps, |app| app.phase == "completed" && !app.stopped);
+    replace(&dir.join(COMPLETED), completed.as_bytes())?;
+    replace(&dir.join(UNDONE), app_list(&apps, |app| app.undone).as_bytes())?;
     let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), PERMANENT_TOMBSTONES);
     replace(&dir.join(manifest::FILE), toml::to_string(&manifest)?.as_bytes())?;
     replace(&dir.join("records"), lines.as_bytes())?;
@@ -194,12 +201,10 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     print_summary(format, dir, &summary)
 }
 
-/// The lines of [`COMPLETED`].
-async fn completed(context: &Context) -> Result<String> {
-    let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-    let completed = apps.iter().filter(|app| app.phase == "completed" && !app.stopped);
+/// The lines of [`COMPLETED`] or [`UNDONE`].
+fn app_list(apps: &[App], is_listed: impl Fn(&App) -> bool) -> String {
     let line = |app: &App| format!("{} {}\n", Key::App(&app.namespace, &app.app), app.rev);
-    Ok(completed.map(line).collect())
+    apps.iter().filter(|app| is_listed(app)).map(line).collect()
 }
 
 fn print_summary(format: Format, dir: &Path, summary: &Summary) -> Result<()> {

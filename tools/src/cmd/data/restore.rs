@@ -1,6 +1,8 @@
 //! `quelea restore`: rebuilds a flock on new machines from a backup, in two steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod apps;
+
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,10 +15,11 @@ use client::types::{App, RestoreResponse};
 use gossip::Record;
 use hyper::Method;
 use imagefs::{BlobRef, ImageRecord};
-use records::{Key, PERMANENT_TOMBSTONES, Submission};
+use records::{PERMANENT_TOMBSTONES, Submission};
 use serde::Serialize;
 
-use super::backup::{Backup, images};
+use self::apps::Apps;
+use super::backup::{Backup, COMPLETED, UNDONE, images};
 use crate::cli::{self, Format};
 use crate::cmd::image::upload;
 use crate::context::Context;
@@ -78,12 +81,12 @@ pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Resto
             args.dir.display()
         );
     }
-    let completed = backup.completed()?;
+    let apps = Apps::new(&records, &backup.apps_in(COMPLETED)?, &backup.apps_in(UNDONE)?)?;
     let mut summary = Summary::default();
     // Operator keys and revocations, including the old machines'. New nodes bring their own keys.
     let mut keys = bundle.keyring()?;
     keys.retain(|record| record.is_tombstone() || record.key.starts_with("k/o/"));
-    restore_kind(context, "k/", &keys, &completed, &mut summary).await?;
+    restore_kind(context, "k/", &keys, &apps, &mut summary).await?;
     for (digest, image) in images(&records)? {
         send(context, &backup, &image).await.with_context(|| {
             format!("image {} ({digest}); run the restore again to continue", image.reference)
@@ -91,14 +94,14 @@ pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Resto
         summary.images += 1;
     }
     for kind in kinds() {
-        restore_kind(context, kind, &records, &completed, &mut summary).await?;
+        restore_kind(context, kind, &records, &apps, &mut summary).await?;
         if kind == "x/" {
             seal_for_new_machines(context).await?;
         }
     }
     eprintln!("{} records and {} images are restored", summary.records, summary.images);
     if !args.detach {
-        all_ready(context, Duration::from_secs(args.timeout)).await?;
+        all_ready(context, &apps, Duration::from_secs(args.timeout)).await?;
     }
     match format {
         Format::Json => output::json(&summary),
@@ -131,7 +134,7 @@ async fn restore_kind(
     context: &Context,
     kind: &str,
     records: &[Record],
-    completed: &BTreeSet<(String, u64)>,
+    apps: &Apps,
     summary: &mut Summary,
 ) -> Result<()> {
     let held = context.records(kind).await?;
@@ -141,14 +144,11 @@ async fn restore_kind(
             summary.had += 1;
             continue;
         }
-        let ended = completed.contains(&(record.key.to_string(), record.rev));
-        let rewritten = match (Key::parse(&record.key), record.body.as_deref()) {
-            (Some(Key::App(..)), Some(body)) => for_new_flock(Submission::from_body(body)?, ended)?,
-            _ => None,
-        };
-        let rewritten = match rewritten {
+        let app = record.key.strip_prefix("s/").and_then(|name| apps.get(name));
+        let signed = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
+        let rewritten = match app.filter(|app| signed.as_ref() != Some(&app.submission)) {
             Some(app) => {
-                let body = Some(app.to_body()?);
+                let body = Some(app.submission.to_body()?);
                 Some(context.operator()?.record(&record.key, Some(record), body))
             }
             None => None,
@@ -156,27 +156,11 @@ async fn restore_kind(
         let submitted = context.submit(rewritten.as_ref().unwrap_or(record)).await;
         submitted.with_context(|| format!("{} was not restored", record.key))?;
         summary.records += 1;
-        if ended {
-            let name = record.key.trim_start_matches("s/");
-            eprintln!(
-                "{name} had completed and stays stopped; `quelea start {name}` runs it again"
-            );
+        if let Some(app) = app.filter(|app| !app.note.is_empty()) {
+            eprintln!("{}", app.note);
         }
     }
     Ok(())
-}
-
-/// Adapts an app to new machines: clears volume decisions and manual runs, and stops it if it had
-/// completed. Returns `None` if nothing changes.
-fn for_new_flock(app: Submission, ended: bool) -> Result<Option<Submission>> {
-    let fallback = app.fallback()?;
-    let old = |app: &Submission| app.run > 0 || !app.files.is_empty();
-    if !old(&app) && !fallback.as_ref().is_some_and(old) && !ended {
-        return Ok(None);
-    }
-    let renewed = |app: Submission| Submission { run: 0, files: BTreeMap::new(), ..app };
-    let app = Submission { stopped: app.stopped || ended, ..renewed(app) };
-    Ok(Some(app.or_else(fallback.map(renewed))))
 }
 
 /// Uploads an image's missing blobs from the backup.
@@ -232,18 +216,40 @@ fn is_up(app: &App, late: bool) -> bool {
     }
 }
 
+/// Explains why an app cannot start without the operator: a dependency is missing, stopped or has
+/// failed.
+fn obstacle(name: &str, restored: &Apps, apps: &BTreeMap<String, &App>) -> Option<String> {
+    restored.dependencies_of([name].into_iter()).into_iter().find_map(|dependency| {
+        let state = match apps.get(&dependency) {
+            None if restored.get(&dependency).is_none() => "is not in the backup: submit it".into(),
+            Some(app) if app.stopped => format!("is stopped: run `quelea start {dependency}`"),
+            Some(app) if app.phase == "failed" => {
+                format!("has failed: see `quelea why {dependency}`")
+            }
+            _ => return None,
+        };
+        Some(format!("{name} waits for {dependency}, which {state}"))
+    })
+}
+
 /// Waits until every app is up.
-async fn all_ready(context: &Context, timeout: Duration) -> Result<()> {
+async fn all_ready(context: &Context, restored: &Apps, timeout: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
         let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
         let late = start.elapsed() > COUNTED_AFTER;
         let name = |app: &App| format!("{}/{}", app.namespace, app.app);
-        let waiting: Vec<String> = apps
-            .iter()
-            .filter(|app| !is_up(app, late))
-            .map(|app| format!("{} ({} of {})", name(app), app.ready, app.desired))
-            .collect();
+        let by_name = apps.iter().map(|app| (name(app), app)).collect();
+        let (mut waiting, mut blocked) = (Vec::new(), Vec::new());
+        for app in apps.iter().filter(|app| !is_up(app, late)) {
+            match obstacle(&name(app), restored, &by_name).filter(|_| app.phase == "held") {
+                Some(obstacle) => blocked.push(obstacle),
+                None => waiting.push(format!("{} ({} of {})", name(app), app.ready, app.desired)),
+            }
+        }
+        if waiting.is_empty() && !blocked.is_empty() {
+            bail!("everything is restored, but some apps cannot start:\n{}", blocked.join("\n"));
+        }
         if waiting.is_empty() {
             let failed: Vec<_> =
                 apps.iter().filter(|app| app.phase == "failed").map(name).collect();
@@ -307,20 +313,5 @@ mod tests {
             PERMANENT_TOMBSTONES.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
             "{summary:?}"
         );
-    }
-
-    #[test]
-    fn restored_app_does_not_refer_to_the_old_machines() {
-        let plain = Submission { app: "db".into(), document: "x".into(), ..Submission::default() };
-        assert_eq!(for_new_flock(plain.clone(), false).unwrap(), None, "it goes as it was signed");
-        let files = BTreeMap::from([(0, (7, "n3".to_owned()))]);
-        let chosen = Submission { files, run: 29_000_000, ..plain.clone() };
-        assert_eq!(for_new_flock(chosen.clone(), false).unwrap(), Some(plain.clone()));
-        // The rollback target is cleared too.
-        let updated = plain.clone().or_else(Some(chosen));
-        let new = for_new_flock(updated, false).unwrap().unwrap();
-        assert_eq!(new.fallback().unwrap(), Some(plain.clone()));
-        let ended = for_new_flock(plain.clone(), true).unwrap();
-        assert_eq!(ended, Some(Submission { stopped: true, ..plain }));
     }
 }

@@ -14,6 +14,7 @@ use records::Submission;
 use sched::spec::units::{duration_ms, show_size};
 
 use crate::cli::{self, Format, Global, VolumeAction};
+use crate::cmd::app::deployed::Deployment;
 use crate::cmd::deploy::submit::{newest, submit};
 use crate::cmd::node::print_result;
 use crate::cmd::site::destination::{self, Destination};
@@ -108,7 +109,8 @@ impl<'a> Slot<'a> {
 
     /// Signs which epoch and node hold the replica's volumes, if the app exists.
     async fn choose(&self, context: &Context, epoch: u64, node: &str) -> Result<()> {
-        let Some(last) = newest(context, self.namespace, self.app).await? else { return Ok(()) };
+        let last = Deployment::find(context, self.namespace, self.app).await?;
+        let Some(last) = last.map(|last| last.in_effect()).transpose()? else { return Ok(()) };
         let files = BTreeMap::from([(self.slot, (epoch, node.to_owned()))]);
         submit(context, Submission { files, run: 0, ..last }).await.map(drop)
     }

@@ -24,6 +24,7 @@ use super::specs::{self, Source};
 use super::submit::{current, resolve, submit};
 use super::wait::wait_with;
 use crate::cli::{self, Format};
+use crate::cmd::app::deployed::Deployment;
 use crate::context::Context;
 use crate::output;
 
@@ -157,11 +158,12 @@ async fn check(
         Err(Error::Refused { status: 403, .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    match spec.kind {
-        Kind::Job => rerun_if_failed(context, submission).await,
-        _ if is_stale => Ok(Submission { restarted_ms: setup::host::wall_ms(), ..submission }),
-        _ => Ok(submission),
+    if !is_stale || spec.kind == Kind::Job {
+        return rerun_if_failed(context, submission).await;
     }
+    let last = Deployment::find(context, &spec.namespace, &spec.app).await?;
+    let restarted_ms = last.map_or_else(setup::host::wall_ms, |last| last.restart_ms());
+    Ok(Submission { restarted_ms, ..submission })
 }
 
 /// Submits in order. Refused submissions are retried after the others, which may have freed a port.
