@@ -585,7 +585,7 @@ impl Core {
 
 /// Compares in constant time.
 fn same(one: &Token, other: &Token) -> bool {
-    one.iter().zip(other).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
+    subtle::ConstantTimeEq::ct_eq(one.as_slice(), other).into()
 }
 
 #[cfg(test)]
