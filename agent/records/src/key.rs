@@ -24,6 +24,7 @@
 //! | `n/<node>` | description and capacity | the node | nodes | as the node's key |
 //! | `p/<node>` | claim to pod addresses | the node | nodes | as the node's key |
 //! | `a/<node>/<seat>` | the pod on that seat | the node | [`SEATS_MAX`] a node | as the pod |
+//! | `w/<node>/<hash>` | a sent alert | the node | 512 a node | until resolved |
 //! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
 //!
 //! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
@@ -43,7 +44,7 @@ pub const SEATS_MAX: u32 = 1024;
 pub const IMPORT_PAGES: u32 = 32;
 /// The key prefixes that operators and the CA write. A deletion under them reaches a node however
 /// long that was away.
-pub const PERMANENT_TOMBSTONES: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
+pub const OPERATOR_KINDS: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -106,6 +107,8 @@ pub enum Key<'a> {
     Imports(&'a str, &'a str, u32),
     /// `e/<node>/<slot>`
     Certificate(&'a str, &'a str),
+    /// `w/<node>/<hash>`
+    Alert(&'a str, &'a str),
     /// `n/<node>`
     Node(&'a str),
     /// `p/<node>`
@@ -179,6 +182,10 @@ impl<'a> Key<'a> {
                 let (node, slot) = two(rest)?;
                 Key::Certificate(node, one(slot)?)
             }
+            "w" => {
+                let (node, hash) = two(rest)?;
+                Key::Alert(node, one(hash)?)
+            }
             "n" => Key::Node(one(rest)?),
             "p" => Key::Prefix(one(rest)?),
             "a" => {
@@ -212,6 +219,7 @@ impl<'a> Key<'a> {
             | Key::Rollout(.., node)
             | Key::Link(node, _)
             | Key::Imports(node, ..)
+            | Key::Alert(node, _)
             | Key::Certificate(node, _) => Writer::Node(node),
         }
     }
@@ -265,6 +273,7 @@ impl Key<'_> {
             | Key::Rollout(..)
             | Key::Link(..)
             | Key::Imports(..)
+            | Key::Alert(..)
             | Key::Certificate(..) => return None,
         };
         Some((if deleted { gone } else { written }, what))
@@ -289,6 +298,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Link(node, site) => write!(f, "f/{node}/{site}"),
             Key::Imports(node, site, page) => write!(f, "f/{node}/{site}/{page}"),
             Key::Certificate(node, slot) => write!(f, "e/{node}/{slot}"),
+            Key::Alert(node, hash) => write!(f, "w/{node}/{hash}"),
             Key::Node(node) => write!(f, "n/{node}"),
             Key::Prefix(node) => write!(f, "p/{node}"),
             Key::Claim(node, seat) => write!(f, "a/{node}/{seat}"),
@@ -317,6 +327,7 @@ mod tests {
             Key::Link("n1", "oslo"),
             Key::Imports("n1", "oslo", 7),
             Key::Certificate("n1", "0a-1"),
+            Key::Alert("n1", "0a"),
             Key::Labels("n1"),
             Key::Quota("shop"),
             Key::Node("n1"),

@@ -40,7 +40,7 @@ pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
 pub use key::{
-    AUTHORITY, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, PERMANENT_TOMBSTONES,
+    AUTHORITY, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, OPERATOR_KINDS,
     SEATS_MAX, Writer, check_labels,
 };
 pub use key_record::{Grants, KeyRecord, Verb};
@@ -73,7 +73,7 @@ mod tests {
     fn deletions_by_operators_outlast_any_absence_and_only_image_names_expire() {
         let gossip::Limits { permanent_tombstones, held_tombstones, .. } = limits();
         assert_eq!(held_tombstones, [Key::ImageName("").to_string()]);
-        for kind in PERMANENT_TOMBSTONES {
+        for kind in OPERATOR_KINDS {
             assert_ne!(permanent_tombstones.contains(kind), held_tombstones.contains(kind));
         }
     }

@@ -87,8 +87,8 @@ pub(super) async fn list(
     Extension(grants): Extension<Grants>,
     Query(Prefix { prefix, after }): Query<Prefix>,
 ) -> Answer<Records> {
-    if !records::PERMANENT_TOMBSTONES.iter().any(|kind| prefix.starts_with(kind)) {
-        let kinds = records::PERMANENT_TOMBSTONES.join(", ");
+    if !records::OPERATOR_KINDS.iter().any(|kind| prefix.starts_with(kind)) {
+        let kinds = records::OPERATOR_KINDS.join(", ");
         return Err(ApiError(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
     }
     let read = move |cluster: &Cluster| {

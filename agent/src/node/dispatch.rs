@@ -149,6 +149,7 @@ impl Node {
                 | Key::Ingress
                 | Key::Link(..)
                 | Key::Imports(..)
+                | Key::Alert(..)
                 | Key::Certificate(..),
             )
             | None => {}

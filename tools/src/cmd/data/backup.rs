@@ -4,7 +4,7 @@
 //! ```text
 //! DIR/backup.toml  version, date, flock and kinds of record
 //!     flock/     the flock's bundle without its gossip keys
-//!     records    the signed records of [`records::PERMANENT_TOMBSTONES`], one per line, in hex
+//!     records    the signed records of [`records::OPERATOR_KINDS`], one per line, in hex
 //!     completed  keys and revisions of completed apps, one per line
 //!     undone     the same for apps whose newest version was rolled back
 //!     blobs/     manifests, configs and layers of images, by SHA-256
@@ -30,7 +30,7 @@ use hyper::Method;
 use identity::wall_ms;
 use imagefs::{BlobRef, ImageRecord};
 use manifest::Manifest;
-use records::{Key, Keyring, PERMANENT_TOMBSTONES, Signatures, Submission};
+use records::{Key, Keyring, OPERATOR_KINDS, Signatures, Submission};
 use serde::Serialize;
 
 use crate::cli::Format;
@@ -155,7 +155,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     bundle.authority()?;
     let backup = Backup::at(dir);
     let mut records = Vec::new();
-    for kind in PERMANENT_TOMBSTONES {
+    for kind in OPERATOR_KINDS {
         let mut found = context.all_records(kind).await?;
         // A new flock needs no tombstones, except that revoked keys must stay revoked.
         found.retain(|record| *kind == "k/" || !record.is_tombstone());
@@ -194,7 +194,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     let completed = app_list(&apps, |app| app.phase == "completed" && !app.stopped);
     replace(&dir.join(COMPLETED), completed.as_bytes())?;
     replace(&dir.join(UNDONE), app_list(&apps, |app| app.undone).as_bytes())?;
-    let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), PERMANENT_TOMBSTONES);
+    let manifest = Manifest::new(&bundle.info, output::time(wall_ms()), OPERATOR_KINDS);
     replace(&dir.join(manifest::FILE), toml::to_string(&manifest)?.as_bytes())?;
     replace(&dir.join("records"), lines.as_bytes())?;
     remove_others(&blobs, wanted.values())?;

@@ -15,7 +15,7 @@ use client::types::{App, RestoreResponse};
 use gossip::Record;
 use hyper::Method;
 use imagefs::{BlobRef, ImageRecord};
-use records::{PERMANENT_TOMBSTONES, Submission};
+use records::{OPERATOR_KINDS, Submission};
 use serde::Serialize;
 
 use self::apps::Apps;
@@ -111,7 +111,7 @@ pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Resto
 
 /// Returns the record kinds to restore after the keys. Specs come last, after their dependencies.
 fn kinds() -> impl Iterator<Item = &'static str> {
-    let needed = PERMANENT_TOMBSTONES.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
+    let needed = OPERATOR_KINDS.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
     needed.chain(["s/"])
 }
 
@@ -310,7 +310,7 @@ mod tests {
         let summary: Vec<&str> = kinds().collect();
         assert_eq!(summary.last(), Some(&"s/"));
         assert!(
-            PERMANENT_TOMBSTONES.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
+            OPERATOR_KINDS.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
             "{summary:?}"
         );
     }

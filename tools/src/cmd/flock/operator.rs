@@ -156,7 +156,7 @@ async fn take_over(
 ) -> Result<usize> {
     let me = context.operator()?;
     let mut taken = 0;
-    for kind in records::PERMANENT_TOMBSTONES.iter().filter(|kind| **kind != "k/") {
+    for kind in records::OPERATOR_KINDS.iter().filter(|kind| **kind != "k/") {
         for last in context.all_records(kind).await? {
             let lost = match Key::parse(&last.key).map(|key| key.writer()) {
                 Some(Writer::Operator(verb, namespace)) => loses(verb, namespace),
