@@ -34,7 +34,7 @@ pub struct App {
     pub desired: u32,
     /// Replicas that are ready in the newest version.
     pub ready: u32,
-    /// Replicas that are ready in any version; 0 from older nodes, so see [`App::serving`].
+    /// Replicas that are ready in any version; absent from older nodes.
     pub available: u32,
     /// Counts the app's submissions.
     pub generation: u64,

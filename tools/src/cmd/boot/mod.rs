@@ -84,7 +84,8 @@ pub struct Serve {
     /// Additional kernel arguments
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
-    /// Where credentials and leases are stored, so that each boot gets the same [default: DIR/machines]
+    /// Where credentials and leases are stored, so that each boot gets the same [default:
+    /// DIR/machines]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
     /// Port of the web server
