@@ -44,8 +44,9 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &Upgrade) -
     // A trial ends when the node is healthy or has rolled back.
     let trial = args.trial > 0;
     let done = |node: &Node| {
-        let back = node.boot > started.boot && node.state == "alive";
+        // Each order has its own image id. A node without disk or peers counts its boots anew.
         let new = node.image == started.image;
+        let back = (new || node.boot > started.boot) && node.state == "alive";
         back && (!new || !trial || node.kept)
     };
     let timeout = Duration::from_secs(args.timeout);
