@@ -117,7 +117,7 @@ fn a_replica_that_runs_is_named_before_it_is_ready() {
     let mut rig = Rig::new();
     rig.machine.by_hand = true;
     rig.run(&spec("web", "")).unwrap();
-    rig.until("it is in the directory", |rig| entry(rig, "web").pods.len() == 1);
+    rig.until("it is built", |rig| rig.machine.pods.len() == 1);
     assert!(!entry(&rig, "web").pods[0].is(Condition::Running));
     rig.pod("web.0").say(Reply::Started { container: "main".into(), pid: 1, restarts: 0 });
     rig.until("it runs", |rig| entry(rig, "web").pods[0].is(Condition::Running));
@@ -136,7 +136,10 @@ fn names_and_rules_are_in_place_before_a_pod_is_built() {
             pods.keys().filter(|ip| services.rules.pods.contains_key(ip)).count()
         };
         let mut covered_before = covered(&rig);
-        rig.run(&spec(&format!("web{count}"), "")).unwrap();
+        // Without `Rig::run`, so that every turn is checked.
+        let body = rig.submission(&spec(&format!("web{count}"), "")).encode();
+        let record = rig.operator.record(&format!("s/default/web{count}"), None, Some(body));
+        rig.submit(record).unwrap();
         rig.until("the next pod is built", |rig| {
             // A pod is built in the turn after its job was queued.
             let built = rig.machine.pods.len();
