@@ -1,7 +1,6 @@
 //! How a machine becomes a node: configuration ([`config`]), facts from boot ([`boot_facts`]) and
 //! about the host ([`host`], [`uplink`]), adoption ([`adopt`]), the systemd service ([`service`])
-//! and kernel
-//! upgrades ([`upgrade`]).
+//! and kernel upgrades ([`upgrade`]).
 
 pub mod adopt;
 pub mod boot_facts;
