@@ -1,0 +1,198 @@
+//! The conditions of a node, in the order in which they are listed.
+
+use crate::declare::declare;
+use crate::field::size;
+use crate::{Entry, Fields, Type};
+
+/// What a condition means for the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impact {
+    /// The node cannot do its work; the alert `NodeUnhealthy` fires.
+    Failure,
+    /// The node lacks a feature, or the problem has an alert of its own.
+    Limitation,
+}
+
+impl ConditionReason {
+    /// What the condition means for the node.
+    #[must_use]
+    pub fn impact(self) -> Impact {
+        self.class()
+    }
+}
+
+impl Entry for Condition {
+    fn code(&self) -> &'static str {
+        self.reason().as_str()
+    }
+
+    fn kind(&self) -> Type {
+        Type::Warning
+    }
+
+    fn fields(&self) -> Fields {
+        self.field_values()
+    }
+}
+
+declare! {
+/// A current problem of a node. It is part of the node's record, so every node knows it.
+Condition, ConditionReason, Impact;
+
+"Conditions that clear themselves" {
+    /// The node runs no pods and waits for an operator. Fix the cause; the condition clears when
+    /// an operator ends maintenance.
+    Maintenance: Failure { cause: String } = "maintenance: {cause}";
+    /// PID 1 found a fault while booting. Clears when the machine boots without it.
+    BootFault: Failure { error: String } = "boot: {error}";
+    /// A CDI device spec is invalid or names a missing file. Clears when the spec is corrected.
+    DeviceSpecInvalid: Failure { error: String } = "invalid CDI device spec: {error}";
+    /// The multicast socket cannot be bound; seeds in `join` still work. Clears when a restarted
+    /// agent can bind it.
+    DiscoveryUnavailable: Limitation { error: String }
+        = "multicast discovery of other nodes is disabled: {error}";
+    /// Almost no space is left on the state disk. Clears when space is freed.
+    DiskFull: Limitation { size_bytes: u64, reserve_bytes: u64 }
+        = "the node's disk is full: less than {reserve} of {total} is free; see `quelea volume \
+           ls` and `quelea image ls`", reserve = size(*reserve_bytes), total = size(*size_bytes);
+    /// UDP port 7403 is in use, or no process can be started. Clears when a retry succeeds or
+    /// another node is elected.
+    GatewayFailed: Failure { error: String }
+        = "this node cannot serve as a gateway to other sites: {error}";
+    /// A node in maintenance cannot open its gossip log. Check the disk. Clears when a restarted
+    /// agent can open the log.
+    GossipLogUnavailable: Failure { error: String }
+        = "cannot open the gossip log: {error}; cluster state is kept in memory only";
+    /// Cluster state does not reach the disk. Check the disk. Clears when a new log is written.
+    GossipLogFailed: Failure { error: String }
+        = "cannot write cluster state to the gossip log on disk: {error}";
+    /// The kernel refuses the firewall rules, forwarding or `mesh0`. Clears when a repair succeeds.
+    HostNetworkFailed: Failure { error: String }
+        = "pods cannot reach this host or external addresses: {error}";
+    /// A disk was cloned, or two machines boot one image. Clears 60 s after the other machine was
+    /// last seen.
+    NodeNameConflict: Failure { node: String, address: String }
+        = "another machine at {address} also uses the node name {node} (a cloned disk or a shared \
+           boot image); give one of them its own credentials with `quelea init node`";
+    /// The path to these nodes drops packets of the minimum MTU. Clears when it carries them.
+    PathMtuTooSmall: Failure { mtu: u64, nodes: String }
+        = "packets of {mtu} bytes do not reach {nodes}, but smaller ones do, so large packets \
+           between pods are lost; raise the MTU of the network path";
+    /// The kernel refuses the rules for published ports. They are retried after 5 s to 5 min;
+    /// clears when a retry succeeds.
+    PortRulesFailed: Failure { ports: u64, error: String, retry_s: u64 }
+        = "cannot install firewall rules for {ports} published ports: {error}; the previous rules \
+           stay in place; retrying every {retry_s} s";
+    /// An older app or a host program has an app's port or host name, or the ingress fails. The
+    /// message lists `APP is not reached by this node: CAUSE`. Clears when the conflict ends.
+    PortConflict: Limitation { conflicts: String } = "{conflicts}";
+    /// Images or volumes have used the disk's reserve, so no images are fetched. Clears when space
+    /// is freed.
+    DiskPressure: Limitation { error: String } = "low disk space: {error}";
+    /// The node exceeds its quota of records, or a record is too large. Clears when the records
+    /// are written.
+    RecordsRejected: Failure { records: u32 }
+        = "{records} records of this node cannot be written to the cluster state; see `quelea \
+           events`";
+    /// A machine was cloned, or its vendor set no unique UUID. Clears when only one is alive.
+    DuplicateMachineUuid: Failure { uuid: String, nodes: String }
+        = "machine UUID {uuid} is also used by node {nodes}";
+    /// No live node matches the `nodes` or `address` of a published port. It is shown only by
+    /// `quelea status`, and clears when a node matches.
+    PortUnpublished: Limitation { app: String, error: String } = "{app}: {error}";
+}
+
+"Conditions that last until the agent restarts" {
+    /// The machine has no cgroup v2 hierarchy. Mount one at `/sys/fs/cgroup`.
+    CgroupsUnavailable: Limitation {}
+        = "no cgroup v2: pods run without resource limits and are stopped by signals";
+    /// Controllers are disabled in the kernel, or not delegated to the agent. Enable them.
+    CgroupControllersMissing: Limitation { path: String, controllers: String }
+        = "cgroup v2 at {path} lacks the controllers {controllers}: their limits are not enforced";
+    /// The kernel is older than the oldest supported one. Upgrade it.
+    KernelTooOld: Limitation { error: String } = "unsupported kernel: {error}";
+    /// The kernel cannot mount image layers from files, or `images.unpack_layers` is set.
+    ImageLayersUnpacked: Limitation {}
+        = "images are unpacked into directories, which is slower and needs twice the disk space; \
+           Linux 6.12 or later mounts them directly";
+    /// No spec can refer to a label, disk class or device of `node.toml`. Correct its name.
+    InvalidNodeSetting: Limitation { error: String } = "invalid setting in node.toml: {error}";
+    /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
+    HostPathMissing: Limitation { path: String }
+        = "the granted path {path} is missing on this node; see [grants] in node.toml";
+    /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
+    HostToolMissing: Limitation { path: String }
+        = "the granted host tool {path} is missing on this node; see [grants] in node.toml";
+    /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
+    DeviceMissing: Limitation { device: String, path: String }
+        = "the granted device {device} is missing: {path} does not exist";
+    /// Pods that need the device are placed elsewhere. Correct the grant in `node.toml`.
+    DeviceInvalid: Limitation { device: String, path: String, max: u64 }
+        = "the granted device {device} is invalid: {path} is not a device file, or a directory \
+           under /dev with 1 to {max} device files";
+    /// Pods that need the profile are placed elsewhere. Correct the file.
+    SeccompProfileInvalid: Limitation { profile: String, path: String, error: String }
+        = "cannot load the seccomp profile {profile} from {path}: {error}";
+    /// The clean-up at start failed. Unmount the leftovers, or reboot.
+    MountCleanupFailed: Limitation { error: String }
+        = "cannot unmount the file systems of terminated pods: {error}";
+    /// The clean-up at start failed; the files still take disk space.
+    LayerCleanupFailed: Limitation { error: String }
+        = "cannot delete the writable layers of terminated pods: {error}";
+    /// A volume operation that a crash interrupted cannot be completed. Check the disk.
+    VolumeRecoveryFailed: Limitation { error: String } = "volume recovery failed: {error}";
+    /// The state disk has no enforced project quotas, so a volume can exceed its `size`.
+    VolumeSizeNotEnforced: Limitation { cause: String }
+        = "volume size limits are not enforced: {cause}";
+    /// The state directory is not writable. History, events and audit log are lost at a reboot.
+    JournalUnavailable: Failure { error: String }
+        = "app history and the audit log are not saved to disk: {error}";
+    /// The node has no addresses for pods, because every subnet of the pod range has a node.
+    PodSubnetsExhausted: Limitation { range: String, subnets: u64 }
+        = "all {subnets} node subnets of the pod range {range} are allocated; remove dead nodes \
+           with `quelea forget`";
+    /// The node may get another pod subnet after a restart. Check the disk.
+    PodSubnetNotSaved: Limitation { path: String, error: String }
+        = "cannot save the node's pod subnet to {path}: {error}";
+    /// The firewall cannot be installed, so pods get no route to the host. Load the kernel modules.
+    EgressUnavailable: Failure { error: String }
+        = "pods cannot reach addresses outside the flock, and this host cannot reach pods: \
+           {error}; check that the kernel has nf_tables with ct, fib, masq, nat and reject";
+    /// The host's side of the pod network cannot be set up. No pod runs on the node.
+    PodNetworkFailed: Failure { error: String } = "cannot set up the pod network: {error}";
+    /// The kernel lacks IPv6 or a sysctl. Pods run without it.
+    PodNetworkFeatureMissing: Limitation { error: String }
+        = "a pod network feature is unavailable: {error}";
+    /// A network of the host overlaps the pod range. Remove the route, or use another range.
+    PodRangeRouteConflict: Limitation { route: String, range: String }
+        = "the host route {route} overlaps the pod range {range}: pods with addresses in that \
+           route are unreachable from this node";
+    /// A thread cannot be started. Changes that other programs make are not repaired.
+    FirewallWatchFailed: Limitation { error: String }
+        = "cannot start monitoring the host firewall: {error}";
+    /// The overlay network may have an outdated list of nodes.
+    OverlayUpdateFailed: Limitation { error: String }
+        = "cannot update the peers of the overlay network: {error}";
+    /// The overlay network may have outdated service backends.
+    ServiceUpdateFailed: Limitation { error: String }
+        = "cannot update the service routing table: {error}";
+    /// The overlay network may enforce outdated `[allow]` rules.
+    NetworkPolicyFailed: Limitation { error: String } = "cannot apply network policies: {error}";
+    /// Pods on the node cannot resolve names.
+    DnsFailed: Failure { error: String } = "cannot start the DNS server for pods: {error}";
+    /// The node serves no host names.
+    IngressFailed: Failure { error: String } = "cannot start the ingress: {error}";
+    /// The image store cannot be read, so unused images are not removed. Check the disk.
+    ImageScanFailed: Limitation { error: String }
+        = "cannot list the image store for garbage collection: {error}";
+    /// No pod starts or is torn down on the node.
+    WorkerStopped: Limitation {}
+        = "the agent's worker thread has stopped, so pods cannot start; restart the agent";
+    /// No image is fetched to the node.
+    ImageFetcherStopped: Limitation {}
+        = "the agent's image fetch thread has stopped; restart the agent";
+    /// The disk usage of containers is not checked against their limits.
+    DiskMonitorStopped: Limitation {}
+        = "disk usage monitoring of containers has stopped; restart the agent";
+}
+}

@@ -1,0 +1,347 @@
+//! The events of a node, grouped by subject.
+
+use crate::declare::declare;
+use crate::field::{optional, seconds, size};
+use crate::termination::stop_timeout;
+use crate::{Entry, Fields, Signal, Termination, Type};
+
+impl Entry for Event {
+    fn code(&self) -> &'static str {
+        self.reason().as_str()
+    }
+
+    fn kind(&self) -> Type {
+        self.reason().class()
+    }
+
+    fn fields(&self) -> Fields {
+        self.field_values()
+    }
+}
+
+// Membership events have the member's state as their message: scripts for the releases compare it.
+declare! {
+/// Something that happened, as one node saw it.
+Event, EventReason, Type;
+
+"Membership and cluster state: `flock`, `node/NAME`, `keys`, `map`, keys of records" {
+    /// This node has reached another member.
+    FlockJoined: Normal { members: usize } = "flock joined: {members} members";
+    /// This node's agent is stopping.
+    FlockLeft: Normal {} = "left";
+    /// A node joined, or answers again.
+    NodeAlive: Normal { node: String } = "alive";
+    /// A node has missed probes. It is declared dead unless it answers soon.
+    NodeSuspect: Warning { node: String } = "suspect";
+    /// A node is down or unreachable. Its pods are replaced, except those with volumes on it.
+    NodeDead: Warning { node: String } = "dead";
+    /// A node's agent stopped in an orderly way.
+    NodeLeft: Normal { node: String } = "left";
+    /// A dead node is no longer listed.
+    NodeForgotten: Normal { node: String } = "forgotten";
+    /// This node admitted a new machine.
+    NodeAdmitted: Normal { node: String } = "node {node} joined the flock with an invite";
+    /// An operator revoked a node's key. It needs new credentials to join again.
+    NodeEvicted: Warning { node: String } = "node {node} was evicted: its key was revoked";
+    /// The other node may run a later build. Upgrade this one.
+    NodeRecordInvalid: Warning { node: String, error: String }
+        = "cannot decode the status record of node {node}: {error}";
+    /// A node is faulty or compromised. Its further records are ignored.
+    NodeQuotaExceeded: Warning { node: String }
+        = "node {node} exceeds its quota in the cluster state; its new records are ignored";
+    /// Nodes briefly disagree about an app's coordinator, or the sender is faulty.
+    SchedulingMessagesDropped: Warning { node: String, app: String, dropped: u64 }
+        = "dropped {dropped} scheduling messages for {app} from node {node}, which is not the \
+           app's coordinator";
+    /// The sender may run a later build. The message or record is ignored.
+    SchedulingDataInvalid: Warning { node: String, key: Option<String>, error: String }
+        = "cannot decode scheduling data from node {node}{record}: {error}",
+          record = optional(" in record ", key.as_ref());
+    /// Pods on the two nodes cannot reach each other.
+    OverlayPeerRejected: Warning { node: String, error: String }
+        = "cannot add node {node} to the overlay network: {error}";
+    /// A failed log was replaced; the condition `GossipLogFailed` is cleared.
+    GossipLogRestored: Normal {} = "cluster state is being written to the gossip log again";
+    /// A step of a key rotation.
+    GossipKeyChanged: Normal { key: u32, accepted: String }
+        = "gossip is now encrypted with key {key}; accepted keys: {accepted}";
+    /// A record is outdated, too large or wrongly signed.
+    RecordRejected: Warning { error: String } = "a cluster state update was rejected: {error}";
+    /// Two writers changed one record at once. Check that the result is the one you want.
+    RecordOverwritten: Warning { key: String, writer: String }
+        = "the update of {key} on this node was overwritten by a concurrent update from {writer}";
+    /// A record of this node was rejected and is retried; see the condition `RecordsRejected`.
+    RecordWriteFailed: Warning { key: String, error: String }
+        = "cannot write {key} to the cluster state: {error}";
+    /// A retry succeeded.
+    RecordWritten: Normal { key: String } = "{key} was written to the cluster state after a retry";
+}
+
+"Scheduling: `app/NAMESPACE/APP`, `sched`" {
+    /// This node now places the app's replicas.
+    CoordinatorElected: Normal { app: String, node: String, term: u64 }
+        = "node {node} now coordinates the scheduling of {app} (term {term})";
+    /// Another node places the app's replicas from now on.
+    CoordinatorResigned: Normal { app: String, node: String }
+        = "node {node} no longer coordinates the scheduling of {app}";
+    /// A node accepted a replica.
+    ReplicaPlaced: Normal { app: String, replica: u32, node: String }
+        = "replica {replica} of {app} placed on node {node}";
+    /// The replica is offered to another node. `quelea why` explains one that stays pending.
+    ReplicaRefused: Warning {
+        app: String, replica: u32, node: String, cause: &'static str, detail: String,
+    } = "replica {replica} of {app} refused by node {node}: {detail}";
+    /// A pod is replaced because of an update, a drain, a failure, affinity or a rebalance.
+    ReplicaMoving: Normal {
+        app: String, replica: u32, node: String, cause: &'static str, detail: String,
+    } = "replacing replica {replica} of {app} on node {node}: {detail}";
+    /// Two pods ran for one replica, as after a partition.
+    DuplicatePodStopped: Normal { app: String, replica: u32, node: String }
+        = "stopping the duplicate pod of replica {replica} of {app} on node {node}";
+    /// A pod of this node makes room for an app of higher priority.
+    ReplicaPreempted: Warning { app: String, replica: u32, by: String }
+        = "replica {replica} of {app} is preempted by {by}";
+    /// Apps that were submitted earlier use the namespace's quota. Raise it, or scale down.
+    ReplicaOverQuota: Warning { app: String, replica: u32 }
+        = "stopping replica {replica} of {app}: it exceeds the quota of its namespace";
+    /// The autoscaler changed the number of replicas.
+    AppScaled: Normal { app: String, from: u32, to: u32, cause: &'static str, detail: String }
+        = "{app} scaled from {from} to {to} replicas: {detail}";
+    /// Pods of a new version failed, and the previous version runs again.
+    UpdateRolledBack: Warning { app: String, cause: &'static str, detail: String }
+        = "update failed, rolling {app} back to the previous version: {detail}";
+    /// The rollout entered this `phase`, as the API reports it for an app.
+    RolloutPhaseChanged: Normal { app: String, phase: String } = "rollout of {app}: {phase}";
+    /// An operator deleted the app.
+    AppDeleted: Normal { app: String, operator: String } = "app {app} was deleted by {operator}";
+    /// This build cannot read the spec. Upgrade the node.
+    SpecIgnored: Warning { app: String, operator: String, error: String }
+        = "ignoring the spec of {app} submitted by {operator}: {error}";
+    /// The app's signer was removed. Its pods keep running; submit it again as a current operator.
+    SpecSignerRevoked: Warning { app: String }
+        = "the spec of {app} is no longer valid: its signer is no longer an operator of the flock";
+    /// No pods start for a while after nodes were lost, or while this node is in a minority.
+    SchedulingPaused: Warning { cause: &'static str, detail: String }
+        = "scheduling of new pods is paused: {detail}";
+    /// The cause of `SchedulingPaused` has ended.
+    SchedulingResumed: Normal {} = "scheduling of new pods has resumed";
+}
+
+"Pods: `pod/NAME`" {
+    /// A container exited with code 0.
+    ContainerCompleted: Normal { container: String, exit: Termination }
+        = "container {container} {exit}";
+    /// A container exited with another code, or after a failed probe. See `quelea logs`.
+    ContainerExited: Warning { container: String, exit: Termination }
+        = "container {container} {exit}";
+    /// A signal ended a container.
+    ContainerKilled: Warning { container: String, exit: Termination }
+        = "container {container} {exit}";
+    /// A container exceeded its memory limit. Raise `memory`.
+    ContainerOOMKilled: Warning { container: String, exit: Termination }
+        = "container {container} {exit}";
+    /// The program, user or working directory is wrong, or the container cannot be set up.
+    ContainerStartFailed: Warning { container: String, error: String, retry_in_ms: Option<u32> }
+        = "container {container} could not be started: {error}{retry}",
+          retry = optional("; retrying in ", retry_in_ms.map(seconds));
+    /// A readiness probe fails. The pod gets no new connections until it passes.
+    ContainerNotReady: Warning { container: String, error: String }
+        = "container {container} is not ready: {error}";
+    /// A liveness or startup probe failed. The restart policy applies.
+    ContainerUnhealthy: Warning { container: String, error: String }
+        = "stopping the unhealthy container {container}: {error}";
+    /// A container ignored its stop signal for the whole grace period.
+    ContainerStopTimeout: Warning { container: String, signal: Signal, grace_ms: u32 }
+        = "container {container} {timeout}", timeout = stop_timeout(*signal, *grace_ms);
+    /// A container's writable layer, volume or process limit is used up. Raise the limit.
+    ResourceLimitReached: Warning { container: String, usage: String } = "limit reached: {usage}";
+    /// Lines are missing from `quelea logs`.
+    ContainerLogDropped: Warning { container: String }
+        = "container {container}: some log output was dropped because it exceeds `log.rate` or \
+           the disk is full; raise `log.rate` or log less";
+    /// The file system under the images does not support idmapped mounts.
+    RootfsNotIdmapped: Warning { container: String, error: String }
+        = "container {container} runs without a user namespace: cannot idmap its root file \
+           system: {error}";
+    /// The file system of a mount does not support idmapped mounts.
+    MountNotIdmapped: Warning { container: String, path: String, error: String }
+        = "container {container}: cannot idmap the mount {path}, so its files appear to belong to \
+           the user `nobody`: {error}";
+    /// The agent lacks a privilege. The container runs without the setting.
+    SettingNotPermitted: Warning { container: String, setting: String, error: String }
+        = "container {container}: cannot apply {setting}: {error}";
+    /// The spec or the machine rules out a user namespace.
+    UserNamespaceDisabled: Normal {}
+        = "the pod runs without a user namespace: root in its containers is root on the host";
+    /// The spec asks for no system call filter.
+    SeccompDisabled: Normal { container: String }
+        = "container {container} runs without a seccomp filter";
+    /// A pod could not be set up, exceeded a disk limit, or failed for good. It is replaced.
+    PodFailed: Warning { pod: String, error: String } = "pod {pod} failed: {error}";
+    /// A crashing pod reads the secret or config only at start, so it is replaced.
+    PodReplacedForNewValue: Normal { value: String }
+        = "replacing the crashing pod to apply a new version of the secret or config {value}";
+    /// The pod keeps the previous version. Restart the app to apply the new one.
+    ValueUpdateFailed: Warning { error: String }
+        = "cannot update a secret or config in the running pod: {error}";
+    /// The agent stopped during a pod's start. The pod is replaced.
+    PodStartInterrupted: Warning { node: String, stage: &'static str }
+        = "the agent on node {node} stopped while {stage}; the pod is cleaned up and replaced";
+    /// The process that supervises a pod's containers died. The pod is replaced.
+    PodSupervisorLost: Warning { node: String }
+        = "the pod supervisor exited while the agent on node {node} was down; the pod is cleaned \
+           up and replaced";
+    /// The agent may miss changes of the pod's containers. Restart the agent.
+    PodWatchFailed: Warning { error: String }
+        = "cannot watch the socket of the pod supervisor: {error}";
+    /// The pod's supervisor is faulty, or of an incompatible build. The pod is replaced.
+    PodSupervisorUnreadable: Warning { error: String }
+        = "cannot read a message from the pod supervisor: {error}";
+    /// A pod that outlived its agent has no working network. Restart the app.
+    PodAddressOutsideSubnet: Warning { address: String }
+        = "the pod's address {address} is outside this node's pod subnet";
+    /// A pod that outlived its agent has no working network. Restart the app.
+    PodNetworkDeviceMissing: Warning {}
+        = "the pod has no network after the agent restart: its TUN device is missing";
+    /// A pod that outlived its agent has no working network. Restart the app.
+    PodNetworkRestoreFailed: Warning { error: String }
+        = "cannot reconnect the pod to the overlay network after the agent restart: {error}";
+    /// A mount, directory or cgroup remains. The next agent removes it.
+    PodCleanupIncomplete: Warning { error: String }
+        = "clean-up of the terminated pod is incomplete: {error}";
+}
+
+"Images: `image/NAME`, `image/DIGEST`, `images`" {
+    /// An operator uploaded an image to this node.
+    ImageImported: Normal { image: String, digest: String } = "image {image} imported as {digest}";
+    /// An image arrived from other nodes or from a registry.
+    ImageFetched: Normal { digest: String, bytes: u64, source: String }
+        = "image {digest}: {bytes} bytes fetched from {source}";
+    /// Pods that need the image wait, and the fetch is retried.
+    ImageFetchFailed: Warning { digest: String, error: String } = "image fetch failed: {error}";
+    /// A later build may have written the record. Upgrade this node, or import the image again.
+    ImageRecordInvalid: Warning { image: String, error: String }
+        = "cannot decode the record of image {image}: {error}";
+    /// Garbage collection removed an unused image.
+    ImageRemoved: Normal { digest: String, cause: String }
+        = "image {digest} removed from this node: {cause}";
+    /// A garbage collection ended.
+    ImagesCollected: Normal { images: usize, bytes: u64 }
+        = "image garbage collection: {images} images removed, {bytes} bytes freed";
+    /// Garbage collection removed layers that this node had pulled for others.
+    LayerCacheFreed: Normal { bytes: u64 }
+        = "image garbage collection: {bytes} bytes freed from layers cached for other nodes";
+    /// The next collection tries again. Check the disk.
+    ImageCollectionFailed: Warning { error: String } = "cannot remove unused images: {error}";
+}
+
+"Volumes: `volume/NAMESPACE/APP.REPLICA`" {
+    /// A move began, on the sending node.
+    VolumeMoveStarted: Normal { pod: String, to: String }
+        = "moving the volumes of {pod} to node {to}";
+    /// A move ended, on the sending node. With `handover_error`, the handover is retried.
+    VolumeMoved: Normal {
+        pod: String, to: String, bytes: u64, downtime_ms: u64, handover_error: Option<String>,
+    } = "volumes of {pod} moved to node {to}: {copied} copied, pod stopped for {downtime}{late}",
+        copied = size(*bytes), downtime = seconds(*downtime_ms),
+        late = optional("; the target has not confirmed yet: ", handover_error.as_ref());
+    /// The volumes and their pod stay on this node. A drain tries again.
+    VolumeMoveFailed: Warning { pod: String, error: String }
+        = "cannot move the volumes of {pod}; they stay on this node: {error}";
+    /// A drain found no node for the volumes. It tries again.
+    VolumeMoveBlocked: Warning { pod: String, error: String }
+        = "cannot move the volumes of {pod} off the draining node: {error}";
+    /// A move or restore ended, on the receiving node.
+    VolumeReceived: Normal { pod: String, node: String }
+        = "node {node} now has the volumes of {pod}";
+    /// A copy ended. `paused_ms` is set if it was taken from a snapshot of a running pod.
+    VolumeCopied: Normal { pod: String, to: String, bytes: u64, paused_ms: Option<u64> }
+        = "volumes of {pod} copied to {to}: {copied}{snapshot}", copied = size(*bytes),
+          snapshot = optional(", from a snapshot; pod paused for ", paused_ms.map(millis));
+    /// A copy failed; it is also noted on the pod. A scheduled copy is retried.
+    VolumeCopyFailed: Warning { pod: String, volume: Option<String>, error: String }
+        = "{what} is not copied: {error}",
+          what = volume.as_ref().map_or("the pod's data".into(), |name| format!("volume {name}"));
+}
+
+"Sites: `site/NAME`" {
+    /// The first link to the site is up.
+    SiteReachable: Normal { site: String } = "site {site} is reachable";
+    /// The last link is down. Clients of the site's apps go to other sites or are refused.
+    SiteUnreachable: Warning { site: String } = "site {site} is unreachable from every gateway";
+}
+
+"The node itself: `machine`, `agent`, `network`, `monitor`" {
+    /// The node takes no new pods.
+    NodeCordoned: Normal {} = "node cordoned by an operator";
+    /// The node takes no new pods, and its pods are moved away.
+    NodeDraining: Normal {} = "node drain requested by an operator";
+    /// The node takes pods again.
+    NodeUncordoned: Normal {} = "node uncordoned by an operator";
+    /// A cordon or drain outlasts restarts, until `quelea uncordon`.
+    AvailabilityRestored: Normal { availability: String }
+        = "the node's {availability} from before the agent restart is still in effect";
+    /// An operator asked PID 1 to power off, reboot, halt or change the kernel.
+    PowerRequested: Normal { action: &'static str } = "an operator requested a machine {action}";
+    /// The machine keeps running.
+    PowerRequestRefused: Warning { error: String }
+        = "init (PID 1) refused the power or upgrade request: {error}";
+    /// PID 1 has begun to shut the machine down.
+    ShutdownStarted: Normal { action: &'static str, within_ms: u64 }
+        = "draining the node for {action} in at most {within_ms} ms";
+    /// The machine or `quelea-pods.service` is stopping.
+    SystemdStopping: Normal { within_ms: u64 }
+        = "draining the node: systemd stops its pods in at most {within_ms} ms";
+    /// A shutdown stops the pods that were not moved.
+    PodsStopping: Normal { pods: usize } = "stopping the remaining {pods} pods on this node";
+    /// The machine drains and boots the new image.
+    UpgradeStarted: Normal { operator: String, image: String }
+        = "{operator} is upgrading this node to the boot image {image}";
+    /// A machine in maintenance got its own name and credentials.
+    MachineAdopted: Normal { node: String, location: String }
+        = "machine adopted as node {node}; {location}";
+    /// The agent restarts and runs pods again.
+    MaintenanceEnded: Normal {} = "an operator ended maintenance mode";
+    /// `quelea boot serve` boots machines on a network of this node.
+    NetbootStarted: Normal { operator: String, interface: String }
+        = "{operator} started serving network boot on interface {interface} of this node";
+    /// The operator disconnected.
+    NetbootStopped: Normal { operator: String, interface: String }
+        = "{operator} stopped serving network boot on interface {interface} of this node";
+    /// The machine got another address, as from DHCP.
+    NodeAddressChanged: Normal { old: String, new: String }
+        = "the node's address changed from {old} to {new}; restarting the agent, pods keep running";
+    /// The agent got SIGTERM.
+    AgentStopping: Normal {} = "agent stopping; pods keep running";
+    /// The machine was paused or is overloaded.
+    AgentStalled: Warning { stall_ms: u64 } = "the agent was stalled for {stall_ms} ms";
+    /// The disk is slow, or the machine is overloaded.
+    GossipSlow: Warning { took_ms: u64, count: u64 }
+        = "processing gossip took {took_ms} ms ({count} slow rounds since the agent started)";
+    /// The node was paused or declared dead. This ends when it has heard from the flock.
+    NodeFenced: Warning { cause: &'static str }
+        = "this node was {cause}; its pods are marked not ready until it learns which of them \
+           were replaced";
+    /// The node can run pods.
+    PodSubnetAssigned: Normal { ipv4: String, ipv6: String }
+        = "pods on this node get addresses from {ipv4} and {ipv6}";
+    /// Two nodes chose one subnet, as in a partition.
+    PodSubnetLost: Warning { subnet: String, node: String }
+        = "the pod subnet {subnet} now belongs to node {node}; pods on this node restart with new \
+           addresses";
+    /// The node allocates a pod subnet again.
+    PodSubnetFileInvalid: Warning { path: String }
+        = "ignoring the saved pod subnet: cannot parse {path}";
+    /// Another program changed the firewall, forwarding or `mesh0`.
+    HostNetworkRepaired: Warning { change: String }
+        = "repaired the host network configuration: {change}";
+    /// Usage history, alerts or log forwarding fails, and is retried.
+    MonitorTaskFailed: Warning { task: String, error: String } = "{task} failed: {error}";
+    /// A retry succeeded.
+    MonitorTaskRecovered: Normal { task: String } = "{task} works again";
+}
+}
+
+fn millis(ms: u64) -> String {
+    format!("{ms} ms")
+}
