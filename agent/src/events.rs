@@ -1,10 +1,9 @@
 //! This node's recent events, for `quelea events` and `quelea why`.
 
-#[cfg(test)]
-mod page;
 mod ring;
 
 use client::types::Event;
+use events::Entry;
 use records::Grants;
 use sched::ClaimRecord;
 use storage::journal::{Journal, NodeEvent};
@@ -73,11 +72,13 @@ impl Events {
     }
 
     /// Appends an event, and logs it.
-    pub fn add(&mut self, at_ms: u64, about: impl Into<About>, message: impl Into<String>) {
+    pub fn add(&mut self, at_ms: u64, about: impl Into<About>, entry: &dyn Entry) {
         let cursor = *self.next.borrow();
         let About { text: about, namespace } = about.into();
-        let event = Event { cursor, at_ms, about, message: message.into() };
-        tracing::info!(about = %event.about, "{}", event.message);
+        let (reason, kind) = (entry.code().to_owned(), entry.kind().as_str().to_owned());
+        let (message, fields) = (entry.to_string(), entry.fields());
+        tracing::info!(%about, %reason, "{message}");
+        let event = Event { cursor, at_ms, about, reason, kind, message, fields };
         let event = NodeEvent { event, namespace };
         self.ring.push(&event);
         if let Some(journal) = &self.journal {
@@ -111,17 +112,21 @@ impl Events {
 mod tests {
     use super::*;
 
+    fn deleted(app: String) -> events::Event {
+        events::Event::AppDeleted { app, operator: "ann".into() }
+    }
+
     #[test]
     fn old_events_are_dropped_and_cursors_continue() {
         let mut events = Events::default();
         for n in 0..EVENTS_MAX + 5 {
-            events.add(0, "x", "é".repeat(n % 300));
+            events.add(0, "x", &deleted("é".repeat(n % 300)));
         }
         let everything = Grants::default();
         let all = events.since(0, &everything);
         assert_eq!(all.len(), EVENTS_MAX);
         assert_eq!(all.first().map(|e| e.cursor), Some(5));
-        assert!(all.iter().all(|e| e.message == "é".repeat(e.cursor as usize % 300)));
+        assert!(all.iter().all(|e| e.fields["app"] == "é".repeat(e.cursor as usize % 300)));
         assert_eq!(events.since(EVENTS_MAX as u64 + 4, &everything).len(), 1);
     }
 
@@ -130,17 +135,32 @@ mod tests {
         let dir = scratch::temp_dir("events-after");
         let journal = Journal::start(&dir).unwrap();
         let mut events = Events::after(journal.clone());
-        (0..3).for_each(|n| events.add(0, "app/shop/x", n.to_string()));
+        (0..3).for_each(|n| events.add(0, "app/shop/x", &deleted(n.to_string())));
         scratch::eventually("they are written", || journal.events().len() == 3);
         let mut next = Events::after(journal);
-        next.add(0, "x", "3");
+        next.add(0, "x", &deleted("3".into()));
         let all = next.since(0, &Grants::default());
+        assert!(all.iter().all(|event| event.reason == "AppDeleted" && event.kind == "Normal"));
         let seen: Vec<(u64, String)> =
-            all.into_iter().map(|event| (event.cursor, event.message)).collect();
+            all.into_iter().map(|event| (event.cursor, event.fields["app"].clone())).collect();
         assert_eq!(seen, [0, 1, 2, 3].map(|n| (n, n.to_string())));
         assert!(
             next.ring.since(0).take(3).all(|stored| stored.namespace.as_deref() == Some("shop"))
         );
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn events_stored_without_a_reason_keep_their_message() {
+        let dir = scratch::temp_dir("events-released");
+        let line = r#"{"cursor":2,"at_ms":7,"about":"flock","message":"left","namespace":null}"#;
+        std::fs::write(dir.join("events.log"), format!("{line}\n")).unwrap();
+        let mut events = Events::after(Journal::start(&dir).unwrap());
+        events.add(8, "flock", &events::Event::FlockLeft {});
+        let [old, new] = &events.since(0, &Grants::default())[..] else { panic!("two events") };
+        assert_eq!((old.cursor, &*old.message, &*old.reason, &*old.kind), (2, "left", "", ""));
+        assert!(old.fields.is_empty());
+        assert_eq!((new.cursor, &*new.reason), (3, "FlockLeft"));
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use client::{Endpoint, empty, escape, routes};
 use containers::beneath;
+use events::Event;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::{Bytes, Frame};
-use identity::Error;
 use pods::grants;
 use rustls::ClientConfig;
 use sched::spec::units::show_size;
@@ -24,17 +24,18 @@ use setup::host;
 use storage::volumes::mark::{self, Mark, Real, State};
 use storage::volumes::retention::{CopySource, LastCopy};
 use storage::volumes::send::{PassSummary, Sender};
+use storage::volumes::slots::{Action, Copy, Order, SlotError};
 use storage::volumes::{self, Owner, Snapshot};
 use tokio::sync::mpsc;
 
-use crate::api::core::Core;
+use crate::calls::Core;
 use crate::node::command::{
     BeginMove, EndCopy, EndMove, HandOver, MoveProgress, MoveRejected, OldCopiesFound,
     RunBeforeCopy, StopForMove,
 };
-use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTarget, Volumes};
-
-pub use storage::volumes::slots::{Action, Copy, MOVES_MAX, Order};
+use crate::node::{
+    Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTarget, TransferError, Volumes,
+};
 
 /// Concurrent moves.
 pub const MOVERS: usize = 2;
@@ -61,20 +62,19 @@ fn path(owner: &Owner, step: Step, epoch: u64) -> String {
 }
 
 #[derive(Clone)]
-pub struct Mover {
+pub(crate) struct Mover {
     /// A handle that waits for room in the queue.
-    pub core: Core,
-    pub tls: Arc<ClientConfig>,
+    pub(crate) core: Core,
+    pub(crate) tls: Arc<ClientConfig>,
     /// The node's state directory.
-    pub state: std::path::PathBuf,
+    pub(crate) state: std::path::PathBuf,
 }
 
 impl Mover {
-    pub fn run(&self, order: Order) {
+    pub(crate) fn run(&self, order: Order) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let Ok(runtime) = runtime.inspect_err(|error| tracing::error!(%error, "no runtime")) else {
-            return;
-        };
+        let failed = |error: &io::Error| tracing::error!(%error, "cannot start a volume transfer");
+        let Ok(runtime) = runtime.inspect_err(failed) else { return };
         let Order { owner, what } = order;
         match what {
             Action::Move { to } => {
@@ -87,35 +87,35 @@ impl Mover {
                     Ok(false) => {
                         let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));
                     }
-                    Err(reason) => {
-                        tracing::warn!(%owner, to, reason, "files were moved and are not taken yet");
+                    Err(error) => {
+                        tracing::warn!(%owner, to, %error, "volume move is not confirmed yet");
                     }
                 }
             }
             Action::Copy(copy) => {
                 let result = runtime.block_on(self.copy(&owner, &copy));
                 let volume = copy.volume.unwrap_or_default();
-                let copied = result.clone().and_then(|_| {
+                let result = result.and_then(|event| {
                     let copied =
                         LastCopy { at_ms: host::wall_ms(), to: copy.to, ..LastCopy::default() };
                     let places = owner.places(&self.state);
                     mark::copied(&Real, &places, &volume, copied.clone())
-                        .map_err(|error| format!("its mark cannot be written: {error}"))?;
-                    Ok(copied)
+                        .map_err(TransferError::Mark)?;
+                    Ok((copied, event))
                 });
-                let ended = EndCopy { owner, volume, copied, result };
+                let ended = EndCopy { owner, volume, result };
                 let _ = runtime.block_on(self.core.command(ended));
             }
             Action::Supersede { reason } => {
                 let state = State::Superseded { reason: reason.to_owned() };
                 let places = owner.places(&self.state);
                 if let Err(error) = mark::set_aside(&Real, &places, state, host::wall_ms()) {
-                    tracing::warn!(%owner, %error, "files of a double remain");
+                    tracing::warn!(%owner, %error, "cannot archive a duplicate volume");
                 }
             }
             Action::Sweep => {
                 if let Err(error) = volumes::purge_deleted(&self.state, host::wall_ms()) {
-                    tracing::warn!(%error, "deleted files remain");
+                    tracing::warn!(%error, "cannot purge deleted volumes from the disk");
                 }
                 let mut kept = volumes::list_retained(&self.state);
                 kept.retain(|data| matches!(data.mark.state, State::MovedOn { .. }));
@@ -127,30 +127,30 @@ impl Mover {
             Action::Discard => {
                 let gone = mark::discard_old(&Real, &owner.places(&self.state));
                 if let Err(error) = gone.and_then(|()| volumes::sweep(&self.state)) {
-                    tracing::warn!(%owner, %error, "an old copy of files remains");
+                    tracing::warn!(%owner, %error, "cannot delete the old copy of moved volumes");
                 }
             }
         }
     }
 
-    /// Moves a slot's volumes, and returns a message for the event.
-    async fn move_to(&self, owner: &Owner, to: String) -> Result<String, String> {
+    /// Moves a slot's volumes, and returns the event.
+    async fn move_to(&self, owner: &Owner, to: String) -> Result<Event, TransferError> {
         let begun = self.core.command(BeginMove { owner: owner.clone(), to }).await;
         let MoveTarget { to, api, epoch, places } = begun.map_err(stopping)??;
         let receiver = self.endpoint(&to, api);
         let home = places.home();
         let dir = home.clone();
         let usage = tokio::task::spawn_blocking(move || volumes::disk_usage(&dir)).await;
-        let bytes = usage.map_err(|error| error.to_string())?.bytes;
+        let bytes = usage?.bytes;
         let begin = format!("{}&bytes={bytes}", path(owner, routes::expect_files, epoch));
-        let history = read_mark(&home)?.history;
-        receiver.post::<()>(&begin, &history).await.map_err(|e| e.to_string())?;
+        let history = read_mark(owner, &home)?.history;
+        receiver.post::<()>(&begin, &history).await?;
         let (mut sender, mut copied) = (Sender::default(), 0);
         for turn in 1..=LIVE_PASSES_MAX {
             let began = Instant::now();
             let progress = match turn {
-                1 => format!("{} are copied to {to} while it runs", show_size(bytes)),
-                _ => format!("what has changed is copied to {to}, {turn}. time"),
+                1 => format!("copying {} to {to} while the pod runs", show_size(bytes)),
+                _ => format!("copying changed files to {to} (pass {turn})"),
             };
             self.report(owner, progress).await;
             let (after, passed) =
@@ -162,9 +162,9 @@ impl Mover {
                 break;
             }
         }
-        self.report(owner, format!("its pod ends here, to go on on {to}")).await;
+        self.report(owner, format!("stopping the pod to move it to {to}")).await;
         let ended = self.core.command(StopForMove { owner: owner.clone() }).await;
-        ended.map_err(stopping)?.await.map_err(|_| "its pod's end was not seen".to_owned())?;
+        ended.map_err(stopping)?.await.map_err(|_| TransferError::Cancelled)?;
         let still = Instant::now();
         failpoint::hit("files-still");
         let (_, passed) =
@@ -172,29 +172,23 @@ impl Mover {
         copied += passed.bytes;
         failpoint::hit("files-arrived");
         let handed = mark::hand_over(&Real, &places, &to, epoch, host::wall_ms());
-        handed.map_err(|error| format!("{}: {error}", home.display()))?;
+        handed.map_err(at(&home))?;
         failpoint::hit("files-handed");
         let handed = HandOver { owner: owner.clone(), to: to.clone(), epoch };
         self.core.command(handed).await.map_err(stopping)?;
         // From here on the receiver owns the volumes, whether it has been notified or not.
         let notified = self.notify_owner(owner, &to, epoch).await;
-        let late = match notified {
+        let handover_error = match notified {
             Ok(true) => None,
-            Ok(false) => Some("it says that it has none".to_owned()),
-            Err(reason) => Some(reason),
+            Ok(false) => Some(format!("{to} reports that it does not have the volumes")),
+            Err(error) => Some(error.to_string()),
         };
-        let late = late.map(|reason| format!("; it has not taken them yet: {reason}"));
-        Ok(format!(
-            "its files were moved to {to}: {} copied, {:.1} s without the pod{}",
-            show_size(copied),
-            still.elapsed().as_secs_f64(),
-            late.unwrap_or_default()
-        ))
+        let (pod, downtime_ms) = (owner.to_string(), millis(still.elapsed()));
+        Ok(Event::VolumeMoved { pod, to, bytes: copied, downtime_ms, handover_error })
     }
 
-    /// Copies volumes that are not being written, or else a snapshot. Returns a message for the
-    /// event.
-    async fn copy(&self, owner: &Owner, copy: &Copy) -> Result<String, String> {
+    /// Copies volumes that are not being written, or else a snapshot. Returns the event.
+    async fn copy(&self, owner: &Owner, copy: &Copy) -> Result<Event, TransferError> {
         let to = copy.to.as_str();
         if let Some(volume) = copy.volume.as_ref().filter(|_| !copy.run.is_empty()) {
             self.run_before(owner, volume, &copy.run).await?;
@@ -208,7 +202,7 @@ impl Mover {
             .await;
         let CopyTarget { api, epoch, runs, cgroup } = begun.map_err(stopping)??;
         let home = owner.places(&self.state).home();
-        let history = read_mark(&home)?.history;
+        let history = read_mark(owner, &home)?.history;
         let volume = Some(copy.volume.clone().unwrap_or_default());
         let taken = CopySource { volume, by_hand: copy.by_hand, bytes: None };
         let snapshot = if runs && !copy.whole && copy.run.is_empty() {
@@ -229,13 +223,12 @@ impl Mover {
                     let root = beneath::path_of(&root);
                     volumes::copy_to(&root, &who, source, taken, host::wall_ms(), keep)
                 });
-                let copied = copied.await.map_err(|error| error.to_string())?;
-                copied.map_err(|error| format!("{to}: {error}"))?.1
+                copied.await?.map_err(at(to.as_ref()))?.1
             }
             Some(api) => {
                 let receiver = self.endpoint(to, api);
                 let expect = format!("{}&copy=true", path(owner, routes::expect_files, epoch));
-                receiver.post::<()>(&expect, &history).await.map_err(|e| e.to_string())?;
+                receiver.post::<()>(&expect, &history).await?;
                 let sender = Sender::of(copy.volume.clone());
                 let (_, passed) =
                     self.pass(owner, dir, (&receiver, to, epoch), sender, true).await?;
@@ -247,26 +240,27 @@ impl Mover {
                     taken.by_hand,
                     passed.bytes
                 );
-                receiver
-                    .json::<()>(Method::POST, &keep, empty())
-                    .await
-                    .map_err(|e| e.to_string())?;
+                receiver.json::<()>(Method::POST, &keep, empty()).await?;
                 passed.bytes
             }
         };
-        let still = snapshot.map_or(String::new(), |snapshot| {
-            format!(
-                ", of one moment, for which it stood still for {} ms",
-                snapshot.pause.as_millis()
-            )
-        });
-        Ok(format!("{to} has a copy of its files, {}{still}", show_size(bytes)))
+        let paused_ms = snapshot.map(|snapshot| millis(snapshot.pause));
+        Ok(Event::VolumeCopied { pod: owner.to_string(), to: to.to_owned(), bytes, paused_ms })
     }
 
     /// Runs the pre-copy hook in the slot's pod and waits for it.
-    async fn run_before(&self, owner: &Owner, volume: &str, run: &[String]) -> Result<(), String> {
+    async fn run_before(
+        &self,
+        owner: &Owner,
+        volume: &str,
+        run: &[String],
+    ) -> Result<(), TransferError> {
         let program = run.first().map_or("", String::as_str);
-        let failed = |reason: &str| format!("`{program}` failed in {owner}: {reason}");
+        let failed = |reason: &str| TransferError::Hook {
+            program: program.to_owned(),
+            owner: owner.clone(),
+            cause: reason.to_owned(),
+        };
         let output = tempfile().map_err(|error| failed(&error.to_string()))?;
         let stdio = || -> io::Result<[OwnedFd; 3]> {
             let null = std::fs::File::open("/dev/null")?;
@@ -275,15 +269,16 @@ impl Mover {
         let stdio = stdio().map_err(|error| failed(&error.to_string()))?;
         let (owner, volume, argv) = (owner.clone(), volume.to_owned(), run.to_vec());
         let started = self.core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
-        let ExecSession { mut events, .. } = started.map_err(stopping)?.map_err(|e| failed(&e))?;
+        let ExecSession { mut events, .. } =
+            started.map_err(stopping)?.map_err(|e| failed(&e.to_string()))?;
         match events.recv().await {
             Some(ExecEvent::Exited(exit)) if exit.success() => Ok(()),
             Some(ExecEvent::Exited(_)) => {
                 let line = last_line(&output).unwrap_or_default();
-                Err(failed(if line.is_empty() { "it said nothing" } else { &line }))
+                Err(failed(if line.is_empty() { "non-zero exit status, no output" } else { &line }))
             }
             Some(ExecEvent::Failed { reason, .. }) => Err(failed(&reason)),
-            Some(ExecEvent::Terminal(_)) | None => Err(failed("its pod ended")),
+            Some(ExecEvent::Terminal(_)) | None => Err(failed("the pod terminated")),
         }
     }
 
@@ -303,8 +298,9 @@ impl Mover {
         (receiver, to, epoch): (&Endpoint, &str, u64),
         mut sender: Sender,
         still: bool,
-    ) -> Result<(Sender, PassSummary), String> {
+    ) -> Result<(Sender, PassSummary), TransferError> {
         let (give, pieces) = mpsc::channel::<std::io::Result<Bytes>>(PIECES_MAX);
+        let unreadable = at(&dir);
         let read = tokio::task::spawn_blocking(move || {
             send_pass(&mut sender, &dir, still, &give).map(|passed| (sender, passed))
         });
@@ -312,15 +308,14 @@ impl Mover {
         let path = path(owner, step, epoch);
         let sent = receiver.json::<()>(Method::PUT, &path, Pieces(pieces).boxed());
         let answer = tokio::select! {
-            answer = sent => answer.map_err(|error| error.to_string()),
-            () = self.until_dead(to) => Err(format!("{to} is not alive any more")),
+            answer = sent => answer.map_err(TransferError::Target),
+            () = self.until_dead(to) => Err(TransferError::TargetDead { node: to.to_owned() }),
         };
-        let read = read.await.map_err(|error| error.to_string())?;
-        match (read, answer) {
+        match (read.await?, answer) {
             (Ok(done), Ok(())) => Ok(done),
             // The receiver's error says more than the broken pipe that it causes.
-            (_, Err(reason)) => Err(reason),
-            (Err(error), Ok(())) => Err(error.to_string()),
+            (_, Err(error)) => Err(error),
+            (Err(error), Ok(())) => Err(unreadable(error)),
         }
     }
 
@@ -340,7 +335,12 @@ impl Mover {
 
     /// Notifies the receiver that it owns the volumes, with retries. Returns false if it does not
     /// have them.
-    async fn notify_owner(&self, owner: &Owner, to: &str, epoch: u64) -> Result<bool, String> {
+    async fn notify_owner(
+        &self,
+        owner: &Owner,
+        to: &str,
+        epoch: u64,
+    ) -> Result<bool, TransferError> {
         let began = Instant::now();
         loop {
             let name = to.to_owned();
@@ -351,12 +351,12 @@ impl Mover {
                     let receiver = self.endpoint(to, api);
                     match receiver.json::<()>(Method::POST, &take, empty()).await {
                         Ok(()) => Ok(true),
-                        Err(Error::Refused { status: 404, .. }) => Ok(false),
-                        Err(error) => Err(error.to_string()),
+                        Err(client::Error::Refused { status: 404, .. }) => Ok(false),
+                        Err(error) => Err(error.into()),
                     }
                 }
-                Ok(Err(reason)) => Err(reason),
-                Err(_) => return Err("the agent is stopping".into()),
+                Ok(Err(error)) => Err(error.into()),
+                Err(_) => return Err(TransferError::AgentStopping),
             };
             match notified {
                 Err(_) if began.elapsed() < NOTIFY_TIMEOUT => {
@@ -373,18 +373,13 @@ pub(crate) async fn snapshot(
     state: &Path,
     owner: &Owner,
     cgroup: Option<PathBuf>,
-) -> Result<Snapshot, String> {
+) -> Result<Snapshot, TransferError> {
     let (state, home) = (state.to_owned(), owner.places(state).home());
     let taken = tokio::task::spawn_blocking(move || {
         let cgroup = cgroup.ok_or_else(|| io::Error::other("the machine has no cgroups"))?;
         Snapshot::take(&state, &home, &cgroup)
     });
-    let taken = taken.await.map_err(|error| error.to_string())?;
-    taken.map_err(|error| {
-        format!(
-            "{owner} runs, and files that are written meanwhile make no copy; its disk takes no snapshots ({error}): stop it, or have it write a dump into a volume of its own and copy that: `quelea volume copy {owner} --volume NAME -- COMMAND`, or `copy.run` in its spec"
-        )
-    })
+    taken.await?.map_err(|error| TransferError::Snapshot { owner: owner.clone(), error })
 }
 
 /// Sends one pass into a channel, from a thread that may block.
@@ -394,7 +389,7 @@ pub(crate) fn send_pass(
     quiescent: bool,
     give: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<PassSummary> {
-    let gone = |_| io::Error::other("the other node takes no more");
+    let gone = |_| io::Error::other("the receiver closed the connection");
     let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
     // The receiver must not mistake an aborted stream for a complete one.
     let abort =
@@ -402,13 +397,23 @@ pub(crate) fn send_pass(
     sender.pass(dir, quiescent, &mut each).inspect_err(abort)
 }
 
-fn read_mark(home: &Path) -> Result<Mark, String> {
-    let mark = mark::read(&Real, home).map_err(|error| format!("{}: {error}", home.display()))?;
-    mark.ok_or_else(|| "its files are gone".to_owned())
+fn read_mark(owner: &Owner, home: &Path) -> Result<Mark, TransferError> {
+    let mark = mark::read(&Real, home).map_err(at(home))?;
+    mark.ok_or_else(|| TransferError::Node(SlotError::Gone { owner: owner.clone() }.into()))
 }
 
-fn stopping<E>(_: E) -> String {
-    "the agent is stopping".to_owned()
+/// Adds the path to an IO error.
+fn at(path: &Path) -> impl FnOnce(io::Error) -> TransferError + use<> {
+    let path = path.to_owned();
+    |error| TransferError::Io { path, error }
+}
+
+fn stopping<E>(_: E) -> TransferError {
+    TransferError::AgentStopping
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn tempfile() -> io::Result<std::fs::File> {

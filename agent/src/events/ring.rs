@@ -8,7 +8,7 @@ use storage::journal::NodeEvent;
 use super::EVENTS_MAX;
 
 /// Enough for typical events; the buffer grows if they are longer.
-const EVENT_BYTES: usize = 96;
+const EVENT_BYTES: usize = 176;
 
 pub(super) struct Ring {
     /// Each event's cursor and encoded length, oldest first.

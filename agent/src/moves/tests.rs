@@ -44,7 +44,7 @@ fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
     rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
     run_orders(&mut rig);
     let events = rig.events();
-    assert!(events.contains("volume/kv.0: its files stay here: "), "{events}");
+    assert!(events.contains("kv.0: cannot move the volumes of kv.0; they stay "), "{events}");
     assert!(events.contains("127.0.0.2:7402"), "who was asked: {events}");
     assert!(rig.pods().iter().any(|pod| pod.ready && pod.node == "n1"));
     assert!(rig.pod("kv.0").asked.is_empty(), "its pod was never asked to end");
@@ -67,7 +67,7 @@ fn a_running_pod_is_copied_after_its_hook() {
         by_hand: false,
     };
     for (code, words) in
-        [(3, "`dump` failed in kv.0: it said nothing"), (0, "has a copy of its files")]
+        [(3, "`dump` failed in kv.0: non-zero exit status"), (0, "volumes of kv.0 copied to")]
     {
         rig.command(CopyFiles { owner: owner(), copy: copy() }).unwrap();
         let state = rig.cluster().config.state.clone();
@@ -89,7 +89,7 @@ fn a_running_pod_is_copied_after_its_hook() {
     // Without cgroups the pod cannot be frozen, so no consistent copy is possible.
     rig.command(CopyFiles { owner: owner(), copy: Copy { run: Vec::new(), ..copy() } }).unwrap();
     run_orders(&mut rig);
-    assert!(rig.events().contains("files that are written meanwhile make no copy"));
+    assert!(rig.events().contains("cannot make a consistent copy while kv.0 is running"));
     let mut copies = Vec::new();
     let mut dirs = vec![backup.clone()];
     while let Some(dir) = dirs.pop() {

@@ -3,6 +3,7 @@
 
 use client::invited::Admission;
 use client::types::{Adopt, SubmitResponse};
+use events::Event;
 use identity::hex;
 use imagefs::ImageRecord;
 use records::{Key, KeyRecord, Submission, Writer, chunks, is_self_describing};
@@ -11,8 +12,8 @@ use sched::spec::Allow;
 use tokio::sync::oneshot;
 
 use super::services::conflicts;
-use super::{Cluster, Images, Network, Outbox, Refusal};
-use crate::api::access::AuditAction;
+use super::{Cluster, Error, Images, Network, Outbox};
+use crate::audit::AuditAction;
 
 /// How far an operator's clock may be ahead of a node's. Records are ordered by that clock, so an
 /// operator with a correct one could not replace a record from the future.
@@ -26,19 +27,11 @@ pub(super) fn submit(
     images: &Images,
     network: &Network,
     out: &mut Outbox,
-) -> Result<(SubmitResponse, oneshot::Receiver<()>), Refusal> {
+) -> Result<(SubmitResponse, oneshot::Receiver<()>), Error> {
     let now_ms = cluster.clock.wall_ms();
     if record.at_ms > now_ms + AHEAD_MS_MAX {
-        return Err((
-            400,
-            format!(
-                "{} was signed {} s ahead of the clock of {}: set the clock of that machine or of yours (theirs says {now_ms}, yours {} ms since 1970)",
-                record.key,
-                (record.at_ms - now_ms) / 1000,
-                cluster.config.name,
-                record.at_ms
-            ),
-        ));
+        let (key, node) = (record.key.to_string(), cluster.config.name.clone());
+        return Err(Error::ClockAhead { key, node, node_ms: now_ms, signed_ms: record.at_ms });
     }
     check(&record.key, &record, cluster, images, network)?;
     let response = SubmitResponse { rev: record.rev, node: cluster.config.name.clone() };
@@ -51,7 +44,7 @@ fn check(
     cluster: &Cluster,
     images: &Images,
     network: &Network,
-) -> Result<(), Refusal> {
+) -> Result<(), Error> {
     let is_chunk = chunks::parse(key).is_some();
     if record.body.as_deref().is_some_and(|body| is_chunk || is_self_describing(body)) {
         check_chunk_support(key, cluster)?;
@@ -60,9 +53,8 @@ fn check(
         return Ok(());
     }
     let same = cluster.signed_record(key).is_some_and(|held| chunks::have_same_body(&held, record));
-    let record = cluster.assemble(record).ok_or_else(|| {
-        (409, format!("{key} lacks some of its chunks here: hand them in before it"))
-    })?;
+    let record =
+        cluster.assemble(record).ok_or_else(|| Error::ChunksMissing { key: key.into() })?;
     if same {
         // The same content, signed by another operator.
         return Ok(());
@@ -70,60 +62,68 @@ fn check(
     let body = record.body.as_deref();
     match (Key::parse(key), body) {
         (Some(Key::App(namespace, app)), Some(body)) => {
-            let wiring::App { submission, images: named, .. } =
-                wiring::read(namespace, app, body).map_err(|reason| (400, reason))?;
+            let wiring::App { submission, images: named, .. } = wiring::read(namespace, app, body)?;
             let mut digests = named.values().map(|image| image.manifest_digest.to_string());
-            if let Some(reason) =
+            if let Some(denial) =
                 digests.find_map(|digest| images.denial(namespace, &digest, cluster))
             {
-                return Err((403, reason));
+                return Err(denial);
             }
             if let Err(diagnostics) = Spec::read_submitted(&submission.document, submission.level) {
-                let lines: Vec<String> = diagnostics.iter().map(ToString::to_string).collect();
-                return Err((400, lines.join("\n")));
+                let diagnostics = diagnostics.iter().map(ToString::to_string).collect();
+                return Err(Error::InvalidSpec { diagnostics });
             }
             conflicts::check((namespace, app), &submission, cluster, network)
         }
         (Some(Key::App(namespace, app)), None) => {
             let known = cluster.apps.contains_key(&(namespace.to_owned(), app.to_owned()));
-            let none = || (404, format!("no app {namespace}/{app} in this flock; see `quelea ps`"));
+            let none = || Error::AppNotFound { namespace: namespace.into(), app: app.into() };
             known.then_some(()).ok_or_else(none)
         }
         (Some(Key::ImageName(reference)), Some(body)) => match ImageRecord::decode(body) {
             Ok(image) if image.reference == reference => Ok(()),
-            Ok(image) => {
-                Err((400, format!("the record is of {}, not {reference}", image.reference)))
-            }
-            Err(error) => Err((400, error.to_string())),
+            Ok(image) => Err(Error::ImageNameMismatch {
+                expected: reference.into(),
+                actual: image.reference,
+            }),
+            Err(error) => Err(Error::InvalidImage(error.into())),
         },
         (Some(Key::ImageName(reference)), None) => images.check_removal(reference, cluster),
         // With chunks, no rules would apply until the last one had arrived.
         (Some(Key::Config(_, Allow::DEFAULTS)), Some(body))
             if body.len() > gossip::BODY_MAX_BYTES =>
         {
-            let (bytes, max) = (body.len(), gossip::BODY_MAX_BYTES);
-            Err((400, format!("{key}: rules have at most {max} bytes, these have {bytes}")))
+            Err(Error::RulesTooLarge { key: key.into(), bytes: body.len() })
         }
         (Some(Key::NodeKey(node)), None) if node == cluster.config.name => {
-            Err((409, format!("{node} is the node that is asked: name another by --node")))
+            Err(Error::SelfEviction { node: node.into() })
         }
         (Some(kind), body) if !matches!(kind.writer(), Writer::Node(_)) => {
-            body.map_or(Ok(()), |body| kind.check(body)).map_err(|reason| (400, reason))
+            Ok(body.map_or(Ok(()), |body| kind.check(body))?)
         }
-        _ => Err((400, format!("{key} is nothing that an operator writes"))),
+        _ => Err(Error::NotWritable { key: key.into() }),
     }
 }
 
 /// Builds that predate spec levels ignore chunked records.
-fn check_chunk_support(key: &str, cluster: &Cluster) -> Result<(), Refusal> {
-    let Some(old) = cluster.outdated_nodes() else { return Ok(()) };
-    let (of, max) = (chunks::parse(key).map_or(key, |(of, ..)| of), gossip::BODY_MAX_BYTES);
-    Err((
-        426,
-        format!(
-            "{of} has more than one record of {max} bytes holds, and {old} cannot read that with an earlier build: `quelea upgrade --all` first, or `quelea forget` what is gone"
-        ),
-    ))
+fn check_chunk_support(key: &str, cluster: &Cluster) -> Result<(), Error> {
+    let Some(nodes) = cluster.outdated_nodes() else { return Ok(()) };
+    let key = chunks::parse(key).map_or(key, |(of, ..)| of).to_owned();
+    Err(Error::ChunksUnsupported { key, nodes })
+}
+
+/// What a submission would change.
+pub(super) fn plan(body: &[u8], cluster: &mut Cluster) -> Result<sched::Plan, Error> {
+    let submission = Submission::from_body(body)?;
+    let key = (submission.namespace.clone(), submission.app.clone());
+    // A submission inherits these when it is signed.
+    let last = cluster.apps.get(&key).map(|app| app.whole()).unwrap_or_default();
+    let restarted_ms = last.restarted_ms.max(submission.restarted_ms);
+    let files = last.files.into_iter().chain(submission.files.clone()).collect();
+    let body = Submission { restarted_ms, files, ..submission }.encode();
+    let spec = wiring::read(&key.0, &key.1, &body)?.spec;
+    let conflicts = conflicts::with_other_apps(&spec, cluster);
+    Ok(sched::Plan { conflicts, ..cluster.sched.plan(&spec) })
 }
 
 /// Admits the machine that presents a ticket, once. The channel fires when that is on disk.
@@ -133,15 +133,17 @@ pub(super) fn admit(
     images: &Images,
     network: &Network,
     out: &mut Outbox,
-) -> Result<(Admission, oneshot::Receiver<()>), Refusal> {
+) -> Result<(Admission, oneshot::Receiver<()>), Error> {
     let (name, invite, record) = cluster.check_invite(ticket)?;
     let key = record.body.as_deref().map(KeyRecord::decode).transpose();
-    let labels = key.map_err(|error| (400, error.to_string()))?.unwrap_or_default().labels;
-    let files =
-        cluster.invitee_files(&record, &invite).map_err(|error| (500, error.to_string()))?;
+    let key = key.map_err(|error| Error::InviteKeyInvalid { error: error.to_string() })?;
+    let labels = key.unwrap_or_default().labels;
+    let files = cluster
+        .invitee_files(&record, &invite)
+        .map_err(|error| Error::Credentials(error.into()))?;
     let (_, durable) = submit(record, cluster, images, network, out)?;
     let join = cluster.seeds();
-    out.event(format!("node/{name}"), "a machine has joined by its invite");
+    out.event(format!("node/{name}"), Event::NodeAdmitted { node: name.clone() });
     let given = Adopt { name, labels, join, files };
     Ok((Admission { half: hex::encode(&invite.half), given }, durable))
 }

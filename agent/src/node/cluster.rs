@@ -2,10 +2,10 @@
 //! other part reads this one.
 
 mod apps;
-pub(super) mod events;
 mod invites;
 mod keys;
 mod open;
+pub(super) mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use client::opener::HOLDERS_MAX;
+use events::{Condition, Event};
 use gossip::driver::{Driver, DriverStats};
 use identity::Credentials;
 use imagefs::ImageRecord;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use records::{Key, Keyring, NodeLabels, Submission, chunks};
+use records::{Key, Keyring, NodeLabels, SiteSettings, chunks};
 use sched::spec::defaults;
 use sched::{NodeRecord, Sched};
 use setup::config::NodeConfig;
@@ -29,15 +30,13 @@ pub(crate) use wiring::addresses::AppKey;
 pub(crate) use self::apps::AppRecord;
 use self::apps::Apps;
 use super::outbox::Output;
-use super::{Outbox, Refusal};
+use super::{Error, Outbox};
 
 /// A node whose seeds have not answered by then claims a prefix on its own.
 const JOIN_TIMEOUT_US: u64 = 5_000_000;
 /// A peer that contacted this node has synced its map by then. Later conflicts are resolved by the
 /// rules of prefix claims.
 const SYNC_US: u64 = 300_000;
-/// The start of the condition that [`gossip::Event::LogRestored`] clears.
-const LOG_FAILED: &str = "gossip log:";
 
 /// How an app's need for images has changed.
 pub(super) struct AppChange {
@@ -97,7 +96,7 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let now_us = clock.now_us();
         let rng = StdRng::try_from_rng(&mut rand::rngs::SysRng)
-            .context("the kernel gave no random bytes")?;
+            .context("cannot get random bytes from the kernel")?;
         let keys = keys::load(&config, &credentials)?;
         let driver = open::open(&config, &keys, trust.clone(), maintenance, now_us, out)?;
         // A node with seeds starts nothing until it has met one.
@@ -199,7 +198,7 @@ impl Cluster {
         &mut self,
         record: gossip::Record,
         out: &mut Outbox,
-    ) -> Result<oneshot::Receiver<()>, Refusal> {
+    ) -> Result<oneshot::Receiver<()>, Error> {
         let key = record.key.to_string();
         let (sender, receiver) = oneshot::channel();
         if self.gossip().record(&key).as_ref() == Some(&record) {
@@ -216,7 +215,7 @@ impl Cluster {
     }
 
     /// Merges a signed record into the map, and translates a refusal for the API.
-    fn merge(&mut self, record: gossip::Record, out: &mut Outbox) -> Result<(), Refusal> {
+    fn merge(&mut self, record: gossip::Record, out: &mut Outbox) -> Result<(), Error> {
         let (key, writer) = (record.key.to_string(), record.writer.to_string());
         let mut events = Vec::new();
         let input = gossip::Input::PutSigned(record);
@@ -226,20 +225,12 @@ impl Cluster {
             _ => None,
         });
         let answer = match (&result, refused) {
-            (Err(error), _) => Err((500, format!("cannot store {key}: {error}"))),
-            (Ok(()), Some(gossip::Error::Stale { .. })) => Err((
-                409,
-                format!(
-                    "{key} has a newer version: somebody changed it meanwhile; look at it and submit again"
-                ),
-            )),
-            (Ok(()), Some(gossip::Error::Untrusted { .. })) => Err((
-                403,
-                format!(
-                    "{key}: the signature is not that of an operator {writer} of this flock who may write it; see `quelea operator ls`"
-                ),
-            )),
-            (Ok(()), Some(error)) => Err((507, format!("cannot store {key}: {error}"))),
+            (Err(error), _) => Err(Error::LogFailed { key, error: error.clone().into() }),
+            (Ok(()), Some(gossip::Error::Stale { .. })) => Err(Error::StaleRevision { key }),
+            (Ok(()), Some(gossip::Error::Untrusted { .. })) => {
+                Err(Error::Untrusted { key, writer })
+            }
+            (Ok(()), Some(error)) => Err(Error::MapFull { key, error: error.into() }),
             (Ok(()), None) => Ok(()),
         };
         queue_gossip(result, events, out);
@@ -249,7 +240,7 @@ impl Cluster {
     /// Writes the gossip log to disk.
     pub(super) fn flush(&mut self) {
         if let Err(error) = self.driver.flush() {
-            tracing::warn!(%error, "gossip log");
+            tracing::warn!(%error, "cannot flush the gossip log to disk");
         }
     }
 
@@ -281,7 +272,8 @@ impl Cluster {
         let record = match body.map(NodeRecord::decode) {
             Some(Ok(record)) => record,
             Some(Err(error)) => {
-                out.event(format!("node/{name}"), format!("its record is not readable: {error}"));
+                let (node, error) = (name.to_owned(), error.to_string());
+                out.event(format!("node/{name}"), Event::NodeRecordInvalid { node, error });
                 return None;
             }
             None => {
@@ -304,23 +296,25 @@ impl Cluster {
     pub(super) fn app_changed(
         &mut self,
         record: &gossip::Record,
-        app: Result<Option<wiring::App>, String>,
+        app: Result<Option<wiring::App>, wiring::AppError>,
         out: &mut Outbox,
     ) -> Option<AppChange> {
         let Some(Key::App(namespace, name)) = Key::parse(&record.key) else { return None };
         let about = format!("app/{namespace}/{name}");
         let key = (namespace.to_owned(), name.to_owned());
-        let (by, body) = (&record.writer, record.body.clone().unwrap_or_default());
+        let qualified = format!("{namespace}/{name}");
+        let (operator, body) = (record.writer.to_string(), record.body.clone().unwrap_or_default());
         let needs_of = |old: Option<AppRecord>| old.map(|old| old.needed()).unwrap_or_default();
         let wiring::App { submission, images, fallback, .. } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
-                out.event(about, format!("deleted by {by}"));
+                out.event(about, Event::AppDeleted { app: qualified, operator });
                 let old_needs = needs_of(self.apps.remove(&key));
                 return Some(AppChange { old_needs, needs: BTreeSet::new(), body });
             }
-            Err(reason) => {
-                out.event(about, format!("what {by} submitted is not acted on: {reason}"));
+            Err(error) => {
+                let error = error.to_string();
+                out.event(about, Event::SpecIgnored { app: qualified, operator, error });
                 return None;
             }
         };
@@ -335,8 +329,8 @@ impl Cluster {
     /// Forgets an app whose signer is no longer an operator. Its pods keep running.
     pub(super) fn app_voided(&mut self, namespace: &str, app: &str, out: &mut Outbox) {
         self.apps.remove(&(namespace.to_owned(), app.to_owned()));
-        let message = "its spec is void: no operator of the flock stands for it any more";
-        out.event(format!("app/{namespace}/{app}"), message);
+        let app = format!("{namespace}/{app}");
+        out.event(format!("app/{app}"), Event::SpecSignerRevoked { app });
     }
 
     /// This node's record with its identity and labels; the other parts fill in the rest.
@@ -372,34 +366,20 @@ impl Cluster {
         }
     }
 
-    /// What a submission would change.
-    pub(super) fn plan(&mut self, body: &[u8]) -> Result<sched::Plan, String> {
-        let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
-        let key = (submission.namespace.clone(), submission.app.clone());
-        // A submission inherits these when it is signed.
-        let last = self.apps.get(&key).map(|app| app.whole()).unwrap_or_default();
-        let restarted_ms = last.restarted_ms.max(submission.restarted_ms);
-        let files = last.files.into_iter().chain(submission.files.clone()).collect();
-        let body = Submission { restarted_ms, files, ..submission }.encode();
-        let spec = wiring::read(&key.0, &key.1, &body)?.spec;
-        let conflicts = super::services::conflicts::with_other_apps(&spec, self);
-        Ok(sched::Plan { conflicts, ..self.sched.plan(&spec) })
-    }
-
     /// Has a pod of this node replaced on another one.
     pub(super) fn move_pod(
         &mut self,
         claim: &str,
         to: &str,
         out: &mut Outbox,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         if !self.is_live(to) {
-            return Err(format!("{to} is not a live node; see `quelea nodes`"));
+            return Err(Error::NodeNotLive { node: to.into() });
         }
         self.step_sched(sched::Input::Move { claim, to }, out);
         match self.sched.claim(claim) {
             Some(pod) if pod.moving && pod.node == self.name() => Ok(()),
-            _ => Err(format!("{} has no movable pod {claim}; make a new plan", self.name())),
+            _ => Err(Error::PodNotMovable { node: self.name().into(), claim: claim.into() }),
         }
     }
 
@@ -476,16 +456,15 @@ impl Cluster {
     ///
     /// # Errors
     /// The node is unknown or has published no address.
-    pub(crate) fn api_of(&self, name: &str) -> Result<SocketAddr, String> {
+    pub(crate) fn api_of(&self, name: &str) -> Result<SocketAddr, Error> {
         if name == self.config.name {
             return Ok(self.config.api_addr());
         }
         let member = self.gossip().member(name).is_some();
         let record = self.nodes.get(name).filter(|_| member);
-        let record = record.ok_or_else(|| {
-            format!("{} knows no node {name} in this flock; see `quelea nodes`", self.config.name)
-        })?;
-        record.api.parse().map_err(|_| format!("{name} has not told where its API is"))
+        let record = record
+            .ok_or_else(|| Error::NodeNotFound { asked: self.name().into(), node: name.into() })?;
+        record.api.parse().map_err(|_| Error::NoApiAddress { node: name.into() })
     }
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.
@@ -493,6 +472,12 @@ impl Cluster {
         let old = self.nodes.iter().filter(|(_, record)| defaults::level_of(&record.labels) == 0);
         let old: Vec<&str> = old.map(|(name, _)| name.as_str()).collect();
         (!old.is_empty()).then(|| old.join(", "))
+    }
+
+    /// The flock's settings as a site; the default if there are none.
+    pub(super) fn site_settings(&self) -> SiteSettings {
+        let record = self.gossip().get(&Key::Sites.to_string());
+        record.and_then(|r| SiteSettings::decode(r.body.as_deref()?).ok()).unwrap_or_default()
     }
 
     /// Labels that operators gave a node at run time.
@@ -538,7 +523,7 @@ impl Cluster {
 
 fn queue_gossip(result: Result<(), gossip::Error>, events: Vec<gossip::Event>, out: &mut Outbox) {
     if let Err(error) = result {
-        out.condition(format!("{LOG_FAILED} {error}"));
+        out.add_condition(Condition::GossipLogFailed { error: error.to_string() });
     }
     out.queue(events.into_iter().map(Output::Gossip));
 }

@@ -1,5 +1,5 @@
 //! The closed list of changes that other threads can ask of the node, through
-//! [`Core::command`](crate::api::core::Core::command).
+//! [`Core::command`](crate::calls::Core::command).
 //!
 //! A command runs on the core thread, does not block, and answers at once. If the work takes
 //! longer, the answer holds a channel for its result. The effects of one command are dispatched
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use client::invited::Admission;
 use client::types::{Adopt, Image, SubmitResponse};
 use containers::shim::ExecId;
+use events::Event;
 use fetch::registry::known::RegistryAccess;
 use identity::rotation::{KeyStatus, Ring};
 use imagefs::ImageRecord;
@@ -24,15 +25,16 @@ use setup::upgrade::Order;
 use storage::volumes::Owner;
 use storage::volumes::mark::{Mark, Places};
 use storage::volumes::retention::LastCopy;
+use storage::volumes::slots::Copy;
 use tokio::sync::{oneshot, watch};
 
 use super::cluster::AppKey;
 use super::pods::sessions::Answer;
 use super::{
-    AttachSession, CopyTarget, ExecRequest, ExecSession, MoveTarget, Node, Refusal, admission,
+    AttachSession, CopyTarget, Error, ExecRequest, ExecSession, MoveTarget, Node, TransferError,
+    admission,
 };
-use crate::api::access::AuditAction;
-use crate::moves::Copy;
+use crate::audit::AuditAction;
 
 pub(crate) trait Command: Send + 'static {
     const NAME: &'static str;
@@ -42,7 +44,10 @@ pub(crate) trait Command: Send + 'static {
 }
 
 macro_rules! commands {
-    ($node:ident: $($(#[$doc:meta])* $name:ident { $($field:ident: $type:ty),* } -> $answer:ty = $run:expr;)*) => {
+    ($node:ident: $(
+        $(#[$doc:meta])*
+        $name:ident { $($field:ident: $type:ty),* } -> $answer:ty = $run:expr;
+    )*) => {
         $(
             $(#[$doc])*
             pub(crate) struct $name {
@@ -69,9 +74,9 @@ macro_rules! commands {
 }
 
 /// The channel fires when the record is on disk.
-type SubmitResult = Result<(SubmitResponse, oneshot::Receiver<()>), Refusal>;
+type SubmitResult = Result<(SubmitResponse, oneshot::Receiver<()>), Error>;
 /// The channel carries PID 1's refusal, if there is one.
-type InitRefusal = oneshot::Receiver<String>;
+type InitError = oneshot::Receiver<String>;
 
 commands! { n:
     /// Stores a record that an operator has signed, and describes the change for the audit log.
@@ -80,13 +85,13 @@ commands! { n:
         admission::submit(record, &mut n.cluster, &n.images, &n.network, &mut n.out),
     );
     /// Admits a machine that presents an invite.
-    Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Refusal>
+    Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Error>
         = admission::admit(&ticket, &mut n.cluster, &n.images, &n.network, &mut n.out);
     /// Reports what a submission would change.
-    Plan { body: Vec<u8> } -> Result<sched::Plan, String> = n.cluster.plan(&body);
+    Plan { body: Vec<u8> } -> Result<sched::Plan, Error> = admission::plan(&body, &mut n.cluster);
     ForecastFailover {} -> Vec<sched::Failover> = n.cluster.sched.failover_forecast();
     PlanRebalance {} -> Vec<Move> = n.cluster.sched.rebalance_plan();
-    MovePod { claim: String, to: String } -> Result<(), String>
+    MovePod { claim: String, to: String } -> Result<(), Error>
         = n.cluster.move_pod(&claim, &to, &mut n.out);
     /// Passes a measurement on to the app's autoscaler.
     ReportLoad { app: AppKey, load: Load } -> ()
@@ -95,7 +100,7 @@ commands! { n:
     /// The CDI specs have changed.
     SetDevices { inventory: Inventory } -> () = n.pods.host.set_devices(inventory, &mut n.out);
     /// Starts using gossip keys that are already on disk.
-    InstallKeys { ring: Ring } -> Result<KeyStatus, Refusal>
+    InstallKeys { ring: Ring } -> Result<KeyStatus, Error>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());
     /// Starts tracking changes of apps for a watch request.
     Watch {} -> (String, watch::Receiver<u64>) = n.cluster.watch();
@@ -103,10 +108,10 @@ commands! { n:
     PublishAlerts { records: BTreeMap<String, Vec<u8>> } -> ()
         = super::metrics::publish_alerts(records, &mut n.cluster, &mut n.out);
     /// Adds an event.
-    Report { about: &'static str, message: String } -> () = n.out.event(about, message);
+    Report { about: &'static str, event: Event } -> () = n.out.event(about, event);
 
     /// Registers an image that was imported into the store.
-    AddImage { image: ImageRecord } -> Result<Image, Refusal> = {
+    AddImage { image: ImageRecord } -> Result<Image, Error> = {
         let (reference, digest) = (image.reference.clone(), image.manifest_digest.to_string());
         n.images.imported(image, &mut n.out)?;
         n.pump();
@@ -119,64 +124,66 @@ commands! { n:
         = n.images.relay(&digest, &n.cluster);
 
     /// Cordons, drains or uncordons the node.
-    SetAvailability { wish: String } -> Result<(), Refusal>
+    SetAvailability { wish: String } -> Result<(), Error>
         = n.machine.set_availability(&wish, &mut n.out).map(|()| n.pump());
     /// Powers off, reboots or halts the machine.
-    RequestPower { power: String } -> Result<InitRefusal, Refusal>
+    RequestPower { power: String } -> Result<InitError, Error>
         = n.machine.power(&power, &n.cluster, &mut n.out);
-    EndMaintenance {} -> Result<(), Refusal> = n.machine.end_maintenance(&n.cluster, &mut n.out);
+    EndMaintenance {} -> Result<(), Error> = n.machine.end_maintenance(&n.cluster, &mut n.out);
     /// Gives a machine in maintenance its own name and credentials.
-    AdoptMachine { given: Adopt } -> Result<String, Refusal>
+    AdoptMachine { given: Adopt } -> Result<String, Error>
         = n.machine.adopt(&given, &n.cluster, &mut n.out);
     /// Boots an image that is staged and verified.
-    StartUpgrade { dir: PathBuf, order: Order, by: String } -> Result<(u64, InitRefusal), Refusal>
+    StartUpgrade { dir: PathBuf, order: Order, by: String } -> Result<(u64, InitError), Error>
         = n.machine.start_upgrade(dir, &order, &by, &n.cluster, &mut n.out);
 
     /// Runs a program in a container.
-    Exec { request: ExecRequest } -> Result<ExecSession, String> = n.pods.exec(request);
+    Exec { request: ExecRequest } -> Result<ExecSession, Error> = n.pods.exec(request);
     ExecKill { claim: String, exec: ExecId } -> () = n.pods.exec_kill(&claim, exec);
     /// Requests the streams of a container.
     Attach { namespace: String, pod: String, container: Option<String> }
-        -> Result<(String, String, Answer<AttachSession>), String>
+        -> Result<(String, String, Answer<AttachSession>), Error>
         = n.pods.attach(&namespace, &pod, container.as_deref());
     CloseStdin { claim: String, container: String } -> () = n.pods.close_stdin(&claim, &container);
     /// Requests a connection to a port of a pod.
-    Connect { namespace: String, pod: String, port: u16 } -> Result<Answer<OwnedFd>, String>
+    Connect { namespace: String, pod: String, port: u16 } -> Result<Answer<OwnedFd>, Error>
         = n.pods.connect(&namespace, &pod, port);
     /// Requests a fresh status from a pod's shim.
-    RefreshPod { namespace: String, pod: String } -> Result<Option<Answer<()>>, String>
+    RefreshPod { namespace: String, pod: String } -> Result<Option<Answer<()>>, Error>
         = n.pods.refresh(&namespace, &pod);
 
     /// Prepares to receive a slot's volumes, or a copy of them, from another node.
     ExpectFiles { owner: Owner, from: String, epoch: u64, copy: bool }
-        -> Result<(Places, Arc<sched::Spec>), String>
+        -> Result<(Places, Arc<sched::Spec>), Error>
         = n.volumes.expect(&owner, (&from, epoch), copy, &n.cluster, &n.pods, &mut n.out);
     /// Takes ownership of volumes that have arrived.
     TakeFiles { owner: Owner, mark: Mark } -> () = if n.volumes.take(&owner, mark, &mut n.out) {
         n.pump();
     };
-    MoveFiles { owner: Owner, to: Option<String> } -> Result<String, String>
+    MoveFiles { owner: Owner, to: Option<String> } -> Result<String, Error>
         = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods);
-    CopyFiles { owner: Owner, copy: Copy } -> Result<(), String>
+    CopyFiles { owner: Owner, copy: Copy } -> Result<(), Error>
         = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
     /// Keeps a slot's volumes here while a client reads them.
-    BeginExport { owner: Owner, to: String } -> Result<CopyTarget, String>
+    BeginExport { owner: Owner, to: String } -> Result<CopyTarget, Error>
         = n.volumes.begin_export(&owner, &to, &n.pods);
     EndExport { owner: Owner } -> () = n.volumes.end_export(&owner);
     /// Releases a slot's volumes for deletion.
-    ReleaseFiles { owner: Owner } -> Result<Places, String>
+    ReleaseFiles { owner: Owner } -> Result<Places, Error>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);
 
-    BeginMove { owner: Owner, to: String } -> Result<MoveTarget, String>
+    BeginMove { owner: Owner, to: String } -> Result<MoveTarget, Error>
         = n.volumes.begin_move(&owner, &to, &n.cluster, &n.pods, &mut n.out);
-    MoveProgress { owner: Owner, progress: String } -> () = n.volumes.set_progress(&owner, progress);
+    MoveProgress { owner: Owner, progress: String } -> ()
+        = n.volumes.set_progress(&owner, progress);
     /// Stops a pod so that its volumes no longer change.
     StopForMove { owner: Owner } -> oneshot::Receiver<()>
         = n.volumes.stop_for_move(&owner, &n.pods, &mut n.out);
     /// The mark on disk now names another node as the owner.
     HandOver { owner: Owner, to: String, epoch: u64 } -> ()
         = n.volumes.handed_over(&owner, &to, epoch, &mut n.out);
-    EndMove { owner: Owner, result: Result<String, String> } -> ()
+    /// Ends a move, with its event if it succeeded.
+    EndMove { owner: Owner, result: Result<Event, TransferError> } -> ()
         = n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
     /// The target of a move reports that it does not have the volumes.
     MoveRejected { owner: Owner, to: String } -> ()
@@ -185,10 +192,9 @@ commands! { n:
     OldCopiesFound { owners: Vec<Owner> } -> () = n.volumes.old_copies_found(owners);
     /// Runs the hook that prepares a volume for a copy.
     RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] }
-        -> Result<ExecSession, String>
+        -> Result<ExecSession, Error>
         = n.pods.exec(super::volumes::hook_request(&owner, &volume, argv, stdio, &n.cluster)?);
-    EndCopy { owner: Owner, volume: String, copied: Result<LastCopy, String>, result: Result<String, String> } -> () = {
-        n.volumes.copied(&owner, &volume, copied, &n.cluster, &n.pods, &mut n.out);
-        n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
-    };
+    /// Ends a copy, with its event if it succeeded. An empty `volume` means all of them.
+    EndCopy { owner: Owner, volume: String, result: Result<(LastCopy, Event), TransferError> } -> ()
+        = n.volumes.end_copy(&owner, &volume, result, &n.cluster, &n.pods, &mut n.out);
 }

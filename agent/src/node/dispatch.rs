@@ -1,15 +1,16 @@
 //! Routing between the parts: effects, outputs of the cores, and changed records. [`wiring`] routes
 //! between gossip and the scheduler; the node is its [`Shell`].
 
+use events::Event;
 use pods::Action;
 use records::Key;
 use sched::PodObservation;
 use wiring::shutdown::{Purpose, Shutdown};
-use wiring::{AWAY_US, App, Shell};
+use wiring::{AWAY_US, App, AppError, Shell};
 
 use super::outbox::{Effect, Output};
 use super::pods::values;
-use super::{Node, cluster};
+use super::{Error, Node, cluster};
 
 impl Node {
     /// Applies pending effects, then dispatches one output. Returns false if none was queued.
@@ -44,7 +45,9 @@ impl Node {
                 Effect::LostSites(sites) => cluster.step_sched(sched::Input::LostSites(sites), out),
                 Effect::Write { key, body } => cluster.write(&key, body, out),
                 Effect::Pod(input) => pods.step(input, out),
-                Effect::Note { claim, topic, text } => pods.note(&claim, topic, text, out),
+                Effect::Note { claim, topic, note } => {
+                    pods.note(&claim, topic, note.map(|n| *n), out)
+                }
                 Effect::FetchImage(digest) if images.is_present(&digest) => {}
                 Effect::FetchImage(digest) => images.fetch(digest, cluster, out),
                 Effect::ImageAdded(digest) => pods.image_added(&digest),
@@ -58,7 +61,7 @@ impl Node {
     }
 
     /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
-    fn start_pod(&mut self, claim: sched::Claim) -> Result<(), String> {
+    fn start_pod(&mut self, claim: sched::Claim) -> Result<(), Error> {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
         let values = values::resolve(&claim.spec, cluster)?;
         let addr = network.allocate_address(cluster)?;
@@ -121,7 +124,7 @@ impl Node {
             // The record holds the node's overlay key.
             Some(Key::NodeKey(_)) if body.is_some() => network.peers_changed(),
             Some(Key::NodeKey(name)) => {
-                out.event(format!("node/{name}"), "its key was ended: it is no member any more");
+                out.event(format!("node/{name}"), Event::NodeEvicted { node: name.into() });
             }
             Some(Key::Node(name)) => {
                 network.peers_changed();
@@ -177,22 +180,20 @@ impl Shell for Node {
     }
 
     fn heard(&mut self, event: &gossip::Event) {
-        use gossip::Event;
-
         let Self { cluster, network, pods, services, machine, out, .. } = self;
-        cluster::events::report_gossip(event, cluster, out);
+        cluster::reports::report_gossip(event, cluster, out);
         cluster.handle_event(event);
         match event {
-            Event::Joined { .. } => machine.notify_status(cluster, pods),
-            Event::Member(member) => {
+            gossip::Event::Joined { .. } => machine.notify_status(cluster, pods),
+            gossip::Event::Member(member) => {
                 network.member_changed(member, cluster);
                 pods.peers_changed();
                 services.member_changed(member, cluster);
             }
-            Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
-            Event::DeclaredDead => machine.report_absence("the flock took this node for dead", out),
-            Event::Stalled { stall_us } if *stall_us >= AWAY_US => {
-                machine.report_absence("it stood still", out);
+            gossip::Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
+            gossip::Event::DeclaredDead => machine.report_absence("declared dead", out),
+            gossip::Event::Stalled { stall_us } if *stall_us >= AWAY_US => {
+                machine.report_absence("paused", out);
             }
             _ => {}
         }
@@ -203,7 +204,7 @@ impl Shell for Node {
         self.apply_effects();
     }
 
-    fn app(&mut self, record: &gossip::Record, app: Result<Option<App>, String>) {
+    fn app(&mut self, record: &gossip::Record, app: Result<Option<App>, AppError>) {
         let Self { cluster, images, services, out, .. } = self;
         services.record_changed(Key::parse(&record.key).as_ref());
         out.record_history(record);
@@ -228,7 +229,8 @@ impl Shell for Node {
             return;
         }
         failpoint::hit("admitted");
-        if let Err(reason) = self.start_pod(claim) {
+        if let Err(error) = self.start_pod(claim) {
+            let reason = error.to_string();
             self.out.observe(&id, PodObservation::Failed { reason, retryable: true });
         }
     }
@@ -239,7 +241,7 @@ impl Shell for Node {
     }
 
     fn decided(&mut self, event: sched::Event) {
-        cluster::events::report_sched(&event, &self.cluster, &mut self.out);
+        cluster::reports::report_sched(event, &self.cluster, &mut self.out);
     }
 
     fn addresses(&mut self, output: netshim::ipam::Output) {

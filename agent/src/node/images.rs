@@ -11,19 +11,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crossbeam_channel::{Sender, TrySendError};
+use events::{Condition, Event};
 use fetch::registry::known::RegistryAccess;
-use fetch::{FetchResult, ORDERS_MAX, Order};
+use fetch::{FetchResult, Order};
 use imagefs::oci::Platform;
 use imagefs::{ImageRecord, Store};
-use pods::Input;
 use pods::plan::Plan;
+use pods::{Failure, Input};
 use sched::NodeRecord;
 use wiring::images::Flock;
 
 use self::known::KnownImages;
 use super::cluster::{AppChange, AppRecord};
 use super::outbox::Effect;
-use super::{Cluster, Outbox, Refusal};
+use super::{Cluster, Error, Outbox};
 
 pub(crate) struct Images {
     store: Arc<Store>,
@@ -115,7 +116,8 @@ impl Images {
             Ok(record) => record,
             Err(error) => {
                 let about = format!("image/{reference}");
-                return out.event(about, format!("its record is not readable: {error}"));
+                let (image, error) = (reference.to_owned(), error.to_string());
+                return out.event(about, Event::ImageRecordInvalid { image, error });
             }
         };
         let digest = record.as_ref().map(|record| record.manifest_digest.to_string());
@@ -143,20 +145,14 @@ impl Images {
     }
 
     /// Registers an imported image. It has no name in the flock until an operator signs one.
-    pub(super) fn imported(
-        &mut self,
-        record: ImageRecord,
-        out: &mut Outbox,
-    ) -> Result<(), Refusal> {
+    pub(super) fn imported(&mut self, record: ImageRecord, out: &mut Outbox) -> Result<(), Error> {
         let digest = record.manifest_digest.to_string();
         if self.collector.defer_if_removing(&digest) || !self.store.missing(&record).is_empty() {
             // Garbage collection removed it during the import.
-            return Err((
-                503,
-                format!("image {} was just being removed here: import it again", record.reference),
-            ));
+            return Err(Error::ImageCollected { reference: record.reference });
         }
-        out.event(format!("image/{}", record.reference), format!("imported as {digest}"));
+        let image = record.reference.clone();
+        out.event(format!("image/{image}"), Event::ImageImported { image, digest });
         self.add(record, out);
         Ok(())
     }
@@ -185,28 +181,23 @@ impl Images {
             return;
         }
         let Some(record) = self.records.get(&digest).map(Cow::into_owned) else {
-            let reason = format!(
-                "image {digest}: no record of it in the flock; import it with `quelea image import`"
-            );
-            out.push(Effect::Pod(Input::Fetched { digest, result: Err(reason) }));
+            let failure = Failure::retryable(Error::ImageRecordMissing { digest: digest.clone() });
+            out.push(Effect::Pod(Input::Fetched { digest, result: Err(failure) }));
             return;
         };
         let holders = holders(&digest, cluster);
         let known = registries::access(&record, cluster);
         let pullers = pullers(&record, &known, cluster);
         let order = Order { record, holders, pullers, known };
-        let reason = match self.orders.try_send(order) {
+        let error = match self.orders.try_send(order) {
             Ok(()) => return,
-            Err(TrySendError::Full(_)) => {
-                format!("image {digest}: {ORDERS_MAX} others wait to be fetched, no more")
-            }
+            Err(TrySendError::Full(_)) => Error::FetchQueueFull { digest: digest.clone() },
             Err(TrySendError::Disconnected(_)) => {
-                let reason = "the fetch thread is gone: restart the agent";
-                out.condition(reason.into());
-                reason.into()
+                out.add_condition(Condition::ImageFetcherStopped {});
+                Error::FetcherStopped
             }
         };
-        out.push(Effect::Pod(Input::Fetched { digest, result: Err(reason) }));
+        out.push(Effect::Pod(Input::Fetched { digest, result: Err(Failure::retryable(error)) }));
     }
 
     pub(super) fn fetched(&mut self, fetched: FetchResult, cluster: &Cluster, out: &mut Outbox) {
@@ -214,16 +205,18 @@ impl Images {
         let about = format!("image/{digest}");
         let result = match fetched.result {
             Ok(source) => {
-                out.event(about, format!("{received_bytes} bytes fetched from {source}"));
+                let bytes = received_bytes;
+                out.event(about, Event::ImageFetched { digest: digest.clone(), bytes, source });
                 self.mark_present(&digest, out);
                 self.retry_with_room(&digest, 0, cluster, out);
                 failpoint::hit("fetched");
                 Ok(())
             }
             Err(_) if self.retry_with_room(&digest, lacks_bytes, cluster, out) => return,
-            Err(reason) => {
-                out.event(about, reason.clone());
-                Err(reason)
+            Err(error) => {
+                let (digest, failure) = (digest.clone(), Failure::retryable(&error));
+                out.event(about, Event::ImageFetchFailed { digest, error: error.to_string() });
+                Err(failure)
             }
         };
         out.push(Effect::Pod(Input::Fetched { digest, result }));
@@ -242,25 +235,16 @@ impl Images {
     }
 
     /// Refuses to delete a name that does not exist, or the last name of an image in use.
-    pub(super) fn check_removal(&self, reference: &str, cluster: &Cluster) -> Result<(), Refusal> {
+    pub(super) fn check_removal(&self, reference: &str, cluster: &Cluster) -> Result<(), Error> {
         let Some(digest) = self.index.names().get(reference) else {
-            return Err((
-                404,
-                format!("no image {reference} in this flock; see `quelea image ls`"),
-            ));
+            return Err(Error::ImageNameNotFound { reference: reference.into() });
         };
         let others = self.index.names().iter().any(|(name, d)| d == digest && name != reference);
-        let users = users_of(digest, cluster);
-        match users.first().filter(|_| !others) {
-            Some(first) => Err((
-                409,
-                format!(
-                    "image {reference} is used by {}; stop it first: `quelea stop {first}`",
-                    users.join(", ")
-                ),
-            )),
-            None => Ok(()),
+        let apps = users_of(digest, cluster);
+        if others || apps.is_empty() {
+            return Ok(());
         }
+        Err(Error::ImageInUse { reference: reference.into(), apps })
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use events::{Condition, ConditionReason, Event};
 use initd::init::link::{AgentEnd, ToAgent, ToInit};
 use initd::init::systemd::Service;
 use mio::Interest;
@@ -18,9 +19,9 @@ use setup::host;
 use tokio::sync::oneshot;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
-use super::outbox::{Alert, Effect};
+use super::outbox::Effect;
 use super::{Cluster, LocalPods, Outbox};
-use crate::event_loop::INIT;
+use crate::event_loop::{Exit, INIT};
 
 /// The interval of the heartbeat to PID 1 and of the periodic checks.
 const HEARTBEAT_US: u64 = 1_000_000;
@@ -32,15 +33,6 @@ const KERNEL_TRIAL_US: u64 = 10_000_000;
 const NAME_CONFLICT_US: u64 = 60_000_000;
 /// The most that the agent needs after a drain to publish its last records and leave.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
-
-/// How the agent ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
-    /// The process exits; its supervisor may start another.
-    Quit,
-    /// Maintenance is over: the process continues as a full agent.
-    Serve,
-}
 
 /// Measured once: none of this changes while the machine runs.
 struct Facts {
@@ -69,9 +61,9 @@ impl Supervisor {
         let Some(link) = &self.link else { return };
         match link.send(message) {
             Ok(true) => {}
-            Ok(false) => tracing::warn!(%message, "PID 1 does not read"),
+            Ok(false) => tracing::warn!(%message, "init (PID 1) is not reading its messages"),
             Err(error) => {
-                tracing::warn!(%error, "PID 1 is not reached any more");
+                tracing::warn!(%error, "lost the connection to init (PID 1)");
                 self.link = None;
             }
         }
@@ -159,13 +151,10 @@ impl Machine {
         self.ending.exit
     }
 
-    pub(super) fn raise_boot_alerts(&self, out: &mut Outbox) {
-        for (index, fault) in self.boot.faults.iter().enumerate() {
-            out.alert(Alert::BootFault(index), format!("boot: {fault}"));
-        }
-        if let Some(reason) = &self.maintenance {
-            out.alert(Alert::Maintenance, format!("maintenance: {reason}"));
-        }
+    /// The faults that PID 1 found, and the cause of maintenance.
+    pub(super) fn boot_conditions(&self) -> impl Iterator<Item = Condition> {
+        let faults = self.boot.faults.iter().cloned().map(|error| Condition::BootFault { error });
+        faults.chain(self.maintenance.clone().map(|cause| Condition::Maintenance { cause }))
     }
 
     pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
@@ -208,7 +197,7 @@ impl Machine {
         self.notify_status(cluster, pods);
         self.read_systemd(cluster, pods, out);
         if now_us >= self.name_conflict_until_us {
-            out.clear_alert(Alert::NameConflict);
+            out.clear_condition(ConditionReason::NodeNameConflict);
         }
         self.check_address(cluster, out);
         self.check_uuid(cluster, out);
@@ -250,7 +239,7 @@ impl Machine {
                 Ok(None) => return,
                 Err(containers::Error::Format { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "PID 1 is not reached any more");
+                    tracing::warn!(%error, "lost the connection to init (PID 1)");
                     self.supervisor.link = None;
                 }
             }
@@ -273,16 +262,16 @@ impl Machine {
                 out.republish();
             }
             ToAgent::Drain { within_ms, power } => {
-                out.event("machine", format!("{} in at most {within_ms} ms", power.name()));
+                let (action, within_ms) = (power.name(), u64::from(within_ms));
+                out.event("machine", Event::ShutdownStarted { action, within_ms });
                 // PID 1 has accepted the request. Its callers are answered now, because an
                 // idle machine is off before their wait for a refusal would time out.
                 self.supervisor.waiters.clear();
                 let grace_ms = pods.longest_grace_ms(cluster);
-                let within_ms = u64::from(within_ms);
                 out.push(Effect::Shutdown(shutdown::Input::Drain { within_ms, grace_ms }));
             }
             ToAgent::Refused { reason } => {
-                out.event("machine", format!("PID 1 refused: {reason}"));
+                out.event("machine", Event::PowerRequestRefused { error: reason.clone() });
                 for waiting in std::mem::take(&mut self.supervisor.waiters) {
                     super::reply(waiting, reason.clone());
                 }
@@ -310,7 +299,7 @@ impl Machine {
             .ask()
             .and_then(|answer| registry.register(&mut SourceFd(&answer), INIT, Interest::READABLE));
         if let Err(error) = &asked {
-            tracing::warn!(%error, "cannot ask systemd whether the machine goes down");
+            tracing::warn!(%error, "cannot ask systemd whether the machine is shutting down");
         }
         asked.is_ok()
     }
@@ -324,10 +313,10 @@ impl Machine {
             Some(true) => {
                 let grace_ms = pods.longest_grace_ms(cluster);
                 let within_ms = shutdown::drain_ms(grace_ms);
-                out.event("machine", format!("systemd ends its pods in at most {within_ms} ms"));
+                out.event("machine", Event::SystemdStopping { within_ms });
                 if let Some(service) = &self.supervisor.service {
                     let within = Duration::from_millis(within_ms) + LEAVE_TIME;
-                    service.stopping(within, "its pods are moved to other nodes");
+                    service.stopping(within, "moving pods to other nodes");
                 }
                 out.push(Effect::Shutdown(shutdown::Input::Drain { within_ms, grace_ms }));
             }
@@ -358,13 +347,8 @@ impl Machine {
         if let Some(address) = Net::read(&cluster.config.run).address
             && address != cluster.config.address
         {
-            out.event(
-                "machine",
-                format!(
-                    "its address is {address} now, not {}: the agent starts again, its pods run on",
-                    cluster.config.address
-                ),
-            );
+            let (old, new) = (cluster.config.address.to_string(), address.to_string());
+            out.event("machine", Event::NodeAddressChanged { old, new });
             out.push(Effect::Shutdown(shutdown::Input::Quit));
         }
     }
@@ -378,12 +362,13 @@ impl Machine {
         };
         let names: Vec<&str> =
             cluster.nodes.iter().filter(same).map(|(name, _)| name.as_str()).collect();
-        let text = format!("uuid {uuid} is also that of {}", names.join(", "));
         if names.is_empty() {
-            out.clear_alert(Alert::DuplicateUuid);
-        } else if out.alert_text(Alert::DuplicateUuid) != Some(&text) {
-            out.event("machine", text.clone());
-            out.alert(Alert::DuplicateUuid, text);
+            return out.clear_condition(ConditionReason::DuplicateMachineUuid);
+        }
+        let condition =
+            Condition::DuplicateMachineUuid { uuid: uuid.clone(), nodes: names.join(", ") };
+        if out.set_condition(&condition) {
+            out.event("machine", condition);
         }
     }
 
@@ -410,34 +395,28 @@ impl Machine {
     }
 
     /// Reports that the node was unreachable for a while without noticing.
-    pub(super) fn report_absence(&self, why: &str, out: &mut Outbox) {
+    pub(super) fn report_absence(&self, cause: &'static str, out: &mut Outbox) {
         if self.in_maintenance() {
             return;
         }
-        out.event(
-            "machine",
-            format!("{why}: its pods count as not ready until it knows which were replaced"),
-        );
+        out.event("machine", Event::NodeFenced { cause });
     }
 
     /// Reports another machine that uses this node's name.
     pub(super) fn name_conflict(&mut self, addr: SocketAddr, cluster: &Cluster, out: &mut Outbox) {
-        let text = format!(
-            "another machine at {} goes by the name {} with this flock's key: a cloned disk, or one boot image for two; give one of them its own credentials by `quelea init node`",
-            addr.ip(),
-            cluster.config.name
-        );
+        let (node, address) = (cluster.config.name.clone(), addr.ip().to_string());
+        let condition = Condition::NodeNameConflict { node, address };
         self.name_conflict_until_us = cluster.clock.now_us() + NAME_CONFLICT_US;
-        let is_new = out.alert_text(Alert::NameConflict).is_none();
-        out.alert(Alert::NameConflict, text.clone());
+        let is_new = !out.has_condition(ConditionReason::NodeNameConflict);
+        out.set_condition(&condition);
         if is_new {
-            out.event("machine", text);
+            out.event("machine", condition);
             out.republish();
         }
     }
 }
 
 fn quit_leaving_pods(out: &mut Outbox) {
-    out.event("agent", "it ends; its pods run on");
+    out.event("agent", Event::AgentStopping {});
     out.push(Effect::Shutdown(shutdown::Input::Quit));
 }

@@ -163,26 +163,46 @@ pub(crate) fn counters(
     let overlay = network.overlay().stats();
     let mut out = Exposition::default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
-    add("gossip_accepted_frames_total", accepted, "Authentic, fresh frames.");
-    add("gossip_refused_datagrams_total", refused, "Foreign or replayed datagrams.");
-    add("gossip_sent_frames_total", frames, "Frames sent.");
-    add("gossip_health_score", health.into(), "Lifeguard's score, 0 (good) to 8.");
-    add("gossip_records", records as u64, "Records in the map, with tombstones.");
-    add("gossip_received_datagrams_total", received, "Datagrams received.");
-    add("gossip_sent_datagrams_total", sent, "Datagrams sent.");
-    add("gossip_sent_bytes_total", sent_bytes, "UDP payload sent.");
-    add("gossip_send_errors_total", unsent, "Datagrams that the kernel refused.");
-    add("gossip_oversized_datagrams_total", too_long, "Datagrams above the link's MTU.");
-    add("gossip_slow_calls_total", slow_calls, "Steps that took over 100 ms.");
-    add("gossip_slowest_call_seconds", slowest_us, "The longest step.");
-    add("dns_queries_total", questions, "Queries of pods.");
-    add("dns_forwarded_queries_total", outside, "Queries sent to the node's resolvers.");
-    add("dns_failed_queries_total", failed, "Forwarded queries without an answer.");
-    add("core_longest_turn_seconds", outbox.longest_turn_us(), "CPU time of the longest turn.");
+    add(
+        "gossip_accepted_frames_total",
+        accepted,
+        "Gossip frames that were authenticated and accepted.",
+    );
+    add(
+        "gossip_refused_datagrams_total",
+        refused,
+        "Gossip datagrams refused as unauthenticated or replayed.",
+    );
+    add("gossip_sent_frames_total", frames, "Gossip frames sent.");
+    add("gossip_health_score", health.into(), "Local health score (Lifeguard), 0 (healthy) to 8.");
+    add("gossip_records", records as u64, "Records in the cluster state, including tombstones.");
+    add("gossip_received_datagrams_total", received, "Gossip datagrams received.");
+    add("gossip_sent_datagrams_total", sent, "Gossip datagrams sent.");
+    add("gossip_sent_bytes_total", sent_bytes, "Gossip payload bytes sent.");
+    add("gossip_send_errors_total", unsent, "Gossip datagrams that the kernel refused to send.");
+    add("gossip_oversized_datagrams_total", too_long, "Gossip datagrams above the MTU.");
+    add("gossip_slow_calls_total", slow_calls, "Gossip processing steps that took over 100 ms.");
+    add(
+        "gossip_slowest_call_seconds",
+        slowest_us,
+        "Duration of the longest gossip processing step.",
+    );
+    add("dns_queries_total", questions, "DNS queries from pods.");
+    add("dns_forwarded_queries_total", outside, "DNS queries sent to the node's resolvers.");
+    add("dns_failed_queries_total", failed, "Forwarded DNS queries without an answer.");
+    add(
+        "core_longest_turn_seconds",
+        outbox.longest_turn_us(),
+        "CPU time of the longest event loop iteration.",
+    );
     add("agent_uptime_seconds", cluster.clock.now_us(), "Time since the agent started.");
     add("images", images.count_present() as u64, "Images on this node.");
-    add("published_ports", services.published(network).len() as u64, "Ports open for apps.");
-    add("overlay_sessions", overlay.sessions, "Peers with a working session.");
+    add(
+        "published_ports",
+        services.published(network).len() as u64,
+        "Host ports published for apps.",
+    );
+    add("overlay_sessions", overlay.sessions, "Overlay peers with an established session.");
     add("overlay_offload", overlay.gso.into(), "1 if UDP segmentation offload is on.");
     for (counter, value) in &overlay.counts {
         add(
@@ -191,7 +211,7 @@ pub(crate) fn counters(
             &format!("Overlay: {}.", counter.name().replace('_', " ")),
         );
     }
-    out.family("overlay_dropped_packets_total", "Packets dropped by overlay, services and rules.");
+    out.family("overlay_dropped_packets_total", "Packets dropped by the pod network.");
     for (reason, value) in &overlay.drops {
         out.sample(&[("reason", reason.name())], *value);
     }

@@ -22,7 +22,9 @@
 pub(crate) mod admission;
 pub(crate) mod cluster;
 pub(crate) mod command;
+mod conditions;
 mod dispatch;
+mod error;
 pub(crate) mod images;
 mod machine;
 pub(crate) mod metrics;
@@ -43,8 +45,9 @@ use std::time::{Duration, Instant};
 
 use ::pods::cdi::{self, Inventory};
 use ::pods::worker::{Job, JobResult};
-use containers::cgroup::{Cgroups, NodeCgroup};
+use containers::cgroup::NodeCgroup;
 use crossbeam_channel::Sender;
+use events::Condition;
 use fetch::FetchResult;
 use identity::Credentials;
 use imagefs::Store;
@@ -56,8 +59,10 @@ use storage::journal::Journal;
 use tokio::sync::oneshot;
 
 pub(crate) use self::cluster::Cluster;
+pub(crate) use self::conditions::cgroup_condition;
+pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;
-pub use self::machine::{Exit, Machine};
+pub use self::machine::Machine;
 pub(crate) use self::network::Network;
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
@@ -69,13 +74,11 @@ pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
 pub(crate) use self::volumes::{CopyTarget, MoveTarget, Volumes};
+pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};
 
 /// Outputs that one [`Node::pump`] dispatches; the rest wait for the next turn.
 const STEPS_MAX: usize = 10_000;
-
-/// An HTTP status and a message for the user.
-pub(crate) type Refusal = (u16, String);
 
 /// Channels to the threads that may block.
 pub struct Channels {
@@ -85,7 +88,7 @@ pub struct Channels {
     /// To the thread that measures containers' writable layers.
     pub layers: Sender<Vec<Layer>>,
     /// To the threads that move volumes.
-    pub moves: Sender<crate::moves::Order>,
+    pub moves: Sender<storage::volumes::slots::Order>,
     /// To the thread that writes app history and events to disk.
     pub journal: Journal,
 }
@@ -105,7 +108,7 @@ pub struct Resources {
     /// Claim ids of pod directories whose shims are gone.
     pub remains: Vec<String>,
     /// Conditions found during start-up.
-    pub conditions: Vec<String>,
+    pub conditions: Vec<Condition>,
     pub machine: Machine,
     /// The host resources that `node.toml` grants to pods.
     pub granted: ::pods::grants::HostGrants,
@@ -167,24 +170,6 @@ fn reply<T>(to: oneshot::Sender<T>, value: T) {
     let _ = to.send(value);
 }
 
-/// The node conditions for missing cgroup support.
-pub fn cgroup_conditions(cgroups: Option<&Cgroups>) -> Vec<String> {
-    match cgroups {
-        None => vec!["no cgroup v2: pods run without limits, and are stopped by signals".into()],
-        Some(cgroups) => {
-            let missing = cgroups.missing();
-            if missing.is_empty() {
-                return Vec::new();
-            }
-            vec![format!(
-                "cgroup v2 at {} lacks {}: these limits are not enforced",
-                cgroups.root.display(),
-                missing.join(", ")
-            )]
-        }
-    }
-}
-
 impl Node {
     /// Opens the gossip log, binds the sockets and takes over from the previous agent. Nothing is
     /// sent yet.
@@ -193,9 +178,9 @@ impl Node {
             resources;
         let clock = Clock::start();
         let maintenance = machine.in_maintenance();
-        let conditions = resources.conditions.into_iter().chain(granted.conditions).collect();
+        let conditions = resources.conditions.into_iter().chain(granted.conditions);
+        let conditions = conditions.chain(machine.boot_conditions());
         let mut out = Outbox::new(&config.name, clock, channels.jobs, channels.journal, conditions);
-        machine.raise_boot_alerts(&mut out);
         let mut cluster = Cluster::open(config, credentials, trust, clock, maintenance, &mut out)?;
         cluster.register(&registry, GOSSIP)?;
         let grants = (granted.grants, granted.features);
@@ -321,7 +306,8 @@ impl Node {
         self.images.describe(&self.cluster, &mut record);
         self.sites.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
-        record.conditions = self.out.conditions().collect();
+        self.services.describe(&mut record);
+        (record.condition_reasons, record.conditions) = self.out.conditions().unzip();
         self.cluster.publish(record, &mut self.out);
     }
 }
@@ -376,7 +362,7 @@ impl Handler for Node {
             self;
         match result {
             JobResult::Prepared { claim, result, conditions } => {
-                conditions.into_iter().for_each(|condition| out.condition(condition));
+                conditions.into_iter().for_each(|condition| out.add_condition(condition));
                 if result.is_err() {
                     images.restore_reserve(cluster, out);
                 }

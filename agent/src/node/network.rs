@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use events::{Condition, ConditionReason, Event};
 use identity::Credentials;
 use netshim::ipam::{self, Ipam, PodAddresses, Prefix4};
 use netshim::keys::{Psk, PublicKey, SecretKey};
@@ -24,7 +25,7 @@ use setup::config::NodeConfig;
 use setup::host::PODS_MAX;
 
 pub(super) use self::addresses::AddressOwner;
-use super::outbox::{Alert, Effect, Output};
+use super::outbox::{Effect, Output};
 use super::{Cluster, Outbox};
 
 /// Nodes that a condition lists by name.
@@ -92,7 +93,8 @@ impl Network {
         cluster: &Cluster,
     ) -> anyhow::Result<Config> {
         let credentials = &cluster.credentials;
-        Ok(overlay_config(bind, credentials.overlay_key()?, credentials, &self.ipam))
+        let key = SecretKey::from_bytes(credentials.overlay_key()?);
+        Ok(overlay_config(bind, key, credentials, &self.ipam))
     }
 
     pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
@@ -142,7 +144,8 @@ impl Network {
         match serde_json::from_slice::<NetworkFile>(&bytes).map(|saved| saved.prefix4.parse()) {
             Ok(Ok(prefix)) => self.ipam.restore(prefix, &mut outputs),
             Ok(Err(_)) => {}
-            Err(_) => out.event("network", format!("{} is not readable: ignored", path.display())),
+            Err(_) => out
+                .event("network", Event::PodSubnetFileInvalid { path: path.display().to_string() }),
         }
         outputs
     }
@@ -162,10 +165,8 @@ impl Network {
             Output::Lost { prefix, to } => self.prefix_lost(prefix, &to, out),
             Output::Exhausted => {
                 let range = self.ipam.range();
-                out.condition(format!(
-                    "all {} IPv4 prefixes of {range} are claimed: forget dead nodes",
-                    range.nodes()
-                ));
+                let (range, subnets) = (range.to_string(), range.nodes().into());
+                out.add_condition(Condition::PodSubnetsExhausted { range, subnets });
             }
         }
     }
@@ -189,7 +190,8 @@ impl Network {
         // One short field: serialising it cannot fail.
         let json = serde_json::to_vec(&saved).unwrap_or_default();
         if let Err(error) = fs::write(&path, json) {
-            out.condition(format!("cannot write {}: {error}", path.display()));
+            let (path, error) = (path.display().to_string(), error.to_string());
+            out.add_condition(Condition::PodSubnetNotSaved { path, error });
         }
         let config = self.host_config(prefix);
         // Ports that the previous agent published stay open.
@@ -198,9 +200,7 @@ impl Network {
         // be installed, they get no route to the host at all.
         let guarded = nft::forward().and_then(|_| nft::apply(&ports));
         if let Err(error) = &guarded {
-            out.condition(format!(
-                "pods reach no address outside of the flock, nor this machine them: {error}; does the kernel have nf_tables with ct, fib, masq, nat and reject?"
-            ));
+            out.add_condition(Condition::EgressUnavailable { error: error.to_string() });
         }
         // The data thread keeps `mesh0` for good; a later prefix only changes its addresses.
         let host = if self.host_attached {
@@ -216,28 +216,27 @@ impl Network {
             .and_then(|()| self.overlay.set_egress(guarded.is_ok()));
         self.host_attached |= result.is_ok() && guarded.is_ok();
         if let Err(error) = result {
-            out.condition(format!("pods have no network: {error}"));
+            out.add_condition(Condition::PodNetworkFailed { error: error.to_string() });
             return;
         }
         for route in identity::range::conflicting_routes(self.ipam.range()) {
-            out.condition(format!(
-                "this machine routes {route}, which is in the pods' range {}: nobody here reaches pods there",
-                self.ipam.range()
-            ));
+            let (route, range) = (route.to_string(), self.ipam.range().to_string());
+            out.add_condition(Condition::PodRangeRouteConflict { route, range });
         }
         out.push(Effect::PrefixReady(prefix, prefix6));
         self.addresses = Some(PodAddresses::new(prefix, prefix6));
         out.push(Effect::ServicesChanged);
-        out.event("network", format!("pods have addresses from {prefix} and {prefix6}"));
+        let (ipv4, ipv6) = (prefix.to_string(), prefix6.to_string());
+        out.event("network", Event::PodSubnetAssigned { ipv4, ipv6 });
         out.republish();
     }
 
     fn prefix_lost(&mut self, prefix: Prefix4, to: &str, out: &mut Outbox) {
-        out.event("network", format!("{prefix} belongs to {to}: pods here get new addresses"));
+        out.event("network", Event::PodSubnetLost { subnet: prefix.to_string(), node: to.into() });
         self.addresses = None;
         out.push(Effect::ServicesChanged);
         out.republish();
-        out.push(Effect::FailPods(format!("its address was in {prefix}, which belongs to {to}")));
+        out.push(Effect::FailPods(format!("the pod's subnet {prefix} now belongs to node {to}")));
     }
 
     pub(super) fn peers_changed(&mut self) {
@@ -263,18 +262,23 @@ impl Network {
         match result {
             Ok(refused) => {
                 for peer in refused {
-                    out.event(format!("node/{}", peer.name), format!("no overlay: {}", peer.why));
+                    let (node, error) = (peer.name.to_string(), peer.why.to_string());
+                    out.event(format!("node/{node}"), Event::OverlayPeerRejected { node, error });
                 }
             }
-            Err(error) => out.condition(format!("overlay: {error}")),
+            Err(error) => {
+                out.add_condition(Condition::OverlayUpdateFailed { error: error.to_string() })
+            }
         }
     }
 
-    /// Raises an alert for the nodes that even packets of the minimum MTU do not reach.
+    /// Sets a condition for the nodes that even packets of the minimum MTU do not reach.
     pub(super) fn check_paths(&self, out: &mut Outbox) {
-        match path_mtu_alert(&self.overlay.narrow_paths()) {
-            Some(text) => out.alert(Alert::PathMtu, text),
-            None => out.clear_alert(Alert::PathMtu),
+        match path_mtu_condition(&self.overlay.narrow_paths()) {
+            Some(condition) => {
+                out.set_condition(&condition);
+            }
+            None => out.clear_condition(ConditionReason::PathMtuTooSmall),
         }
     }
 }
@@ -285,7 +289,7 @@ fn open_overlay(
     credentials: &Credentials,
     ipam: &Ipam,
 ) -> anyhow::Result<Overlay> {
-    let (key, bind) = (credentials.overlay_key()?, config.overlay_addr());
+    let (key, bind) = (SecretKey::from_bytes(credentials.overlay_key()?), config.overlay_addr());
     let overlay =
         Overlay::spawn(overlay_config(bind, key, credentials, ipam)).with_context(|| {
             format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
@@ -299,12 +303,12 @@ fn open_overlay(
 
 /// A data thread for a node in maintenance. It needs no disk and no port that may be in use.
 fn open_idle_overlay(credentials: &Credentials, ipam: &Ipam) -> anyhow::Result<Overlay> {
-    let mut rng =
-        StdRng::try_from_rng(&mut rand::rngs::SysRng).context("the kernel gave no random bytes")?;
+    let mut rng = StdRng::try_from_rng(&mut rand::rngs::SysRng)
+        .context("cannot get random bytes from the kernel")?;
     let key = SecretKey::generate(&mut rng);
     let bind = SocketAddr::from(([127, 0, 0, 1], 0));
     Overlay::spawn(Config { gso: Gso::Off, ..overlay_config(bind, key, credentials, ipam) })
-        .context("cannot start the data thread")
+        .context("cannot start the overlay network thread")
 }
 
 fn overlay_config(
@@ -330,7 +334,7 @@ fn overlay_config(
     }
 }
 
-fn path_mtu_alert(paths: &[(String, Option<u16>)]) -> Option<String> {
+fn path_mtu_condition(paths: &[(String, Option<u16>)]) -> Option<Condition> {
     let names: Vec<&str> =
         paths.iter().filter(|(_, mtu)| mtu.is_none()).map(|(name, _)| name.as_str()).collect();
     let more = match names.len().checked_sub(NAMED_MAX) {
@@ -338,25 +342,22 @@ fn path_mtu_alert(paths: &[(String, Option<u16>)]) -> Option<String> {
         Some(more) => format!(" and {more} more"),
     };
     let named = names.get(..NAMED_MAX.min(names.len()))?.join(", ");
-    (!names.is_empty()).then(|| {
-        format!(
-            "packets of {LINK_MTU_MIN} bytes do not reach {named}{more}, shorter ones do: pods there and here lose what is larger; raise the MTU of the links between"
-        )
-    })
+    let (mtu, nodes) = (LINK_MTU_MIN.into(), named + &more);
+    (!names.is_empty()).then_some(Condition::PathMtuTooSmall { mtu, nodes })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::path_mtu_alert;
+    use super::path_mtu_condition;
 
     #[test]
-    fn the_alert_names_unreachable_nodes() {
+    fn the_condition_names_unreachable_nodes() {
         let node = |n: usize| (format!("n{n}"), n.is_multiple_of(2).then_some(1_340));
-        assert_eq!(path_mtu_alert(&[]), None);
-        assert_eq!(path_mtu_alert(&[node(2)]), None, "pods there are reached");
-        let two = path_mtu_alert(&[node(1), node(2), node(3)]).unwrap();
-        assert!(two.starts_with("packets of 1280 bytes do not reach n1, n3, shorter"), "{two}");
-        let many = path_mtu_alert(&(0..20).map(node).collect::<Vec<_>>()).unwrap();
+        assert_eq!(path_mtu_condition(&[]), None);
+        assert_eq!(path_mtu_condition(&[node(2)]), None, "pods there are reached");
+        let two = path_mtu_condition(&[node(1), node(2), node(3)]).unwrap().to_string();
+        assert!(two.starts_with("packets of 1280 bytes do not reach n1, n3, but"), "{two}");
+        let many = path_mtu_condition(&(0..20).map(node).collect::<Vec<_>>()).unwrap().to_string();
         assert!(many.contains("n7, n9 and 5 more,"), "{many}");
     }
 }

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, TrySendError};
+use events::{Condition, ConditionReason, Entry, Impact};
 use netshim::addr::{Prefix4, Prefix6};
-use pods::worker::{JOBS_MAX, Job};
+use pods::worker::Job;
 use sched::{ClaimRecord, PodObservation};
 use setup::host::Clock;
 use storage::journal::Journal;
 
+use super::Error;
 use crate::events::{About, Events};
 
 /// The capacity that the queue of outputs keeps while it is empty.
@@ -44,11 +46,11 @@ pub(super) enum Effect {
         body: Option<Vec<u8>>,
     },
     Pod(pods::Input),
-    /// Sets a note on a pod; an empty text removes it.
+    /// Sets a note on a pod; `None` removes it.
     Note {
         claim: String,
         topic: String,
-        text: String,
+        note: Option<Box<events::Event>>,
     },
     FetchImage(String),
     ImageAdded(String),
@@ -71,36 +73,6 @@ pub(super) enum Output {
     Ipam(netshim::ipam::Output),
 }
 
-/// The beginnings of the lasting conditions with which a node cannot do its work.
-const FAILURES: [&str; 6] = [
-    "gossip log:",
-    "history and audit log are not kept",
-    "no host names are answered",
-    "pods cannot look up names",
-    "pods have no network",
-    "pods reach no address",
-];
-
-/// A node condition that can clear again. Conditions are listed in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Alert {
-    BootFault(usize),
-    Devices,
-    Discovery,
-    DiskFull,
-    Gateway,
-    GossipLog,
-    HostNetwork,
-    Maintenance,
-    NameConflict,
-    PathMtu,
-    Firewall,
-    PortConflict,
-    DiskReserve,
-    UnwrittenRecords,
-    DuplicateUuid,
-}
-
 pub(crate) struct Outbox {
     node: String,
     clock: Clock,
@@ -109,9 +81,8 @@ pub(crate) struct Outbox {
     jobs: Sender<Job>,
     journal: Journal,
     events: Events,
-    /// Conditions that last until the agent restarts.
-    conditions: BTreeSet<String>,
-    alerts: BTreeMap<Alert, String>,
+    /// The current conditions with their messages.
+    conditions: BTreeSet<(ConditionReason, String)>,
     record_stale: bool,
     longest_turn_us: u64,
 }
@@ -122,7 +93,7 @@ impl Outbox {
         clock: Clock,
         jobs: Sender<Job>,
         journal: Journal,
-        conditions: BTreeSet<String>,
+        conditions: impl Iterator<Item = Condition>,
     ) -> Self {
         Self {
             node: node.to_owned(),
@@ -132,8 +103,7 @@ impl Outbox {
             jobs,
             events: Events::after(journal.clone()),
             journal,
-            conditions,
-            alerts: BTreeMap::new(),
+            conditions: conditions.map(|one| (one.reason(), one.to_string())).collect(),
             record_stale: false,
             longest_turn_us: 0,
         }
@@ -170,17 +140,14 @@ impl Outbox {
     /// Queues a job for the worker without waiting.
     ///
     /// # Errors
-    /// [`JOBS_MAX`] jobs are queued, or the worker is gone, which is also a node condition.
-    pub(super) fn submit_job(&mut self, job: Job) -> Result<(), String> {
+    /// The queue is full, or the worker is gone, which is also a node condition.
+    pub(super) fn submit_job(&mut self, job: Job) -> Result<(), Error> {
         match self.jobs.try_send(job) {
             Ok(()) => Ok(()),
-            Err(TrySendError::Full(_)) => {
-                Err(format!("{JOBS_MAX} jobs wait for the worker thread, no more"))
-            }
+            Err(TrySendError::Full(_)) => Err(Error::WorkerBusy),
             Err(TrySendError::Disconnected(_)) => {
-                let reason = "the worker thread is gone: restart the agent";
-                self.condition(reason.into());
-                Err(reason.into())
+                self.add_condition(Condition::WorkerStopped {});
+                Err(Error::WorkerStopped)
             }
         }
     }
@@ -190,54 +157,48 @@ impl Outbox {
         self.journal.version(record);
     }
 
-    pub(super) fn event(&mut self, about: impl Into<About>, message: impl Into<String>) {
-        self.events.add(self.clock.wall_ms(), about, message);
+    pub(super) fn event(&mut self, about: impl Into<About>, entry: impl Entry) {
+        self.events.add(self.clock.wall_ms(), about, &entry);
     }
 
     pub(crate) fn events(&self) -> &Events {
         &self.events
     }
 
-    /// Adds a lasting node condition, with an event the first time.
-    pub(super) fn condition(&mut self, text: String) {
-        if self.conditions.insert(text.clone()) {
-            self.event(format!("node/{}", self.node), text);
+    /// Adds a condition beside others of its reason, with an event the first time.
+    pub(super) fn add_condition(&mut self, condition: Condition) {
+        if self.conditions.insert((condition.reason(), condition.to_string())) {
+            self.event(format!("node/{}", self.node), condition);
             self.republish();
         }
     }
 
-    pub(super) fn clear_conditions(&mut self, prefix: &str) {
-        self.conditions.retain(|text| !text.starts_with(prefix));
-        self.republish();
+    /// Sets the only condition of its reason. Returns true if it is new or has changed.
+    pub(super) fn set_condition(&mut self, condition: &Condition) -> bool {
+        let entry = (condition.reason(), condition.to_string());
+        let changed = !self.conditions.contains(&entry);
+        self.clear_condition(entry.0);
+        self.conditions.insert(entry);
+        changed
     }
 
-    /// Raises an alert, or replaces its text.
-    pub(super) fn alert(&mut self, alert: Alert, text: String) {
-        self.alerts.insert(alert, text);
+    pub(super) fn clear_condition(&mut self, reason: ConditionReason) {
+        self.conditions.retain(|(other, _)| *other != reason);
     }
 
-    pub(super) fn clear_alert(&mut self, alert: Alert) {
-        self.alerts.remove(&alert);
+    pub(super) fn has_condition(&self, reason: ConditionReason) -> bool {
+        self.conditions.iter().any(|(other, _)| *other == reason)
     }
 
-    pub(super) fn alert_text(&self, alert: Alert) -> Option<&str> {
-        self.alerts.get(&alert).map(String::as_str)
+    /// The reason code and message of each condition.
+    pub(super) fn conditions(&self) -> impl Iterator<Item = (String, String)> {
+        self.conditions.iter().map(|(reason, text)| (reason.as_str().to_owned(), text.clone()))
     }
 
-    /// Alerts, then lasting conditions.
-    pub(super) fn conditions(&self) -> impl Iterator<Item = String> {
-        self.alerts.values().chain(&self.conditions).cloned()
-    }
-
-    /// The conditions that are failures of the node, not features that it lacks. A full disk and
-    /// the ports of apps have webhook alerts of their own.
+    /// The messages of the conditions with which the node cannot do its work.
     pub(super) fn failures(&self) -> impl Iterator<Item = &String> {
-        use Alert::{Discovery, DiskFull, DiskReserve, PortConflict};
-        let alerts = self.alerts.iter();
-        let alerts = alerts
-            .filter(|(kind, _)| !matches!(kind, Discovery | DiskFull | DiskReserve | PortConflict));
-        let is_failure = |text: &&String| FAILURES.iter().any(|start| text.starts_with(start));
-        alerts.map(|(_, text)| text).chain(self.conditions.iter().filter(is_failure))
+        let all = self.conditions.iter();
+        all.filter(|(reason, _)| reason.impact() == Impact::Failure).map(|(_, text)| text)
     }
 
     /// Has this node's record rebuilt at the end of the turn, and published if it has changed.

@@ -1,7 +1,7 @@
 //! This node's pods. The reconciler ([`pods::Pods`]) decides; this part turns its actions into jobs
 //! and shim requests, and feeds the results back.
 
-mod exit_messages;
+mod exits;
 mod host;
 mod peers;
 pub(super) mod recovery;
@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use containers::shim::Shim;
 use containers::userns::IdMap;
+use events::Event;
 use netshim::ipam::PodAddr;
 use pods::peers::PeerFiles;
 use pods::plan::{Place, Plan, PodCheckpoint};
@@ -28,7 +29,7 @@ use wiring::shutdown::Shutdown;
 pub(super) use self::host::PodHost;
 use self::shims::{Connection, ContainerInfo, Sockets};
 use super::outbox::Output;
-use super::{Cluster, Network, Outbox};
+use super::{Cluster, Error, Network, Outbox};
 use crate::events::About;
 
 /// The grace period of a pod whose spec is gone.
@@ -198,7 +199,7 @@ impl LocalPods {
     pub(super) fn prepare(
         &mut self,
         claim: String,
-        denial: Option<String>,
+        denial: Option<Error>,
         cluster: &Cluster,
         network: &Network,
         out: &mut Outbox,
@@ -207,12 +208,14 @@ impl LocalPods {
             return;
         };
         let assigned = host::devices_by_container(&plan.claim);
-        let denial = denial.or_else(|| plan.assign_devices(&self.host.devices, &assigned).err());
+        let failure = denial.map(Failure::retryable).or_else(|| {
+            plan.assign_devices(&self.host.devices, &assigned).err().map(Failure::retryable)
+        });
         let peers = peers::initial(&mut self.peer_files, &plan.claim, cluster, network);
         let job = Job::Prepare { plan, overlay: network.overlay().clone(), peers };
-        if let Err(reason) = denial.map_or_else(|| out.submit_job(job), Err) {
-            let result = Err(Failure { reason, retryable: true });
-            self.step(Input::Prepared { claim, result }, out);
+        if let Some(failure) = failure.or_else(|| out.submit_job(job).err().map(Failure::retryable))
+        {
+            self.step(Input::Prepared { claim, result: Err(failure) }, out);
         }
     }
 
@@ -273,7 +276,10 @@ impl LocalPods {
         out: &mut Outbox,
     ) -> Option<PodCheckpoint> {
         for leftover in leftovers {
-            out.event(self.about_claim(claim), format!("left behind: {leftover}"));
+            out.event(
+                self.about_claim(claim),
+                Event::PodCleanupIncomplete { error: leftover.clone() },
+            );
         }
         self.peer_files.forget(claim);
         self.step(Input::TornDown { claim: claim.to_owned() }, out);
@@ -296,7 +302,7 @@ impl LocalPods {
     }
 
     pub(super) fn stop_all(&mut self, grace_ms_max: u64, cluster: &Cluster, out: &mut Outbox) {
-        out.event("machine", format!("{} pods are stopped here", self.count()));
+        out.event("machine", Event::PodsStopping { pods: self.count() });
         let graces = self.iter().map(|(claim, pod)| (claim.clone(), pod.grace_ms(cluster)));
         for (claim, grace_ms) in graces.collect::<Vec<_>>() {
             self.step(
@@ -315,8 +321,11 @@ impl LocalPods {
 
     /// Notes containers that are near a disk limit, and fails pods that exceed one.
     pub(super) fn measured(&mut self, scan: UsageScan, out: &mut Outbox) {
-        for (claim, container, text) in scan.notes {
-            self.note(&claim, format!("look {container}"), text, out);
+        for (claim, container, usage) in scan.notes {
+            let topic = format!("look {container}");
+            let note =
+                (!usage.is_empty()).then_some(Event::ResourceLimitReached { container, usage });
+            self.note(&claim, topic, note, out);
         }
         for (claim, container, excess) in scan.over {
             let Some(pod) = self.pods.get_mut(&claim).filter(|pod| pod.has_shim()) else {
@@ -324,22 +333,28 @@ impl LocalPods {
             };
             pod.ready = false;
             // The layer is deleted with the pod; its replacement starts with a failure's backoff.
-            let reason = format!("container {container} was ended: {excess}");
+            let reason = format!("container {container} was stopped: {excess}");
             self.step(Input::Broken { claim, failure: Failure { reason, retryable: false } }, out);
         }
     }
 
-    /// Sets the note on a topic, which `quelea ps` shows; an empty text removes it.
-    pub(super) fn note(&mut self, claim: &str, topic: String, text: String, out: &mut Outbox) {
+    /// Sets the note on a topic, which `quelea ps` shows; `None` removes it.
+    pub(super) fn note(
+        &mut self,
+        claim: &str,
+        topic: String,
+        note: Option<Event>,
+        out: &mut Outbox,
+    ) {
         let Some(pod) = self.pods.get_mut(claim) else { return };
-        if pod.notes.get(&topic).map_or("", String::as_str) == text {
+        if pod.notes.get(&topic) == note.as_ref().map(Event::to_string).as_ref() {
             return;
         }
-        if text.is_empty() {
-            pod.notes.remove(&topic);
+        if let Some(event) = note {
+            pod.notes.insert(topic, event.to_string());
+            out.event(About::pod(pod.record()), event);
         } else {
-            pod.notes.insert(topic, text.clone());
-            out.event(About::pod(pod.record()), text);
+            pod.notes.remove(&topic);
         }
         let notes: Vec<&str> = pod.notes.values().map(String::as_str).collect();
         out.observe(claim, PodObservation::Noted { note: notes.join("; ") });

@@ -16,6 +16,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use events::Condition;
 use netshim::addr::{Prefix4, Prefix6};
 use netshim::names::{Directory, Server, SharedDirectory, SiteNames};
 use netshim::policy::Rules;
@@ -81,7 +82,9 @@ impl Services {
         let table = self.table_without_services(cluster, network);
         match network.overlay().set_services(table.clone()) {
             Ok(()) => self.table = table,
-            Err(error) => out.condition(format!("services: {error}")),
+            Err(error) => {
+                out.add_condition(Condition::ServiceUpdateFailed { error: error.to_string() })
+            }
         }
     }
 
@@ -190,7 +193,7 @@ impl Services {
         });
         match connected {
             Ok(server) => self.dns = Some(server),
-            Err(error) => out.condition(format!("pods cannot look up names: {error}")),
+            Err(error) => out.add_condition(Condition::DnsFailed { error: error.to_string() }),
         }
     }
 
@@ -253,7 +256,9 @@ impl Services {
         if rules != self.rules {
             match network.overlay().set_rules(rules.clone()) {
                 Ok(()) => self.rules = rules,
-                Err(error) => out.condition(format!("rules of who speaks with whom: {error}")),
+                Err(error) => {
+                    out.add_condition(Condition::NetworkPolicyFailed { error: error.to_string() })
+                }
             }
         }
         apps.iter().for_each(|key| self.index(key, cluster));
@@ -338,7 +343,7 @@ impl Services {
             Err(error) => {
                 // The next update then covers all apps.
                 self.policy = None;
-                out.condition(format!("services: {error}"));
+                out.add_condition(Condition::ServiceUpdateFailed { error: error.to_string() });
             }
         }
     }

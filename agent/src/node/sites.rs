@@ -6,13 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 
 use client::types;
+use events::{ConditionReason, Event};
 use netshim::service::{Backend, Condition};
 use netshim::sites::alias;
-use records::{Grants, Key, PeerSite, SiteSettings};
+use records::{Grants, Key, PeerSite};
 use sched::NodeRecord;
 use sites::{App, Candidate, LinkPlan, Reports, Site, SiteSummary, Snapshot, View};
 
-use super::outbox::{Alert, Effect};
+use super::outbox::Effect;
 use super::services::{effective, labels_of};
 use super::{Cluster, LocalPods, Network, Outbox, Services};
 use crate::gateway::Gateway;
@@ -41,17 +42,11 @@ pub(crate) struct Sites {
     services_seen: u64,
 }
 
-/// The settings in the map; the default if there are none.
-pub(super) fn settings(cluster: &Cluster) -> SiteSettings {
-    let record = cluster.gossip().get(&Key::Sites.to_string());
-    record.and_then(|r| SiteSettings::decode(r.body.as_deref()?).ok()).unwrap_or_default()
-}
-
 impl Sites {
     pub(super) fn record_changed(&mut self, key: Option<&Key<'_>>, cluster: &Cluster) {
         match key {
             Some(Key::Sites) => {
-                let settings = settings(cluster);
+                let settings = cluster.site_settings();
                 (self.peers, self.name, self.stale) = (settings.peer_sites(), settings.name, true);
                 self.peers.retain(|peer| (1..=netshim::sites::NUMBER_MAX).contains(&peer.number));
             }
@@ -116,7 +111,7 @@ impl Sites {
         }
         match failure {
             Some(reason) => report_failure(&reason, out),
-            None => out.clear_alert(Alert::Gateway),
+            None => out.clear_condition(ConditionReason::GatewayFailed),
         }
     }
 
@@ -129,7 +124,7 @@ impl Sites {
     ) {
         if plans.is_empty() {
             (self.gateway, self.reports) = (None, Reports::new());
-            return out.clear_alert(Alert::Gateway);
+            return out.clear_condition(ConditionReason::GatewayFailed);
         }
         if self.gateway.is_none() {
             // Other sites may come through another interface than the flock's own traffic.
@@ -162,8 +157,12 @@ impl Sites {
             let was_up = |old: &SiteSummary| old.name == site.name && !old.links.is_empty();
             let about = format!("site/{}", site.name);
             match (self.view.sites.iter().any(was_up), site.links.is_empty()) {
-                (false, false) => out.event(about, "the site is reachable"),
-                (true, true) => out.event(about, "no gateway reaches the site"),
+                (false, false) => {
+                    out.event(about, Event::SiteReachable { site: site.name.clone() })
+                }
+                (true, true) => {
+                    out.event(about, Event::SiteUnreachable { site: site.name.clone() })
+                }
                 _ => {}
             }
         }
@@ -198,7 +197,7 @@ fn lost(view: &View) -> BTreeSet<String> {
 }
 
 fn report_failure(reason: &str, out: &mut Outbox) {
-    out.alert(Alert::Gateway, format!("this node cannot serve as a gateway: {reason}"));
+    out.set_condition(&events::Condition::GatewayFailed { error: reason.to_owned() });
 }
 
 fn summary(site: &SiteSummary, grants: &Grants) -> types::Site {

@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use containers::cgroup;
 use crossbeam_channel::Sender;
+use events::Condition;
 use imagefs::Store;
 use sched::spec::VolumeKind;
 use storage::disk::{self, Layer, UsageScan};
@@ -83,7 +84,7 @@ impl Usage {
         self.disk_busy = true;
         // Only one scan runs at a time, so the channel is never full.
         if self.scanner.try_send(layers).is_err() {
-            out.condition("nobody measures what containers write: restart the agent".into());
+            out.add_condition(Condition::DiskMonitorStopped {});
         }
     }
 

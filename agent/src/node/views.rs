@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use client::types::{App, AppDetail, FilesOf, Node as NodeView, Only, Pod, PodUsage, Status, Why};
+use client::types::{
+    App, AppDetail, FilesOf, Node as NodeView, NodeCondition, Only, Pod, PodUsage, Status, Why,
+};
+use events::{Condition, Entry as _};
 use records::Grants;
 use sched::spec::{Schedule, schedule};
 use sched::{AppStatus, ClaimRecord, NodeRecord, Sched};
@@ -41,6 +44,9 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
     let blank = NodeRecord::default();
     let record = cluster.nodes.get(name).map_or(&blank, Arc::as_ref);
     let (cpu, memory, pods) = cluster.sched.used(name);
+    // Nodes of older builds publish no reasons.
+    let reasons = record.condition_reasons.iter().cloned().chain(std::iter::repeat(String::new()));
+    let conditions = visible(cluster, reasons.zip(record.conditions.iter().cloned()), grants);
     Some(NodeView {
         name: member.name.to_string(),
         state: member.state.to_string(),
@@ -56,7 +62,8 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         prefix: record.v4_prefix.clone(),
         version: record.version.clone(),
         draining: record.drain,
-        conditions: visible(cluster, record.conditions.iter().cloned(), grants),
+        conditions: messages(&conditions),
+        condition_details: conditions,
         wish: record.availability.clone(),
         boot: record.boot,
         label_from: BTreeMap::clone(&record.label_from),
@@ -73,12 +80,18 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
     })
 }
 
+/// The conditions, given as reason and message, that these grants show.
 fn visible(
     cluster: &Cluster,
-    conditions: impl Iterator<Item = String>,
+    conditions: impl Iterator<Item = (String, String)>,
     grants: &Grants,
-) -> Vec<String> {
-    conditions.filter(|text| !names_hidden_app(cluster, text, grants)).collect()
+) -> Vec<NodeCondition> {
+    let shown = conditions.filter(|(_, message)| !names_hidden_app(cluster, message, grants));
+    shown.map(|(reason, message)| NodeCondition { reason, message }).collect()
+}
+
+fn messages(conditions: &[NodeCondition]) -> Vec<String> {
+    conditions.iter().map(|condition| condition.message.clone()).collect()
 }
 
 /// Whether a text contains the `NAMESPACE/APP` of an app that these grants do not show.
@@ -188,7 +201,14 @@ pub(crate) fn why(
     for line in services.explain(namespace, app, cluster) {
         text.push_str(&format!("\n{line}"));
     }
-    why.known.then(|| Why { coordinator: why.coordinator.clone(), text })
+    let pod = |slot| Owner { namespace: namespace.into(), app: app.into(), slot }.to_string();
+    let awaiting = why.slots.iter().filter(|slot| slot.awaits_volumes).map(|slot| pod(slot.slot));
+    why.known.then(|| Why {
+        coordinator: why.coordinator.clone(),
+        text,
+        unpublished: Some(unpublished(namespace, app, cluster).into_iter().collect()),
+        awaiting_volumes: Some(awaiting.collect()),
+    })
 }
 
 /// The slots of running apps whose volumes would be lost with a node.
@@ -255,8 +275,13 @@ pub(crate) fn status(
     let nowhere = cluster.apps.iter().filter(|(_, stored)| !stored.envelope.stopped);
     let nowhere = nowhere.flat_map(|((namespace, app), _)| {
         let ports = unpublished(namespace, app, cluster).into_iter();
-        ports.map(move |port| format!("{namespace}/{app}: {port}"))
+        ports.map(move |(_, error)| Condition::PortUnpublished {
+            app: format!("{namespace}/{app}"),
+            error,
+        })
     });
+    let nowhere = nowhere.map(|condition| (condition.code().to_owned(), condition.to_string()));
+    let conditions = visible(cluster, out.conditions().chain(nowhere), grants);
     let mut published = services.published(network);
     published.retain(|port| grants.reads(port.app.split_once('/').map(|(namespace, _)| namespace)));
     Status {
@@ -275,7 +300,8 @@ pub(crate) fn status(
         longest_turn_us: out.longest_turn_us(),
         uptime_ms: cluster.clock.now_us() / 1000,
         layers: pods.host.layering.clone(),
-        conditions: visible(cluster, out.conditions().chain(nowhere), grants),
+        conditions: messages(&conditions),
+        condition_details: conditions,
         overlay: counts.chain(drops).filter(|(_, n)| *n > 0).collect(),
         published,
     }

@@ -2,25 +2,28 @@
 //! the move threads, the pods and the flock.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
+use events::{Condition, ConditionReason, Event};
 use sched::spec::Demand;
 use sched::{NodeRecord, Sched};
 use storage::disk::{self, UsageScan};
-use storage::reserve;
+use storage::reserve::{self, DiskFull};
 use storage::volumes::mark::{Mark, Places};
 use storage::volumes::retention::LastCopy;
-use storage::volumes::slots::{self, Due, Files, Moves, Slots, View};
+use storage::volumes::slots::{
+    self, Action, Copy, Due, Files, Moves, Order, SlotError, Slots, View,
+};
 use storage::volumes::{self, Owner};
 use tokio::sync::oneshot;
 
-use super::outbox::{Alert, Effect};
-use super::{Cluster, ExecRequest, LocalPods, Outbox};
-use crate::moves::{Action, Copy, MOVES_MAX, Order};
+use super::outbox::Effect;
+use super::{Cluster, Error, ExecRequest, LocalPods, Outbox, TransferError};
 
 #[derive(Debug)]
 pub(crate) struct MoveTarget {
@@ -140,9 +143,11 @@ impl Volumes {
     /// A full disk is a node condition.
     pub(super) fn check_disk(&self, cluster: &Cluster, out: &mut Outbox) {
         let Ok(room) = disk::file_system(&cluster.config.state) else { return };
-        match reserve::condition(&room, out.alert_text(Alert::DiskFull).is_some()) {
-            Some(full) => out.alert(Alert::DiskFull, full),
-            None => out.clear_alert(Alert::DiskFull),
+        match reserve::condition(&room, out.has_condition(ConditionReason::DiskFull)) {
+            Some(DiskFull { disk_bytes: size_bytes, reserve_bytes }) => {
+                out.set_condition(&Condition::DiskFull { size_bytes, reserve_bytes });
+            }
+            None => out.clear_condition(ConditionReason::DiskFull),
         }
     }
 
@@ -151,7 +156,7 @@ impl Volumes {
     ///
     /// # Errors
     /// The volumes are moving to another node.
-    pub(super) fn claim(&mut self, claim: &sched::Claim, out: &mut Outbox) -> Result<u64, String> {
+    pub(super) fn claim(&mut self, claim: &sched::Claim, out: &mut Outbox) -> Result<u64, Error> {
         if !claim.spec.has_data() {
             return Ok(0);
         }
@@ -170,7 +175,7 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
-    ) -> Result<Places, String> {
+    ) -> Result<Places, Error> {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         slots.give_up(owner, &view)?;
         out.republish();
@@ -187,7 +192,7 @@ impl Volumes {
         to: Option<&str>,
         cluster: &Cluster,
         pods: &LocalPods,
-    ) -> Result<String, String> {
+    ) -> Result<String, Error> {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         let to = slots.order_move(owner, to, &view)?;
         self.order(owner, Action::Move { to: to.clone() })?;
@@ -201,13 +206,12 @@ impl Volumes {
         copy: Copy,
         cluster: &Cluster,
         pods: &LocalPods,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let to = copy.to.as_str();
         if to.starts_with('/') {
             let needed = Demand::HostPath(to.to_owned());
             if !needed.met(pods.host.features()) {
-                let name = &cluster.config.name;
-                return Err(format!("{name} does not grant {needed}: {}", needed.fix()));
+                return Err(Error::NotGranted { node: self.node.clone(), needed });
             }
         } else if to != cluster.config.name {
             cluster.api_of(to)?;
@@ -216,11 +220,11 @@ impl Volumes {
         self.order(owner, Action::Copy(copy))
     }
 
-    fn order(&mut self, owner: &Owner, what: Action) -> Result<(), String> {
+    fn order(&mut self, owner: &Owner, what: Action) -> Result<(), Error> {
         let sent = self.orders.try_send(Order { owner: owner.clone(), what });
         sent.map_err(|_| {
             self.slots().cancel(owner);
-            format!("{MOVES_MAX} orders wait on {}, no more", self.node)
+            SlotError::QueueFull { node: self.node.clone() }.into()
         })
     }
 
@@ -231,7 +235,7 @@ impl Volumes {
         to: &str,
         cluster: &Cluster,
         pods: &LocalPods,
-    ) -> Result<CopyTarget, String> {
+    ) -> Result<CopyTarget, Error> {
         let api = if to.starts_with('/') { None } else { Some(cluster.api_of(to)?) };
         self.copy_target(owner, api, pods)
     }
@@ -241,7 +245,7 @@ impl Volumes {
         owner: &Owner,
         to: &str,
         pods: &LocalPods,
-    ) -> Result<CopyTarget, String> {
+    ) -> Result<CopyTarget, Error> {
         self.slots().order_copy(owner, to)?;
         self.copy_target(owner, None, pods)
     }
@@ -255,8 +259,9 @@ impl Volumes {
         owner: &Owner,
         api: Option<SocketAddr>,
         pods: &LocalPods,
-    ) -> Result<CopyTarget, String> {
-        let epoch = self.files.get(&owner.hash()).ok_or("its files are gone")?.epoch;
+    ) -> Result<CopyTarget, Error> {
+        let gone = || SlotError::Gone { owner: owner.clone() };
+        let epoch = self.files.get(&owner.hash()).ok_or_else(gone)?.epoch;
         let claim = claim_of(owner, pods);
         let cgroup = claim.as_ref().and_then(|claim| pods.host.pod_cgroup(claim));
         Ok(CopyTarget { api, epoch, runs: claim.is_some(), cgroup })
@@ -267,15 +272,17 @@ impl Volumes {
         &mut self,
         owner: &Owner,
         volume: &str,
-        result: Result<LastCopy, String>,
+        result: Result<LastCopy, impl Display>,
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
         let now_us = cluster.clock.now_us();
-        let text = self.slots().copied(owner, volume, result, now_us);
+        // It is empty after a success.
+        let error = self.slots().copied(owner, volume, result, now_us);
         if let Some(claim) = claim_of(owner, pods) {
-            out.push(Effect::Note { claim, topic: format!("copy {volume}"), text });
+            let note = (!error.is_empty()).then(|| copy_failed(owner, volume, error).into());
+            out.push(Effect::Note { claim, topic: format!("copy {volume}"), note });
         }
     }
 
@@ -312,16 +319,17 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
-    ) -> Result<MoveTarget, String> {
+    ) -> Result<MoveTarget, Error> {
         let api = cluster.api_of(to)?;
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         let (to, epoch) = slots.begin_move(owner, to, &view)?;
-        out.event(format!("volume/{owner}"), format!("its files are copied to {to}"));
+        let started = Event::VolumeMoveStarted { pod: owner.to_string(), to: to.clone() };
+        out.event(format!("volume/{owner}"), started);
         Ok(MoveTarget { to, api, epoch, places: owner.places(&cluster.config.state) })
     }
 
     pub(super) fn set_progress(&mut self, owner: &Owner, progress: String) {
-        self.slots().say(owner, progress);
+        self.slots().set_status(owner, progress);
     }
 
     /// Stops the slot's pod for the final pass of a move. The channel fires when it has stopped.
@@ -363,17 +371,52 @@ impl Volumes {
     pub(super) fn end_move(
         &mut self,
         owner: &Owner,
-        result: Result<String, String>,
+        result: Result<Event, TransferError>,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        let failure = result.as_ref().err().map(ToString::to_string);
+        let event = result.unwrap_or_else(|error| Event::VolumeMoveFailed {
+            pod: owner.to_string(),
+            error: error.to_string(),
+        });
+        self.end_transfer(owner, failure, event, cluster, pods, out);
+    }
+
+    /// Records the result of a copy, and frees the slot for the next move or copy.
+    pub(super) fn end_copy(
+        &mut self,
+        owner: &Owner,
+        volume: &str,
+        result: Result<(LastCopy, Event), TransferError>,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        let copied = result.as_ref().map(|(copied, _)| copied.clone());
+        self.copied(owner, volume, copied, cluster, pods, out);
+        let (failure, event) = match result {
+            Ok((_, event)) => (None, event),
+            Err(error) => (Some(error.to_string()), copy_failed(owner, volume, error.to_string())),
+        };
+        self.end_transfer(owner, failure, event, cluster, pods, out);
+    }
+
+    fn end_transfer(
+        &mut self,
+        owner: &Owner,
+        failure: Option<String>,
+        event: Event,
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
         self.stop_waiters.remove(&owner.hash());
         let now_us = cluster.clock.now_us();
-        let ended = self.slots().end_move(owner, result, now_us);
-        let Some((message, claim)) = ended else { return };
-        out.event(format!("volume/{owner}"), message);
-        if let Some(claim) = claim.filter(|claim| pods.get(claim).is_none()) {
+        let Some(ended) = self.slots().end_move(owner, failure, now_us) else { return };
+        out.event(format!("volume/{owner}"), event);
+        if let Some(claim) = ended.claim.filter(|claim| pods.get(claim).is_none()) {
             let observed = sched::PodObservation::Gone;
             out.observe(&claim, observed);
         }
@@ -385,7 +428,7 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> (BTreeMap<u64, String>, BTreeMap<u64, String>) {
-        self.moves.words(&cluster.config.name, &self.files, &NodeView::new(cluster, pods))
+        self.moves.statuses(&cluster.config.name, &self.files, &NodeView::new(cluster, pods))
     }
 
     /// Prepares to receive a slot's volumes from another node.
@@ -400,12 +443,12 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
-    ) -> Result<(Places, Arc<sched::Spec>), String> {
+    ) -> Result<(Places, Arc<sched::Spec>), Error> {
         let (namespace, app) = (&owner.namespace, &owner.app);
         let spec = cluster.sched.spec_of(namespace, app).cloned();
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         slots.expect(owner, (from, epoch), copy, &view)?;
-        let spec = spec.ok_or_else(|| format!("no app {namespace}/{app} is known here"))?;
+        let spec = spec.ok_or_else(|| app_not_found(owner))?;
         // The images are fetched while the volumes arrive.
         for container in spec.containers.iter().filter(|c| !copy && c.exec.is_none()) {
             let digest = ::pods::plan::Plan::digest_of(&container.image);
@@ -428,7 +471,9 @@ impl Volumes {
     pub(super) fn take(&mut self, owner: &Owner, mark: Mark, out: &mut Outbox) -> bool {
         let taken = self.slots().taken(owner, mark);
         if taken {
-            out.event(format!("volume/{owner}"), format!("{} has its files now", self.node));
+            let received =
+                Event::VolumeReceived { pod: owner.to_string(), node: self.node.clone() };
+            out.event(format!("volume/{owner}"), received);
             out.republish();
         }
         taken
@@ -449,20 +494,20 @@ impl Volumes {
                 // If the queue is full, a later tick or the next agent repeats the order.
                 Due::Order(order) => drop(self.orders.try_send(order)),
                 Due::Move(owner) => {
-                    if let Err(reason) = self.order_move(&owner, None, cluster, pods) {
-                        self.slots().defer_move(&owner, reason.clone(), now_us);
-                        out.event(format!("volume/{owner}"), format!("it cannot leave: {reason}"));
+                    if let Err(error) = self.order_move(&owner, None, cluster, pods) {
+                        let (pod, error) = (owner.to_string(), error.to_string());
+                        self.slots().defer_move(&owner, error.clone(), now_us);
+                        out.event(format!("volume/{pod}"), Event::VolumeMoveBlocked { pod, error });
                     }
                 }
                 Due::Copy(owner, copy) => {
-                    let ordered = copy.and_then(|copy| {
-                        let volume = copy.volume.clone().unwrap_or_default();
-                        self.order_copy(&owner, copy, cluster, pods)
-                            .map_err(|reason| (volume, reason))
-                    });
-                    if let Err((volume, reason)) = ordered {
-                        self.copied(&owner, &volume, Err(reason), cluster, pods, out);
+                    let volume = copy.volume.clone().unwrap_or_default();
+                    if let Err(error) = self.order_copy(&owner, copy, cluster, pods) {
+                        self.copied(&owner, &volume, Err(error), cluster, pods, out);
                     }
+                }
+                Due::NoCopyTarget { owner, volume, error } => {
+                    self.copied(&owner, &volume, Err(error), cluster, pods, out);
                 }
             }
         }
@@ -498,12 +543,22 @@ impl Volumes {
         owner: &Owner,
         cluster: &Cluster,
         pods: &LocalPods,
-    ) -> Result<(Places, u64), String> {
+    ) -> Result<(Places, u64), Error> {
         Ok((
             owner.places(&cluster.config.state),
             self.moves.restore(owner, &NodeView::new(cluster, pods))?,
         ))
     }
+}
+
+/// An empty `volume` means all of them.
+fn copy_failed(owner: &Owner, volume: &str, error: String) -> Event {
+    let volume = (!volume.is_empty()).then(|| volume.to_owned());
+    Event::VolumeCopyFailed { pod: owner.to_string(), volume, error }
+}
+
+fn app_not_found(owner: &Owner) -> Error {
+    Error::AppNotFound { namespace: owner.namespace.clone(), app: owner.app.clone() }
 }
 
 fn claim_of(owner: &Owner, pods: &LocalPods) -> Option<String> {
@@ -517,14 +572,16 @@ pub(super) fn hook_request(
     argv: Vec<String>,
     stdio: [OwnedFd; 3],
     cluster: &Cluster,
-) -> Result<ExecRequest, String> {
-    let spec = cluster.sched.spec_of(&owner.namespace, &owner.app).ok_or("its app is gone")?;
+) -> Result<ExecRequest, Error> {
+    let spec =
+        cluster.sched.spec_of(&owner.namespace, &owner.app).ok_or_else(|| app_not_found(owner))?;
     let has = |c: &&sched::spec::Container| c.mounts.iter().any(|m| m.volume == volume);
     let container = spec.containers.iter().find(has).map(|c| c.name.clone());
+    let unmounted = || Error::VolumeNotMounted { owner: owner.clone(), volume: volume.into() };
     Ok(ExecRequest {
         pod: format!("{}.{}", owner.app, owner.slot),
         namespace: owner.namespace.clone(),
-        container: Some(container.ok_or("no container has the volume")?),
+        container: Some(container.ok_or_else(unmounted)?),
         argv,
         env: Vec::new(),
         stdio: Some(stdio),

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use containers::shim::fake::{FakeShim, Reply, Request};
 use containers::shim::{ContainerState, ContainerStatus, Exit, PodPhase, PodStatus, Shim};
-use fetch::FetchResult;
+use fetch::{FetchError, FetchResult};
 use imagefs::ImageRecord;
 use pods::worker::{CHECKPOINT_NAME, Job, JobResult, Survey};
 
@@ -22,8 +22,8 @@ pub(crate) struct FakeMachine {
     pub(crate) orders: Vec<fetch::Order>,
     /// Space that has to be freed before the next fetch succeeds.
     pub(crate) lacks_bytes: u64,
-    /// The kernel's refusal of published ports.
-    pub(crate) refuses_ports: Option<String>,
+    /// The kernel's refusal of published ports, as an errno.
+    pub(crate) refuses_ports: Option<i32>,
     /// The number of firewall updates.
     pub(crate) publishes: u32,
     /// The firewall's port mappings.
@@ -106,7 +106,10 @@ impl FakeMachine {
             }
             Job::Publish(ports) => {
                 self.publishes += 1;
-                if let Some(error) = self.refuses_ports.clone() {
+                if let Some(errno) = self.refuses_ports {
+                    let errno = std::io::Error::from_raw_os_error(errno);
+                    let error =
+                        netshim::Error::Netlink { op: "write", object: "ports".into(), errno };
                     return Some(JobResult::Published(Err(error)));
                 }
                 let in_use = netshim::listening::in_use(&ports);
@@ -120,9 +123,12 @@ impl FakeMachine {
         let digest = order.record.manifest_digest.to_string();
         self.orders.push(order.clone());
         let lacks_bytes = std::mem::take(&mut self.lacks_bytes);
+        let image = order.record.reference.clone();
         let result = match self.lacks.pop() {
-            Some(reason) => Err(reason),
-            None if lacks_bytes > 0 => Err("the disk is full".into()),
+            Some(message) => Err(FetchError::Registry { image, message }),
+            None if lacks_bytes > 0 => {
+                Err(FetchError::DiskFull { image, explanation: "the disk is full".into() })
+            }
             None => Ok("a registry".into()),
         };
         FetchResult { digest, received_bytes: 1, lacks_bytes, result }

@@ -23,6 +23,7 @@ use identity::tls::{self, Caller, Peer};
 use identity::{Credentials, OperatorKey};
 use imagefs::{Digest, ImageHints, ImageRecord, Store};
 use initd::init::link::InitEnd;
+use pods::grants::HostGrants;
 use pods::worker::Job;
 use records::{Key, Submission};
 use setup::config::NodeFile;
@@ -31,15 +32,14 @@ use storage::journal::Journal;
 use tokio::sync::Semaphore;
 use wiring::Shell as _;
 
-use crate::api::core::{CALLS_MAX, Call, Core};
 use crate::api::router;
-use crate::api::server::{ServerState, UPLOADS_MAX};
-use crate::event_loop::{GOSSIP, Handler as _, INIT, WAKER, thread_cpu};
-use crate::moves;
+use crate::calls::{CALLS_MAX, Core};
+use crate::event_loop::{Call, GOSSIP, Handler as _, INIT, WAKER, thread_cpu};
 use crate::node::command::{Command, Submit};
 use crate::node::{
-    Channels, Cluster, LocalPods, Machine, Node, Outbox, Part, Refusal, Resources, find_pods, views,
+    Channels, Cluster, Error, LocalPods, Machine, Node, Outbox, Part, Resources, find_pods, views,
 };
+use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
 
 pub(crate) use machine::{FakeMachine, FakePod};
 pub(crate) use peer::FakePeer;
@@ -55,7 +55,7 @@ pub(crate) struct Rig {
     pub(crate) operator: OperatorKey,
     pub(crate) shared: ServerState,
     /// Orders for moves and disk scans, which only the test serves.
-    pub(crate) moves: Receiver<moves::Order>,
+    pub(crate) moves: Receiver<storage::volumes::slots::Order>,
     pub(crate) layers: Receiver<Vec<Layer>>,
     pub(crate) machine: FakeMachine,
     pub(crate) peers: BTreeMap<String, FakePeer>,
@@ -74,7 +74,7 @@ pub(crate) struct Rig {
 struct Queues {
     jobs: Receiver<Job>,
     orders: Receiver<fetch::Order>,
-    calls: Receiver<Call>,
+    calls: Receiver<Call<Node>>,
 }
 
 /// An image of which nothing exists but its record.
@@ -91,6 +91,11 @@ pub(crate) fn image(reference: &str) -> ImageRecord {
         origin: String::new(),
         says: ImageHints::default(),
     }
+}
+
+/// The HTTP status and the message of an error.
+pub(crate) fn refusal(error: Error) -> (u16, String) {
+    (error.code().status(), error.to_string())
 }
 
 /// An app of one container; `more` goes before it.
@@ -238,17 +243,17 @@ impl Rig {
             remains,
             conditions: Vec::new(),
             machine: own,
-            granted: config.grants.open(None),
+            granted: HostGrants::open(&config.grants, None),
             layering: String::new(),
         };
         let shared = ServerState {
             core: Core::new(call_sender, waker),
             store: store.clone(),
             state: config.state.clone(),
-            puller: Puller::new(store, config.registry.settings(), opener.clone()),
+            puller: Puller::new(store, fetch::registry::Settings::default(), opener.clone()),
             chains: Arc::default(),
             slots: Arc::new(Semaphore::new(UPLOADS_MAX)),
-            relays: crate::api::relay::slots(),
+            relays: relay_slots(),
             netboot: Arc::default(),
             strangers: Arc::default(),
             trust,
@@ -412,8 +417,9 @@ impl Rig {
     pub(crate) fn submit(
         &mut self,
         record: gossip::Record,
-    ) -> Result<(client::types::SubmitResponse, tokio::sync::oneshot::Receiver<()>), Refusal> {
-        self.command(Submit { record }).1
+    ) -> Result<(client::types::SubmitResponse, tokio::sync::oneshot::Receiver<()>), (u16, String)>
+    {
+        self.command(Submit { record }).1.map_err(refusal)
     }
 
     pub(crate) fn part<P: Part>(&self) -> &P {
@@ -437,7 +443,7 @@ impl Rig {
         views::why(self.part(), self.part(), namespace, app)
     }
 
-    pub(crate) fn claim(&self, namespace: &str, pod: &str) -> Result<String, String> {
+    pub(crate) fn claim(&self, namespace: &str, pod: &str) -> Result<String, Error> {
         self.part::<LocalPods>().find(namespace, pod)
     }
 
@@ -453,6 +459,12 @@ impl Rig {
     pub(crate) fn pod(&mut self, name: &str) -> &mut FakePod {
         let claim = self.claim("default", name).unwrap();
         self.machine.pods.get_mut(&claim).unwrap()
+    }
+
+    /// The fields of the events with this reason code.
+    pub(crate) fn events_of(&self, reason: &str) -> Vec<events::Fields> {
+        let events = self.part::<Outbox>().events().since(0, &Default::default());
+        events.into_iter().filter(|event| event.reason == reason).map(|e| e.fields).collect()
     }
 
     /// All events, one per line.

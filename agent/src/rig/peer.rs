@@ -124,7 +124,7 @@ impl Shell for FakePeer {
 
     fn heard(&mut self, _: &gossip::Event) {}
     fn record(&mut self, _: &gossip::Record) {}
-    fn app(&mut self, _: &gossip::Record, _: Result<Option<App>, String>) {}
+    fn app(&mut self, _: &gossip::Record, _: Result<Option<App>, wiring::AppError>) {}
     fn dropped(&mut self, _: &str) {}
 
     fn start(&mut self, claim: sched::Claim) {

@@ -9,7 +9,7 @@ use identity::{KEYRING_FILE, hex, read_text, rotation};
 use records::Key;
 
 use super::Cluster;
-use crate::node::Refusal;
+use crate::node::Error;
 
 /// Seeds given to a new node.
 const SEEDS_MAX: usize = 8;
@@ -21,46 +21,32 @@ impl Cluster {
     pub(crate) fn check_invite(
         &self,
         ticket: &str,
-    ) -> Result<(String, Invite, gossip::Record), Refusal> {
-        let invite = Invite::open(ticket, &self.keys).map_err(|error| {
-            let another = "`quelea invite NAME` makes another line";
-            (403, format!("{} lets nobody in by this: {error}; {another}", self.config.name))
+    ) -> Result<(String, Invite, gossip::Record), Error> {
+        let invite = Invite::open(ticket, &self.keys).map_err(|error| Error::InvalidInvite {
+            node: self.name().into(),
+            error: error.into(),
         })?;
         let record = invite.record().filter(|record| record.body.is_some());
         let Some((record, Key::NodeKey(name))) =
             record.as_ref().and_then(|record| Some((record, Key::parse(&record.key)?)))
         else {
-            return Err((
-                403,
-                "the invite is of a build that this node does not understand".into(),
-            ));
+            return Err(Error::InviteUnsupported);
         };
-        let refused = |why: String| Err((409, format!("the invite of {name} {why}")));
-        let another = format!("`quelea invite {name}` makes another line");
+        let name = name.to_owned();
         let late_ms = self.clock.wall_ms().saturating_sub(invite.expires_ms);
         if late_ms > 0 {
-            let (minutes, node) = (late_ms / 60_000, &self.config.name);
-            return refused(format!("expired {minutes} min ago by the clock of {node}: {another}"));
+            let (minutes, node) = (late_ms / 60_000, self.name().into());
+            return Err(Error::InviteExpired { name, minutes, node });
         }
         match self.signed_record(&record.key) {
-            Some(held) if held == *record => {
-                return refused(format!(
-                    "was used, and works once: {another}, after `quelea forget {name}` if {name} was there and is lost"
-                ));
-            }
-            Some(held) if held.order(record).is_ge() => {
-                return refused(format!(
-                    "was taken back, or another line was made since: {another}"
-                ));
-            }
+            Some(held) if held == *record => return Err(Error::InviteUsed { name }),
+            Some(held) if held.order(record).is_ge() => return Err(Error::InviteRevoked { name }),
             _ => {}
         }
-        if self.nodes.contains_key(name) {
-            return refused(format!(
-                "is for a name that a node has by now: `quelea forget {name}` if that one is gone, or invite this machine by another name"
-            ));
+        if self.nodes.contains_key(&name) {
+            return Err(Error::NodeNameTaken { name });
         }
-        Ok((name.to_owned(), invite, record.clone()))
+        Ok((name, invite, record.clone()))
     }
 
     /// The gossip addresses at which a new node joins.
@@ -87,7 +73,7 @@ impl Cluster {
             .map(|record| hex::encode(&record.encode()))
             .collect();
         files.insert(KEYRING_FILE.into(), keyring.join("\n") + "\n");
-        files.insert("node.pem".into(), identity::pem("CERTIFICATE", &invite.certificate));
+        files.insert("node.pem".into(), pki::pem::certificate(&invite.certificate));
         files.insert(rotation::FILE.into(), self.keys.text());
         Ok(files)
     }

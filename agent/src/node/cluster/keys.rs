@@ -3,18 +3,21 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use events::Event;
 use identity::Credentials;
 use identity::rotation::{FILE, KeyStatus, Ring, Step};
 use setup::config::NodeConfig;
 
 use super::Cluster;
-use crate::node::{Outbox, Refusal};
+use crate::node::{Error, Outbox};
 
 /// The newer of the key rings in the state directory and in the credentials; without either, the
 /// flock's first key.
 pub(super) fn load(config: &NodeConfig, credentials: &Credentials) -> anyhow::Result<Ring> {
-    let kept = Ring::read(&config.state.join(FILE)).context("the gossip keys of this node")?;
-    let brought = Ring::read(&credentials.dir.join(FILE)).context("the gossip keys brought")?;
+    let kept = Ring::read(&config.state.join(FILE))
+        .context("cannot read the gossip keys in the state directory")?;
+    let brought = Ring::read(&credentials.dir.join(FILE))
+        .context("cannot read the gossip keys in the credentials")?;
     let first = || Ring::first(credentials.derive("gossip"));
     Ok(Ring::latest([brought, kept]).unwrap_or_else(first))
 }
@@ -28,14 +31,14 @@ impl Cluster {
     }
 
     /// The key ring after a rotation step, and the file to write before [`Self::install_keys`].
-    pub(crate) fn plan_key_step(&self, step: &Step) -> Result<(Ring, PathBuf), Refusal> {
-        let refused = |reason| (409, format!("{}: {reason}", self.config.name));
+    pub(crate) fn plan_key_step(&self, step: &Step) -> Result<(Ring, PathBuf), Error> {
+        let node = self.config.name.clone();
         if let Step::Drop { evicted, .. } = step
             && evicted.contains(&self.config.name)
         {
-            return Err(refused("this is the node that is evicted".into()));
+            return Err(Error::SelfEviction { node });
         }
-        let ring = self.keys.after(step).map_err(refused)?;
+        let ring = self.keys.after(step).map_err(|error| Error::KeyStep { node, error })?;
         Ok((ring, self.config.state.join(FILE)))
     }
 
@@ -44,17 +47,18 @@ impl Cluster {
         &mut self,
         ring: Ring,
         out: &mut Outbox,
-    ) -> Result<KeyStatus, Refusal> {
-        let key_ring =
-            ring.key_ring().map_err(|error| (500, format!("{}: {error}", self.config.name)))?;
+    ) -> Result<KeyStatus, Error> {
+        let key_ring = ring
+            .key_ring()
+            .map_err(|error| Error::KeyRing { node: self.name().into(), error: error.into() })?;
         *self.driver.keys_mut() = key_ring;
         let changed = self.keys != ring;
         self.keys = ring;
         let stand = self.key_status();
         if changed {
             let accepts: Vec<String> = stand.accepts.iter().map(u8::to_string).collect();
-            let accepts = accepts.join(" and ");
-            out.event("keys", format!("gossip key {} is used; accepted: {accepts}", stand.uses));
+            let (key, accepted) = (stand.uses.into(), accepts.join(", "));
+            out.event("keys", Event::GossipKeyChanged { key, accepted });
         }
         Ok(stand)
     }

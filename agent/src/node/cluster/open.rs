@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use events::Condition;
 use gossip::driver::{Driver, DriverConfig};
 use setup::config::NodeConfig;
 
-use crate::node::outbox::{Alert, Outbox};
+use crate::node::Outbox;
 
 /// Opens the log and binds the sockets. If multicast fails, or the log does in maintenance, the
-/// node raises an alert and runs without it.
+/// node reports a condition and runs without it.
 pub(super) fn open(
     config: &NodeConfig,
     keys: &identity::rotation::Ring,
@@ -18,7 +19,7 @@ pub(super) fn open(
     now_us: u64,
     out: &mut Outbox,
 ) -> anyhow::Result<Driver> {
-    let key_ring = keys.key_ring().context("the gossip keys")?;
+    let key_ring = keys.key_ring().context("cannot load the gossip keys")?;
     let mut gossip = gossip::Config::new(key_ring, gossip::Profile::Lan);
     gossip.seeds.clone_from(&config.join);
     gossip.discover = config.discover_group();
@@ -36,7 +37,7 @@ pub(super) fn open(
     if let Err(error @ gossip::Error::Socket { addr, .. }) = &opened
         && addr.ip().is_multicast()
     {
-        out.alert(Alert::Discovery, format!("no looking for nodes on the link: {error}"));
+        out.set_condition(&Condition::DiscoveryUnavailable { error: error.to_string() });
         wanted.gossip.discover = None;
         opened = Driver::open(wanted.clone(), now_us);
     }
@@ -44,15 +45,16 @@ pub(super) fn open(
         && maintenance
     {
         // A failing disk must not lock operators out.
-        out.alert(Alert::GossipLog, format!("gossip log: {error}; going on without"));
+        out.set_condition(&Condition::GossipLogUnavailable { error: error.to_string() });
         opened = Driver::open(DriverConfig { dir: None, ..wanted }, now_us);
     }
     let about_socket = matches!(opened, Err(gossip::Error::Socket { .. }));
     opened.with_context(|| match about_socket {
         true => format!(
-            "gossip cannot use UDP {}: is another agent running on this machine, or is the address not its own?",
+            "gossip cannot use UDP {}: is another agent running on this machine, or does the \
+             address belong to another machine?",
             config.gossip_addr()
         ),
-        false => "gossip cannot start".to_owned(),
+        false => "cannot start cluster membership (gossip)".to_owned(),
     })
 }

@@ -8,7 +8,9 @@
 //! counts as gone, and a fetch of it waits for the removal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
+use events::{Condition, ConditionReason, Event};
 use imagefs::ImageRecord;
 use pods::worker::{Job, Survey};
 use records::Key;
@@ -16,7 +18,7 @@ use storage::reserve;
 use wiring::images::{Bounds, Cause, Flock, Found, Hold, superseded};
 
 use super::{Images, users_of};
-use crate::node::outbox::{Alert, Effect};
+use crate::node::outbox::Effect;
 use crate::node::{Cluster, LocalPods, Outbox};
 
 /// The delay of the first survey, by which the agent has synced with the flock.
@@ -113,7 +115,7 @@ impl Images {
     /// Chooses the images to remove from a survey of the store.
     pub(crate) fn surveyed(
         &mut self,
-        survey: Result<Survey, String>,
+        survey: imagefs::Result<Survey>,
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
@@ -121,8 +123,8 @@ impl Images {
         self.collector.busy = false;
         let survey = match survey {
             Ok(survey) => survey,
-            Err(reason) => {
-                out.condition(format!("images cannot be looked through: {reason}"));
+            Err(error) => {
+                out.add_condition(Condition::ImageScanFailed { error: error.to_string() });
                 return self.fetch_deferred(cluster, out);
             }
         };
@@ -207,29 +209,25 @@ impl Images {
 
     pub(crate) fn collected(
         &mut self,
-        result: Result<u64, String>,
+        result: Result<u64, impl Display>,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
         self.collector.busy = false;
         let gone = std::mem::take(&mut self.collector.removing);
         match result {
-            Ok(freed_bytes) if gone.is_empty() => {
-                if freed_bytes > 0 {
-                    let text =
-                        format!("{freed_bytes} bytes given back that were fetched for others");
-                    out.event("images", text);
-                }
-            }
-            Ok(freed_bytes) => {
+            Ok(0) if gone.is_empty() => {}
+            Ok(bytes) if gone.is_empty() => out.event("images", Event::LayerCacheFreed { bytes }),
+            Ok(bytes) => {
                 for (digest, cause) in &gone {
-                    let text = format!("no longer kept here: {}", cause.words());
-                    out.event(format!("image/{digest}"), text);
+                    let (digest, cause) = (digest.clone(), cause.to_string());
+                    out.event(format!("image/{digest}"), Event::ImageRemoved { digest, cause });
                 }
-                let text = format!("{} images removed, {freed_bytes} bytes given back", gone.len());
-                out.event("images", text);
+                out.event("images", Event::ImagesCollected { images: gone.len(), bytes });
             }
-            Err(reason) => out.event("images", format!("cannot be removed: {reason}")),
+            Err(error) => {
+                out.event("images", Event::ImageCollectionFailed { error: error.to_string() });
+            }
         }
         for digest in gone.keys() {
             self.index.forget(digest);
@@ -240,11 +238,13 @@ impl Images {
     }
 }
 
-/// Raises or clears the alert that the disk's reserve is in use.
+/// Sets or clears the condition that the disk's reserve is in use.
 fn check_reserve(cluster: &Cluster, out: &mut Outbox) {
     match reserve::check(&cluster.config.state, 0) {
-        Ok(()) => out.clear_alert(Alert::DiskReserve),
-        Err(lacks) => out.alert(Alert::DiskReserve, lacks.to_string()),
+        Ok(()) => out.clear_condition(ConditionReason::DiskPressure),
+        Err(lacks) => {
+            out.set_condition(&Condition::DiskPressure { error: lacks.to_string() });
+        }
     }
 }
 

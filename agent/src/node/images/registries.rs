@@ -9,8 +9,8 @@ use records::sealed::SealedValue;
 use records::{Key, registry};
 
 use super::Images;
-use crate::node::Cluster;
 use crate::node::cluster::AppRecord;
+use crate::node::{Cluster, Error};
 
 /// The logins of this namespace apply to all namespaces.
 const SHARED_NAMESPACE: &str = "default";
@@ -83,12 +83,7 @@ pub(crate) fn login_readers<T: Clone>(
 impl Images {
     /// Why a namespace may not use an image: it has no name in the flock, and only other namespaces
     /// have a login for it.
-    pub(crate) fn denial(
-        &self,
-        namespace: &str,
-        digest: &str,
-        cluster: &Cluster,
-    ) -> Option<String> {
+    pub(crate) fn denial(&self, namespace: &str, digest: &str, cluster: &Cluster) -> Option<Error> {
         if self.index.is_named(digest) {
             return None;
         }
@@ -104,9 +99,7 @@ impl Images {
         if has_login(SHARED_NAMESPACE, &origin, cluster) || has_login(namespace, &origin, cluster) {
             return None;
         }
-        Some(format!(
-            "an image of {origin} is here by a login of the namespace {owner} alone: give {namespace} one by `quelea registry login {origin} --namespace {namespace}`"
-        ))
+        Some(Error::PrivateImage { origin, owner: owner.into(), namespace: namespace.into() })
     }
 }
 

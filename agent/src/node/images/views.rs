@@ -11,7 +11,7 @@ use sched::NodeRecord;
 
 use super::{Images, users_of};
 use crate::node::cluster::AppRecord;
-use crate::node::{Cluster, Page, Refusal};
+use crate::node::{Cluster, Error, Page};
 
 impl Images {
     pub(crate) fn named_page(&self, cluster: &Cluster, after: Option<&str>) -> Page<Image> {
@@ -83,19 +83,20 @@ impl Images {
     }
 
     /// The image that a reference names in this flock.
-    pub(crate) fn resolve(&self, reference: &str, cluster: &Cluster) -> Result<Image, Refusal> {
-        let name = imagefs::reference(reference).map_err(|error| (400, error.to_string()))?;
+    pub(crate) fn resolve(&self, reference: &str, cluster: &Cluster) -> Result<Image, Error> {
+        let name =
+            imagefs::reference(reference).map_err(|error| Error::InvalidImage(error.into()))?;
         let named = name.rsplit_once('@').map(|(_, digest)| digest);
         let digest = match named {
             Some(digest) => self.records.contains(digest).then_some(digest),
             None => self.index.names().get(&name).map(String::as_str),
         };
-        let digest = digest.ok_or_else(|| (404, self.not_found(reference, cluster)))?;
+        let digest = digest.ok_or_else(|| self.not_found(reference, cluster))?;
         Ok(self.view_with_record(&name, digest, cluster))
     }
 
-    /// The message for a reference that names no image.
-    pub(crate) fn not_found(&self, reference: &str, cluster: &Cluster) -> String {
+    /// The error for a reference that names no image.
+    pub(crate) fn not_found(&self, reference: &str, cluster: &Cluster) -> Error {
         let known: Vec<&str> = self.index.names().keys().map(String::as_str).take(8).collect();
         let known = if known.is_empty() {
             "the flock has no images yet".to_owned()
@@ -106,10 +107,7 @@ impl Images {
                 known.join(", ")
             )
         };
-        format!(
-            "image {reference} is not there: looked in the flock's map at {} ({known}); bring it in with `quelea image import LAYOUT`",
-            cluster.config.name
-        )
+        Error::ImageNotFound { reference: reference.into(), node: cluster.name().into(), known }
     }
 
     /// A named image is visible to everybody; another one only to readers of an app that needs it.

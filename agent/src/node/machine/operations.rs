@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use client::types::Adopt;
+use events::Event;
 use initd::init::link::ToInit;
 use initd::machine::Power;
 use sched::record::{CORDON, DRAIN};
@@ -14,7 +15,7 @@ use wiring::shutdown;
 
 use super::Machine;
 use crate::node::outbox::Effect;
-use crate::node::{Cluster, Outbox, Refusal};
+use crate::node::{Cluster, Error, Outbox};
 
 /// Requests that wait for a refusal from PID 1; further ones do not learn of it.
 const WAITERS_MAX: usize = 8;
@@ -33,20 +34,21 @@ impl Machine {
         let Some(record) = cluster.nodes.get(cluster.name()) else { return };
         let wish = &record.availability;
         if record.boot < cluster.boot() && self.availability.is_none() && !wish.is_empty() {
-            out.event("machine", format!("as an operator wanted it before: {wish}"));
+            out.event("machine", Event::AvailabilityRestored { availability: wish.clone() });
             self.apply_availability(wish, out);
         }
     }
 
     /// Cordons or drains this node; an empty `wish` uncordons it.
-    pub(crate) fn set_availability(&mut self, wish: &str, out: &mut Outbox) -> Result<(), Refusal> {
-        if !["", CORDON, DRAIN].contains(&wish) {
-            return Err((400, format!("{wish:?} is no wish: {CORDON}, {DRAIN} or nothing")));
-        }
-
+    pub(crate) fn set_availability(&mut self, wish: &str, out: &mut Outbox) -> Result<(), Error> {
+        let event = match wish {
+            "" => Event::NodeUncordoned {},
+            CORDON => Event::NodeCordoned {},
+            DRAIN => Event::NodeDraining {},
+            _ => return Err(Error::InvalidAvailability { text: wish.into() }),
+        };
         if self.availability.as_deref().unwrap_or_default() != wish {
-            let state = if wish.is_empty() { "free for new pods" } else { wish };
-            out.event("machine", format!("an operator wants it: {state}"));
+            out.event("machine", event);
         }
         self.apply_availability(wish, out);
         Ok(())
@@ -58,40 +60,34 @@ impl Machine {
         power: &str,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<oneshot::Receiver<String>, Refusal> {
+    ) -> Result<oneshot::Receiver<String>, Error> {
         let power = match Power::by_word(power) {
             Some(power @ (Power::Off | Power::Reboot | Power::Halt)) => power,
-            _ => return Err((400, format!("{power:?}: off, reboot or halt is needed"))),
+            _ => return Err(Error::InvalidPowerAction { text: power.into() }),
         };
         // PID 1 takes a second request as an order to kill the pods at once.
         if self.shutdown.moves_away() {
-            let name = cluster.name();
-            return Err((
-                409,
-                format!(
-                    "{name} is already draining to reboot or power off; see `quelea node {name}`"
-                ),
-            ));
+            return Err(Error::ShuttingDown { node: cluster.name().into() });
         }
-        self.request(&ToInit::Power(power), cluster, out)
+        self.request(&ToInit::Power(power), power, cluster, out)
     }
 
-    fn require_init(&self, cluster: &Cluster) -> Result<(), Refusal> {
+    fn require_init(&self, cluster: &Cluster) -> Result<(), Error> {
         if self.link().is_some() {
             return Ok(());
         }
-        let name = cluster.name();
-        Err((409, format!("PID 1 of {name} is not Quelea's: end that machine by its own means")))
+        Err(Error::ForeignInit { node: cluster.name().into() })
     }
 
     fn request(
         &mut self,
         message: &ToInit,
+        power: Power,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<oneshot::Receiver<String>, Refusal> {
+    ) -> Result<oneshot::Receiver<String>, Error> {
         self.require_init(cluster)?;
-        out.event("machine", format!("an operator wants: {message}"));
+        out.event("machine", Event::PowerRequested { action: power.name() });
         self.supervisor.send(message);
         let (sender, receiver) = oneshot::channel();
         self.supervisor.waiters.retain(|waiting| !waiting.is_closed());
@@ -105,11 +101,11 @@ impl Machine {
         &mut self,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Error> {
         if !self.in_maintenance() {
-            return Err((409, format!("{} is not in maintenance", cluster.config.name)));
+            return Err(Error::NotInMaintenance { node: cluster.name().into() });
         }
-        out.event("machine", "an operator ends maintenance");
+        out.event("machine", Event::MaintenanceEnded {});
         self.supervisor.send(&ToInit::Retry);
         self.ending.ends_maintenance = true;
         out.push(Effect::Shutdown(shutdown::Input::Quit));
@@ -122,15 +118,9 @@ impl Machine {
         given: &Adopt,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, Error> {
         if !self.in_maintenance() {
-            return Err((
-                409,
-                format!(
-                    "{} serves already: only a machine in maintenance is adopted",
-                    cluster.config.name
-                ),
-            ));
+            return Err(Error::AlreadyActive { node: cluster.name().into() });
         }
 
         let disk = self.boot.state == "disk";
@@ -142,17 +132,20 @@ impl Machine {
             disk,
         )
         .map_err(|error| match error {
-            identity::Error::Io { .. } => (500, error.to_string()),
-            _ => (400, error.to_string()),
+            identity::Error::Io { .. } => Error::Credentials(error.into()),
+            _ => Error::InvalidAdoption(error.into()),
         })?;
         let location = adopted.words(self.boot.state == "memory");
-        out.event("machine", format!("adopted as {}; {location}", given.name));
+        out.event(
+            "machine",
+            Event::MachineAdopted { node: given.name.clone(), location: location.clone() },
+        );
         self.end_maintenance(cluster, out)?;
         Ok(location)
     }
 
     /// The receiver that stages and verifies a boot image.
-    pub(crate) fn upgrade_receiver(&self, cluster: &Cluster) -> Result<UpgradeReceiver, Refusal> {
+    pub(crate) fn upgrade_receiver(&self, cluster: &Cluster) -> Result<UpgradeReceiver, Error> {
         self.require_init(cluster)?;
         let running = boot_facts::read("/proc/cmdline".as_ref());
         let name = &cluster.config.name;
@@ -169,10 +162,10 @@ impl Machine {
         by: &str,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<(u64, oneshot::Receiver<String>), Refusal> {
-        let image = order.image();
-        out.event("machine", format!("{by} upgrades it to the boot image {image}"));
-        Ok((cluster.boot(), self.request(&ToInit::Kexec(dir), cluster, out)?))
+    ) -> Result<(u64, oneshot::Receiver<String>), Error> {
+        let (operator, image) = (by.to_owned(), order.image().to_string());
+        out.event("machine", Event::UpgradeStarted { operator, image });
+        Ok((cluster.boot(), self.request(&ToInit::Kexec(dir), Power::Kexec, cluster, out)?))
     }
 }
 

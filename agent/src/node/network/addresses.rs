@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use events::Event;
 use gossip::State;
 use netshim::ipam::PodAddr;
 use pods::plan::PodCheckpoint;
@@ -13,7 +14,7 @@ use sched::{ClaimRecord, ClaimRef};
 use super::Network;
 use crate::events::About;
 use crate::node::cluster::AppKey;
-use crate::node::{Cluster, Outbox};
+use crate::node::{Cluster, Error, Outbox};
 
 /// The file in the run directory that lists free addresses in allocation order.
 const FREE_NAME: &str = "addresses";
@@ -109,9 +110,9 @@ impl Network {
         claims.filter_map(owner).collect()
     }
 
-    pub(crate) fn allocate_address(&mut self, cluster: &Cluster) -> Result<PodAddr, String> {
-        let addresses = self.addresses.as_mut().ok_or("this node has no pod addresses yet")?;
-        addresses.allocate(cluster.clock.now_us()).map_err(|error| error.to_string())
+    pub(crate) fn allocate_address(&mut self, cluster: &Cluster) -> Result<PodAddr, Error> {
+        let addresses = self.addresses.as_mut().ok_or(Error::NoPodSubnet)?;
+        addresses.allocate(cluster.clock.now_us()).map_err(|error| Error::PodAddress(error.into()))
     }
 
     /// Frees an address for reuse after a delay.
@@ -130,7 +131,7 @@ impl Network {
         if self.addresses.as_mut().is_some_and(|addresses| !addresses.restore(pod.addr)) {
             out.event(
                 About::within(&pod.record.namespace, format!("pod/{claim}")),
-                format!("its address {} is outside of this node's prefix", pod.addr.ip4),
+                Event::PodAddressOutsideSubnet { address: pod.addr.ip4.to_string() },
             );
         }
     }

@@ -4,11 +4,12 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use crossbeam_channel::{Receiver, bounded};
+use events::{Condition, ConditionReason, Event};
 use netshim::addr::Prefix4;
 use netshim::podnet::{CheckResult, HostNetwork};
 
 use super::Network;
-use crate::node::outbox::{Alert, Effect};
+use crate::node::outbox::Effect;
 use crate::node::{Cluster, Outbox};
 
 /// Reports queued for the core thread; beyond that the watching thread waits.
@@ -103,26 +104,25 @@ impl Network {
         let run = move || watched.watch(|result| sender.send(result).is_ok());
         let thread = thread::Builder::new().name("firewall".into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(run) {
-            out.condition(format!("nobody watches this machine's firewall: {error}"));
+            out.add_condition(Condition::FirewallWatchFailed { error: error.to_string() });
         }
         self.host_watch = Some(Watch { host, prefix, reports });
     }
 
     /// Reports what was repaired, and whether the kernel refuses the configuration.
     pub(crate) fn host_checked(&mut self, result: CheckResult, out: &mut Outbox) {
-        for what in result.repaired {
-            out.event("network", format!("{what}: it is put right"));
+        for change in result.repaired {
+            out.event("network", Event::HostNetworkRepaired { change });
         }
         match result.closed {
             None => {
                 self.host_attached = true;
-                out.clear_alert(Alert::HostNetwork);
+                out.clear_condition(ConditionReason::HostNetworkFailed);
             }
             Some(error) => {
-                let text =
-                    format!("pods reach neither this machine nor through it the outside: {error}");
-                out.event("network", text.clone());
-                out.alert(Alert::HostNetwork, text);
+                let condition = Condition::HostNetworkFailed { error };
+                out.set_condition(&condition);
+                out.event("network", condition);
             }
         }
         out.republish();

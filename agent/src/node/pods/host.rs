@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use containers::cgroup::NodeCgroup;
 use containers::grants::Grants;
+use events::{Condition, ConditionReason};
 use pods::cdi::{Device, Inventory};
 use sched::NodeRecord;
 use sched::spec::{Demand, Features};
 use setup::config::NodeConfig;
 
-use crate::node::outbox::{Alert, Effect, Outbox};
+use crate::node::outbox::{Effect, Outbox};
 
 /// Problems that the node's condition names; the record that carries it is bounded.
 const PROBLEMS_MAX: usize = 3;
@@ -70,8 +71,10 @@ impl PodHost {
         let names = kinds.map(|(kind, all)| (kind.clone(), all.iter().map(name).collect()));
         out.push(Effect::Devices(names.collect()));
         match inventory.problems.get(..PROBLEMS_MAX).unwrap_or(&inventory.problems) {
-            [] => out.clear_alert(Alert::Devices),
-            problems => out.alert(Alert::Devices, format!("CDI: {}", problems.join("; "))),
+            [] => out.clear_condition(ConditionReason::DeviceSpecInvalid),
+            problems => {
+                out.set_condition(&Condition::DeviceSpecInvalid { error: problems.join("; ") });
+            }
         }
         out.republish();
         self.devices = inventory;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use containers::cgroup::NodeCgroup;
 use containers::shim::{Event as ShimEvent, PodPhase, PodStatus, Shim};
+use events::Event;
 use pods::plan::PodCheckpoint;
 use pods::worker::CHECKPOINT_NAME;
 use pods::{Failure, Input};
@@ -44,7 +45,8 @@ pub fn find_pods(pods_dir: &Path, cgroup: Option<&NodeCgroup>) -> (Vec<Surviving
         }
     }
     let grouped = cgroup.map_or(Ok(Default::default()), NodeCgroup::pods);
-    let grouped = grouped.inspect_err(|error| tracing::warn!(%error, "pods without a directory"));
+    let grouped =
+        grouped.inspect_err(|error| tracing::warn!(%error, "cannot list the cgroups of pods"));
     for claim in grouped.unwrap_or_default() {
         if !adopted.iter().any(|pod| pod.claim == claim) && !remains.contains(&claim) {
             remains.push(claim);
@@ -89,8 +91,10 @@ impl LocalPods {
         });
         match added {
             Some(Ok(())) => {}
-            Some(Err(error)) => out.event(about, format!("overlay: {error}")),
-            None => out.event(about, "its shim has no TUN: no network"),
+            Some(Err(error)) => {
+                out.event(about, Event::PodNetworkRestoreFailed { error: error.to_string() })
+            }
+            None => out.event(about, Event::PodNetworkDeviceMissing {}),
         }
         if let Some(cgroup) = &self.host.cgroup {
             // An agent that died during a volume snapshot left the pod frozen.
@@ -110,8 +114,8 @@ impl LocalPods {
         out.push(Effect::Adopt { claim: claim.clone(), record, observed });
         self.step(Input::Adopted { claim: claim.clone(), ip, ready: status.ready, restarts }, out);
         for container in status.containers.iter().filter(|c| c.log_dropped_bytes > 0) {
-            let (topic, text) = log_dropped_note(&container.name);
-            self.note(&claim, topic, text, out);
+            let (topic, note) = log_dropped_note(&container.name);
+            self.note(&claim, topic, Some(note), out);
         }
         self.watch_shim(&claim, shim, shutdown, out);
         if stopped {
@@ -128,7 +132,7 @@ impl LocalPods {
         out: &mut Outbox,
     ) {
         let me = &cluster.config.name;
-        let lost: Vec<(String, sched::ClaimRecord, String)> = cluster
+        let lost: Vec<(String, sched::ClaimRecord, Event)> = cluster
             .sched
             .claims()
             .filter(|record| record.node == *me && !self.pods.contains_key(&record.id))
@@ -142,12 +146,11 @@ impl LocalPods {
             Some((id.clone(), record, lost_reason(me, ClaimState::Starting, true)?))
         });
         let lost: Vec<_> = lost.into_iter().chain(unwritten).collect();
-        for (claim, record, reason) in lost {
-            let about = About::pod(&record);
-            out.event(about, reason.clone());
+        for (claim, record, event) in lost {
+            let failure = Some(Failure::retryable(&event));
+            out.event(About::pod(&record), event);
             let observed = PodObservation::Starting { ip: record.ip.clone() };
             out.push(Effect::Adopt { claim: claim.clone(), record: Box::new(record), observed });
-            let failure = Some(Failure { reason, retryable: true });
             self.step(Input::Remains { claim, failure }, out);
         }
     }
@@ -165,27 +168,24 @@ impl LocalPods {
 }
 
 /// Why a claim has no pod, if that is worth reporting.
-fn lost_reason(node: &str, state: ClaimState, remains: bool) -> Option<String> {
-    let doing = match state {
+fn lost_reason(node: &str, state: ClaimState, remains: bool) -> Option<Event> {
+    let node = node.to_owned();
+    let stage = match state {
         // The last state may not have reached the disk. A directory exists only once all
         // images are present.
         ClaimState::Admitted | ClaimState::Pulling | ClaimState::Starting if remains => {
-            "started it"
+            "starting the pod"
         }
-        ClaimState::Admitted => "had only just admitted it",
-        ClaimState::Pulling => "fetched its image",
-        ClaimState::Starting => "started it",
+        ClaimState::Admitted => "admitting the pod",
+        ClaimState::Pulling => "pulling the pod's image",
+        ClaimState::Starting => "starting the pod",
         // Without a directory the pod ended with a reboot, like all others.
         ClaimState::Running | ClaimState::Exited if remains => {
-            return Some(format!(
-                "its shim ended while {node} had no agent; what was left of it is removed"
-            ));
+            return Some(Event::PodSupervisorLost { node });
         }
         _ => return None,
     };
-    Some(format!(
-        "the agent of {node} ended while it {doing}; what it had made is removed, another is started"
-    ))
+    Some(Event::PodStartInterrupted { node, stage })
 }
 
 #[cfg(test)]
@@ -195,17 +195,17 @@ mod tests {
     #[test]
     fn a_lost_claim_reports_its_last_stage() {
         for (state, remains, words) in [
-            (ClaimState::Admitted, false, "only just admitted"),
-            (ClaimState::Pulling, false, "fetched its image"),
-            (ClaimState::Starting, true, "started it"),
-            (ClaimState::Admitted, true, "started it"),
-            (ClaimState::Running, true, "its shim ended"),
+            (ClaimState::Admitted, false, "admitting the pod"),
+            (ClaimState::Pulling, false, "pulling the pod's image"),
+            (ClaimState::Starting, true, "starting the pod"),
+            (ClaimState::Admitted, true, "starting the pod"),
+            (ClaimState::Running, true, "the pod supervisor exited"),
         ] {
-            let reason = lost_reason("n1", state, remains).unwrap();
+            let reason = lost_reason("n1", state, remains).unwrap().to_string();
             assert!(reason.contains(words) && reason.contains("n1"), "{reason}");
         }
         for (state, remains) in [(ClaimState::Running, false), (ClaimState::Stopping, true)] {
-            assert_eq!(lost_reason("n1", state, remains), None, "a reboot, or a wish");
+            assert_eq!(lost_reason("n1", state, remains), None, "a reboot, or an intended stop");
         }
     }
 }

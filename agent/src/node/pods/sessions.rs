@@ -8,8 +8,8 @@ use containers::shim::{ConnectId, Event as ShimEvent, ExecId, ExecSpec, Exit};
 use tokio::sync::{mpsc, oneshot};
 
 use super::LocalPods;
-use super::exit_messages::{not_started_code, step_message};
-use crate::node::reply;
+use super::exits::{not_started_code, step_message};
+use crate::node::{Error, reply};
 
 /// An exec has at most two events: its terminal and its end.
 const EXEC_EVENTS_MAX: usize = 2;
@@ -67,8 +67,8 @@ pub struct AttachSession {
 }
 
 /// The channel on which a shim's answer arrives.
-pub(crate) type Answer<T> = oneshot::Receiver<Result<T, String>>;
-type Waiter<T> = oneshot::Sender<Result<T, String>>;
+pub(crate) type Answer<T> = oneshot::Receiver<Result<T, Error>>;
+type Waiter<T> = oneshot::Sender<Result<T, Error>>;
 
 /// The requests that wait for one shim.
 #[derive(Default)]
@@ -89,18 +89,19 @@ impl Sessions {
             ShimEvent::ExecExited { exec, exit } => self.exec_event(exec, ExecEvent::Exited(exit)),
             ShimEvent::ExecFailed { exec, step, errno, text } => {
                 let (reason, code) =
-                    (step_message(step, errno, &text), not_started_code(step, errno));
+                    (step_message(step, errno, &text), not_started_code(step, errno, &text));
                 self.exec_event(exec, ExecEvent::Failed { reason, code });
             }
             ShimEvent::Attached { container, input, output, errors, terminal } => {
                 self.attached(&container, Ok(AttachSession { input, output, errors, terminal }));
             }
             ShimEvent::AttachFailed { container, errno, text } => {
-                self.attached(&container, Err(format!("{container}: {text} ({})", os(errno))));
+                let (name, error) = (container.clone(), os(errno));
+                self.attached(&name, Err(Error::Attach { container, detail: text, error }));
             }
             ShimEvent::Connected { connect, socket } => self.connected(connect, Ok(socket)),
             ShimEvent::ConnectFailed { connect, errno, text } => {
-                self.connected(connect, Err(format!("{text} ({})", os(errno))));
+                self.connected(connect, Err(Error::Connect { detail: text, error: os(errno) }));
             }
             _ => {}
         }
@@ -121,35 +122,40 @@ impl Sessions {
         }
     }
 
-    fn attached(&mut self, container: &str, result: Result<AttachSession, String>) {
+    fn attached(&mut self, container: &str, result: Result<AttachSession, Error>) {
         if let Some(index) = self.attaching.iter().position(|(name, _)| name == container) {
             reply(self.attaching.remove(index).1, result);
         }
     }
 
-    fn connected(&mut self, id: ConnectId, result: Result<OwnedFd, String>) {
+    fn connected(&mut self, id: ConnectId, result: Result<OwnedFd, Error>) {
         if let Some(waiter) = self.connecting.remove(&id) {
             reply(waiter, result);
         }
     }
 }
 
-fn check_limit(waiting: usize, pod: &str) -> Result<(), String> {
+fn check_limit(waiting: usize, pod: &str) -> Result<(), Error> {
     if waiting < SESSIONS_MAX {
         return Ok(());
     }
-    Err(format!("{pod}: {SESSIONS_MAX} wait for its shim already; try again when some have ended"))
+    Err(Error::TooManySessions { pod: pod.into(), max: SESSIONS_MAX })
 }
 
-/// Errors are messages for the user: no such pod or container here, not running, or too many
-/// requests.
+fn not_running(pod: &str) -> Error {
+    Error::PodNotRunning { pod: pod.into() }
+}
+
+fn unsent(pod: &str, error: containers::Error) -> Error {
+    Error::Supervisor { pod: pod.into(), error: error.into() }
+}
+
 impl LocalPods {
-    pub(crate) fn exec(&mut self, request: ExecRequest) -> Result<ExecSession, String> {
+    pub(crate) fn exec(&mut self, request: ExecRequest) -> Result<ExecSession, Error> {
         let (claim, container) =
             self.find_container(&request.namespace, &request.pod, request.container.as_deref())?;
         let connection = self.connection(&claim);
-        let connection = connection
-            .ok_or_else(|| format!("{} is not running yet; see `quelea ps`", request.pod))?;
+        let connection = connection.ok_or_else(|| not_running(&request.pod))?;
         check_limit(connection.sessions.execs.len(), &request.pod)?;
         let spec = ExecSpec {
             container,
@@ -168,7 +174,7 @@ impl LocalPods {
             }
             None => connection.shim.exec_terminal(&spec),
         };
-        let exec = started.map_err(|e| format!("{}: its shim refused: {e}", request.pod))?;
+        let exec = started.map_err(|e| unsent(&request.pod, e))?;
         let (sender, events) = mpsc::channel(EXEC_EVENTS_MAX);
         connection.sessions.execs.insert(exec, sender);
         Ok(ExecSession { claim, exec, events })
@@ -189,16 +195,12 @@ impl LocalPods {
         namespace: &str,
         pod: &str,
         container: Option<&str>,
-    ) -> Result<(String, String, Answer<AttachSession>), String> {
+    ) -> Result<(String, String, Answer<AttachSession>), Error> {
         let (claim, container) = self.find_container(namespace, pod, container)?;
         let connection = self.connection(&claim);
-        let connection =
-            connection.ok_or_else(|| format!("{pod} is not running yet; see `quelea ps`"))?;
+        let connection = connection.ok_or_else(|| not_running(pod))?;
         check_limit(connection.sessions.attaching.len(), pod)?;
-        connection
-            .shim
-            .attach_to(&container)
-            .map_err(|e| format!("{pod}: its shim refused: {e}"))?;
+        connection.shim.attach_to(&container).map_err(|e| unsent(pod, e))?;
         let (sender, answer) = oneshot::channel();
         connection.sessions.attaching.push((container.clone(), sender));
         Ok((claim, container, answer))
@@ -218,14 +220,12 @@ impl LocalPods {
         namespace: &str,
         pod: &str,
         port: u16,
-    ) -> Result<Answer<OwnedFd>, String> {
+    ) -> Result<Answer<OwnedFd>, Error> {
         let claim = self.find(namespace, pod)?;
         let connection = self.connection(&claim);
-        let connection =
-            connection.ok_or_else(|| format!("{pod} is not running yet; see `quelea ps`"))?;
+        let connection = connection.ok_or_else(|| not_running(pod))?;
         check_limit(connection.sessions.connecting.len(), pod)?;
-        let id =
-            connection.shim.connect(port).map_err(|e| format!("{pod}: its shim refused: {e}"))?;
+        let id = connection.shim.connect(port).map_err(|e| unsent(pod, e))?;
         let (sender, answer) = oneshot::channel();
         connection.sessions.connecting.insert(id, sender);
         Ok(answer)
@@ -233,7 +233,7 @@ impl LocalPods {
 
     /// The claim of a local pod. During an update two pods may share the name: the newer one is
     /// meant once it runs.
-    pub(crate) fn find(&self, namespace: &str, pod: &str) -> Result<String, String> {
+    pub(crate) fn find(&self, namespace: &str, pod: &str) -> Result<String, Error> {
         let named = self.pods.iter().filter(|(_, local)| {
             local.checkpoint.record.namespace == namespace
                 && local.checkpoint.record.pod_name() == pod
@@ -242,8 +242,10 @@ impl LocalPods {
             let record = local.record();
             (local.mains_run(), record.generation, record.created_ms)
         });
-        found.map(|(claim, _)| claim.clone()).ok_or_else(|| {
-            format!("{namespace}/{pod} does not run on {}; see `quelea ps`", self.node)
+        found.map(|(claim, _)| claim.clone()).ok_or_else(|| Error::PodNotFound {
+            namespace: namespace.into(),
+            pod: pod.into(),
+            node: self.node.clone(),
         })
     }
 
@@ -253,7 +255,7 @@ impl LocalPods {
         namespace: &str,
         pod: &str,
         container: Option<&str>,
-    ) -> Result<(String, String), String> {
+    ) -> Result<(String, String), Error> {
         let claim = self.find(namespace, pod)?;
         let names =
             self.pods.get(&claim).map(|l| l.checkpoint.containers.clone()).unwrap_or_default();
@@ -264,8 +266,8 @@ impl LocalPods {
         match found {
             Some(name) => Ok((claim, name.clone())),
             None => {
-                let name = container.unwrap_or_default();
-                Err(format!("{pod} has no container {name}; it has {}", names.join(", ")))
+                let container = container.unwrap_or_default().to_owned();
+                Err(Error::ContainerNotFound { pod: pod.into(), container, known: names })
             }
         }
     }
@@ -276,11 +278,15 @@ impl LocalPods {
         namespace: &str,
         pod: &str,
         claim: Option<&str>,
-    ) -> Result<(std::path::PathBuf, Vec<String>), String> {
+    ) -> Result<(std::path::PathBuf, Vec<String>), Error> {
         let claim = match claim {
             Some(claim) if self.pods.contains_key(claim) => claim.to_owned(),
             Some(claim) => {
-                return Err(format!("{pod} ({claim}) does not run on {}", self.node));
+                return Err(Error::PodIdNotFound {
+                    pod: pod.into(),
+                    claim: claim.into(),
+                    node: self.node.clone(),
+                });
             }
             None => self.find(namespace, pod)?,
         };
@@ -294,7 +300,7 @@ impl LocalPods {
         &mut self,
         namespace: &str,
         pod: &str,
-    ) -> Result<Option<Answer<()>>, String> {
+    ) -> Result<Option<Answer<()>>, Error> {
         let claim = self.find(namespace, pod)?;
         let connection = self.connection(&claim);
         let Some(connection) = connection else { return Ok(None) };
@@ -309,7 +315,7 @@ impl LocalPods {
     }
 
     /// A local pod and its containers, as last reported.
-    pub(crate) fn detail(&self, namespace: &str, pod: &str) -> Result<PodDetail, String> {
+    pub(crate) fn detail(&self, namespace: &str, pod: &str) -> Result<PodDetail, Error> {
         let claim = self.find(namespace, pod)?;
         let Some(local) = self.pods.get(&claim) else { return Ok(PodDetail::default()) };
         let view = |name: &String| match local.containers.get(name) {
@@ -340,9 +346,9 @@ mod tests {
 
     #[test]
     fn a_request_over_the_limit_is_refused_with_advice() {
-        assert_eq!(check_limit(SESSIONS_MAX - 1, "web.0"), Ok(()));
-        let error = check_limit(SESSIONS_MAX, "web.0").unwrap_err();
-        assert!(error.starts_with("web.0: 256 wait for its shim") && error.contains("try again"));
+        check_limit(SESSIONS_MAX - 1, "web.0").unwrap();
+        let error = check_limit(SESSIONS_MAX, "web.0").unwrap_err().to_string();
+        assert!(error.starts_with("pod web.0 already has 256 open") && error.contains("try again"));
     }
 
     /// A shim that repeats itself uses no memory, and the caller gets the first event.

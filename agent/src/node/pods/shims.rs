@@ -6,12 +6,13 @@ use std::os::fd::AsRawFd as _;
 use containers::shim::{
     Condition, ContainerState, Event as ShimEvent, Exit, PodPhase, PodStatus, Remark, Shim,
 };
+use events::{Event, Termination};
 use mio::unix::SourceFd;
 use mio::{Interest, Token};
 use pods::{Failure, Input};
 use wiring::shutdown::Shutdown;
 
-use super::exit_messages::{exit_message, start_failure_message, stop_timeout_message};
+use super::exits::{exit_event, named_signal, start_failure_event};
 use super::sessions::Sessions;
 use super::{LocalPod, LocalPods};
 use crate::events::About;
@@ -71,12 +72,8 @@ pub(super) struct ContainerInfo {
     pub(super) left_processes: bool,
     /// Output missing from its log, as of the last status.
     pub(super) log_dropped_bytes: u64,
-    /// The failure of its liveness probe, kept until the exit is reported.
-    unhealthy: Option<String>,
-    /// The shim's remark on the exit, kept until the exit is reported.
-    remark: String,
-    /// Its last line of output, kept until the exit is reported.
-    last_line: String,
+    /// What the shim has reported about the coming exit.
+    pending: Termination,
 }
 
 impl LocalPods {
@@ -93,7 +90,7 @@ impl LocalPods {
         if let Err(error) =
             self.sockets.registry.register(&mut fd, Token(token), Interest::READABLE)
         {
-            out.event(self.about_claim(claim), format!("cannot watch its shim: {error}"));
+            out.event(self.about_claim(claim), Event::PodWatchFailed { error: error.to_string() });
         }
         if let Some(pod) = self.pods.get_mut(claim) {
             pod.shim = Some(Connection { shim, sessions: Sessions::default(), token });
@@ -112,7 +109,10 @@ impl LocalPods {
         let Some(claim) = self.sockets.claims.get(&token).cloned() else { return };
         let Some(connection) = self.connection(&claim) else { return };
         let events = connection.shim.recv().unwrap_or_else(|error| {
-            out.event(format!("pod/{claim}"), format!("its shim is not understood: {error}"));
+            out.event(
+                format!("pod/{claim}"),
+                Event::PodSupervisorUnreadable { error: error.to_string() },
+            );
             vec![ShimEvent::Gone]
         });
         for event in events {
@@ -163,13 +163,14 @@ impl LocalPods {
             }
             ShimEvent::Ready { container, ready, pod_ready } => {
                 if ready {
-                    self.note(&claim, format!("probe {container}"), String::new(), out);
+                    self.note(&claim, format!("probe {container}"), None, out);
                 }
                 self.handle_readiness(claim, pod_ready, out);
             }
             ShimEvent::NotReady { container, text } => {
-                let text = format!("container {container}: {text}");
-                self.note(&claim, format!("probe {container}"), text, out);
+                let topic = format!("probe {container}");
+                let note = Event::ContainerNotReady { container, error: text };
+                self.note(&claim, topic, Some(note), out);
             }
             ShimEvent::Primary(primary) => {
                 let observed = sched::PodObservation::Primary(primary);
@@ -179,26 +180,28 @@ impl LocalPods {
                 self.handle_exit(claim, about, &container, exit, restart_in_ms, out);
             }
             ShimEvent::Failed { container, step, errno, text, retry_in_ms } => {
-                let failed = start_failure_message(&container, step, errno, &text);
+                let failed = start_failure_event(&container, (step, errno, &text), retry_in_ms);
                 self.handle_start_failure(claim, about, &container, failed, retry_in_ms, out);
             }
             ShimEvent::Unhealthy { container, text } => {
-                out.event(about, format!("container {container} is given up: {text}"));
                 if let Some(info) = self.container(&claim, &container) {
-                    info.unhealthy = Some(text);
+                    info.pending.probe_error = Some(text.clone());
                 }
+                out.event(about, Event::ContainerUnhealthy { container, error: text });
             }
             ShimEvent::LastLine { container, text } => {
                 if let Some(info) = self.container(&claim, &container) {
-                    info.last_line = text;
+                    info.pending.last_output = Some(text).filter(|text| !text.is_empty());
                 }
             }
             ShimEvent::Remark { container, remark } => {
                 self.handle_remark(&claim, about, &container, remark, out);
             }
-            // These hold for every pod and are node conditions already.
-            ShimEvent::Condition(Condition::NoLimit { .. } | Condition::NoCgroup { .. }) => {}
-            ShimEvent::Condition(condition) => out.event(about, format!("{condition:?}")),
+            ShimEvent::Condition(condition) => {
+                if let Some(event) = isolation_event(condition) {
+                    out.event(about, event);
+                }
+            }
             ShimEvent::Stopped => self.handle_stopped(claim, shutdown, out),
             ShimEvent::Gone => {
                 if let Some(connection) = self.pods.get_mut(&claim).and_then(|pod| pod.shim.take())
@@ -223,27 +226,20 @@ impl LocalPods {
         remark: Remark,
         out: &mut Outbox,
     ) {
-        let left_processes = matches!(remark, Remark::LeftProcesses);
-        let words = match remark {
-            Remark::IgnoredStopSignal { signal, grace_ms } => {
-                let words = stop_timeout_message(signal, grace_ms);
-                out.event(about, format!("container {container} {words}"));
-                words
+        match (remark, self.container(claim, container)) {
+            (Remark::IgnoredStopSignal { signal, grace_ms }, Some(info)) => {
+                let (container, signal) = (container.to_owned(), named_signal(signal));
+                info.pending.ignored_stop = Some((signal, grace_ms));
+                out.event(about, Event::ContainerStopTimeout { container, signal, grace_ms });
             }
-            Remark::LeftProcesses => {
-                "left processes behind, which ended with it: a program that goes to the background ends its container; \
-                 run it in the foreground"
-                    .to_owned()
+            (Remark::LeftProcesses, Some(info)) => {
+                (info.left_processes, info.pending.left_processes) = (true, true);
             }
-            Remark::LogDropped => {
-let (topic, text) = log_dropped_note(container);
-return self.note(claim, topic, text, out);
-}
-            _ => return,
-        };
-        if let Some(info) = self.container(claim, container) {
-            info.remark = words;
-            info.left_processes |= left_processes;
+            (Remark::LogDropped, _) => {
+                let (topic, note) = log_dropped_note(container);
+                self.note(claim, topic, Some(note), out);
+            }
+            _ => {}
         }
     }
 
@@ -293,24 +289,15 @@ return self.note(claim, topic, text, out);
         out: &mut Outbox,
     ) {
         // The probe's note was about the run that has ended.
-        self.note(&claim, format!("probe {container}"), String::new(), out);
-        let unhealthy = self.container(&claim, container).and_then(|info| info.unhealthy.take());
+        self.note(&claim, format!("probe {container}"), None, out);
+        let details =
+            self.container(&claim, container).map(|info| std::mem::take(&mut info.pending));
+        let details = Termination { restart_in_ms, ..details.unwrap_or_default() };
         // A container that failed its liveness probe has failed even if it exits with 0.
-        let succeeded = exit.success() && unhealthy.is_none();
-        let mut reason = exit_message(container, exit, unhealthy.as_deref());
-        let remark = self.container(&claim, container).map(|info| std::mem::take(&mut info.remark));
-        if let Some(remark) = remark.filter(|text| !text.is_empty()) {
-            reason.push_str(&format!(": it {remark}"));
-        }
-        let line =
-            self.container(&claim, container).map(|info| std::mem::take(&mut info.last_line));
-        if let Some(line) = line.filter(|text| !text.is_empty()) {
-            reason.push_str(&format!("; it said last: {line}"));
-        }
-        if let Some(ms) = restart_in_ms {
-            reason.push_str(&format!("; starts again in {:.1} s", f64::from(ms) / 1e3));
-        }
-        out.event(about, reason.clone());
+        let succeeded = exit.success() && details.probe_error.is_none();
+        let event = exit_event(container, exit, details);
+        let reason = event.to_string();
+        out.event(about, event);
         if let Some(info) = self.container(&claim, container) {
             info.state = match (restart_in_ms, succeeded) {
                 (Some(_), _) => "backing off",
@@ -339,14 +326,12 @@ return self.note(claim, topic, text, out);
         claim: String,
         about: About,
         container: &str,
-        mut reason: String,
+        event: Event,
         retry_in_ms: Option<u32>,
         out: &mut Outbox,
     ) {
-        if let Some(ms) = retry_in_ms {
-            reason.push_str(&format!("; tried again in {:.1} s", f64::from(ms) / 1e3));
-        }
-        out.event(about, reason.clone());
+        let reason = event.to_string();
+        out.event(about, event);
         self.set_ready(&claim, false);
         if let Some(info) = self.container(&claim, container) {
             info.state = if retry_in_ms.is_some() { "backing off" } else { "failed" };
@@ -408,13 +393,29 @@ impl LocalPod {
     }
 }
 
-/// The topic and text of the note about dropped log output.
-pub(super) fn log_dropped_note(container: &str) -> (String, String) {
-    let text = format!(
-        "container {container}: part of its output is not in its log: it writes more than `log.rate` lets through, or \
-             there was no room; raise `log.rate`, or make it write less"
-    );
-    (format!("log {container}"), text)
+/// The note about dropped log output, and its topic.
+pub(super) fn log_dropped_note(container: &str) -> (String, Event) {
+    (format!("log {container}"), Event::ContainerLogDropped { container: container.to_owned() })
+}
+
+/// The event for an isolation feature that a pod runs without.
+fn isolation_event(condition: Condition) -> Option<Event> {
+    let os = |errno| std::io::Error::from_raw_os_error(errno).to_string();
+    Some(match condition {
+        Condition::NoIdmap { container, errno } => {
+            Event::RootfsNotIdmapped { container, error: os(errno) }
+        }
+        Condition::BindNotMapped { container, target, errno } => {
+            Event::MountNotIdmapped { container, path: target, error: os(errno) }
+        }
+        Condition::NotPermitted { container, what, errno } => {
+            Event::SettingNotPermitted { container, setting: what, error: os(errno) }
+        }
+        Condition::NoUserns => Event::UserNamespaceDisabled {},
+        Condition::Unconfined { container } => Event::SeccompDisabled { container },
+        // Missing cgroups and limits hold for every pod, and are node conditions already.
+        _ => return None,
+    })
 }
 
 /// Exits in a status that no event has reported: container, exit, and restart delay. For a running
@@ -453,9 +454,7 @@ fn carry_over(
         let same_life = |old: &ContainerInfo| old.restarts == info.restarts;
         let Some(old) = before.remove(container).filter(same_life) else { continue };
         match (old.state, info.state) {
-            (_, "running" | "stopping") => {
-                (info.unhealthy, info.remark) = (old.unhealthy, old.remark);
-            }
+            (_, "running" | "stopping") => info.pending = old.pending,
             ("backing off", "backing off") | ("failed" | "done", "done") => {
                 (info.state, info.reason) = (old.state, old.reason);
                 info.left_processes = old.left_processes;
@@ -477,8 +476,10 @@ pub(super) fn containers_of(status: &PodStatus) -> BTreeMap<String, ContainerInf
         };
         let failed = c.last_failure.as_ref();
         let reason = match (failed, c.last_exit) {
-            (Some((step, errno, text)), _) => start_failure_message(&c.name, *step, *errno, text),
-            (None, Some(exit)) => exit_message(&c.name, exit, None),
+            (Some((step, errno, text)), _) => {
+                start_failure_event(&c.name, (*step, *errno, text), None).to_string()
+            }
+            (None, Some(exit)) => exit_event(&c.name, exit, Termination::default()).to_string(),
             (None, None) => String::new(),
         };
         let (restarts, log_dropped_bytes) = (c.restarts, c.log_dropped_bytes);
@@ -505,12 +506,12 @@ mod tests {
     #[test]
     fn a_stop_reason_survives_a_status_but_not_a_restart() {
         let told = |restarts| {
-            let unhealthy = Some("its probe failed".to_owned());
+            let probe_error = Some("its probe failed".to_owned());
+            let ignored_stop = Some((named_signal(15), 1));
             let info = ContainerInfo {
                 state: "running",
                 restarts,
-                unhealthy,
-                remark: "deaf".into(),
+                pending: Termination { probe_error, ignored_stop, ..Termination::default() },
                 ..ContainerInfo::default()
             };
             BTreeMap::from([("c".to_owned(), info)])
@@ -526,8 +527,8 @@ mod tests {
             (ContainerState::Backoff { restart_in_ms: 5 }, 1, false),
         ] {
             let info = carry_over(told(1), now(state, restarts));
-            assert_eq!(info["c"].unhealthy.is_some(), kept);
-            assert_eq!(info["c"].remark.is_empty(), !kept);
+            assert_eq!(info["c"].pending.probe_error.is_some(), kept);
+            assert_eq!(info["c"].pending.ignored_stop.is_some(), kept);
         }
     }
 

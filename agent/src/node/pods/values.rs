@@ -1,5 +1,6 @@
 //! Secrets and configs of local pods, and their updates.
 
+use events::Event;
 use pods::values::Value;
 use pods::worker::Job;
 use pods::{Failure, Input};
@@ -9,13 +10,13 @@ use sched::spec::{Container, ValueMount};
 
 use super::LocalPods;
 use crate::events::About;
-use crate::node::{Cluster, Outbox};
+use crate::node::{Cluster, Error, Outbox};
 
 /// The secrets and configs that a spec's containers mount.
 ///
 /// # Errors
 /// One is missing; the message says how to create it.
-pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, String> {
+pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, Error> {
     let mut values = Vec::new();
     for container in &spec.containers {
         let secrets = container.secrets.iter().map(|given| (true, given));
@@ -27,11 +28,15 @@ pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, Stri
             };
             let kind = if secret { "secret" } else { "config" };
             let record = cluster.signed_record(&key).filter(|record| record.body.is_some());
-            let record = record.ok_or_else(|| {
-                    format!("no {kind} {namespace}/{name} in this flock: make it by `quelea {kind} set {namespace}/{name}`")
-                })?;
-            let record = cluster.assemble(&record).ok_or_else(|| {
-                format!("the {kind} {namespace}/{name} is still on its way to this node")
+            let record = record.ok_or_else(|| Error::ValueNotFound {
+                kind,
+                namespace: namespace.into(),
+                name: name.into(),
+            })?;
+            let record = cluster.assemble(&record).ok_or_else(|| Error::ValueIncomplete {
+                kind,
+                namespace: namespace.into(),
+                name: name.into(),
             })?;
             let pages = if secret { cluster.key_pages(&key) } else { vec![] };
             let holders = if secret { cluster.nearest_peers() } else { vec![] };
@@ -72,10 +77,9 @@ impl LocalPods {
             secrets.chain(configs).find(|value| is_new(*value)).map(|(_, name)| name.to_owned())
         };
         let Some(name) = spec.containers.iter().find_map(of) else { return };
-        let reason = format!("{namespace}/{name} has a new version: another pod begins with it");
-        let about = format!("pod/{}", pod.record().pod_name());
-        out.event(about, reason.clone());
-        let failure = Failure { reason, retryable: true };
+        let event = Event::PodReplacedForNewValue { value: format!("{namespace}/{name}") };
+        let failure = Failure::retryable(&event);
+        out.event(format!("pod/{}", pod.record().pod_name()), event);
         self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
     }
 
@@ -106,9 +110,10 @@ impl LocalPods {
             let dir = self.pod_dir(&claim);
             if !values.is_empty() {
                 let given = out.submit_job(Job::WriteValues { claim: claim.clone(), dir, values });
-                if let Err(reason) = given {
+                if let Err(error) = given {
                     let about = About::within(namespace, format!("pod/{claim}"));
-                    out.event(about, format!("{namespace}/{name}: {reason}"));
+                    let error = format!("{namespace}/{name}: {error}");
+                    out.event(about, Event::ValueUpdateFailed { error });
                 }
             }
         }
@@ -118,7 +123,7 @@ impl LocalPods {
     pub(crate) fn values_written(
         &mut self,
         claim: &str,
-        signals: Result<Vec<(String, i32)>, String>,
+        signals: Result<Vec<(String, i32)>, pods::values::Error>,
         out: &mut Outbox,
     ) {
         match signals {
@@ -129,7 +134,10 @@ impl LocalPods {
                     let _ = connection.shim.signal(&container, signal);
                 }
             }
-            Err(reason) => out.event(self.about_claim(claim), reason),
+            Err(error) => out.event(
+                self.about_claim(claim),
+                Event::ValueUpdateFailed { error: error.to_string() },
+            ),
         }
     }
 }

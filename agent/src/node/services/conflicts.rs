@@ -6,44 +6,41 @@ use std::collections::BTreeMap;
 use records::Submission;
 use sched::spec::{Expr, Publish};
 
-use crate::node::{Cluster, Network, Refusal};
+use crate::node::{Cluster, Error, Network};
 
 pub(crate) fn check(
     (namespace, app): (&str, &str),
     submission: &Submission,
     cluster: &Cluster,
     network: &Network,
-) -> Result<(), Refusal> {
+) -> Result<(), Error> {
     // The caller has validated the spec.
     let Ok(spec) = submission.spec() else { return Ok(()) };
     if !submission.address.is_empty() {
         let range = network.ipam().range().services();
         if !submission.address.parse().is_ok_and(|ip| range.contains(ip)) {
-            let address = &submission.address;
-            return Err((
-                400,
-                format!("{address} is no address for services: they are in {range}"),
-            ));
+            let (address, range) = (submission.address.clone(), range.to_string());
+            return Err(Error::InvalidServiceAddress { address, range });
         }
     } else if !spec.publish.is_empty() {
-        return Err((
-            400,
-            "an app that publishes ports needs an address: submit it by a newer `quelea`".into(),
-        ));
+        return Err(Error::ServiceAddressMissing);
     }
     let address = submission.address.parse().ok();
     let mut claimants = address.into_iter().flat_map(|ip| cluster.apps.addresses().claimants(ip));
     if let Some((namespace, app)) = claimants.find(|(n, a)| (&**n, &**a) != (namespace, app)) {
-        let address = &submission.address;
-        return Err((
-            409,
-            format!("the address {address} was just given to {namespace}/{app}: submit again"),
-        ));
+        let (namespace, app) = (namespace.clone(), app.clone());
+        return Err(Error::ServiceAddressTaken {
+            address: submission.address.clone(),
+            namespace,
+            app,
+        });
     }
     if let Some(publish) = spec.publish.iter().find(|publish| publish.web.is_some()) {
         check_host_support(publish, cluster)?;
     }
-    with_other_apps(&spec, cluster).pop_first().map_or(Ok(()), |(_, reason)| Err((409, reason)))
+    with_other_apps(&spec, cluster)
+        .pop_first()
+        .map_or(Ok(()), |(_, conflict)| Err(Error::PublishConflict { conflict }))
 }
 
 /// By `NAMESPACE/APP`, a port or host name of `spec` that this other app publishes.
@@ -62,8 +59,10 @@ pub(crate) fn with_other_apps(spec: &sched::Spec, cluster: &Cluster) -> BTreeMap
             if let Some(held) = theirs.publish.iter().find(both) {
                 let (name, advice) = match (&port.web, &held.web) {
                     (Some(_), Some(_)) => (port.name(), "choose another name or `path`"),
-                    (Some(_), None) => (held.name(), "an ingress needs it: choose other `nodes`"),
-                    _ => (port.name(), "choose another port, or nodes or an address of its own"),
+                    (Some(_), None) => {
+                        (held.name(), "the ingress needs this port; choose other `nodes`")
+                    }
+                    _ => (port.name(), "choose another port, other `nodes` or another `address`"),
                 };
                 let reason = format!("{name} is published by {namespace}/{app} already: {advice}");
                 conflicts.entry(format!("{namespace}/{app}")).or_insert(reason);
@@ -81,13 +80,7 @@ fn selectors_overlap(one: &[Expr], other: &[Expr], cluster: &Cluster) -> bool {
 }
 
 /// Refuses host names while a node runs a build that cannot parse them: it would ignore the app.
-fn check_host_support(publish: &Publish, cluster: &Cluster) -> Result<(), Refusal> {
-    let Some(old) = cluster.outdated_nodes() else { return Ok(()) };
-    Err((
-        426,
-        format!(
-            "{} cannot be published: {old} cannot read `host` in [[publish]] with an earlier build: `quelea upgrade --all` first, or `quelea forget` what is gone",
-            publish.name()
-        ),
-    ))
+fn check_host_support(publish: &Publish, cluster: &Cluster) -> Result<(), Error> {
+    let Some(nodes) = cluster.outdated_nodes() else { return Ok(()) };
+    Err(Error::HostsUnsupported { host: publish.name(), nodes })
 }

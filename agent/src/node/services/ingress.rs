@@ -9,16 +9,17 @@ use std::sync::Arc;
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
+use events::Condition;
 use identity::tls;
 use ingress::routes::Route;
-use keeper::{Config, Issuer, Keeper, Plan, Secret, State};
+use keeper::{Config, Issuer, Keeper, MissingSecret, Plan, Secret, State};
 use records::{ConfigObject, IngressSettings, Key};
 use sched::spec::{PeerSelector, Publish, Tls};
 
 use super::{WARM_UP_US, policy};
 use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
-use crate::node::{Cluster, LocalPods, Outbox};
+use crate::node::{Cluster, Error, LocalPods, Outbox};
 
 /// After a change the keeper is polled this often for that long, so that a new certificate spreads
 /// at once. Otherwise each turn polls it.
@@ -116,7 +117,9 @@ impl Ingress {
         }
         match start_keeper(plan, cluster, pods) {
             Ok(keeper) => self.keeper = keeper,
-            Err(error) => out.condition(format!("no host names are answered here: {error:#}")),
+            Err(error) => {
+                out.add_condition(Condition::IngressFailed { error: format!("{error:#}") })
+            }
         }
     }
 
@@ -208,18 +211,15 @@ fn add_missing_guards(routes: &mut Vec<Route>, cluster: &Cluster) {
 fn client_ca(namespace: &str, name: &str, cluster: &Cluster) -> Arc<str> {
     let record = cluster.signed_record(&Key::Config(namespace, name).to_string());
     let object = record.and_then(|r| ConfigObject::from_body(&cluster.assemble(&r)?.body?).ok());
-    ingress::x509::chain_pem(&object.map(|object| object.bytes).unwrap_or_default()).into()
+    pki::pem::chain(&object.map(|object| object.bytes).unwrap_or_default()).into()
 }
 
-fn secret(namespace: &str, name: &str, cluster: &Cluster) -> Result<Secret, String> {
+fn secret(namespace: &str, name: &str, cluster: &Cluster) -> Result<Secret, MissingSecret> {
     let (key, name) = (Key::Sealed(namespace, name).to_string(), format!("{namespace}/{name}"));
     let record = cluster.signed_record(&key).filter(|record| record.body.is_some());
-    let record = record.ok_or_else(|| {
-        format!("no secret {name} in this flock: make it by `quelea secret set {name}`")
-    })?;
+    let record = record.ok_or_else(|| MissingSecret::NotFound { name: name.clone() })?;
     let record = cluster.assemble(&record);
-    let record =
-        record.ok_or_else(|| format!("the secret {name} is still on its way to this node"))?;
+    let record = record.ok_or_else(|| MissingSecret::Incomplete { name: name.clone() })?;
     Ok(Secret { name, record, pages: cluster.key_pages(&key), holders: cluster.nearest_peers() })
 }
 
@@ -232,7 +232,7 @@ fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Resu
     let secret = cluster.credentials.sealing_secret()?;
     let cgroup = pods.host.ingress_cgroup();
     let started_s = cluster.clock.wall_ms().saturating_sub(cluster.clock.now_us() / 1000) / 1000;
-    let (name, proxy) = (cluster.config.name.clone(), cluster.config.registry.settings().proxy);
+    let (name, proxy) = (cluster.config.name.clone(), cluster.config.registry.proxy());
     let config = Config {
         acme: acme::Manager::new(name, cluster.credentials.sealing_secret()?, proxy, started_s)?,
         run: cluster.config.run.clone(),
@@ -245,7 +245,7 @@ fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Resu
 }
 
 /// The certificate of the flock's internal CA for host names, in PEM.
-pub(crate) fn ingress_authority(cluster: &Cluster) -> Result<String, String> {
+pub(crate) fn ingress_authority(cluster: &Cluster) -> Result<String, Error> {
     let secret = cluster.credentials.derive(AUTHORITY);
-    keeper::authority(&secret, &cluster.credentials.info.name).map_err(|error| error.to_string())
+    keeper::authority(&secret, &cluster.credentials.info.name).map_err(Error::IngressAuthority)
 }

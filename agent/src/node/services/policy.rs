@@ -125,7 +125,7 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
         .zip(0..)
         .filter_map(|(app, number)| Some((app.clone(), (number, Source::of(app, cluster)?))));
     let numbered: BTreeMap<_, _> = numbered.collect();
-    let site = crate::node::sites::settings(cluster).name;
+    let site = cluster.site_settings().name;
     let labels: Vec<_> = apps.iter().map(|app| labels_of(app, &site, cluster)).collect();
     let index = Index::new(&labels);
     let selected = apps.iter().filter(for_others).map(|app| {

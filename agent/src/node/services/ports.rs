@@ -2,26 +2,27 @@
 //! reports the ports that apps did not get.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use client::types::PublishedPort;
+use events::{Condition, ConditionReason};
 use netshim::listening::InUse;
 use netshim::nft;
 use pods::worker::Job;
 use sched::NodeRecord;
 use sched::spec::Publish;
-use wiring::ports::{Allocation, Conflicts, allocate};
+use wiring::ports::{Allocation, Conflicts, FirewallFailure, allocate};
 
 use super::Services;
 use crate::node::cluster::AppKey;
-use crate::node::outbox::Alert;
 use crate::node::{Cluster, LocalPods, Network, Outbox};
 
 /// Apps, and ports of each, that the condition lists. It is gossiped to every node.
 const NAMED_MAX: usize = 5;
 /// A longer condition is truncated, because a node's record is bounded.
 const CONDITION_BYTES_MAX: usize = 1200;
-/// Separates an app from its errors in the condition.
+/// Separates an app from its errors in the condition. Released nodes split the message at it.
 const SEPARATOR: &str = " is not reached by this node: ";
 
 impl Services {
@@ -50,9 +51,10 @@ impl Services {
             self.firewall_updated(Err(error), cluster, out);
         }
         if conflicts != self.conflicts {
-            match condition(&conflicts) {
-                text if text.is_empty() => out.clear_alert(Alert::PortConflict),
-                text => out.alert(Alert::PortConflict, text),
+            if conflicts.is_empty() {
+                out.clear_condition(ConditionReason::PortConflict);
+            } else {
+                out.set_condition(&Condition::PortConflict { conflicts: condition(&conflicts) });
             }
             self.conflicts = conflicts;
             out.republish();
@@ -61,19 +63,31 @@ impl Services {
 
     pub(crate) fn firewall_updated(
         &mut self,
-        result: Result<Vec<InUse>, String>,
+        result: Result<Vec<InUse>, impl Display>,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
         match self.firewall.complete(cluster.clock.now_us(), result) {
-            Some(text) => {
-                out.event("network", text.clone());
-                out.alert(Alert::Firewall, text);
+            Some(FirewallFailure { ports, error, retry_s }) => {
+                let (ports, error) = (ports as u64, error.to_string());
+                let condition = Condition::PortRulesFailed { ports, error, retry_s };
+                out.set_condition(&condition);
+                out.event("network", condition);
             }
-            None => out.clear_alert(Alert::Firewall),
+            None => out.clear_condition(ConditionReason::PortRulesFailed),
         }
         out.republish();
         self.schedule_update();
+    }
+
+    /// Tells other nodes why apps lack ports here.
+    pub(crate) fn describe(&self, record: &mut NodeRecord) {
+        let bytes_max = CONDITION_BYTES_MAX / self.conflicts.len().clamp(1, NAMED_MAX);
+        for ((namespace, app), why) in self.conflicts.iter().take(NAMED_MAX) {
+            let mut why = why.join("; ");
+            why.truncate(why.floor_char_boundary(bytes_max));
+            record.port_conflicts.insert(format!("{namespace}/{app}"), why);
+        }
     }
 
     /// The ports that are open on this node.
@@ -104,11 +118,8 @@ impl Services {
     pub(crate) fn publish_failures(cluster: &Cluster) -> BTreeMap<String, String> {
         let mut failures = BTreeMap::new();
         for (node, record) in cluster.nodes.iter().filter(|(node, _)| cluster.is_live(node)) {
-            for text in &record.conditions {
-                for app in apps_in(text) {
-                    let describe = || format!("{node}: {}", reason(text, app).unwrap_or_default());
-                    failures.entry(app.to_owned()).or_insert_with(describe);
-                }
+            for (app, why) in conflicts_of(record) {
+                failures.entry(app.to_owned()).or_insert_with(|| format!("{node}: {why}"));
             }
         }
         failures
@@ -120,7 +131,7 @@ impl Services {
         let (conflicts, name) = (self.port_conflicts(namespace, app), format!("{namespace}/{app}"));
         let mut lines: Vec<String> =
             conflicts.iter().map(|reason| format!("{}: {reason}", cluster.name())).collect();
-        lines.extend(unpublished(namespace, app, cluster));
+        lines.extend(unpublished(namespace, app, cluster).into_iter().map(|(_, line)| line));
         let pending = self.ingress.pending_certificates(&name);
         lines.extend(pending.map(|host| format!("{host}: its certificate is being ordered")));
         let (live, own) = (cluster.live_nodes(), conflicts.join("; "));
@@ -130,7 +141,7 @@ impl Services {
             .iter()
             .filter(|(node, _)| *node != cluster.name() && live.contains(*node));
         for (node, record) in others {
-            if let Some(reason) = record.conditions.iter().find_map(|text| reason(text, &name))
+            if let Some(reason) = conflicts_of(record).remove(name.as_str())
                 && seen.len() <= NAMED_MAX
                 && seen.insert(reason)
             {
@@ -149,7 +160,7 @@ fn condition(refused: &Conflicts) -> String {
     };
     let of = |((namespace, app), why): (&AppKey, &Vec<String>)| {
         let some = why.get(..NAMED_MAX).unwrap_or(why).join("; ");
-        format!("{namespace}/{app}{SEPARATOR}{some}{}", more(why.len(), "of its ports"))
+        format!("{namespace}/{app}{SEPARATOR}{some}{}", more(why.len(), "ports"))
     };
     let named: Vec<String> = refused.iter().take(NAMED_MAX).map(of).collect();
     let mut named = named.join("; ");
@@ -157,27 +168,34 @@ fn condition(refused: &Conflicts) -> String {
     named + &more(refused.len(), "apps")
 }
 
-/// The apps that such a condition names; none for other conditions.
-fn apps_in(condition: &str) -> impl Iterator<Item = &str> {
-    condition.rsplit(SEPARATOR).skip(1).filter_map(|part| part.rsplit("; ").next())
+/// By `NAMESPACE/APP`, why a node cannot publish the app.
+fn conflicts_of(record: &NodeRecord) -> BTreeMap<&str, &str> {
+    if record.port_conflicts.is_empty() {
+        return record.conditions.iter().flat_map(|text| conflicts_of_older_node(text)).collect();
+    }
+    record.port_conflicts.iter().map(|(app, why)| (app.as_str(), why.as_str())).collect()
 }
 
-/// One app's part of such a condition.
-fn reason<'a>(condition: &'a str, app: &str) -> Option<&'a str> {
-    let parts: Vec<&str> = condition.split(SEPARATOR).collect();
-    let at = parts.iter().position(|part| part.rsplit("; ").next() == Some(app))? + 1;
-    let reason = parts.get(at)?;
-    // Each part but the last ends with the next app's name.
-    if at + 1 == parts.len() { Some(reason) } else { Some(reason.rsplit_once("; ")?.0) }
+/// Nodes of older builds have no `port_conflicts`, only the message of the condition.
+fn conflicts_of_older_node(condition: &str) -> Vec<(&str, &str)> {
+    let mut parts = condition.split(SEPARATOR).peekable();
+    let (mut app, mut conflicts) = (parts.next().unwrap_or_default(), Vec::new());
+    while let Some(part) = parts.next() {
+        // Each part but the last ends with the next app's name.
+        let (why, next) = parts.peek().and(part.rsplit_once("; ")).unwrap_or((part, ""));
+        conflicts.push((std::mem::replace(&mut app, next), why));
+    }
+    conflicts
 }
 
-/// One line for each port of an app that no live node publishes.
-pub(crate) fn unpublished(namespace: &str, app: &str, cluster: &Cluster) -> Vec<String> {
+/// The name of each port of an app that no live node publishes, and a line that says why. Released
+/// clients look for the start of that line.
+pub(crate) fn unpublished(namespace: &str, app: &str, cluster: &Cluster) -> Vec<(String, String)> {
     let spec = cluster.sched.spec_of(namespace, app);
     let publish = spec.map_or(&[][..], |spec| &spec.publish);
     let line = |port: &Publish| {
         let why = why_unpublished(port, cluster)?;
-        Some(format!("{} is published nowhere: {why}", port.name()))
+        Some((port.name(), format!("{} is published nowhere: {why}", port.name())))
     };
     publish.iter().filter_map(line).collect()
 }
@@ -187,12 +205,12 @@ fn why_unpublished(port: &Publish, cluster: &Cluster) -> Option<String> {
     let chosen = |record: &&NodeRecord| port.nodes.iter().all(|e| e.holds(&record.labels));
     let mut chosen = live.map(|(_, record)| &**record).filter(chosen).peekable();
     if chosen.peek().is_none() {
-        return Some("no node has the labels that its `nodes` names".into());
+        return Some("no node matches its `nodes` selector".into());
     }
     let ip = port.address.filter(|ip| !ip.is_loopback())?;
     (!chosen.any(|record| has_address(record, ip))).then(|| match port.nodes.is_empty() {
-        true => format!("no node has {ip}"),
-        false => format!("none of its `nodes` has {ip}"),
+        true => format!("no node has the address {ip}"),
+        false => format!("no node that matches its `nodes` selector has the address {ip}"),
     })
 }
 
@@ -212,10 +230,12 @@ mod tests {
             ((namespace.into(), "web".into()), vec![namespace.into(), "x".into()])
         };
         let condition = condition(&[of("ab"), of("b")].into());
-        assert_eq!(reason(&condition, "ab/web"), Some("ab; x"));
-        assert_eq!(reason(&condition, "b/web"), Some("b; x"));
-        assert_eq!(reason(&condition, "c/web"), None);
-        assert_eq!(Vec::from_iter(apps_in(&condition)), ["b/web", "ab/web"]);
-        assert_eq!(apps_in("the disk is full").count(), 0);
+        let conditions = vec!["the disk is full".to_owned(), condition];
+        let mut record = NodeRecord { conditions, ..NodeRecord::default() };
+        assert_eq!(conflicts_of(&record), [("ab/web", "ab; x"), ("b/web", "b; x")].into());
+
+        let conflicts = [of("c")].into();
+        Services { conflicts, ..Services::default() }.describe(&mut record);
+        assert_eq!(conflicts_of(&record), [("c/web", "c; x")].into(), "the field comes first");
     }
 }

@@ -10,7 +10,7 @@ use sched::spec::Allow;
 use super::Services;
 use super::policy::{EffectiveRules, effective};
 use crate::node::cluster::AppKey;
-use crate::node::{Cluster, Network};
+use crate::node::{Cluster, Error, Network};
 
 /// A name and an address; for a replica also its node and app.
 type Endpoint = (String, Ipv4Addr, Option<(String, AppKey)>);
@@ -22,7 +22,7 @@ impl Services {
         text: &str,
         cluster: &Cluster,
         network: &Network,
-    ) -> Result<Endpoint, String> {
+    ) -> Result<Endpoint, Error> {
         let directory = self.directory();
         let label = |app: &AppKey, pod| directory.apps[app].label_of(pod);
         let pods = directory
@@ -33,7 +33,7 @@ impl Services {
         let found = if let Ok(ip) = text.parse::<Ipv4Addr>() {
             match pods.clone().find(|(_, pod)| pod.ip == ip) {
                 None if network.ipam().range().contains(ip) => {
-                    return Err(format!("no replica has the address {ip}"));
+                    return Err(Error::AddressNotFound { ip });
                 }
                 None => return Ok((text.to_owned(), ip, None)),
                 found => found,
@@ -46,9 +46,8 @@ impl Services {
                 pods.clone().filter(|((n, a), _)| n.as_str() == namespace && a.as_str() == app);
             of_app.find(|(key, pod)| slot.is_none_or(|slot| label(key, pod) == slot))
         };
-        let (key @ (namespace, app), pod) = found.ok_or_else(|| {
-            format!("no replica of that name runs: {text:?}. It reads [NAMESPACE/]APP[.SLOT], or an IPv4 address")
-        })?;
+        let (key @ (namespace, app), pod) =
+            found.ok_or_else(|| Error::EndpointNotFound { name: text.into() })?;
         let owners = network.address_owners(key, cluster);
         let node = owners.get(&pod.ip).map(|owner| owner.record.node.clone());
         let name = format!("{namespace}/{app}.{}", label(key, pod));
@@ -66,10 +65,10 @@ impl Services {
         grants: &Grants,
         cluster: &Cluster,
         network: &Network,
-    ) -> Result<Trace, String> {
+    ) -> Result<Trace, Error> {
         let (to, port) = match to.rsplit_once(':').map(|(to, port)| (to, port.parse::<u16>())) {
             Some((to, Ok(port))) => (to, Some(port)),
-            Some((_, Err(_))) => return Err(format!("{to:?} ends with no port")),
+            Some((_, Err(_))) => return Err(Error::InvalidPort { endpoint: to.into() }),
             None => (to, None),
         };
         let ((from, from_ip, sender), (to, to_ip, receiver)) =
@@ -77,7 +76,7 @@ impl Services {
         let shown = |app: &AppKey| grants.reads(Some(&app.0));
         let apps = [&sender, &receiver].into_iter().flatten().map(|(_, app)| app);
         if !grants.reads(None) && !apps.into_iter().any(shown) {
-            return Err(format!("neither {from} nor {to} is in a namespace that you may read"));
+            return Err(Error::TraceForbidden { from, to });
         }
         let party =
             |ip, of: &Option<_>| if of.is_some() { Party::Pod(ip) } else { Party::Outside(ip) };
@@ -99,17 +98,19 @@ impl Services {
             };
             let passes = verdict != Err(against);
             let rule = match named {
-                _ if !shown(app) && passes => format!("{namespace}/{name} lets it pass"),
-                _ if !shown(app) => format!("{namespace}/{name} refuses it"),
-                _ if same => "replicas of one app reach each other".to_owned(),
+                _ if !shown(app) && passes => format!("{namespace}/{name} allows the connection"),
+                _ if !shown(app) => format!("{namespace}/{name} denies the connection"),
+                _ if same => "replicas of one app may always connect".to_owned(),
                 None => {
-                    format!("{namespace}/{name} has no `{word}` in [allow], nor has its namespace")
+                    format!("{namespace}/{name} has no `{word}` in [allow] and no default: allowed")
                 }
-                Some(_) if passes => format!("{whose} names {other}"),
-                Some(named) if named.is_empty() => format!("{whose} names nobody"),
+                Some(_) if passes => format!("{whose} allows {other}"),
+                Some(named) if named.is_empty() => {
+                    format!("{whose} is empty and denies all traffic")
+                }
                 Some(named) => {
                     let named: Vec<String> = named.iter().map(ToString::to_string).collect();
-                    format!("{whose} does not name {other}: it has {}", named.join(", "))
+                    format!("{whose} does not match {other}: it allows {}", named.join(", "))
                 }
             };
             steps.push(Step { node: node.clone(), passes, rule });

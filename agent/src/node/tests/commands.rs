@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 
 use client::types::Adopt;
 use containers::shim::{ExecId, PodPhase};
+use events::Event;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -13,12 +14,11 @@ use records::Submission;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
 use storage::volumes::retention::LastCopy;
+use storage::volumes::slots::{Action, Copy};
 use tokio::sync::oneshot;
 
-use crate::moves::{Action, Copy};
-use crate::node::ExecRequest;
-use crate::node::Volumes;
 use crate::node::command::*;
+use crate::node::{ExecRequest, TransferError, Volumes};
 use crate::rig::{FakePod, Rig, image, kv, spec};
 
 const APPS: [&str; 2] = ["web", "kv"];
@@ -169,7 +169,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                     rig.command(BeginMove { owner: owner.clone(), to: "n2".into() })
                 {
                     moving.still.remove(&owner);
-                    return rig.command(EndMove { owner, result: Err(reason) });
+                    return rig.command(EndMove { owner, result: Err(reason.into()) });
                 }
                 let ended = rig.command(StopForMove { owner: owner.clone() });
                 moving.ended.insert(owner, ended);
@@ -181,14 +181,14 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let result = begun.map(|begun| {
                 let (to, epoch) = (begun.to.clone(), begun.epoch);
                 rig.command(HandOver { owner: owner.clone(), to, epoch });
-                begun.to
+                Event::VolumeReceived { pod: owner.to_string(), node: begun.to }
             });
-            rig.command(EndMove { owner, result });
+            rig.command(EndMove { owner, result: result.map_err(Into::into) });
         }
         "EndMove" => {
             moving.still.remove(&owner);
             moving.ended.remove(&owner);
-            rig.command(EndMove { owner, result: Err("it broke off".into()) });
+            rig.command(EndMove { owner, result: Err(TransferError::Cancelled) });
         }
         "MoveRejected" => rig.command(MoveRejected { owner, to }),
         "PublishAlerts" => {
@@ -201,7 +201,8 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 [("n1".into(), sent)]
             );
         }
-        "Report" => rig.command(Report { about: "monitor", message: to }),
+        "Report" => rig
+            .command(Report { about: "monitor", event: Event::MonitorTaskRecovered { task: to } }),
         "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =
@@ -209,14 +210,11 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let _ = rig.command(RunBeforeCopy { owner, volume, argv, stdio });
         }
         "EndCopy" => {
+            let event = Event::VolumeCopied { pod, to: to.clone(), bytes: 1, paused_ms: None };
             let copied = LastCopy { at_ms: epoch, to, ..LastCopy::default() };
-            let copied = if rng.random() { Ok(copied) } else { Err("no room".into()) };
-            rig.command(EndCopy {
-                owner,
-                volume: "data".into(),
-                copied,
-                result: Ok("copied".into()),
-            });
+            let result =
+                if rng.random() { Ok((copied, event)) } else { Err(TransferError::Cancelled) };
+            rig.command(EndCopy { owner, volume: "data".into(), result });
         }
         "ForecastFailover" => drop(rig.command(ForecastFailover {})),
         "PlanRebalance" => drop(rig.command(PlanRebalance {})),
@@ -287,7 +285,7 @@ fn any_commands_in_any_order() {
         }
         for slot in 0..2 {
             let owner = Owner { namespace: "default".into(), app: "kv".into(), slot };
-            rig.command(EndMove { owner, result: Err("the test ends".into()) });
+            rig.command(EndMove { owner, result: Err(TransferError::AgentStopping) });
         }
         rig.command(SetAvailability { wish: String::new() }).unwrap();
         for app in APPS {

@@ -38,8 +38,11 @@ fn unused_images_are_collected_after_unused_hours() {
     look(&mut rig);
     assert_eq!(rig.machine.collected, std::slice::from_ref(&old));
     let events = rig.events();
-    assert!(events.contains(&format!("image/{old}: no longer kept here")), "{events}");
-    assert!(events.contains("1 images removed, 1 bytes given back"));
+    assert!(
+        events.contains(&format!("image/{old}: image {old} removed from this node")),
+        "{events}"
+    );
+    assert!(events.contains("1 images removed, 1 bytes freed"));
     let left = rig.node.images.nameless_page(rig.cluster(), None).items;
     let mut left: Vec<&str> = left.iter().map(|image| image.digest.as_str()).collect();
     left.sort_unstable();

@@ -12,7 +12,7 @@ fn invite(rig: &Rig, name: &str, valid_ms: u64) -> bundle::InviteBundle {
 }
 
 fn refusal(rig: &mut Rig, ticket: &str) -> String {
-    rig.command(Admit { ticket: ticket.to_owned() }).err().unwrap().1
+    rig.command(Admit { ticket: ticket.to_owned() }).err().unwrap().to_string()
 }
 
 #[test]
@@ -26,8 +26,8 @@ fn an_invite_makes_one_machine_a_node() {
     // The admitting node knows only half of the key.
     assert!(!given.files.contains_key("node.key"));
     let half = hex::decode_array(&admission.half).unwrap();
-    let key = identity::pkcs8(&invite::node_key(&invited.half, &half));
-    given.files.insert("node.key".into(), identity::pem("PRIVATE KEY", &key));
+    let key = pki::ed25519::key_pem(&invite::node_key(&invited.half, &half));
+    given.files.insert("node.key".into(), key);
     let dir = rig.dir.join("n4");
     identity::transfer::write(&dir, &given.files).unwrap();
     let credentials = Credentials::open(&dir).unwrap();
@@ -39,7 +39,10 @@ fn an_invite_makes_one_machine_a_node() {
     rig.settle();
     assert!(gossip::Trust::admits(&*rig.cluster().trust, &said), "the flock believes the new node");
 
-    assert!(refusal(&mut rig, &invited.ticket).contains("works once: `quelea invite n4`"));
+    assert!(
+        refusal(&mut rig, &invited.ticket)
+            .contains("already used; create a new one with `quelea invite n4`")
+    );
 }
 
 #[test]
@@ -53,18 +56,18 @@ fn an_invalid_invite_is_refused_with_advice() {
     rig.command(Admit { ticket: second.ticket.clone() }).unwrap();
     rig.settle();
     let said = refusal(&mut rig, &first.ticket);
-    assert!(said.contains("another line was made since: `quelea invite n4`"), "{said}");
+    assert!(said.contains("a newer one; create a new one with `quelea invite n4`"), "{said}");
     let taken_back = invite(&rig, "n5", HOUR_MS);
     let gone = rig.bundle.certify(records::Key::NodeKey("n5"), None).unwrap();
     rig.submit(gone).unwrap();
     rig.settle();
-    assert!(refusal(&mut rig, &taken_back.ticket).contains("taken back"));
+    assert!(refusal(&mut rig, &taken_back.ticket).contains("was revoked"));
     // Another machine has taken the name.
     let named = invite(&rig, "n2", HOUR_MS);
     rig.peer("n2", &[]);
     refusal(&mut rig, &named.ticket);
     for bad in ["", "x", &named.ticket[1..]] {
         let said = refusal(&mut rig, bad);
-        assert!(said.contains("`quelea invite NAME` makes another line"), "{said}");
+        assert!(said.contains("create a new one with `quelea invite NAME`"), "{said}");
     }
 }

@@ -55,7 +55,7 @@ fn a_container_over_its_disk_limit_is_replaced() {
         || UsageScan { over: vec![(claim.clone(), MAIN.into(), over)], ..UsageScan::default() };
     measured(&mut rig, seen());
     let events = rig.events();
-    assert!(events.contains("main was ended: its layer holds 3Gi of 2Gi allowed"), "{events}");
+    assert!(events.contains("main was stopped: the writable layer uses 3Gi of 2Gi"), "{events}");
     rig.until("another runs", |rig| rig.pods().iter().any(|pod| pod.ready && pod.claim != claim));
     // A late result for a removed pod does not affect its successor.
     measured(&mut rig, seen());
@@ -72,19 +72,17 @@ fn pod_notes_are_joined_until_cleared() {
         ..UsageScan::default()
     };
     measured(&mut rig, note("91 % of its memory is used"));
-    rig.node.pods.note(
-        &claim,
-        "copy data".into(),
-        "volume data is not copied".into(),
-        &mut rig.node.out,
-    );
+    let (pod, volume) = ("web.0".into(), Some("data".into()));
+    let failed = events::Event::VolumeCopyFailed { pod, volume, error: "x".into() };
+    rig.node.pods.note(&claim, "copy data".into(), Some(failed), &mut rig.node.out);
     rig.until("both are shown", |rig| {
-        rig.pods()[0].reason == "volume data is not copied; 91 % of its memory is used"
+        let both = "volume data is not copied: x; limit reached: 91 % of its memory is used";
+        rig.pods()[0].reason == both
     });
     measured(&mut rig, note("91 % of its memory is used"));
     assert_eq!(rig.events().matches("91 %").count(), 1, "said once");
     measured(&mut rig, note(""));
-    rig.until("one is left", |rig| rig.pods()[0].reason == "volume data is not copied");
+    rig.until("one is left", |rig| rig.pods()[0].reason == "volume data is not copied: x");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::event_loop::Handler as _;
 use crate::node::Exit;
 use crate::node::command::{EndMaintenance, RequestPower, SetAvailability};
 use crate::node::{Services, views};
-use crate::rig::{Options, Rig, spec};
+use crate::rig::{Options, Rig, refusal, spec};
 
 fn with_init() -> Rig {
     Rig::with(&Options { init: true, ..Options::default() })
@@ -28,8 +28,9 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
     rig.peer("n2", &[]);
-    let (status, words) = rig.command(SetAvailability { wish: "sleep".into() }).unwrap_err();
-    assert!(status == 400 && words.contains("\"sleep\" is no wish: cordon, drain or nothing"));
+    let (status, words) =
+        rig.command(SetAvailability { wish: "sleep".into() }).map_err(refusal).unwrap_err();
+    assert!(status == 400 && words.contains("\"sleep\": expected cordon, drain or an empty"));
     rig.command(SetAvailability { wish: "drain".into() }).unwrap();
     rig.until("all are on n2", |rig| {
         let pods = rig.pods();
@@ -51,24 +52,27 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
 #[test]
 fn an_operator_ends_the_machine_by_its_pid_1() {
     let mut rig = Rig::new();
-    let (status, words) = rig.command(RequestPower { power: "off".into() }).unwrap_err();
+    let (status, words) =
+        rig.command(RequestPower { power: "off".into() }).map_err(refusal).unwrap_err();
     assert!(status == 409 && words.contains("PID 1 of n1 is not Quelea's"), "{words}");
 
     let mut rig = with_init();
-    let (status, words) = rig.command(RequestPower { power: "kexec".into() }).unwrap_err();
-    assert!(status == 400 && words.contains("off, reboot or halt is needed"), "{words}");
+    let (status, words) =
+        rig.command(RequestPower { power: "kexec".into() }).map_err(refusal).unwrap_err();
+    assert!(status == 400 && words.contains("expected off, reboot or halt"), "{words}");
     told(&mut rig);
-    let mut refusal = rig.command(RequestPower { power: "reboot".into() }).unwrap();
+    let mut refused = rig.command(RequestPower { power: "reboot".into() }).unwrap();
     assert_eq!(told(&mut rig), [ToInit::Power(Power::Reboot)]);
     let reason = "a file system is being repaired".to_owned();
     rig.init.as_mut().unwrap().send(&ToAgent::Refused { reason: reason.clone() });
-    rig.until("it is told", |_| refusal.try_recv() == Ok(reason.clone()));
+    rig.until("it is told", |_| refused.try_recv() == Ok(reason.clone()));
 
-    let mut refusal = rig.command(RequestPower { power: "off".into() }).unwrap();
-    assert_eq!(refusal.try_recv(), Err(TryRecvError::Empty));
+    let mut refused = rig.command(RequestPower { power: "off".into() }).unwrap();
+    assert_eq!(refused.try_recv(), Err(TryRecvError::Empty));
     rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
-    rig.until("there is none", |_| refusal.try_recv() == Err(TryRecvError::Closed));
-    let (status, words) = rig.command(RequestPower { power: "off".into() }).unwrap_err();
+    rig.until("there is none", |_| refused.try_recv() == Err(TryRecvError::Closed));
+    let (status, words) =
+        rig.command(RequestPower { power: "off".into() }).map_err(refusal).unwrap_err();
     assert!(status == 409 && words.contains("already draining"), "{words}");
 }
 
@@ -79,7 +83,7 @@ fn pods_end_before_the_machine_does() {
     rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
     rig.until("it says that nothing runs", |rig| told(rig).contains(&ToInit::Drained));
     assert!(rig.machine.pods.is_empty());
-    assert!(rig.events().contains("machine: power-off in at most 60000 ms"));
+    assert!(rig.events().contains("for power-off in at most 60000 ms"));
     rig.run(&spec("kv", "")).unwrap();
     assert!(rig.machine.pods.is_empty(), "nobody would stop it");
 }
@@ -124,12 +128,14 @@ fn a_node_in_maintenance_serves_nothing_until_an_operator_ends_it() {
     let view = rig.node_view("n1").unwrap();
     assert_eq!((view.pods, view.cpu_milli, view.prefix.as_str()), (0, 0, ""));
     assert_eq!(view.conditions, ["maintenance: three agents fell"]);
+    assert_eq!(view.condition_details[0].reason, "Maintenance");
+    assert_eq!(rig.status().condition_details[0].reason, "Maintenance");
     assert!(rig.why("default", "web").unwrap().text.contains("pending"));
     told(&mut rig);
     rig.command(EndMaintenance {}).unwrap();
     rig.until("it ends, for another", |rig| rig.node.machine.exit().is_some());
     assert_eq!(told(&mut rig), [ToInit::Retry]);
-    let (status, words) = Rig::new().command(EndMaintenance {}).unwrap_err();
+    let (status, words) = Rig::new().command(EndMaintenance {}).map_err(refusal).unwrap_err();
     assert!(status == 409 && words == "n1 is not in maintenance");
 }
 
@@ -141,7 +147,7 @@ fn a_duplicate_machine_identity_is_reported() {
     assert_eq!(rig.status().conditions, ["boot: netup: eth1 has no link"]);
     rig.peer("n2", &[]).record.uuid = uuid.into();
     rig.publish_peer("n2");
-    let words = format!("uuid {uuid} is also that of n2");
+    let words = format!("machine UUID {uuid} is also used by node n2");
     rig.until("it is told", |rig| rig.status().conditions.contains(&words));
     rig.peers.get_mut("n2").unwrap().record.uuid.clear();
     rig.publish_peer("n2");
@@ -170,9 +176,29 @@ fn pods_of_a_node_in_maintenance_are_not_ready() {
     rig.peers.get_mut("n2").unwrap().record.conditions = conditions;
     rig.publish_peer("n2");
     rig.until("one serves", |rig| ready(rig) == (1, 1, 1));
+    let older = rig.node_view("n2").unwrap().condition_details.remove(0);
+    assert_eq!((&*older.reason, &*older.message), ("", "maintenance: its gossip log is damaged"));
     let why = rig.why("default", "web").unwrap().text;
     assert!(why.contains("its node is in maintenance"), "{why}");
     rig.peers.get_mut("n2").unwrap().record.conditions.clear();
     rig.publish_peer("n2");
     rig.until("both serve again", |rig| ready(rig) == (2, 2, 2));
+}
+
+#[test]
+fn conditions_are_classified_and_cleared_by_their_reason() {
+    use events::Condition::{CgroupsUnavailable, GossipLogFailed};
+    let mut rig = Rig::new();
+    let failed = || GossipLogFailed { error: "disk full".into() };
+    for condition in [failed(), failed(), CgroupsUnavailable {}] {
+        rig.node.out.add_condition(condition);
+    }
+    assert_eq!(Vec::from_iter(rig.node.out.failures()), [&failed().to_string()]);
+    let [event] = &rig.events_of("GossipLogFailed")[..] else { panic!("not one event") };
+    assert_eq!(event["error"], "disk full");
+
+    wiring::gossip_event(&mut rig.node, gossip::Event::LogRestored);
+    rig.until("only the other is published", |rig| {
+        rig.cluster().nodes["n1"].condition_reasons == ["CgroupsUnavailable"]
+    });
 }

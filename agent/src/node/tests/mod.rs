@@ -19,6 +19,6 @@ mod shims;
 mod submit;
 mod values;
 
-pub(crate) fn add_condition(node: &mut super::Node, text: &str) {
-    node.out.condition(text.to_owned());
+pub(crate) fn add_condition(node: &mut super::Node, condition: events::Condition) {
+    node.out.add_condition(condition);
 }

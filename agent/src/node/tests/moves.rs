@@ -1,20 +1,26 @@
 //! Volume ownership and moves, and the refusals that keep data from being lost.
 
+use events::Event;
 use sched::record::data_hash;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
 use storage::volumes::retention::{History, LastCopy};
+use storage::volumes::slots::{Action, Copy, Order};
 
-use crate::moves::{Action, Copy, Order};
 use crate::node::command::{
     BeginMove, CopyFiles, EndMove, ExpectFiles, HandOver, MoveFiles, ReleaseFiles, StopForMove,
     TakeFiles,
 };
-use crate::node::{Volumes, views};
+use crate::node::{TransferError, Volumes, views};
 use crate::rig::{Options, Rig, kv};
 
 fn owner() -> Owner {
     Owner { namespace: "default".into(), app: "kv".into(), slot: 0 }
+}
+
+fn moved() -> Event {
+    let (pod, to) = (owner().to_string(), "n2".into());
+    Event::VolumeMoved { pod, to, bytes: 1, downtime_ms: 1, handover_error: None }
 }
 
 fn copy(to: &str) -> Copy {
@@ -54,8 +60,8 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let to = rig.command(MoveFiles { owner: owner(), to: None }).unwrap();
     assert_eq!(to, "n2");
     assert!(matches!(ordered(&mut rig), Action::Move { to } if to == "n2"));
-    let again = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
-    assert!(again.contains("are on their way: waits for others"), "{again}");
+    let again = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err().to_string();
+    assert!(again.contains("being moved or copied (queued for a move)"), "{again}");
 
     let begun = rig.command(BeginMove { owner: owner(), to: to.clone() }).unwrap();
     assert_eq!((begun.to.as_str(), begun.epoch), ("n2", 2));
@@ -73,11 +79,11 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     assert_eq!(rig.pods().len(), 1, "its slot is not free: nobody may start it without its files");
 
     rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
-    rig.command(EndMove { owner: owner(), result: Ok("its files were moved to n2".into()) });
+    rig.command(EndMove { owner: owner(), result: Ok(moved()) });
     rig.until("its slot is free", |rig| rig.pods().is_empty());
-    assert!(rig.events().contains("volume/kv.0: its files were moved to n2"));
-    let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
-    assert_eq!(moved, "the files of kv.0 were moved from n1 to n2");
+    assert!(rig.events().contains("volume/kv.0: volumes of kv.0 moved to node n2"));
+    let moved = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err().to_string();
+    assert_eq!(moved, "the volumes of kv.0 were moved to n2; the pod runs there");
     // n2 has not confirmed the move: it is notified again, and the old copy stays.
     assert!(matches!(ordered(&mut rig), Action::RepeatHandover { to, epoch: 2 } if to == "n2"));
     rig.until("the flock knows", |rig| {
@@ -92,11 +98,14 @@ fn a_move_that_fails_leaves_files_and_pod_where_they_were() {
     rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
     let mut ended = rig.command(StopForMove { owner: owner() });
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
-    rig.command(EndMove { owner: owner(), result: Err("n2 is not alive any more".into()) });
+    rig.command(EndMove {
+        owner: owner(),
+        result: Err(TransferError::TargetDead { node: "n2".into() }),
+    });
     rig.until("it runs here again", |rig| rig.pods().iter().any(|pod| pod.ready));
     assert_eq!(rig.pods()[0].node, "n1");
     let (_, failed) = rig.node.volumes.move_status(rig.part(), rig.part());
-    assert_eq!(failed[&owner().hash()], "n2 is not alive any more");
+    assert_eq!(failed[&owner().hash()], "the target node n2 is no longer alive");
 }
 
 #[test]
@@ -104,36 +113,38 @@ fn impossible_moves_and_copies_give_a_reason() {
     let backup = scratch::temp_dir("backup").display().to_string();
     let config = format!("[grants]\nhost_paths = [\"{backup}\"]");
     let mut rig = Rig::with(&Options { config: &config, ..Options::default() });
-    let none = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
-    assert_eq!(none, "n1 has no files of kv.0");
+    let none = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err().to_string();
+    assert_eq!(none, "node n1 has no current volume of kv.0; see `quelea volume ls`");
     rig.up(&kv(""), 1);
-    let alone = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err();
+    let alone = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err().to_string();
     assert!(!alone.is_empty() && rig.moves.try_iter().all(|o| matches!(o.what, Action::Sweep)));
     for (to, words) in [
-        ("n1", "are on n1 already: name another node"),
+        ("n1", "are already on n1: choose another node"),
         ("n9", "n1 knows no node n9 in this flock"),
         ("/etc", "n1 does not grant"),
     ] {
-        let said = rig.command(CopyFiles { owner: owner(), copy: copy(to) }).unwrap_err();
+        let said =
+            rig.command(CopyFiles { owner: owner(), copy: copy(to) }).unwrap_err().to_string();
         assert!(said.contains(words), "{said}");
     }
     rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap();
     assert!(matches!(ordered(&mut rig), Action::Copy(copy) if copy.to == backup));
-    let busy = rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap_err();
+    let busy =
+        rig.command(CopyFiles { owner: owner(), copy: copy(&backup) }).unwrap_err().to_string();
     std::fs::remove_dir(&backup).unwrap();
-    assert!(busy.contains(&format!("under way: is copied to {backup}")), "{busy}");
+    assert!(busy.contains(&format!("(copying to {backup})")), "{busy}");
 }
 
 #[test]
 fn volumes_of_a_wanted_slot_are_not_released() {
     let mut rig = flock();
-    let runs = rig.command(ReleaseFiles { owner: owner() }).unwrap_err();
-    assert!(runs.contains("kv.0 still runs here: `quelea stop default/kv` first"), "{runs}");
+    let runs = rig.command(ReleaseFiles { owner: owner() }).unwrap_err().to_string();
+    assert!(runs.contains("running on this node: run `quelea stop default/kv` first"), "{runs}");
     let stopped = records::Submission { stopped: true, ..rig.submission(&kv("")) };
     rig.put("s/default/kv", Some(stopped.encode())).unwrap();
     rig.until("it has ended", |rig| rig.pods().is_empty());
-    let wanted = rig.command(ReleaseFiles { owner: owner() }).unwrap_err();
-    assert!(wanted.contains("still wants its slot 0"), "{wanted}");
+    let wanted = rig.command(ReleaseFiles { owner: owner() }).unwrap_err().to_string();
+    assert!(wanted.contains("kv.0 is still a replica of its app"), "{wanted}");
     rig.put("s/default/kv", None).unwrap();
     rig.command(ReleaseFiles { owner: owner() }).unwrap();
     assert!(rig.node.volumes.files.is_empty());
@@ -150,12 +161,14 @@ fn files_are_taken_only_from_the_node_that_has_the_newest() {
     has_files(&mut rig, "n2", 4);
     let thief = rig
         .command(ExpectFiles { owner: owner(), from: "n3".into(), epoch: 9, copy: false })
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
     assert!(!thief.is_empty());
     let wrong = rig
         .command(ExpectFiles { owner: owner(), from: "n2".into(), epoch: 9, copy: false })
-        .unwrap_err();
-    assert_eq!(wrong, "n2 has files 4 of kv.0, it cannot hand over 9");
+        .unwrap_err()
+        .to_string();
+    assert_eq!(wrong, "node n2 offers version 9 of the volumes of kv.0, but has version 4");
     assert!(rig.part::<Volumes>().arriving_from(&owner(), "n2", rig.cluster()).is_none());
 
     rig.command(ExpectFiles { owner: owner(), from: "n2".into(), epoch: 5, copy: false }).unwrap();
@@ -193,7 +206,7 @@ fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let mut ended = rig.command(StopForMove { owner: owner() });
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
     rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
-    rig.command(EndMove { owner: owner(), result: Ok("moved".into()) });
+    rig.command(EndMove { owner: owner(), result: Ok(moved()) });
     has_files(&mut rig, "n2", 2);
     rig.until("its slot is free", |rig| rig.pods().is_empty());
     let minutes = |n: u64| n * 60_000_000;
@@ -221,12 +234,12 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.node.volumes.copied(
         &owner(),
         "data",
-        Err("n2: no room".into()),
+        Err("n2: no room"),
         &rig.node.cluster,
         &rig.node.pods,
         &mut rig.node.out,
     );
-    rig.command(EndMove { owner: owner(), result: Err("n2: no room".into()) });
+    rig.command(EndMove { owner: owner(), result: Err(TransferError::Cancelled) });
     rig.until("it is noted", |rig| {
         rig.pods()[0].reason.contains("volume data is not copied: n2: no room")
     });
@@ -236,7 +249,7 @@ fn copies_are_due_by_their_schedule_and_one_that_fails_is_noted() {
     rig.node.volumes.copied(
         &owner(),
         "data",
-        Ok(LastCopy { at_ms, to: "n2".into(), ..LastCopy::default() }),
+        Ok::<_, TransferError>(LastCopy { at_ms, to: "n2".into(), ..LastCopy::default() }),
         &rig.node.cluster,
         &rig.node.pods,
         &mut rig.node.out,

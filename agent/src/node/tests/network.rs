@@ -14,7 +14,7 @@ fn pods_get_new_addresses_when_another_node_has_theirs() {
     wiring::ipam_output(&mut rig.node, Output::Lost { prefix: old, to: "n2".into() });
     rig.settle();
     assert!(rig.node.network.addresses.is_none());
-    assert!(rig.events().contains(&format!("{old} belongs to n2: pods here get new addresses")));
+    assert!(rig.events().contains(&format!("subnet {old} now belongs to node n2")));
     assert_eq!(rig.node_view("n1").unwrap().prefix, old.to_string(), "until it has another");
     let other = (0..9)
         .filter_map(|at| rig.node.network.ipam().range().node(at))
@@ -33,7 +33,7 @@ fn a_flock_without_free_prefixes_says_what_to_do() {
     let mut rig = Rig::new();
     wiring::ipam_output(&mut rig.node, Output::Exhausted);
     let conditions = rig.status().conditions.join("\n");
-    assert!(conditions.contains("are claimed: forget dead nodes"), "{conditions}");
+    assert!(conditions.contains("remove dead nodes with `quelea forget`"), "{conditions}");
 }
 
 /// Overlay keys come from certified records, not from a node's own.
@@ -66,6 +66,6 @@ fn a_remembered_prefix_that_cannot_be_read_is_claimed_anew() {
     rig.up(&spec("web", ""), 1);
     std::fs::write(rig.dir.join("state/network.json"), "{\"prefix4\": 7").unwrap();
     let mut rig = rig.restart(|_| {});
-    assert!(rig.events().contains("network.json is not readable: ignored"), "{}", rig.events());
+    assert!(rig.events_of("PodSubnetFileInvalid").len() == 1, "{}", rig.events());
     rig.until("its pod is known", |rig| rig.pods().iter().any(|pod| pod.ready));
 }

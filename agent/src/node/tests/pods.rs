@@ -40,7 +40,8 @@ fn a_missing_config_is_named_with_the_command_that_makes_it() {
     let mut rig = Rig::new();
     let text = spec("web", "") + "configs = [{ name = \"site\" }]\n";
     rig.run(&text).unwrap();
-    let words = "no config default/site in this flock: make it by `quelea config set default/site`";
+    let words =
+        "no config default/site in this flock; create it with `quelea config set default/site`";
     rig.until("why is told", |rig| reason(rig, "web.0").contains(words));
     rig.put("c/default/site", Some(b"one".to_vec())).unwrap();
     rig.until("it starts", |rig| rig.pods().iter().any(|pod| pod.ready));
@@ -85,7 +86,7 @@ fn pods_outlive_their_agent_with_their_addresses() {
         assert_eq!((&old.claim, &old.ip), (&new.claim, &new.ip));
         assert_eq!((old.started_ms, old.restarts), (new.started_ms, new.restarts));
     }
-    assert!(!rig.events().contains("shim ended"), "{}", rig.events());
+    assert!(!rig.events().contains("supervisor exited"), "{}", rig.events());
     // The new agent controls the adopted pods.
     rig.put("s/default/web", None).unwrap();
     rig.until("they end", |rig| rig.machine.pods.is_empty());
@@ -101,7 +102,7 @@ fn a_pod_that_ended_while_there_was_no_agent_is_replaced_and_explained() {
     let claims: Vec<String> = rig.pods().into_iter().map(|pod| pod.claim).collect();
     assert!(claims.contains(&kept) && !claims.contains(&lost));
     let events = rig.events();
-    assert!(events.contains("its shim ended while n1 had no agent"), "{events}");
+    assert!(events.contains("supervisor exited while the agent on node n1 was down"), "{events}");
     assert!(!rig.dir.join("run/pods").join(lost).exists(), "what it left is removed");
 }
 

@@ -27,14 +27,14 @@ fn each_step_names_its_rule() {
     let through = trace(&rig, "web", "db:5432");
     assert!(through.passes);
     let rules: Vec<&str> = through.steps.iter().map(|step| step.rule.as_str()).collect();
-    assert_eq!(rules[0], "default/web has no `to` in [allow], nor has its namespace");
-    assert_eq!(rules[1], "`from` in [allow] of default/db names default/web.0");
+    assert_eq!(rules[0], "default/web has no `to` in [allow] and no default: allowed");
+    assert_eq!(rules[1], "`from` in [allow] of default/db allows default/web.0");
 
     // The sender's rule drops it, so the receiver is not checked.
     let held = trace(&rig, "job", "db");
     assert!(!held.passes && held.steps.len() == 1, "{held:?}");
     assert!(
-        held.steps[0].rule.contains("`to` in [allow] of default/job does not name default/db.0")
+        held.steps[0].rule.contains("`to` in [allow] of default/job does not match default/db.0")
     );
     assert!(trace(&rig, "job", "192.0.2.7").passes);
     assert!(!trace(&rig, "job", "198.51.100.7").passes);
@@ -44,7 +44,7 @@ fn each_step_names_its_rule() {
     rig.put("c/default/network", Some(b"from = []".to_vec())).unwrap();
     rig.until("it counts", |rig| !trace(rig, "db", "web").passes);
     let rule = trace(&rig, "db", "web").steps.pop().unwrap().rule;
-    assert!(rule.contains("of the config object default/network names nobody"), "{rule}");
+    assert!(rule.contains("of the config object default/network is empty"), "{rule}");
     assert!(trace(&rig, "web", "db").passes, "its own rule comes first");
     rig.put("c/default/network", None).unwrap();
     rig.until("all is open again", |rig| trace(rig, "db", "web").passes);
@@ -54,15 +54,16 @@ fn each_step_names_its_rule() {
 fn a_trace_of_an_unknown_endpoint_explains_the_syntax() {
     let rig = flock();
     for (from, to, words) in [
-        ("nosuch", "db", "no replica of that name runs: \"nosuch\""),
+        ("nosuch", "db", "no running replica matches \"nosuch\""),
         ("web", "db.7", "[NAMESPACE/]APP[.SLOT], or an IPv4 address"),
-        ("web", "db:http", "\"db:http\" ends with no port"),
+        ("web", "db:http", "invalid port in \"db:http\""),
     ] {
         let said = rig
             .node
             .services
             .trace(from, to, &Default::default(), rig.part(), rig.part())
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(said.contains(words), "{said}");
     }
     let unused = rig.node.network.addresses.as_ref().unwrap().in_use().next().unwrap().ip4;
@@ -71,7 +72,8 @@ fn a_trace_of_an_unknown_endpoint_explains_the_syntax() {
         .node
         .services
         .trace("web", &free, &Default::default(), rig.part(), rig.part())
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
     assert_eq!(said, format!("no replica has the address {free}"));
 }
 
@@ -84,7 +86,7 @@ fn replicas_of_one_app_reach_each_other_whatever_it_allows() {
     });
     let between = trace(&rig, "db.0", "db.1");
     assert!(between.passes);
-    assert!(between.steps.iter().all(|s| s.rule == "replicas of one app reach each other"));
+    assert!(between.steps.iter().all(|s| s.rule == "replicas of one app may always connect"));
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn of_two_apps_with_one_port_the_older_claim_has_it() {
     assert_eq!(rig.machine.published.len(), 1);
     let why = rig.why("default", "api").unwrap().text;
     assert!(
-        why.contains("n1: 80/tcp is published by default/web, which has claimed it longer"),
+        why.contains("n1: 80/tcp is published by default/web, which requested it first"),
         "{why}"
     );
     let alerts = rig.status().conditions.join("\n");
@@ -69,7 +69,7 @@ fn a_host_program_keeps_its_port() {
     rig.run(&spec("web", HTTP)).unwrap();
     rig.until("why is told", |rig| {
         let why = rig.why("default", "web").unwrap().text;
-        why.contains("80/tcp is used by") && why.contains("of this machine")
+        why.contains("80/tcp is used by") && why.contains("on the host")
     });
     assert!(rig.machine.published.is_empty());
     drop(program);
@@ -83,9 +83,9 @@ fn addresses_of_apps_are_their_own_and_in_the_flocks_range() {
     let web = rig.submission(&spec("web", "")).address;
     let api = rig.submission(&spec("api", HTTP));
     for (address, status, words) in [
-        (web.as_str(), 409, "was just given to default/web: submit again"),
-        ("192.0.2.1", 400, "192.0.2.1 is no address for services"),
-        ("", 400, "an app that publishes ports needs an address"),
+        (web.as_str(), 409, "was just assigned to default/web: submit again"),
+        ("192.0.2.1", 400, "invalid service address 192.0.2.1"),
+        ("", 400, "an app that publishes ports needs a service address"),
     ] {
         let other = Submission { address: address.into(), ..api.clone() };
         let (is, said) = rig.put("s/default/api", Some(other.encode())).unwrap_err();
@@ -123,7 +123,7 @@ fn a_thousand_ports_are_given_to_the_firewall_at_once() {
 #[test]
 fn a_firewall_refusal_is_reported_and_backed_off() {
     let mut rig = Rig::new();
-    rig.machine.refuses_ports = Some("No buffer space available".into());
+    rig.machine.refuses_ports = Some(nix::libc::ENOBUFS);
     rig.run(&spec("web", HTTP)).unwrap();
     let told = |rig: &Rig| rig.status().conditions.join("\n");
     rig.until("it is told", |rig| told(rig).contains("No buffer space available"));
@@ -170,7 +170,9 @@ fn host_network_damage_is_repaired_and_reported() {
     rig.turn();
     let down = std::process::Command::new("ip").args(["link", "set", "mesh0", "down"]).status();
     assert!(down.unwrap().success());
-    rig.until("it is told", |rig| rig.events().contains("mesh0 was down: it is put right"));
+    rig.until("it is told", |rig| {
+        rig.events_of("HostNetworkRepaired").iter().any(|event| event["change"] == "mesh0 was down")
+    });
     let result = |closed: Option<&str>| netshim::podnet::CheckResult {
         repaired: Vec::new(),
         closed: closed.map(str::to_owned),
@@ -195,8 +197,10 @@ fn a_port_at_an_unknown_address_is_reported_unpublished() {
         (why, rig.status())
     };
     rig.run(&spec("web", &at("10.9.9.9"))).unwrap();
-    let nowhere = "80/tcp is published nowhere: no node has 10.9.9.9";
+    let nowhere = "80/tcp is published nowhere: no node has the address 10.9.9.9";
     rig.until("it is told", |rig| told(rig).0.contains(nowhere));
+    let unpublished = rig.why("default", "web").unwrap().unpublished.unwrap();
+    assert_eq!(unpublished["80/tcp"], nowhere);
     // The firewall gets the port, since the address may appear later.
     rig.until("the firewall is told", |rig| rig.machine.published.len() == 1);
     let (_, status) = told(&rig);
@@ -255,7 +259,7 @@ fn of_a_port_and_a_host_name_the_older_claim_is_served() {
     rig.until("the port is open", |rig| rig.machine.published.len() == 1);
     rig.until("the other hears why", |rig| {
         let why = rig.why("default", "api").unwrap().text;
-        why.contains("n1: 80/tcp is published by default/web, which has claimed it longer")
+        why.contains("n1: 80/tcp is published by default/web, which requested it first")
     });
     assert_eq!(
         rig.part::<Services>().ingress_routes(&records::Grants::default(), rig.cluster())[0]

@@ -86,7 +86,7 @@ fn a_private_image_is_denied_to_other_namespaces() {
     submit(&mut rig, "shop/web").unwrap();
     let (status, words) = submit(&mut rig, "lab/web").unwrap_err();
     assert_eq!(status, 403);
-    assert!(words.contains("is here by a login of the namespace shop alone: give lab one by"));
+    assert!(words.contains("a login of the namespace shop; to use it in lab, run `quelea"));
     log_in(&mut rig, "lab", Rule::Node("n1".into()));
     submit(&mut rig, "lab/web").unwrap();
 

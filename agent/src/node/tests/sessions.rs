@@ -122,7 +122,7 @@ fn attach_and_connect_answers_reach_their_callers() {
         told = connected.try_recv().ok();
         told.is_some()
     });
-    let reason = told.unwrap().unwrap_err();
+    let reason = told.unwrap().unwrap_err().to_string();
     assert!(reason.contains("port 5432") && reason.contains("Connection refused"), "{reason}");
 }
 
@@ -148,11 +148,11 @@ fn exec_and_port_forward_end_when_the_pod_is_gone() {
 fn exec_in_an_unknown_pod_or_container_says_what_there_is() {
     let mut rig = Rig::new();
     let Err(none) = rig.command(Exec { request: program("web.0", &["ls"]) }) else { panic!("ran") };
-    assert_eq!(none, "default/web.0 does not run on n1; see `quelea ps`");
+    assert_eq!(none.to_string(), "default/web.0 does not run on n1; see `quelea ps`");
     rig.up(&spec("web", ""), 1);
     let other = ExecRequest { container: Some("side".into()), ..program("web.0", &["ls"]) };
     let Err(none) = rig.command(Exec { request: other }) else { panic!("ran") };
-    assert_eq!(none, "web.0 has no container side; it has main");
+    assert_eq!(none.to_string(), "web.0 has no container side; its containers are: main");
 }
 
 /// During an update two pods share a name.
@@ -168,5 +168,7 @@ fn a_pod_name_resolves_to_the_newer_pod_once_it_runs() {
     assert_eq!(rig.claim("default", "web.0").unwrap(), old);
     let new = rig.machine.pods.keys().find(|claim| **claim != old).unwrap().clone();
     rig.machine.pods.get_mut(&new).unwrap().start();
-    rig.until("the new one runs", |rig| rig.claim("default", "web.0") == Ok(new.clone()));
+    rig.until("the new one runs", |rig| {
+        rig.claim("default", "web.0").is_ok_and(|claim| claim == new)
+    });
 }

@@ -28,8 +28,11 @@ fn a_crash_reports_exit_last_line_and_restart_delay() {
     rig.pod("web.0").say(exited(Some(3), None, false, Some(1_500)));
     rig.until("it is seen", |rig| container(rig).0 == "backing off");
     let words =
-        "container main exited with code 3; it said last: no route to db; starts again in 1.5 s";
+        "container main exited with code 3; last output: no route to db; starts again in 1.5 s";
     assert_eq!(container(&rig).1, words);
+    let event = rig.events_of("ContainerExited").remove(0);
+    let fields = ["container", "exit_code", "last_output", "restart_in_ms"].map(|key| &*event[key]);
+    assert_eq!(fields, [MAIN, "3", "no route to db", "1500"]);
     let ended = rig.part::<LocalPods>().detail("default", "web.0").unwrap().containers.remove(0);
     assert_eq!((ended.exit_code, ended.signal, ended.left_processes), (Some(3), None, false));
     assert!(!rig.pods()[0].ready && rig.pods()[0].reason.contains(words));
@@ -56,7 +59,7 @@ fn a_failed_liveness_probe_fails_the_container_whatever_its_exit() {
     rig.pod("web.0").say(exited(Some(0), None, false, None));
     rig.until("it has failed", |rig| container(rig).0 == "failed");
     let reason = container(&rig).1;
-    assert!(reason.contains(&text) && reason.contains("did not end within 10.0 s of SIGTERM"));
+    assert!(reason.contains(&text) && reason.contains("did not exit within 10.0 s of SIGTERM"));
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn a_start_failure_is_reported_with_advice() {
     rig.pod("web.0").say(failed(Some(250)));
     rig.until("it is seen", |rig| container(rig).0 == "backing off");
     let reason = container(&rig).1;
-    assert!(reason.contains("set `command` to a program of the image; tried again in 0.2 s"));
+    assert!(reason.contains("set `command` to a program of the image; retrying in 0.2 s"));
 
     // A permanent failure: the slot gets another pod, and the reason is shown.
     rig.pod("web.0").say(failed(None));

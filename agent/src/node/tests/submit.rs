@@ -3,7 +3,7 @@
 use records::{Key, NodeLabels, Submission};
 
 use crate::node::Images;
-use crate::rig::{Rig, image, spec};
+use crate::rig::{Rig, image, refusal, spec};
 
 const APP: &str = "s/default/web";
 
@@ -31,7 +31,7 @@ fn a_record_without_a_valid_operator_signature_is_refused() {
     let mut record = rig.operator.record(APP, None, Some(body.clone()));
     record.body = Some(rig.submission(&spec("web", "replicas = 9")).encode().into());
     let (status, words) = rig.submit(record).unwrap_err();
-    assert!(status == 403 && words.contains("the signature is not that of an operator alice"));
+    assert!(status == 403 && words.contains("is invalid, or alice is not an operator"));
 
     let strangers = rig.dir.join("other");
     bundle::Bundle::create(&strangers, "other", "alice").unwrap();
@@ -71,10 +71,10 @@ fn malformed_records_are_refused_with_the_reason() {
         (APP, b"\xff\xff".to_vec(), 400, "submission"),
         (APP, not_pinned.encode(), 400, "web:1 is not pinned"),
         (APP, bad_spec.encode(), 400, "`image` is missing in [[container]]"),
-        ("s/shop/web", good.encode(), 400, "it is for default/web, not shop/web"),
-        ("t/web:1", image("db:1").encode(), 400, "the record is of db:1, not web:1"),
-        ("n/n1", vec![1], 400, "n/n1 is nothing that an operator writes"),
-        ("zz/of-a-later-build", vec![1], 400, "nothing that an operator writes"),
+        ("s/shop/web", good.encode(), 400, "is for default/web, not shop/web"),
+        ("t/web:1", image("db:1").encode(), 400, "record describes db:1, not web:1"),
+        ("n/n1", vec![1], 400, "n/n1 is not a record that operators can write"),
+        ("zz/of-a-later-build", vec![1], 400, "not a record that operators can write"),
     ] {
         let (is, said) = refused(rig.put(key, Some(body)));
         assert!(is == status && said.contains(words), "{key}: {is} {said}");
@@ -82,7 +82,7 @@ fn malformed_records_are_refused_with_the_reason() {
     for (key, status, words) in [
         ("s/default/nosuch", 404, "no app default/nosuch in this flock"),
         ("t/nosuch:1", 404, "no image nosuch:1 in this flock"),
-        ("k/n/n1", 409, "n1 is the node that is asked: name another by --node"),
+        ("k/n/n1", 409, "n1 cannot evict itself: send the request to another node"),
     ] {
         let (is, said) = refused(rig.put(key, None));
         assert!(is == status && said.contains(words), "{key}: {is} {said}");
@@ -107,7 +107,8 @@ fn the_last_name_of_an_image_stays_while_an_app_needs_it() {
         rig.part::<Images>().resolve("web:stable", rig.cluster()).unwrap().used_by,
         ["default/web"]
     );
-    let (status, words) = rig.part::<Images>().resolve("web:1", rig.cluster()).unwrap_err();
+    let (status, words) =
+        rig.part::<Images>().resolve("web:1", rig.cluster()).map_err(refusal).unwrap_err();
     assert!(status == 404 && words.contains("the flock has 1 images, among them"), "{words}");
 }
 

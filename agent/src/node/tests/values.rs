@@ -19,7 +19,7 @@ fn fall(rig: &mut Rig) {
 
 /// How often `web.0` was created.
 fn made(rig: &Rig) -> usize {
-    rig.events().matches("another pod begins with it").count() + 1
+    rig.events_of("PodReplacedForNewValue").len() + 1
 }
 
 fn is_up_again(rig: &mut Rig, pods: usize) {
@@ -102,6 +102,6 @@ fn chunked_records_need_all_nodes_upgraded() {
     rig.peer("n2", &[]);
     let (status, words) = rig.put("c/default/site", Some(vec![7; 20_000])).unwrap_err();
     assert_eq!(status, 426);
-    assert!(words.contains("c/default/site has more than") && words.contains("n2"), "{words}");
+    assert!(words.contains("c/default/site is larger than") && words.contains("n2"), "{words}");
     rig.put("c/default/site", Some(vec![7; 12_000])).unwrap();
 }

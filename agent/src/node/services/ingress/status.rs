@@ -33,7 +33,10 @@ impl Ingress {
             self.state.failed.iter().chain(ports.map(|p| p.1)).cloned().collect();
         errors.extend(self.state.errors.get(&host).map(|error| format!("{host}: {error}")));
         if route.client_ca.as_deref() == Some("") {
-            errors.push(format!("{host}: all clients are refused: the config object of `client_ca` is missing or holds no certificate in PEM"));
+            errors.push(format!(
+                "{host}: all clients are refused: the config named by `client_ca` is missing or \
+                 contains no PEM certificate"
+            ));
         }
         errors
     }
@@ -54,7 +57,7 @@ impl Ingress {
         let same = |route: &&Route| route.hosts.contains(&view.host) && route.path == view.path;
         let Some(route) = self.plan.routes.iter().find(same) else { return };
         if route.app != view.app {
-            view.errors.push(format!("{} is published by an older app", view.host));
+            view.errors.push(format!("{} is already published by an older app", view.host));
             return;
         }
         view.expires_s = self.state.expires_s.get(&view.host).copied();
