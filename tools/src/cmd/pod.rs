@@ -4,16 +4,12 @@ pub(super) mod exec;
 pub(super) mod forward;
 pub(super) mod logs;
 
-use anyhow::{Result, bail};
-use client::only;
-use client::routes;
-use client::types::{Container, Pod, PodDetail};
-use serde::Serialize;
+use anyhow::Result;
+use client::types::Container;
 
-use crate::cli::Format;
-use crate::context::{Context, split_namespace, staying_first};
-use crate::exit::missing;
-use crate::output::{self, Column, column};
+use crate::ops::context::Context;
+use crate::ops::pod::{self, Replica};
+use crate::output::{self, Column, Format, column};
 
 const COLUMNS: &[Column<Container>] = &[
     column("CONTAINER", |c| c.name.clone()),
@@ -23,34 +19,8 @@ const COLUMNS: &[Column<Container>] = &[
     column("REASON", |c| c.reason.clone()),
 ];
 
-#[derive(Serialize)]
-struct Replica {
-    #[serde(flatten)]
-    pod: Pod,
-    containers: Vec<Container>,
-}
-
 pub(super) async fn show(context: &Context, format: Format, target: &str) -> Result<()> {
-    let (namespace, name) = split_namespace(target);
-    let app = name.split('.').next().unwrap_or(name);
-    let mut pods: Vec<Pod> = context.endpoint.get(&only(&routes::pods(), namespace, app)).await?;
-    pods.retain(|p| p.namespace == namespace && p.name == name);
-    pods.sort_by_cached_key(staying_first);
-    let Some(pod) = pods.into_iter().next() else {
-        return Err(missing(format!(
-            "no replica {namespace}/{name} in this flock; `quelea ps` lists them all"
-        )));
-    };
-    if !pod.node_alive {
-        bail!(
-            "{namespace}/{name} was on {}, which is lost; see `quelea why {namespace}/{}`",
-            pod.node,
-            pod.app
-        );
-    }
-    let path = routes::pod(namespace, name);
-    let detail: PodDetail = context.reach(&pod.node).await?.get(&path).await?;
-    let replica = Replica { pod, containers: detail.containers };
+    let replica = pod::inspect(context, target).await?;
     match format {
         Format::Json => output::json(&replica),
         Format::Name => output::list(format, &replica.containers, COLUMNS, |c| c.name.clone()),

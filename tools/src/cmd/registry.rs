@@ -1,43 +1,19 @@
-//! `quelea registry`: logins, mirrors and CAs, used by the nodes and by this program.
+//! `quelea registry`.
 
-pub(super) mod credentials;
 pub(super) mod serve;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use fetch::registry::known::{login, route};
-use fetch::registry::{Client, IDENTITY, Proxy, Settings, Url};
-use gossip::Record;
-use records::Key;
-use records::registry::{LOGIN, RegistryRoute, login_name, login_prefix};
-use serde::Serialize;
+use anyhow::{Context as _, Result, ensure};
+use fetch::registry::IDENTITY;
+use serde_json::json;
 use zeroize::Zeroizing;
 
-use self::credentials::local_login;
-use super::data::value;
-use super::node::print_result;
-use crate::cli::{Format, Registry, Source};
-use crate::context::Context;
-use crate::output::{self, Column, column};
+use crate::cli::Registry;
+use crate::ops::context::Context;
+use crate::ops::registry::credentials::local_login;
+use crate::ops::registry::{self, View, normalize};
+use crate::ops::values::source::{self, Source};
+use crate::output::{self, Column, Format, column, print_result};
 use crate::terminal;
-
-/// A login or a mirror setting, as listed.
-#[derive(Clone, Debug, Default, Serialize)]
-struct View {
-    prefix: String,
-    /// The namespace that it applies to; `default` means all.
-    namespace: String,
-    /// The user name, if this operator can decrypt the login.
-    user: String,
-    mirrors: Vec<String>,
-    only_mirrors: bool,
-    own_authority: bool,
-    /// Nodes that can read the login.
-    readers: Vec<String>,
-    /// The same as `signed_by`.
-    by: String,
-    signed_by: String,
-    signed_ms: u64,
-}
 
 const COLUMNS: &[Column<View>] = &[
     column("IMAGES", |v| format!("{}/…", v.prefix)),
@@ -55,258 +31,59 @@ const COLUMNS: &[Column<View>] = &[
 /// `quelea registry`.
 pub(super) async fn run(context: &Context, format: Format, action: &Registry) -> Result<()> {
     match action {
-        Registry::Ls => ls(context, format).await,
+        Registry::Ls => {
+            output::list(format, &registry::list(context).await?, COLUMNS, |v| v.prefix.clone())
+        }
         Registry::Login { prefix, user, source, namespace, to } => {
             let prefix = normalize(prefix)?;
             // Fail on a missing key before prompting for a password.
             context.operator()?;
             let given = match user {
-                Some(user) => password(user, &prefix, source)?,
-                None => local_login(&prefix).with_context(|| {
+                Some(user) => password(user, &prefix, &source.into())?,
+                None => local_login(&prefix, context.reporter()).with_context(|| {
                     format!("neither docker nor podman has a login for {prefix} on this machine: pass --user NAME")
                 })?,
             };
-            let user = given.split_once(':').map(|(user, _)| user.to_owned()).unwrap_or_default();
-            verify_login(context, &prefix, &given).await?;
-            let key = Key::Sealed(namespace, &login_name(&prefix)).to_string();
-            let nodes = value::seal_for(context, &key, given.as_bytes(), value::circle(to)).await?;
-            let answer = serde_json::json!({ "prefix": prefix, "user": user, "readers": nodes });
-            let user = if user == IDENTITY { "the owner of an identity token" } else { &user };
+            let nodes = registry::log_in(context, &prefix, namespace, &given, to).await?;
+            let user = given.split_once(':').map_or("", |(user, _)| user);
+            let answer = json!({ "prefix": prefix, "user": user, "readers": nodes });
+            let user = if user == IDENTITY { "the owner of an identity token" } else { user };
             let message =
                 format!("is now accessed as {user}; the login is readable on {}", nodes.join(", "));
             print_result(format, &prefix, &message, &answer)
         }
         Registry::Logout { prefix, namespace } => {
             let prefix = normalize(prefix)?;
-            let key = Key::Sealed(namespace, &login_name(&prefix)).to_string();
-            let last = context.record(&key).await?.filter(|last| last.body.is_some());
-            let last = last.with_context(|| {
-                format!("no login for {prefix} in {namespace}; see `quelea registry ls`")
-            })?;
-            value::delete(context, &last).await?;
-            print_result(format, &prefix, "is logged out", &serde_json::json!({ "prefix": prefix }))
+            registry::log_out(context, &prefix, namespace).await?;
+            print_result(format, &prefix, "is logged out", &json!({ "prefix": prefix }))
         }
         Registry::Set { prefix, mirrors, only_mirrors, ca } => {
             let prefix = normalize(prefix)?;
-            let authorities = ca.as_deref().map(authorities).transpose()?.unwrap_or_default();
-            ensure!(
-                !mirrors.is_empty() || !authorities.is_empty(),
-                "nothing to set for {prefix}: pass --mirror URL or --ca FILE"
-            );
-            for mirror in mirrors {
-                Url::parse(mirror).map_err(anyhow::Error::msg)?;
-            }
-            let body =
-                RegistryRoute { mirrors: mirrors.clone(), strict: *only_mirrors, authorities };
-            let body = body.encode();
-            ensure!(
-                body.len() <= gossip::BODY_MAX_BYTES,
-                "the settings are {} bytes, but the limit is {}: pass only the CA certificate that signed the registry's",
-                body.len(),
-                gossip::BODY_MAX_BYTES
-            );
-            let key = Key::Registry(&prefix).to_string();
-            let last = context.record(&key).await?;
-            let record = context.operator()?.record(&key, last.as_ref(), Some(body));
-            context.submit(&record).await?;
-            let answer = serde_json::json!({ "prefix": prefix, "mirrors": mirrors });
+            registry::set(context, &prefix, mirrors, *only_mirrors, ca.as_deref()).await?;
+            let answer = json!({ "prefix": prefix, "mirrors": mirrors });
             print_result(format, &prefix, "has new settings", &answer)
         }
         // Handled by the caller, because it runs until interrupted.
         Registry::Serve { .. } => Ok(()),
         Registry::Unset { prefix } => {
             let prefix = normalize(prefix)?;
-            let key = Key::Registry(&prefix).to_string();
-            let last = context.record(&key).await?.filter(|last| last.body.is_some());
-            let last = last.with_context(|| {
-                format!("there are no settings for {prefix}; see `quelea registry ls`")
-            })?;
-            context.submit(&context.operator()?.record(&key, Some(&last), None)).await?;
-            print_result(
-                format,
-                &prefix,
-                "has the default settings again",
-                &serde_json::json!({ "prefix": prefix }),
-            )
+            registry::unset(context, &prefix).await?;
+            let answer = json!({ "prefix": prefix });
+            print_result(format, &prefix, "has the default settings again", &answer)
         }
-    }
-}
-
-async fn ls(context: &Context, format: Format) -> Result<()> {
-    let ring = context.trust().await?;
-    let mut views = Vec::new();
-    for record in context.records("m/").await? {
-        let Some(route) = route(&record) else { continue };
-        views.push(View {
-            prefix: route.prefix,
-            namespace: "default".into(),
-            own_authority: !route.authorities.is_empty(),
-            mirrors: route.mirrors,
-            only_mirrors: route.strict,
-            by: record.writer.to_string(),
-            signed_by: record.writer.to_string(),
-            signed_ms: record.at_ms,
-            ..View::default()
-        });
-    }
-    for (namespace, prefix, record) in logins(context, "x/").await? {
-        let user = opened(context, &record).await.and_then(|value| login(&prefix, &value));
-        views.push(View {
-            prefix,
-            namespace,
-            user: user.map_or_else(|| "(not readable)".into(), |login| login.user),
-            readers: value::readers(&record, &ring),
-            by: record.writer.to_string(),
-            signed_by: record.writer.to_string(),
-            signed_ms: record.at_ms,
-            ..View::default()
-        });
-    }
-    views.sort_by(|a, b| (&a.prefix, &a.namespace).cmp(&(&b.prefix, &b.namespace)));
-    output::list(format, &views, COLUMNS, |v| v.prefix.clone())
-}
-
-/// Returns the logins under a key prefix, as (namespace, registry prefix, record).
-async fn logins(context: &Context, key: &str) -> Result<Vec<(String, String, Record)>> {
-    let mut found = Vec::new();
-    for record in context.records(key).await?.into_iter().filter(|record| record.body.is_some()) {
-        if let Some(Key::Sealed(namespace, name)) = Key::parse(&record.key)
-            && let Some(prefix) = login_prefix(name)
-        {
-            found.push((namespace.to_owned(), prefix, record.clone()));
-        }
-    }
-    Ok(found)
-}
-
-/// Decrypts a login, if this operator may read it.
-async fn opened(context: &Context, record: &Record) -> Option<Zeroizing<Vec<u8>>> {
-    let pages = context.records(&format!("{}/", record.key)).await.ok()?;
-    value::open(context, record, &pages).ok()
-}
-
-/// Returns this program's settings for an image's registry: the flock's, plus the local logins of
-/// docker and podman.
-pub(super) async fn settings(
-    context: &Context,
-    namespace: &str,
-    reference: &str,
-) -> Result<Settings> {
-    let mut settings = environment_settings()?;
-    let remote = imagefs::Remote::parse(reference)?;
-    settings
-        .logins
-        .extend(local_login(&remote.origin()).and_then(|l| login(&remote.host, l.as_bytes())));
-    if !context.has_bundle() {
-        return Ok(settings);
-    }
-    // Older nodes have no mirror settings.
-    let routes = context.records("m/").await.unwrap_or_default();
-    settings.routes = routes.iter().filter_map(route).collect();
-    let mut namespaces = vec!["default", namespace];
-    namespaces.dedup();
-    for namespace in namespaces {
-        for (_, prefix, record) in logins(context, &format!("x/{namespace}/{LOGIN}")).await? {
-            let value = opened(context, &record).await;
-            settings.logins.extend(value.and_then(|value| login(&prefix, &value)));
-        }
-    }
-    Ok(settings)
-}
-
-/// Returns the proxy settings of the environment.
-fn environment_settings() -> Result<Settings> {
-    let either = |lower: &str, upper: &str| {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        variable(lower).or_else(|| variable(upper))
-    };
-    let proxy = either("https_proxy", "HTTPS_PROXY").map(|url| Proxy::parse(&url)).transpose();
-    let proxy = proxy.map_err(anyhow::Error::msg).context("https_proxy")?;
-    let except = either("no_proxy", "NO_PROXY").unwrap_or_default();
-    Ok(Settings { proxy: proxy.map(|proxy| proxy.without(&except)), ..Settings::default() })
-}
-
-/// Tests a login. An unreachable registry is not an error, because the nodes may reach it.
-async fn verify_login(context: &Context, prefix: &str, given: &str) -> Result<()> {
-    let mut settings = environment_settings()?;
-    let routes = context.records("m/").await.unwrap_or_default();
-    settings.routes = routes.iter().filter_map(route).collect();
-    settings.logins.extend(login(prefix, given.as_bytes()));
-    match Client::new(settings).greet(prefix).await {
-        Err(fault @ fetch::registry::Fault::Refused { .. }) => {
-            Err(fault).context("the registry rejects this login; nothing was changed")
-        }
-        Err(fault) => {
-            eprintln!("cannot verify the login from this machine: {fault}");
-            Ok(())
-        }
-        Ok(()) => Ok(()),
     }
 }
 
 /// Reads the password and returns `user:password`.
 fn password(user: &str, prefix: &str, source: &Source) -> Result<Zeroizing<String>> {
     ensure!(!user.is_empty() && !user.contains(':'), "{user:?} is not a valid user name");
-    let typed = source.from_file.is_none() && source.from_command.is_none();
-    let password = if typed && terminal::is_interactive() {
+    let password = if *source == Source::Stdin && terminal::is_interactive() {
         terminal::prompt_hidden(&format!("password for {user} at {prefix}: "))?
     } else {
-        let bytes = value::read(source, records::sealed::VALUE_BYTES_MAX)?;
+        let bytes = source::read(source, records::sealed::VALUE_BYTES_MAX)?;
         let text = std::str::from_utf8(&bytes).context("the password is not valid UTF-8")?;
         Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned())
     };
     ensure!(!password.is_empty(), "the password is empty; nothing was changed");
     Ok(Zeroizing::new(format!("{user}:{}", password.as_str())))
-}
-
-fn authorities(path: &std::path::Path) -> Result<String> {
-    let text = std::fs::read_to_string(path);
-    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
-    let found = text.contains("-----BEGIN CERTIFICATE-----");
-    ensure!(found, "{} contains no PEM certificate", path.display());
-    Ok(text)
-}
-
-/// Normalizes a registry prefix: a host and an optional path.
-fn normalize(text: &str) -> Result<String> {
-    let bare = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
-    // Host names are case-insensitive.
-    let (host, folder) = bare.split_at(bare.find('/').unwrap_or(bare.len()));
-    let lowered = format!("{}{folder}", host.to_ascii_lowercase());
-    let bare = lowered.as_str();
-    let bare = match bare.split_once('/').map_or(bare, |(host, _)| host) {
-        "index.docker.io" | "registry-1.docker.io" => "docker.io",
-        _ => bare,
-    };
-    let host = bare.split('/').next().unwrap_or_default();
-    let known = host.contains(['.', ':']) || host == "localhost";
-    let fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-:/".contains(c);
-    if !known || !bare.chars().all(fine) || bare.contains("//") || bare.len() > 180 {
-        bail!(
-            "{text:?} is not a registry: pass a host and an optional path, such as docker.io, ghcr.io/acme or registry.example:5000"
-        );
-    }
-    Ok(bare.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn registry_prefixes_are_normalized() {
-        for (text, want) in [
-            ("ghcr.io/acme", "ghcr.io/acme"),
-            ("https://ghcr.io/", "ghcr.io"),
-            ("https://index.docker.io/v1/", "docker.io"),
-            ("localhost:5000/a", "localhost:5000/a"),
-            ("localhost", "localhost"),
-            ("GHCR.io/acme", "ghcr.io/acme"),
-        ] {
-            assert_eq!(normalize(text).unwrap(), want);
-        }
-        for bad in ["", "acme", "nginx/a", "ghcr.io/Acme", "a.b//c", "a.b/c+d"] {
-            assert!(normalize(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -1,114 +1,13 @@
-//! `quelea run-now`: triggers a run of a cron app, and confirms that it has begun.
+//! `quelea run-now`.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
-use records::Submission;
-use sched::spec::{Kind, schedule};
+use anyhow::Result;
 
-use super::deployed::Deployment;
-use super::watch::AppWatcher;
-use crate::cli::Format;
-use crate::cmd::deploy::outcome::{End, Outcome};
-use crate::cmd::deploy::submit::submit;
-use crate::context::{Context, split_namespace};
-use crate::exit::undecided;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the previous run may delay this one. Its minute is over by then.
-const PREVIOUS_RUN_TIMEOUT: Duration = Duration::from_secs(65);
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The runs of a cron app. Each is named by its minute, so a minute has at most one.
-struct Runs {
-    /// The last that has a pod; 0 for none.
-    last: u32,
-    is_in_progress: bool,
-}
-
-impl Runs {
-    fn of(watcher: &AppWatcher) -> Self {
-        let state = watcher.apps.values().next();
-        let pods = || state.into_iter().flat_map(|state| &state.pods);
-        let runs = pods().filter_map(|pod| pod.name.rsplit_once('.')?.1.parse().ok());
-        let phase = state.and_then(|state| state.app.as_ref()).map_or("", |app| &app.phase);
-        let is_running = pods().any(|pod| pod.node_alive && !pod.over);
-        Self {
-            last: runs.max().unwrap_or(0),
-            is_in_progress: is_running || matches!(phase, "placing" | "held"),
-        }
-    }
-}
+use crate::ops::app::run_now;
+use crate::ops::context::Context;
+use crate::output::{Format, rollout};
 
 pub(crate) async fn run_now(context: &Context, format: Format, app: &str) -> Result<ExitCode> {
-    let (namespace, app) = split_namespace(app);
-    let name = format!("{namespace}/{app}");
-    let now = cron_app(context, namespace, app).await?;
-    let mut watcher = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
-    let previous = Runs::of(&watcher).last;
-    let (began, mut has_waited) = (Instant::now(), false);
-    let outcome = loop {
-        let (runs, run) = (Runs::of(&watcher), schedule::minute(setup::host::wall_ms()));
-        if runs.last > previous {
-            // A scheduled run has begun since the request, and serves it.
-            let outcome = Outcome { outcome: End::Submitted, ..Outcome::unchanged(&now) };
-            break Outcome { run: Some(runs.last), ..outcome };
-        }
-        if !runs.is_in_progress && run > previous {
-            let now = cron_app(context, namespace, app).await?;
-            let ours = submit(context, Submission { run, ..now }).await?;
-            wait_for_pod(&mut watcher, &name, run).await?;
-            break Outcome { run: Some(run), ..Outcome::of(&ours, End::Submitted) };
-        }
-        let obstacle = match runs.is_in_progress {
-            true => "its previous run is still in progress",
-            false => "it has already run in this minute",
-        };
-        if began.elapsed() > PREVIOUS_RUN_TIMEOUT {
-            bail!(
-                "no run of {name} was triggered: {obstacle}; see `quelea ps {name}`, and try again later"
-            );
-        }
-        if !std::mem::replace(&mut has_waited, true) {
-            eprintln!("{name}: {obstacle}; waiting for up to a minute");
-        }
-        watcher.next(POLL_INTERVAL).await?;
-    };
-    let run = outcome.run.unwrap_or_default();
-    eprintln!("{name}.{run} is starting; `quelea logs -f {name}` shows its output");
-    outcome.finish(context, format)
-}
-
-/// Returns the newest submission of an app that can be triggered.
-async fn cron_app(context: &Context, namespace: &str, app: &str) -> Result<Submission> {
-    let now = Deployment::get(context, namespace, app).await?.newest;
-    if !now.spec().is_ok_and(|spec| spec.kind == Kind::Cron) {
-        bail!(
-            "{namespace}/{app} is not a cron app; `quelea restart {namespace}/{app}` runs a job again"
-        );
-    }
-    if now.stopped {
-        bail!("{namespace}/{app} is stopped: run `quelea start {namespace}/{app}` first");
-    }
-    Ok(now)
-}
-
-async fn wait_for_pod(watcher: &mut AppWatcher, name: &str, run: u32) -> Result<()> {
-    let began = Instant::now();
-    while Runs::of(watcher).last < run {
-        if began.elapsed() > BEGIN_TIMEOUT {
-            let seconds = BEGIN_TIMEOUT.as_secs();
-            return Err(undecided(match Runs::of(watcher).is_in_progress {
-                true => format!(
-                    "{name}.{run} is still pending after {seconds} s; `quelea why {name}` shows what it waits for"
-                ),
-                false => format!(
-                    "{name}.{run} has not begun after {seconds} s; check that this machine's clock agrees with the nodes'"
-                ),
-            }));
-        }
-        watcher.next(POLL_INTERVAL).await?;
-    }
-    Ok(())
+    rollout::finish(context, format, &run_now::run_now(context, app).await?)
 }

@@ -1,113 +1,20 @@
-//! `quelea scale`: changes `replicas` and leaves the rest of the spec's text as it is.
+//! `quelea scale`.
 
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use records::Submission;
-use sched::Spec;
-use sched::spec::Kind;
-use toml::de::DeTable;
+use anyhow::Result;
 
-use super::deployed::Deployment;
-use super::submit_and_wait;
-use crate::cli::{self, Format};
-use crate::context::{Context, split_namespace};
+use crate::cli;
+use crate::ops::app::scale;
+use crate::ops::context::Context;
+use crate::output::{Format, rollout};
 
-/// `quelea scale`.
 pub(crate) async fn scale(
     context: &Context,
     format: Format,
     args: &cli::Scale,
 ) -> Result<ExitCode> {
-    let (namespace, app) = split_namespace(&args.app.app);
-    let name = format!("{namespace}/{app}");
-    let now = Deployment::get(context, namespace, app).await?.in_effect()?;
-    let spec = now
-        .spec()
-        .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
-    if let Some(instead) = instead_of_replicas(&spec) {
-        bail!("{name} {instead}: edit the spec that `quelea spec {name}` prints");
-    }
-    let document = with_replicas(&now.document, args.replicas)?;
-    submit_and_wait(context, format, &args.app, Submission { document, origin: 0, ..now }).await
-}
-
-/// Explains what sets the number of pods for apps that do not use `replicas`.
-fn instead_of_replicas(spec: &Spec) -> Option<&'static str> {
-    match spec.kind {
-        _ if spec.containers.is_empty() => {
-            Some("is only a service address and has no pods; `[service]` selects its backends")
-        }
-        _ if spec.scale.is_some() => Some("is autoscaled between `min` and `max` of `[scale]`"),
-        Kind::Service => None,
-        Kind::Daemon => Some("is a daemon, with one pod on each node that matches `[place]`"),
-        Kind::Job | Kind::Cron => Some(
-            "is a job: `completions` sets the number of runs and `parallelism` the number of pods at once",
-        ),
-    }
-}
-
-/// Returns the spec's text with a new number of replicas.
-fn with_replicas(document: &str, replicas: u32) -> Result<String> {
-    let table = DeTable::parse(document).context("the stored spec is not valid TOML")?;
-    let table = table.get_ref();
-    let (span, text) = match table.get("replicas") {
-        Some(value) => (value.span(), replicas.to_string()),
-        None => {
-            // `app` precedes all tables, so the line after it is at the top level too.
-            let app = table.get("app").context("the stored spec has no `app`")?.span();
-            let rest = document.get(app.end..).unwrap_or_default();
-            let line = rest.split_inclusive('\n').next().unwrap_or_default();
-            let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };
-            let at = app.end + line.len();
-            let text = match line.ends_with('\n') {
-                true => format!("replicas = {replicas}{end}"),
-                false => format!("{end}replicas = {replicas}{end}"),
-            };
-            (at..at, text)
-        }
-    };
-    let mut changed = document.to_owned();
-    changed.replace_range(span, &text);
-    let right = Spec::read_stored(&changed).is_ok_and(|spec| spec.replicas == replicas);
-    ensure!(right, "the spec is not valid with {replicas} replicas: `quelea spec` prints it");
-    Ok(changed)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const CONTAINER: &str = "[[container]]\nname = \"c\"\nimage = \"i\"\nenv = { replicas = 3 }\n";
-
-    #[test]
-    fn replicas_change_and_nothing_else_of_the_text() {
-        for (before, after) in [
-            ("app = \"a\"\nreplicas  =  3 # three\n\n", "app = \"a\"\nreplicas  =  8 # three\n\n"),
-            ("# A\n\"replicas\" = 0x3\napp = 'a'\n", "# A\n\"replicas\" = 8\napp = 'a'\n"),
-            (
-                "app = \"a\" # replicas = 3\n# Ours.\n",
-                "app = \"a\" # replicas = 3\nreplicas = 8\n# Ours.\n",
-            ),
-            ("app = \"a\"\r\n", "app = \"a\"\r\nreplicas = 8\r\n"),
-            ("\u{feff}app = \"a\"\n", "\u{feff}app = \"a\"\nreplicas = 8\n"),
-            ("\u{feff}replicas = 3\napp = \"a\"\n", "\u{feff}replicas = 8\napp = \"a\"\n"),
-        ] {
-            let scaled = with_replicas(&format!("{before}{CONTAINER}"), 8).unwrap();
-            assert_eq!(scaled, format!("{after}{CONTAINER}"));
-        }
-        let last = "container = [{ name = \"c\", image = \"i\" }]\napp = \"a\"";
-        assert_eq!(with_replicas(last, 8).unwrap(), format!("{last}\nreplicas = 8\n"));
-    }
-
-    #[test]
-    fn daemons_and_jobs_get_a_hint_instead() {
-        let instead = |text: &str| {
-            let spec = Spec::read_stored(&format!("app = \"a\"\n{text}{CONTAINER}")).unwrap();
-            instead_of_replicas(&spec).unwrap_or_default()
-        };
-        assert!(instead("kind = \"daemon\"\n").contains("[place]"));
-        assert!(instead("kind = \"job\"\n").contains("parallelism"));
-        assert_eq!(instead(""), "");
-    }
+    let options = rollout::show(args.app.detach, args.app.timeout);
+    let outcome = scale::scale(context, &args.app.app, args.replicas, &options).await?;
+    rollout::finish(context, format, &outcome)
 }

@@ -1,32 +1,10 @@
-//! Stacks: the apps of one namespace or one file, listed and deleted together.
+//! `quelea ls`.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use anyhow::Result;
 
-use anyhow::{Result, ensure};
-use client::routes;
-use client::types::App;
-use gossip::Record;
-use records::Key;
-use sched::Spec;
-use serde::Serialize;
-
-use crate::cli::{ComposeOptions, Format};
-use crate::cmd::deploy::specs::foreign;
-use crate::context::Context;
-use crate::exit::missing;
-use crate::output::{self, Column, column};
-
-#[derive(Default, Serialize)]
-struct Stack {
-    name: String,
-    apps: Vec<String>,
-    /// Replicas of services and daemons.
-    ready: u32,
-    desired: u32,
-    /// The number of apps in each phase.
-    phases: BTreeMap<String, usize>,
-}
+use crate::ops::app::stack::{self, Stack};
+use crate::ops::context::Context;
+use crate::output::{self, Column, Format, column};
 
 const COLUMNS: &[Column<Stack>] = &[
     column("STACK", |stack| stack.name.clone()),
@@ -42,56 +20,5 @@ const COLUMNS: &[Column<Stack>] = &[
 ];
 
 pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
-    let mut stacks: BTreeMap<String, Stack> = BTreeMap::new();
-    for app in context.endpoint.get::<Vec<App>>(&routes::apps()).await? {
-        let stack = stacks.entry(app.namespace.clone()).or_default();
-        if matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed" {
-            stack.ready += app.serving();
-            stack.desired += app.desired;
-        }
-        stack.name = app.namespace;
-        stack.apps.push(app.app);
-        *stack.phases.entry(app.phase).or_default() += 1;
-    }
-    output::list(format, &Vec::from_iter(stacks.into_values()), COLUMNS, |stack| stack.name.clone())
-}
-
-pub(crate) async fn exists(context: &Context, name: &str) -> bool {
-    let apps = context.endpoint.get::<Vec<App>>(&routes::apps()).await;
-    apps.is_ok_and(|apps| apps.iter().any(|app| app.namespace == name))
-}
-
-/// App names have no dots.
-pub(crate) fn is_file(argument: &str) -> bool {
-    argument.contains('.') && Path::new(argument).exists()
-}
-
-/// Returns the live records created by `quelea run FILE`. Apps come first, because they read the
-/// secrets and configs.
-pub(crate) async fn records(
-    context: &Context,
-    file: &str,
-    options: &ComposeOptions,
-) -> Result<Vec<Record>> {
-    let files = foreign::files(Path::new(file));
-    ensure!(!files.is_empty(), "there is no Compose file in {file}");
-    let options = ComposeOptions { force: vec!["all".into()], ..options.clone() };
-    let stack = foreign::convert(&files, &options)?;
-    let specs = stack.apps.iter().filter_map(|app| Spec::parse(&app.text, file).ok());
-    let apps = specs.map(|spec| Key::App(&spec.namespace, &spec.app).to_string());
-    let values = stack.values.iter().map(|value| match value.is_secret {
-        true => Key::Sealed(&value.namespace, &value.name).to_string(),
-        false => Key::Config(&value.namespace, &value.name).to_string(),
-    });
-    let mut records = Vec::new();
-    for key in apps.chain(values) {
-        records.extend(context.record(&key).await?.filter(|record| !record.is_tombstone()));
-    }
-    if records.is_empty() {
-        return Err(missing(format!(
-            "nothing from {file} exists in the namespace {}; see `quelea ls`",
-            stack.namespace
-        )));
-    }
-    Ok(records)
+    output::list(format, &stack::list(context).await?, COLUMNS, |stack| stack.name.clone())
 }

@@ -1,44 +1,18 @@
-//! `quelea restore`: rebuilds a flock on new machines from a backup, in two steps.
+//! `quelea restore`.
 
-mod apps;
-
-use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use bundle::Bundle;
-use client::full;
-use client::routes;
-use client::types::{App, RestoreResponse};
-use gossip::Record;
-use hyper::Method;
-use imagefs::{BlobRef, ImageRecord};
-use records::{OPERATOR_KINDS, Submission};
-use serde::Serialize;
+use anyhow::Result;
 
-use self::apps::Apps;
-use super::backup::{Backup, COMPLETED, UNDONE, images};
-use crate::cli::{self, Format};
-use crate::cmd::image::upload;
-use crate::context::Context;
-use crate::output;
+use crate::cli;
+use crate::ops::context::Context;
+use crate::ops::restore;
+use crate::output::{self, Format};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// By then a daemon's eligible nodes have been counted.
-const COUNTED_AFTER: Duration = Duration::from_secs(10);
-/// Upload attempts per image. A node with a full disk may collect blobs that have no name yet.
-const ROUNDS_MAX: usize = 3;
-
-/// `quelea restore DIR --out NEWDIR`: creates the keys of the new flock.
+/// `quelea restore DIR --out NEWDIR`.
 pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
-    let backup = Backup::at(dir);
-    let mut known = backup.records()?;
-    known.retain(|record| record.key.starts_with("k/"));
-    let old = Bundle::open(&backup.flock())
-        .with_context(|| format!("{} is not a backup", dir.display()))?;
-    let new = old.create_successor(&known, out)?;
+    let new = restore::keys(dir, out, &output::Stderr)?;
     let (dir, out) = (dir.display(), out.display());
     match format {
         Format::Json => output::json(&new.info),
@@ -59,259 +33,12 @@ pub(crate) fn keys(dir: &Path, out: &Path, format: Format) -> Result<()> {
     }
 }
 
-/// The result of `quelea restore`.
-#[derive(Debug, Default, Serialize)]
-struct Summary {
-    records: usize,
-    /// Records that the flock already had, in the same or a newer version.
-    had: usize,
-    images: usize,
-}
-
-/// `quelea restore DIR`: restores everything else to the running flock.
+/// `quelea restore DIR`.
 pub(crate) async fn restore(context: &Context, format: Format, args: &cli::Restore) -> Result<()> {
-    let backup = Backup::at(&args.dir);
-    let records = backup.records()?;
-    let bundle = context.bundle()?;
-    if identity::tls::authority(bundle.dir())? != identity::tls::authority(&backup.flock())? {
-        bail!(
-            "{} is the bundle of another flock than the backup {}: create the right one with `quelea restore {} --out NEWDIR`, then pass it with --flock",
-            bundle.dir().display(),
-            args.dir.display(),
-            args.dir.display()
-        );
-    }
-    let apps = Apps::new(&records, &backup.apps_in(COMPLETED)?, &backup.apps_in(UNDONE)?)?;
-    let mut summary = Summary::default();
-    // Operator keys and revocations, including the old machines'. New nodes bring their own keys.
-    let mut keys = bundle.keyring()?;
-    keys.retain(|record| record.is_tombstone() || record.key.starts_with("k/o/"));
-    restore_kind(context, "k/", &keys, &apps, &mut summary).await?;
-    for (digest, image) in images(&records)? {
-        send(context, &backup, &image).await.with_context(|| {
-            format!("image {} ({digest}); run the restore again to continue", image.reference)
-        })?;
-        summary.images += 1;
-    }
-    for kind in kinds() {
-        restore_kind(context, kind, &records, &apps, &mut summary).await?;
-        if kind == "x/" {
-            seal_for_new_machines(context).await?;
-        }
-    }
-    eprintln!("{} records and {} images are restored", summary.records, summary.images);
-    if !args.detach {
-        all_ready(context, &apps, Duration::from_secs(args.timeout)).await?;
-    }
+    let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));
+    let summary = restore::restore(context, &args.dir, timeout).await?;
     match format {
         Format::Json => output::json(&summary),
         _ => Ok(()),
-    }
-}
-
-/// Returns the record kinds to restore after the keys. Specs come last, after their dependencies.
-fn kinds() -> impl Iterator<Item = &'static str> {
-    let needed = OPERATOR_KINDS.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
-    needed.chain(["s/"])
-}
-
-/// Seals all secrets again, because they were sealed for the old machines.
-async fn seal_for_new_machines(context: &Context) -> Result<()> {
-    for last in context.records("x/").await? {
-        let page = last.key.matches('/').count() > 2;
-        if last.body.is_some() && !page {
-            let record = super::value::reseal(context, &last).await;
-            let record = record.with_context(|| format!("{} is not readable here", last.key))?;
-            context.submit(&record).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Submits the records of one kind unchanged, skipping those that the flock has. Specs that refer
-/// to the old flock are rewritten.
-async fn restore_kind(
-    context: &Context,
-    kind: &str,
-    records: &[Record],
-    apps: &Apps,
-    summary: &mut Summary,
-) -> Result<()> {
-    let held = context.records(kind).await?;
-    let held: BTreeMap<&str, u64> = held.iter().map(|held| (&*held.key, held.rev)).collect();
-    for record in records.iter().filter(|record| record.key.starts_with(kind)) {
-        if held.get(&*record.key).is_some_and(|rev| *rev >= record.rev) {
-            summary.had += 1;
-            continue;
-        }
-        let app = record.key.strip_prefix("s/").and_then(|name| apps.get(name));
-        let signed = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
-        let rewritten = match app.filter(|app| signed.as_ref() != Some(&app.submission)) {
-            Some(app) => {
-                let body = Some(app.submission.to_body()?);
-                Some(context.operator()?.record(&record.key, Some(record), body))
-            }
-            None => None,
-        };
-        let submitted = context.submit(rewritten.as_ref().unwrap_or(record)).await;
-        submitted.with_context(|| format!("{} was not restored", record.key))?;
-        summary.records += 1;
-        if let Some(app) = app.filter(|app| !app.note.is_empty()) {
-            eprintln!("{}", app.note);
-        }
-    }
-    Ok(())
-}
-
-/// Uploads an image's missing blobs from the backup.
-async fn send(context: &Context, backup: &Backup, image: &ImageRecord) -> Result<()> {
-    let open = |blob: &BlobRef| {
-        let file = backup.blob(blob);
-        File::open(&file).with_context(|| {
-            let (kind, digest) = (blob.kind, blob.digest);
-            format!("the backup lacks {kind} {digest}: cannot read {}", file.display())
-        })
-    };
-    send_missing(context, image, open).await.map(drop)
-}
-
-/// Uploads the blobs of an image that the connected node lacks. Returns the bytes sent.
-pub(crate) async fn send_missing(
-    context: &Context,
-    image: &ImageRecord,
-    open: impl Fn(&BlobRef) -> Result<File>,
-) -> Result<u64> {
-    let mut sent = 0;
-    for _ in 0..ROUNDS_MAX {
-        let record = full(image.encode());
-        let path = routes::restore_image();
-        let answer: RestoreResponse = context.endpoint.json(Method::POST, &path, record).await?;
-        if answer.missing.is_empty() {
-            return Ok(sent);
-        }
-        for blob in image.blobs() {
-            let digest = blob.digest.to_string();
-            let Some(path) = answer.missing.iter().find(|path| path.contains(&digest)) else {
-                continue;
-            };
-            let file = open(&blob)?;
-            sent += file.metadata()?.len();
-            context.endpoint.json::<RestoreResponse>(Method::PUT, path, upload(file)?).await?;
-        }
-    }
-    bail!("{} keeps losing the uploaded data: is its disk full?", context.endpoint)
-}
-
-/// Whether the wait for an app is over: its replicas are ready or have ended, or it is a running or
-/// scheduled job. `late` means that all nodes have been counted.
-fn is_up(app: &App, late: bool) -> bool {
-    let work = matches!(app.kind.as_str(), "job" | "cron");
-    match app.phase.as_str() {
-        _ if app.stopped => true,
-        "completed" | "failed" | "scheduled" => true,
-        "running" if work => true,
-        // A service with zero replicas, or a daemon that matches no node.
-        "steady" if app.desired == 0 => late || app.kind == "service",
-        _ => app.ready >= app.desired && app.desired > 0,
-    }
-}
-
-/// Explains why an app cannot start without the operator: a dependency is missing, stopped or has
-/// failed.
-fn obstacle(name: &str, restored: &Apps, apps: &BTreeMap<String, &App>) -> Option<String> {
-    restored.dependencies_of([name].into_iter()).into_iter().find_map(|dependency| {
-        let state = match apps.get(&dependency) {
-            None if restored.get(&dependency).is_none() => "is not in the backup: submit it".into(),
-            Some(app) if app.stopped => format!("is stopped: run `quelea start {dependency}`"),
-            Some(app) if app.phase == "failed" => {
-                format!("has failed: see `quelea why {dependency}`")
-            }
-            _ => return None,
-        };
-        Some(format!("{name} waits for {dependency}, which {state}"))
-    })
-}
-
-/// Waits until every app is up.
-async fn all_ready(context: &Context, restored: &Apps, timeout: Duration) -> Result<()> {
-    let start = Instant::now();
-    loop {
-        let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-        let late = start.elapsed() > COUNTED_AFTER;
-        let name = |app: &App| format!("{}/{}", app.namespace, app.app);
-        let by_name = apps.iter().map(|app| (name(app), app)).collect();
-        let (mut waiting, mut blocked) = (Vec::new(), Vec::new());
-        for app in apps.iter().filter(|app| !is_up(app, late)) {
-            match obstacle(&name(app), restored, &by_name).filter(|_| app.phase == "held") {
-                Some(obstacle) => blocked.push(obstacle),
-                None => waiting.push(format!("{} ({} of {})", name(app), app.ready, app.desired)),
-            }
-        }
-        if waiting.is_empty() && !blocked.is_empty() {
-            bail!("everything is restored, but some apps cannot start:\n{}", blocked.join("\n"));
-        }
-        if waiting.is_empty() {
-            let failed: Vec<_> =
-                apps.iter().filter(|app| app.phase == "failed").map(name).collect();
-            if !failed.is_empty() {
-                eprintln!("{} failed, see `quelea why`; all others are up", failed.join(", "));
-            }
-            eprintln!(
-                "all {} apps are ready after {:.1} s",
-                apps.len(),
-                start.elapsed().as_secs_f64()
-            );
-            return Ok(());
-        }
-        if start.elapsed() > timeout {
-            bail!(
-                "everything is restored, but these apps are not ready after {} s: {}; `quelea why APP` shows what they wait for",
-                timeout.as_secs(),
-                waiting.join(", ")
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn app(kind: &str, phase: &str, ready: u32, desired: u32) -> App {
-        App { kind: kind.into(), phase: phase.into(), ready, desired, ..App::default() }
-    }
-
-    #[test]
-    fn restore_waits_for_replicas_and_not_for_work() {
-        for (up, app) in [
-            (false, app("service", "starting", 1, 2)),
-            (false, app("service", "", 0, 0)),
-            (false, app("job", "placing", 0, 3)),
-            (false, app("job", "", 0, 0)),
-            (false, app("cron", "", 0, 0)),
-            (false, app("daemon", "steady", 0, 0)),
-            (true, app("service", "steady", 2, 2)),
-            (true, app("service", "steady", 0, 0)),
-            (true, app("service", "paused", 2, 2)),
-            (true, app("cron", "scheduled", 0, 0)),
-            (true, app("cron", "running", 0, 1)),
-            (true, app("job", "failed", 0, 1)),
-            (true, app("job", "running", 1, 9)),
-            (true, App { stopped: true, ..app("service", "stopping", 0, 0) }),
-        ] {
-            assert_eq!(is_up(&app, false), up, "{app:?}");
-        }
-        assert!(is_up(&app("daemon", "steady", 0, 0), true), "no node is for it");
-    }
-
-    #[test]
-    fn all_that_lasts_is_restored_and_specs_come_last() {
-        let summary: Vec<&str> = kinds().collect();
-        assert_eq!(summary.last(), Some(&"s/"));
-        assert!(
-            OPERATOR_KINDS.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
-            "{summary:?}"
-        );
     }
 }

@@ -1,31 +1,15 @@
-//! `quelea volume`: persistent volumes.
+//! `quelea volume`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::process::ExitCode;
-use std::time::Duration;
-
-use anyhow::{Context as _, Error, Result, bail};
-use client::routes;
-use client::types::{CopyFiles, FilesOf, MoveFiles, Nodes, Pod, RestoreFiles, Volume};
-use client::{escape, only};
-use http_body_util::BodyExt as _;
-use hyper::Method;
-use records::Submission;
+use anyhow::{Result, bail, ensure};
+use client::types::{CopyFiles, Volume};
 use sched::spec::units::{duration_ms, show_size};
 
-use crate::cli::{self, Format, Global, VolumeAction};
-use crate::cmd::app::deployed::Deployment;
-use crate::cmd::deploy::submit::{newest, submit};
-use crate::cmd::node::print_result;
-use crate::cmd::site::destination::{self, Destination};
-use crate::context::{Context, split_namespace};
-use crate::exit::missing;
-use crate::output::{self, Column, column};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The start of the hint that `quelea why` gives for a replica whose volumes are unreachable.
-const RESTORE: &str = "`quelea volume restore ";
+use crate::cli::{Global, VolumeAction};
+use crate::ops::context::Context;
+use crate::ops::pod::exec;
+use crate::ops::site::destination::{self, Destination};
+use crate::ops::volumes::{self, age, name};
+use crate::output::{self, Column, Format, column, print_result, session};
 
 const COLUMNS: &[Column<Volume>] = &[
     column("OF", name),
@@ -48,80 +32,12 @@ fn copied(volume: &Volume) -> String {
     oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
 }
 
-/// Formats the time since `at_ms` in its largest unit.
-fn age(at_ms: u64) -> String {
-    let seconds = setup::host::wall_ms().saturating_sub(at_ms) / 1000;
-    match seconds {
-        0..120 => format!("{seconds}s"),
-        120..7_200 => format!("{}m", seconds / 60),
-        7_200..172_800 => format!("{}h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
-fn named(namespace: &str, app: &str, slot: u32) -> String {
-    output::name(namespace, &format!("{app}.{slot}"))
-}
-
-fn name(volume: &Volume) -> String {
-    named(&volume.namespace, &volume.app, volume.slot)
-}
-
-/// A replica, parsed from `[NAMESPACE/]APP.SLOT`.
-struct Slot<'a> {
-    namespace: &'a str,
-    app: &'a str,
-    slot: u32,
-}
-
-impl<'a> Slot<'a> {
-    fn parse(text: &'a str) -> Result<Self> {
-        let (namespace, pod) = split_namespace(text);
-        let parts = pod.split_once('.').and_then(|(app, slot)| Some((app, slot.parse().ok()?)));
-        let (app, slot) = parts.with_context(|| {
-            format!("{text} is not a replica: expected APP.SLOT, as `quelea ps` shows it")
-        })?;
-        Ok(Self { namespace, app, slot })
-    }
-
-    /// Returns the path of one of the volume routes for this replica.
-    fn path(&self, route: fn(String, String, u32) -> String) -> String {
-        route(escape(self.namespace), escape(self.app), self.slot)
-    }
-
-    fn owns(&self, volume: &Volume) -> bool {
-        (&*volume.namespace, &*volume.app, volume.slot) == (self.namespace, self.app, self.slot)
-    }
-
-    /// Restores the replica's volumes on the node `from`, and signs that decision.
-    async fn restore(
-        &self,
-        context: &Context,
-        from: &str,
-        wanted: &RestoreFiles,
-    ) -> Result<RestoreFiles> {
-        let endpoint = context.reach(from).await?;
-        let answer: RestoreFiles =
-            endpoint.post(&self.path(routes::restore_volume), wanted).await?;
-        self.choose(context, answer.epoch, from).await?;
-        Ok(answer)
-    }
-
-    /// Signs which epoch and node hold the replica's volumes, if the app exists.
-    async fn choose(&self, context: &Context, epoch: u64, node: &str) -> Result<()> {
-        let last = Deployment::find(context, self.namespace, self.app).await?;
-        let Some(last) = last.map(|last| last.in_effect()).transpose()? else { return Ok(()) };
-        let files = BTreeMap::from([(self.slot, (epoch, node.to_owned()))]);
-        submit(context, Submission { files, run: 0, ..last }).await.map(drop)
-    }
-}
-
 /// `quelea volume`.
 pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
     let format = typed.output;
     match action {
         VolumeAction::Ls => {
-            let (found, unreachable) = all(context).await?;
+            let (found, unreachable) = volumes::all(context).await?;
             for node in unreachable {
                 eprintln!("{node} does not answer: its volumes are not listed");
             }
@@ -129,18 +45,21 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
         }
         VolumeAction::Rm { name, now } => remove(context, format, name, *now).await,
         VolumeAction::Move { name, to, detach } => {
-            move_files(context, format, name, to.clone(), *detach).await
+            let (from, answer) = volumes::move_files(context, name, to.clone(), *detach).await?;
+            let to = answer.to.as_deref().unwrap_or_default();
+            let message = match detach {
+                true => format!("is moving from {from} to {to}"),
+                false => format!("is on {to}"),
+            };
+            print_result(format, name, &message, &answer)
         }
         VolumeAction::Copy { name, to, volume, command } => {
             let wanted =
                 CopyFiles { to: to.clone(), volume: volume.clone(), whole: !command.is_empty() };
-            copy(context, typed, name, &wanted, command).await
+            copy(context, typed, name, wanted, command).await
         }
-        VolumeAction::Restore { name, from, kept, path: Some(path), max_age: None } => {
-            debug_assert!(kept.is_none());
-            let wanted = RestoreFiles { path: Some(path.clone()), ..RestoreFiles::default() };
-            let slot = Slot::parse(name)?;
-            let answer = slot.restore(context, from, &wanted).await?;
+        VolumeAction::Restore { name, from, path: Some(path), max_age: None, .. } => {
+            let answer = volumes::restore_directory(context, name, from, path).await?;
             print_result(format, name, &format!("is restored from {path} on {from}"), &answer)
         }
         VolumeAction::Restore { path: Some(_), .. } => {
@@ -149,370 +68,72 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             )
         }
         VolumeAction::Restore { name, from, kept, path: None, max_age } => {
-            let max_age = max_age.as_deref().map(duration_ms).transpose().map_err(Error::msg)?;
-            restore(context, format, name, from, kept.clone(), max_age).await
+            let max_age = max_age.as_deref().map(duration_ms).transpose()?;
+            let (copy, answer) =
+                volumes::restore(context, name, from, kept.clone(), max_age).await?;
+            let written = output::time(copy.written_ms);
+            let message = format!("is restored on {from}, with data last written {written}");
+            print_result(format, name, &message, &answer)
         }
-        VolumeAction::Abandon { name } => {
-            let slot = Slot::parse(name)?;
-            let files: FilesOf = context.endpoint.get(&slot.path(routes::volume)).await?;
-            if newest(context, slot.namespace, slot.app).await?.is_none() {
-                return Err(missing(format!(
-                    "no app {}/{} in this flock: no replica waits for these volumes",
-                    slot.namespace, slot.app
-                )));
-            }
-            slot.choose(context, files.newest.saturating_add(1), "").await?;
-            let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
-            let mut message = match nodes.as_slice() {
-                [] => "starts with new volumes; it had none".to_owned(),
-                nodes => {
-                    format!(
-                        "starts with new volumes; the old ones are kept on {}",
-                        nodes.join(", ")
-                    )
-                }
-            };
-            let (found, _) = all(context).await?;
-            if let Some(copy) = newest_kept(&found, &slot) {
-                message.push_str(&format!(". {}", restore_hint(copy)));
-            }
-            print_result(format, name, &message, &files)
-        }
+        VolumeAction::Abandon { name } => abandon(context, format, name).await,
     }
 }
 
-/// Returns the newest retained copy of a replica's volumes on any node.
-fn newest_kept<'a>(found: &'a [Volume], slot: &Slot<'_>) -> Option<&'a Volume> {
-    let kept = found.iter().filter(|volume| volume.kept.is_some() && slot.owns(volume));
-    kept.max_by_key(|volume| volume.since_ms)
-}
-
-/// Formats a copy's location and age, and the command that restores it.
-fn restore_hint(copy: &Volume) -> String {
-    let Volume { node, volumes, since_ms, .. } = copy;
-    format!(
-        "{node} keeps {} from {} ago: restore it with `quelea volume restore {} --from {node}`",
-        volumes.join(", "),
-        age(*since_ms),
-        name(copy)
-    )
-}
-
-/// Returns a restore hint for each replica that, according to `why`, waits for its volumes. The
-/// client collects this because nodes do not gossip their copies.
-pub(crate) async fn copies_for(context: &Context, why: &str) -> Vec<String> {
-    if !why.contains(RESTORE) {
-        return Vec::new();
-    }
-    // An operator who may not list volumes still gets the rest of the explanation.
-    let Ok(mut nodes) = context.endpoint.get::<Nodes>(&routes::nodes()).await else {
-        return Vec::new();
+async fn remove(context: &Context, format: Format, target: &str, now: bool) -> Result<()> {
+    let undo = match now {
+        true => "",
+        false => "; `quelea volume restore` can bring them back until `retain` ends",
     };
-    // Each dead node would take seconds.
-    nodes.nodes.retain(|node| node.state == "alive");
-    restore_hints(why, &volumes_on(context, &nodes).await.0)
-}
-
-fn restore_hints(why: &str, found: &[Volume]) -> Vec<String> {
-    let waits = |v: &&Volume| why.contains(&format!("{RESTORE}{} ", name(v)));
-    let slots: BTreeMap<String, Slot<'_>> = found
-        .iter()
-        .filter(waits)
-        .map(|v| (name(v), Slot { namespace: &v.namespace, app: &v.app, slot: v.slot }))
-        .collect();
-    let newest = slots.iter().filter_map(|(pod, slot)| Some((pod, newest_kept(found, slot)?)));
-    newest.map(|(pod, copy)| format!("{pod}: {}", restore_hint(copy))).collect()
-}
-
-/// Returns the volumes of all nodes, and the nodes that did not answer.
-async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
-    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    Ok(volumes_on(context, &nodes).await)
-}
-
-async fn volumes_on(context: &Context, nodes: &Nodes) -> (Vec<Volume>, Vec<String>) {
-    let (mut found, mut unreachable) = (Vec::new(), Vec::new());
-    for node in &nodes.nodes {
-        let response = async {
-            let endpoint = context.way_to(&nodes.answered_by, &node.name)?;
-            anyhow::Ok(endpoint.get::<Vec<Volume>>(&routes::volumes()).await?)
-        };
-        match response.await {
-            Ok(volumes) => found.extend(volumes),
-            Err(_) => unreachable.push(node.name.clone()),
-        }
-    }
-    found.sort_by_key(|v| (name(v), v.kept.clone(), v.node.clone()));
-    (found, unreachable)
-}
-
-fn no_files(target: &str, unreachable: &[String]) -> Error {
-    let message = format!("no node has volumes of {target}; see `quelea volume ls`");
-    match unreachable {
-        [] => missing(message),
-        // The unreachable nodes may have them.
-        unreachable => anyhow::anyhow!("{message}; {} did not answer", unreachable.join(", ")),
-    }
-}
-
-async fn move_files(
-    context: &Context,
-    format: Format,
-    target: &str,
-    to: Option<String>,
-    detach: bool,
-) -> Result<()> {
-    let slot = Slot::parse(target)?;
-    let (found, unreachable) = all(context).await?;
-    let live = found.iter().filter(|v| slot.owns(v) && v.live);
-    let from = live.max_by_key(|v| v.epoch).map(|v| v.node.clone());
-    let from = from.ok_or_else(|| no_files(target, &unreachable))?;
-    let endpoint = context.reach(&from).await?;
-    let path = slot.path(routes::move_volume);
-    let answer: MoveFiles = endpoint.post(&path, &MoveFiles { to }).await?;
-    let to = answer.to.clone().unwrap_or_default();
-    if detach {
-        return print_result(format, target, &format!("is moving from {from} to {to}"), &answer);
-    }
-    let mut note = String::new();
-    loop {
-        let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
-        let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
-        match own {
-            Some(own) if !own.fault.is_empty() => {
-                bail!("{target} stays on {from}: {}", own.fault);
-            }
-            Some(own) if own.live => {
-                if note != own.note {
-                    note.clone_from(&own.note);
-                    eprintln!("{target}: {note}");
-                }
-            }
-            _ => break,
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let mut node = context.endpoint.kept();
-    loop {
-        let pods: Vec<Pod> = node.get(&only(&routes::pods(), slot.namespace, slot.app)).await?;
-        let name = format!("{}.{}", slot.app, slot.slot);
-        if pods.iter().any(|pod| pod.name == name && pod.node == to && pod.ready) {
-            return print_result(format, target, &format!("is on {to}"), &answer);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let mut print = |volume: &Volume| {
+        let message = format!("had its volumes on {} deleted{undo}", volume.node);
+        print_result(format, &name(volume), &message, volume)
+    };
+    volumes::remove(context, target, now, &mut print).await
 }
 
 async fn copy(
     context: &Context,
     typed: &Global,
     target: &str,
-    wanted: &CopyFiles,
+    wanted: CopyFiles,
     command: &[String],
 ) -> Result<()> {
-    let (slot, format) = (Slot::parse(target)?, typed.output);
-    // Before the dump, which may take long.
+    // Both are checked before the dump, which may take long.
+    volumes::check_replica(target)?;
     let site = match wanted.to.starts_with(destination::PREFIX) {
-        true => Some(Destination::connect(context, typed, &wanted.to).await?),
+        true => Some(Destination::connect(context, &crate::cmd::target(typed), &wanted.to).await?),
         false => None,
     };
     if !command.is_empty() {
-        let dump = cli::Exec {
-            pod: target.to_owned(),
-            container: None,
-            stdin: false,
-            tty: false,
-            user: String::new(),
-            workdir: String::new(),
-            env: Vec::new(),
-            argv: command.to_vec(),
-        };
-        if crate::cmd::pod::exec::exec(context, &dump).await? != ExitCode::SUCCESS {
-            bail!("{target}: {} failed, so nothing was copied", command.join(" "));
-        }
+        let (pod, end) = exec::run(context, target, command, &mut session::write).await?;
+        let code = session::finish(end, command, &pod);
+        ensure!(code == 0, "{target}: {} failed, so nothing was copied", command.join(" "));
     }
-    let (found, unreachable) = all(context).await?;
-    let live = found.iter().filter(|v| slot.owns(v) && v.live).max_by_key(|v| v.epoch);
-    let from = live.ok_or_else(|| no_files(target, &unreachable))?;
-    if let Some(volume) = wanted.volume.as_ref().filter(|name| !from.volumes.contains(name)) {
-        return Err(missing(format!(
-            "{target} has no volume {volume}; it has: {}",
-            from.volumes.join(", ")
-        )));
-    }
-    let endpoint = context.reach(&from.node).await?;
-    if let Some(Destination { source, site, node, context: there }) = site {
-        let request = client::full(serde_json::to_vec(wanted)?);
-        let files = endpoint.send(Method::POST, &slot.path(routes::export_volume), request).await?;
-        let files = files.into_body().map_err(std::io::Error::other).boxed();
-        let volume = escape(wanted.volume.as_deref().unwrap_or_default());
-        // Only the size of all volumes is known.
-        let bytes = if wanted.volume.is_none() { from.bytes } else { 0 };
-        let path = slot.path(routes::import_volume);
-        let path = format!("{path}?from={source}&volume={volume}&bytes={bytes}");
-        let kept = there.endpoint.json::<()>(Method::PUT, &path, files).await;
-        kept.with_context(|| format!("{target} was not copied to {site}"))?;
-        let message = format!(
-            "has a copy on {node} in {site}: `quelea --site {site} volume restore {target} --from {node}` uses it"
+    volumes::copy(context, target, &wanted, site.as_ref()).await?;
+    let Some(Destination { site, node, .. }) = site else {
+        return print_result(
+            typed.output,
+            target,
+            &format!("has a volume copy on {}", wanted.to),
+            &wanted,
         );
-        let to = format!("{}{site}/{node}", destination::PREFIX);
-        return print_result(format, target, &message, &CopyFiles { to, ..wanted.clone() });
-    }
-    endpoint.post::<()>(&slot.path(routes::copy_volume), wanted).await?;
-    loop {
-        let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
-        let own = volumes.into_iter().find(|v| slot.owns(v) && v.kept.is_none());
-        match own {
-            Some(own) if !own.fault.is_empty() => bail!("{target} was not copied: {}", own.fault),
-            Some(own) if !own.note.is_empty() => tokio::time::sleep(POLL_INTERVAL).await,
-            _ => {
-                return print_result(
-                    format,
-                    target,
-                    &format!("has a copy on {}", wanted.to),
-                    wanted,
-                );
-            }
-        }
-    }
-}
-
-async fn restore(
-    context: &Context,
-    format: Format,
-    target: &str,
-    from: &str,
-    kept: Option<String>,
-    max_age_ms: Option<u64>,
-) -> Result<()> {
-    let slot = Slot::parse(target)?;
-    let endpoint = context.reach(from).await?;
-    let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await?;
-    let mut own: Vec<Volume> = volumes.into_iter().filter(|v| slot.owns(v)).collect();
-    own.retain(|v| kept.is_none() || v.kept == kept);
-    own.sort_by_key(|v| v.written_ms);
-    let chosen = own.pop().ok_or_else(|| {
-        missing(format!("{from} has no such copy of {target}; see `quelea volume ls`"))
-    })?;
-    let age_ms = setup::host::wall_ms().saturating_sub(chosen.since_ms);
-    if max_age_ms.is_some_and(|max| age_ms > max) {
-        bail!(
-            "the newest copy of {target} on {from} is from {} ago, older than --max-age: `quelea volume ls` shows the copies on other nodes",
-            age(chosen.since_ms)
-        );
-    }
-    let wanted = RestoreFiles { kept: chosen.kept.clone(), ..RestoreFiles::default() };
-    let answer = slot.restore(context, from, &wanted).await?;
-    let written = output::time(chosen.written_ms);
-    print_result(
-        format,
-        target,
-        &format!("is restored on {from}, with data last written {written}"),
-        &answer,
-    )
-}
-
-async fn remove(context: &Context, format: Format, target: &str, now: bool) -> Result<()> {
-    let (namespace, pod) = split_namespace(target);
-    let (app, slot) = match pod.split_once('.') {
-        Some((app, slot)) => (app, Some(slot.parse::<u32>()?)),
-        None => (pod, None),
     };
-    let (found, unreachable) = all(context).await?;
-    let is_selected = |v: &&Volume| {
-        let old = v.kept.is_some() && !now;
-        !old && v.namespace == namespace && v.app == app && slot.is_none_or(|slot| slot == v.slot)
+    let message = format!(
+        "has a volume copy on {node} in {site}; restore it with `quelea --site {site} volume restore {target} --from {node}`"
+    );
+    let to = format!("{}{site}/{node}", destination::PREFIX);
+    print_result(typed.output, target, &message, &CopyFiles { to, ..wanted })
+}
+
+async fn abandon(context: &Context, format: Format, target: &str) -> Result<()> {
+    let (files, copy) = volumes::abandon(context, target).await?;
+    let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
+    let mut message = match nodes.as_slice() {
+        [] => "starts with new volumes; it had none".to_owned(),
+        nodes => format!("starts with new volumes; the old ones are kept on {}", nodes.join(", ")),
     };
-    let targets = one_per_node(found.iter().filter(is_selected));
-    if targets.is_empty() {
-        return Err(no_files(target, &unreachable));
+    if let Some(copy) = &copy {
+        message.push_str(&format!(". {}", volumes::restore_hint(copy)));
     }
-    for volume in &targets {
-        let endpoint = context.reach(&volume.node).await?;
-        let slot = Slot { namespace, app, slot: volume.slot };
-        let path = format!("{}?now={now}", slot.path(routes::delete_volume));
-        endpoint.json::<()>(Method::DELETE, &path, client::empty()).await?;
-        let message = match now {
-            true => format!("has no volumes on {} any more", volume.node),
-            false => format!(
-                "has no volumes on {} any more; `quelea volume restore` can bring them back until `retain` ends",
-                volume.node
-            ),
-        };
-        print_result(format, &name(volume), &message, volume)?;
-    }
-    Ok(())
-}
-
-/// Keeps one entry per slot and node, because a node removes all copies of a slot at once.
-fn one_per_node<'a>(found: impl Iterator<Item = &'a Volume>) -> Vec<&'a Volume> {
-    let mut seen = BTreeSet::new();
-    found.filter(|volume| seen.insert((volume.slot, &volume.node))).collect()
-}
-
-/// Makes the slots whose only volumes are on a revoked node wait for an operator's decision,
-/// instead of starting empty.
-pub(crate) async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
-    let response = context.endpoint.get(&routes::node_volumes(escape(node))).await;
-    let only: Vec<FilesOf> = match response {
-        // An older node lacks this route.
-        Err(identity::Error::Refused { status: 404, .. }) => return Ok(()),
-        only => only?,
-    };
-    for files in only {
-        let slot = Slot { namespace: &files.namespace, app: &files.app, slot: files.slot };
-        slot.choose(context, files.newest, node).await?;
-        let name = named(&files.namespace, &files.app, files.slot);
-        eprintln!(
-            "{name} has its volumes on {node} and waits for them: `quelea volume restore {name} --from NODE` uses an older copy, `quelea volume abandon {name}` starts it with new ones"
-        );
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_newest_copy_is_named_for_each_replica_that_waits_for_files() {
-        let copy = |slot, node: &str, kept: Option<&str>, since_ms| Volume {
-            node: node.into(),
-            namespace: "shop".into(),
-            app: "db".into(),
-            slot,
-            volumes: vec!["data".into()],
-            kept: kept.map(Into::into),
-            since_ms,
-            epoch: 1,
-            live: kept.is_none(),
-            state: String::new(),
-            note: String::new(),
-            fault: String::new(),
-            written_ms: since_ms,
-            bytes: 0,
-            copied: BTreeMap::new(),
-        };
-        let found = [
-            copy(1, "n1", Some("1"), 1),
-            copy(1, "n3", Some("4"), 2),
-            copy(1, "n2", None, 3),
-            copy(11, "n2", Some("1"), 3),
-        ];
-        let why = "shop/db.1: its files are on n2. `quelea volume restore shop/db.1 --from NODE` goes on with that";
-        let named = restore_hints(why, &found);
-        assert_eq!(named.len(), 1, "{named:?}");
-        assert!(named[0].starts_with("shop/db.1: n3 keeps data from "), "{named:?}");
-        assert!(named[0].contains("`quelea volume restore shop/db.1 --from n3`"), "{named:?}");
-        assert!(restore_hints("shop/db.1 runs", &found).is_empty());
-        let kept = [
-            copy(0, "n1", None, 1),
-            copy(1, "n1", None, 1),
-            copy(0, "n1", Some("0"), 1),
-            copy(0, "n1", Some("1"), 1),
-            copy(0, "n2", Some("0"), 1),
-        ];
-        let told = one_per_node(kept.iter()).into_iter().map(|v| (v.slot, v.node.as_str()));
-        assert_eq!(told.collect::<Vec<_>>(), [(0, "n1"), (1, "n1"), (0, "n2")]);
-    }
+    print_result(format, target, &message, &files)
 }

@@ -6,15 +6,15 @@ use anyhow::{Result, ensure};
 use compose::{Conversion, Source, ValueObject};
 use serde_json::json;
 
-use super::specs::foreign;
-use crate::cli::{Convert, Format};
-use crate::output;
+use crate::cli::Convert;
+use crate::ops::specs::foreign;
+use crate::output::{self, Format};
 
 /// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
     ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
-    let converted = foreign::convert(&files, &args.translation)?;
+    let converted = foreign::convert(&files, &(&args.translation).into())?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {
@@ -22,7 +22,7 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
         }
         Format::Table | Format::Wide => print!("{}", text(&files, &converted)),
     }
-    foreign::print_notes(&converted);
+    foreign::report_notes(&converted, &output::Stderr);
     Ok(())
 }
 

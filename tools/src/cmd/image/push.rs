@@ -1,51 +1,12 @@
-//! `quelea image push`: uploads a local image to a node, sending only the missing blobs.
+//! `quelea image push`.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use anyhow::Result;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use imagefs::{ImageRecord, PackOptions, Progress, Store};
-use records::Key;
+use crate::cli::Owners;
+use crate::ops::context::Context;
+use crate::ops::image::push;
+use crate::output::{self, Format};
 
-use super::name_record;
-use super::resolve::architectures;
-use crate::cli::{Format, Owners};
-use crate::cmd::data::restore::send_missing;
-use crate::context::Context;
-use crate::output;
-
-/// Local image stores: the program, its arguments to look an image up, and those to save it.
-const LOCAL_STORES: [(&str, &[&str], &[&str]); 4] = [
-    ("docker", &["image", "inspect"], &["save", "--output"]),
-    ("podman", &["image", "inspect"], &["save", "--output"]),
-    ("nerdctl", &["image", "inspect"], &["save", "--output"]),
-    ("ctr", &["images", "list", "--quiet"], &["images", "export"]),
-];
-
-/// A temporary directory, removed on drop.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn make() -> Result<Self> {
-        let dir = std::env::temp_dir().join(format!("quelea-push-{}", std::process::id()));
-        std::fs::create_dir_all(&dir)
-            .with_context(|| format!("cannot create the temporary directory {}", dir.display()))?;
-        Ok(Self(dir))
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // Any leftovers are in the system's temporary directory.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// `quelea image push`.
 pub(crate) async fn push(
     context: &Context,
     format: Format,
@@ -53,85 +14,7 @@ pub(crate) async fn push(
     tag: Option<&str>,
     owners: Owners,
 ) -> Result<()> {
-    let (image, sent) = send(context, what, tag, owners).await?;
-    print_summary(&image, sent, format)
-}
-
-/// Pushes a local image. Returns its record and the bytes sent.
-pub(crate) async fn send(
-    context: &Context,
-    what: &str,
-    tag: Option<&str>,
-    owners: Owners,
-) -> Result<(ImageRecord, u64)> {
-    // Fail on a missing key before the slow part.
-    context.operator()?;
-    let scratch = Scratch::make()?;
-    let (source, tag) = find(what, tag, owners, &scratch.0)?;
-    let store = Store::open(scratch.0.join("store"))?;
-    let mut progress = |progress| {
-        if let Progress::Image { reference, layers } = progress
-            && output::fancy()
-        {
-            eprintln!("reading {reference}, {layers} layers");
-        }
-    };
-    let architectures = flock_architectures(context).await;
-    let records = read_all(&store, &source, tag.as_deref(), &architectures, &mut progress)?;
-    let named = records.first().map(|first| first.manifest_digest).unwrap_or_default();
-    let image = ImageRecord::of_platforms(records, &named, &architectures);
-    let image = image.with_context(|| format!("{what} has no image"))?;
-    let sent = upload_and_name(context, &store, &image).await?;
-    Ok((image, sent))
-}
-
-/// The architectures of all nodes.
-pub(crate) async fn flock_architectures(context: &Context) -> Vec<String> {
-    architectures(context, &[]).await.into_iter().collect()
-}
-
-/// Imports the source's image for each of these architectures that it supports.
-pub(crate) fn read_all(
-    store: &Store,
-    source: &Path,
-    name: Option<&str>,
-    architectures: &[String],
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Vec<ImageRecord>> {
-    let (mut found, mut unfit) = (Vec::<ImageRecord>::new(), None);
-    for architecture in architectures {
-        match store.import_for(architecture, source, name, progress) {
-            // One image serves several architectures.
-            Ok(record) if found.iter().any(|f| f.manifest_digest == record.manifest_digest) => {}
-            Ok(record) => found.push(record),
-            Err(error @ imagefs::Error::NoPlatform { .. }) => unfit = Some(error),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    match unfit {
-        Some(error) if found.is_empty() => Err(error.into()),
-        _ => Ok(found),
-    }
-}
-
-/// Uploads the missing blobs of all platforms and signs the image's name. Returns the bytes sent.
-pub(crate) async fn upload_and_name(
-    context: &Context,
-    store: &Store,
-    image: &ImageRecord,
-) -> Result<u64> {
-    let mut sent = 0;
-    for platform in image.platforms() {
-        sent += send_missing(context, platform, |blob| Ok(store.open_blob(blob)?.0)).await?;
-    }
-    let key = Key::ImageName(&image.reference).to_string();
-    let last = context.record(&key).await?;
-    let record = context.operator()?.record(&key, last.as_ref(), Some(name_record(image)));
-    context.submit(&record).await?;
-    Ok(sent)
-}
-
-fn print_summary(record: &ImageRecord, sent: u64, format: Format) -> Result<()> {
+    let (record, sent) = push::push(context, what, tag, owners.into()).await?;
     match format {
         Format::Json => output::json(&serde_json::json!({
             "reference": record.reference,
@@ -149,55 +32,4 @@ fn print_summary(record: &ImageRecord, sent: u64, format: Format) -> Result<()> 
             Ok(())
         }
     }
-}
-
-/// Returns the path of an archive or layout with the image, and the image's name.
-fn find(
-    what: &str,
-    tag: Option<&str>,
-    owners: Owners,
-    scratch: &Path,
-) -> Result<(PathBuf, Option<String>)> {
-    let (path, tag) = (Path::new(what), tag.map(str::to_owned));
-    if path.is_file() || path.join("index.json").exists() {
-        return Ok((path.to_owned(), tag));
-    }
-    if path.is_dir() {
-        let tag = tag.with_context(|| {
-            format!("{what} is a root directory and has no image name: pass --tag")
-        })?;
-        let layout = scratch.join("layout");
-        let options =
-            PackOptions { reference: tag.clone(), ..super::owners::options(path, owners)? };
-        imagefs::pack(path, &layout, &options).with_context(|| format!("cannot pack {what}"))?;
-        return Ok((layout, Some(tag)));
-    }
-    imagefs::reference(what)
-        .with_context(|| format!("{what} is not a file, a directory or an image name"))?;
-    let mut tried = Vec::new();
-    for (program, lookup_args, save) in LOCAL_STORES {
-        let mut lookup = Command::new(program);
-        lookup.args(lookup_args).stdin(Stdio::null());
-        // `ctr` lists all images; the others look one up.
-        if program != "ctr" {
-            lookup.arg(what);
-        }
-        let Ok(answer) = lookup.output() else { continue };
-        tried.push(program);
-        let listed = String::from_utf8_lossy(&answer.stdout);
-        if !answer.status.success() || (program == "ctr" && !listed.lines().any(|l| l == what)) {
-            continue;
-        }
-        let file = scratch.join("saved.tar");
-        let saved = Command::new(program).args(save).arg(&file).arg(what).output()?;
-        let stderr = String::from_utf8_lossy(&saved.stderr);
-        ensure!(saved.status.success(), "{program} cannot save {what}: {}", stderr.trim());
-        return Ok((file, Some(tag.unwrap_or_else(|| what.to_owned()))));
-    }
-    if tried.is_empty() {
-        bail!(
-            "there is no file {what}, and none of docker, podman, nerdctl and ctr is installed to provide such an image"
-        );
-    }
-    bail!("there is no file {what}, and no such image in {}", tried.join(" or "))
 }

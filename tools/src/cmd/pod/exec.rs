@@ -1,24 +1,20 @@
 //! `quelea exec` runs a command in a replica, and `quelea attach` connects to its main process.
 //! Both relay the output and, on request, the input and the terminal.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use client::exec::{self, Kind};
-use client::exec::{NO_INPUT_HEADER, TERMINAL_HEADER};
-use client::routes;
 use client::types::Exec;
-use client::{Endpoint, empty, escape, full};
-use hyper::Response;
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncReadExt as _, AsyncWrite};
+use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cli;
-use crate::context::Context;
+use crate::ops::context::Context;
+use crate::ops::pod::exec::{Exit, Frame, Session};
+use crate::output::session;
 use crate::terminal::{self, Raw};
 
 /// The chunk size of input.
@@ -48,19 +44,11 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
         workdir: args.workdir.clone(),
     };
     let raw = args.tty.then(Raw::enter).transpose()?;
-    let path = routes::exec(&pod.namespace, &pod.name);
-    let body = full(serde_json::to_vec(&request)?);
-    let response = endpoint.upgrade(&path, body, exec::PROTOCOL).await?;
-    let ended = relay(response, &endpoint, args.tty, args.stdin).await;
+    let started = Session::exec(endpoint, &pod, &request).await?;
+    let ended = relay(started, args.tty, args.stdin).await;
     // Restore the terminal before printing anything else.
     drop(raw);
-    match ended? {
-        Ok(code) => Ok(exit_code(code)),
-        Err((code, why)) => {
-            eprintln!("quelea: {} in {}: {why}", args.argv.join(" "), pod.name);
-            Ok(exit_code(code))
-        }
-    }
+    Ok(session::finish(ended?, &args.argv, &pod).into())
 }
 
 /// Parses `NAME=VALUE`; `NAME` alone takes the local value, if it is set.
@@ -74,16 +62,11 @@ fn variable(pair: &str, own: impl Fn(&str) -> Option<String>) -> Option<(String,
 /// Attaches to a running container, passing input on if it accepts any.
 pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
-    let mut path = routes::attach(&pod.namespace, &pod.name);
-    if let Some(container) = &args.container {
-        path.push_str(&format!("?container={}", escape(container)));
-    }
-    let response = endpoint.upgrade(&path, empty(), exec::PROTOCOL).await?;
-    let has_header = |name| response.headers().contains_key(name);
-    let takes_input = !has_header(NO_INPUT_HEADER) && !args.no_stdin;
-    let terminal = has_header(TERMINAL_HEADER) && takes_input && std::io::stdin().is_terminal();
+    let attached = Session::attach(endpoint, &pod, args.container.as_deref()).await?;
+    let takes_input = attached.takes_input() && !args.no_stdin;
+    let terminal = attached.has_terminal() && takes_input && std::io::stdin().is_terminal();
     if !takes_input && !args.no_stdin {
-        eprintln!("{} takes no input: its spec has no `stdin`", pod.name);
+        eprintln!("{} accepts no input: its spec does not set `stdin`", pod.name);
     }
     if terminal {
         eprintln!(
@@ -92,59 +75,23 @@ pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<Exit
         );
     }
     let raw = terminal.then(Raw::enter).transpose()?;
-    let ended = relay(response, &endpoint, terminal, takes_input).await;
+    let ended = relay(attached, terminal, takes_input).await;
     drop(raw);
-    match ended? {
-        Ok(_) => Ok(ExitCode::SUCCESS),
-        Err((_, why)) => bail!("{}: {why}", pod.name),
+    match ended?.failure {
+        None => Ok(ExitCode::SUCCESS),
+        Some(why) => bail!("{}: {why}", pod.name),
     }
 }
 
-/// Truncates to the low byte, as the kernel does.
-fn exit_code(code: i32) -> ExitCode {
-    ExitCode::from(u8::try_from(code & 0xff).unwrap_or(255))
-}
-
-/// Relays frames in both directions. Returns the exit code, or a shell-style code and the reason
-/// why the command did not start.
-async fn relay(
-    response: Response<Incoming>,
-    endpoint: &Endpoint,
-    terminal: bool,
-    stdin: bool,
-) -> Result<Result<i32, (i32, String)>> {
-    let upgraded = hyper::upgrade::on(response)
-        .await
-        .with_context(|| format!("{endpoint} did not upgrade the connection"))?;
-    let (mut from, to) = tokio::io::split(TokioIo::new(upgraded));
+/// Connects a session to this process's standard streams and terminal.
+async fn relay(with: Session, terminal: bool, stdin: bool) -> Result<Exit> {
     let (sender, frames) = mpsc::channel(INPUT_MAX);
     if terminal {
         tokio::spawn(sizes(sender.clone()));
     }
     tokio::spawn(input(sender, stdin));
-    tokio::spawn(send(to, frames));
-    loop {
-        match exec::read(&mut from).await.context("the connection was interrupted")? {
-            Some((Kind::Stdout, bytes)) => {
-                std::io::stdout().write_all(&bytes)?;
-                std::io::stdout().flush()?;
-            }
-            Some((Kind::Stderr, bytes)) => std::io::stderr().write_all(&bytes)?,
-            Some((Kind::Exit, bytes)) => {
-                return Ok(Ok(
-                    <[u8; 4]>::try_from(bytes.as_slice()).map_or(255, i32::from_be_bytes)
-                ));
-            }
-            Some((Kind::Failed, bytes)) => {
-                return Ok(Err(exec::failure(&bytes)));
-            }
-            Some((Kind::Stdin | Kind::Resize, _)) => {}
-            None => bail!("{endpoint} disconnected before the command ended"),
-        }
-    }
+    with.relay(frames, &mut session::write).await
 }
-
-type Frame = (Kind, Vec<u8>);
 
 /// Sends standard input, if wanted, and then its end. The task stays alive, because closing this
 /// half of the connection would kill the command.
@@ -170,14 +117,6 @@ async fn sizes(to: mpsc::Sender<Frame>) {
         let (columns, rows) = terminal::size();
         let frame = (Kind::Resize, exec::size_bytes(columns, rows).to_vec());
         if to.send(frame).await.is_err() || changed.recv().await.is_none() {
-            return;
-        }
-    }
-}
-
-async fn send(mut to: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Frame>) {
-    while let Some((kind, bytes)) = frames.recv().await {
-        if exec::write(&mut to, kind, &bytes).await.is_err() {
             return;
         }
     }

@@ -1,0 +1,146 @@
+//! An app as it is deployed now: its newest submission, and the version that really runs.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use client::types::App;
+use client::{PersistentClient, only, routes};
+use records::{Key, Submission};
+
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+
+/// A deployed app.
+pub struct Deployment {
+    pub newest: Submission,
+    /// Its status, once the connected node reports one for this generation.
+    pub status: Option<App>,
+}
+
+impl Deployment {
+    /// `None` if the app is deleted or never existed.
+    pub async fn find(context: &Context, namespace: &str, app: &str) -> Result<Option<Self>> {
+        let Some(newest) = newest(context, namespace, app).await? else { return Ok(None) };
+        let status = current(&mut context.endpoint.kept(), namespace, app).await?;
+        let status = status.filter(|status| status.generation == newest.generation);
+        Ok(Some(Self { newest, status }))
+    }
+
+    /// Like [`Deployment::find`], but a missing app is an error.
+    pub async fn get(context: &Context, namespace: &str, app: &str) -> Result<Self> {
+        Self::find(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))
+    }
+
+    /// The app's phase; empty until the connected node reports it.
+    pub fn phase(&self) -> &str {
+        self.status.as_ref().map_or("", |status| &status.phase)
+    }
+
+    /// Whether the flock has rolled the newest version back. Builds up to 5157855 stop such an app
+    /// in its failed version.
+    pub fn is_rolled_back(&self) -> bool {
+        match self.newest.stopped {
+            true => self.newest.ended == "undone",
+            false => self.status.as_ref().is_some_and(|status| status.undone),
+        }
+    }
+
+    /// The version to submit again with a change. The newest would retry an update that failed.
+    pub fn in_effect(&self) -> Result<Submission> {
+        match self.is_rolled_back() {
+            true => rolled_back(&self.newest),
+            false => Ok(self.newest.clone()),
+        }
+    }
+
+    /// A value of `restarted_ms` that replaces all pods, even if another operator's clock is ahead.
+    pub fn restart_ms(&self) -> u64 {
+        setup::host::wall_ms().max(self.newest.restarted_ms + 1)
+    }
+}
+
+/// Returns the rollback target of a failed submission, to be submitted in its place.
+pub fn rolled_back(failed: &Submission) -> Result<Submission> {
+    Ok(failed.fallback()?.map_or_else(|| failed.clone(), |before| restored(before, failed)))
+}
+
+/// Returns an earlier version with the state that belongs to the app, not to a version.
+pub(super) fn restored(before: Submission, now: &Submission) -> Submission {
+    let Submission { generation, stopped, run, .. } = *now;
+    // The newest decisions about volumes are inherited when it is signed.
+    let (origin, files) = (original(&before), BTreeMap::new());
+    Submission { generation, stopped, run, paused: false, origin, files, ..before }
+}
+
+/// Returns the generation in which this version first appeared; a rollback restores an older one.
+pub(super) fn original(submission: &Submission) -> u64 {
+    match submission.origin {
+        0 => submission.generation,
+        origin => origin,
+    }
+}
+
+/// Returns an app's status as the node reports it.
+pub async fn current(
+    node: &mut PersistentClient,
+    namespace: &str,
+    app: &str,
+) -> Result<Option<App>> {
+    let apps: Vec<App> = node.get(&only(&routes::apps(), namespace, app)).await?;
+    Ok(apps.into_iter().find(|a| a.namespace == namespace && a.app == app))
+}
+
+/// Returns an app's newest submission; `None` if it is deleted or never existed.
+pub async fn newest(context: &Context, namespace: &str, app: &str) -> Result<Option<Submission>> {
+    let record = context.record(&Key::App(namespace, app).to_string()).await?;
+    let body = record.and_then(|record| record.body);
+    Ok(body.map(|body| Submission::from_body(&body)).transpose()?)
+}
+
+/// Whether all replicas of this submission are ready, which makes it the rollback target.
+pub fn serves(app: &App, submission: &Submission) -> bool {
+    let whole = app.ready >= app.desired && app.desired > 0;
+    whole && app.fault.is_empty() && !app.stopped && app.generation == submission.generation
+}
+
+/// Returns the "not found" error for an app.
+pub(super) fn no_app(namespace: &str, app: &str) -> anyhow::Error {
+    missing(format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed_update() -> Submission {
+        let files = BTreeMap::from([(0, (1, "n1".to_owned()))]);
+        let good =
+            Submission { generation: 4, document: "good".into(), files, ..Default::default() };
+        Submission { generation: 5, document: "bad".into(), ..Default::default() }
+            .or_else(Some(good))
+    }
+
+    #[test]
+    fn the_version_in_effect_after_a_rollback_is_the_previous_one() {
+        let in_effect = |newest, undone| {
+            Deployment { newest, status: Some(App { undone, ..App::default() }) }
+                .in_effect()
+                .unwrap()
+        };
+        assert_eq!(in_effect(failed_update(), false), failed_update());
+        let good = in_effect(failed_update(), true);
+        assert_eq!((good.document.as_str(), good.origin, good.files.len()), ("good", 4, 0));
+        let stopped =
+            |ended: &str| Submission { stopped: true, ended: ended.into(), ..failed_update() };
+        let good = in_effect(stopped("undone"), false);
+        assert_eq!((good.document.as_str(), good.stopped), ("good", true));
+        assert_eq!(in_effect(stopped("served"), false).document, "bad");
+    }
+
+    #[test]
+    fn a_restart_takes_effect_after_one_from_a_clock_that_is_ahead() {
+        let restarted_ms = setup::host::wall_ms() + 3_600_000;
+        let newest = Submission { restarted_ms, ..Submission::default() };
+        assert!(Deployment { newest, status: None }.restart_ms() > restarted_ms);
+    }
+}

@@ -1,0 +1,335 @@
+//! The history of an app: its changes and the result of each.
+
+use anyhow::{Result, bail};
+use client::routes;
+use client::types::{App, Records};
+use gossip::{Record, Trust};
+use records::Submission;
+use serde::Serialize;
+
+use super::changes::{Change, changes, summary};
+use super::conflict::differs_only_in_whitespace;
+use super::deployment::{current, serves};
+use crate::ops::context::{Context, split_namespace};
+use crate::ops::failure::missing;
+
+/// Returns an earlier generation. It is verified, because signing it again makes it run.
+pub async fn load_generation(
+    context: &Context,
+    namespace: &str,
+    app: &str,
+    generation: u64,
+    unverified: bool,
+) -> Result<(String, Submission)> {
+    let versions = versions(context, namespace, app).await?;
+    let mut known = versions.iter().rev().filter_map(|record| Some((record, read(record)?)));
+    let Some((record, submission)) = known.find(|(_, s)| s.generation == generation) else {
+        return Err(missing(format!(
+            "{} has no generation {generation} of {namespace}/{app}: see `quelea history {namespace}/{app}`, or try another node with --node",
+            context.endpoint
+        )));
+    };
+    if !unverified && !context.trust().await?.admits(record) {
+        bail!(
+            "cannot verify generation {generation} of {namespace}/{app}: its signer {} is no longer an operator, or has a new key. --unverified prints it anyway; review it before you run it",
+            record.writer
+        );
+    }
+    Ok((record.writer.to_string(), submission))
+}
+
+fn read(record: &Record) -> Option<Submission> {
+    Submission::from_body(record.body.as_deref()?).ok()
+}
+
+/// Returns the versions in the connected node's history, oldest first.
+async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
+    let path = routes::app_history(namespace, app);
+    context.decode(&context.endpoint.get::<Records>(&path).await?)
+}
+
+/// One line of `quelea history`.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Version {
+    pub generation: u64,
+    pub at_ms: u64,
+    pub operator: String,
+    /// The kinds of change, such as `spec, images`.
+    pub change: String,
+    /// Whether a current operator signed it; `None` without a bundle to verify it with.
+    pub verified: Option<bool>,
+    pub signed_by: String,
+    pub signed_ms: u64,
+    /// The result: `served`, `unserved` (replaced before all replicas were ready), `undone`,
+    /// `paused`, `stopped`, `completed`, `failed`, `scheduled` or `deleted`. The newest version may
+    /// show its current phase instead. Empty if unknown.
+    pub ended: String,
+    /// The reason for a failure.
+    pub fault: String,
+    /// The spec keys that changed.
+    pub changes: Vec<Change>,
+    /// The summary that tables show instead of `change`.
+    #[serde(skip)]
+    pub description: String,
+}
+
+/// Returns an app's versions, oldest first.
+pub async fn history(context: &Context, app: &str) -> Result<Vec<Version>> {
+    let (namespace, app) = split_namespace(app);
+    let versions = versions(context, namespace, app).await?;
+    if versions.is_empty() {
+        return Err(missing(format!(
+            "{} has no history of {namespace}/{app}; see `quelea ps`, or try another node with --node",
+            context.endpoint
+        )));
+    }
+    let trust = if context.has_bundle() { Some(context.trust().await?) } else { None };
+    let mut lines = lines(&versions, trust.as_ref().map(|trust| trust as &dyn Trust));
+    let state = current(&mut context.endpoint.kept(), namespace, app).await?;
+    if let (Some(newest), Some(record), Some(state)) = (lines.last_mut(), versions.last(), state)
+        && state.rev == record.rev
+        && let Some(submission) = read(record)
+    {
+        newest.ended = ended(&submission, &state);
+        newest.fault = state.fault;
+    }
+    Ok(lines)
+}
+
+/// Returns the current state of the newest version.
+fn ended(version: &Submission, app: &App) -> String {
+    let whole = app.ready >= app.desired && app.desired > 0;
+    // An update that passed its watch period has served, whatever happened to its replicas later.
+    let is_settled = !app.on_trial && (whole || !version.fallback.is_empty());
+    let word = match app.phase.as_str() {
+        _ if app.undone => "undone",
+        _ if version.paused || !app.fault.is_empty() => "paused",
+        _ if version.stopped => "stopped",
+        phase @ ("completed" | "failed" | "scheduled") => phase,
+        _ if is_settled => "served",
+        // This includes an update that is still in its watch period.
+        "steady" => "starting",
+        phase => phase,
+    };
+    word.to_owned()
+}
+
+/// Returns the result to record for a version that is being replaced.
+pub fn replaced(version: &Submission, app: &App) -> String {
+    match ended(version, app).as_str() {
+        word @ ("undone" | "paused" | "stopped" | "completed" | "failed" | "scheduled") => word,
+        _ if serves(app, version) => "served",
+        _ => "unserved",
+    }
+    .to_owned()
+}
+
+fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
+    let mut before: Option<Submission> = None;
+    let mut lines: Vec<Version> = Vec::new();
+    for record in versions {
+        let now = read(record);
+        let (change, changes, description) = match (&before, &now) {
+            (_, None) if record.is_tombstone() => entry("deleted"),
+            (_, None) => entry("not readable by this version of quelea"),
+            (None, Some(now)) if lines.is_empty() && now.generation > 1 => {
+                entry("the oldest that is remembered")
+            }
+            (None, Some(_)) => entry("made"),
+            (Some(before), Some(now)) => difference(before, now),
+        };
+        match (lines.last_mut(), &now, &before) {
+            (Some(last), Some(now), Some(before)) => {
+                last.ended = ended_before(before, now).to_owned();
+                last.fault.clone_from(&now.fault);
+            }
+            (Some(last), None, Some(_)) if record.is_tombstone() => last.ended = "deleted".into(),
+            _ => {}
+        }
+        lines.push(Version {
+            generation: now.as_ref().map_or(0, |now| now.generation),
+            at_ms: record.at_ms,
+            operator: record.writer.to_string(),
+            change,
+            verified: trust.map(|trust| trust.admits(record)),
+            signed_by: record.writer.to_string(),
+            signed_ms: record.at_ms,
+            changes,
+            description,
+            ..Version::default()
+        });
+        before = now;
+    }
+    lines
+}
+
+fn entry(text: &str) -> (String, Vec<Change>, String) {
+    (text.to_owned(), Vec::new(), text.to_owned())
+}
+
+/// Returns a version's result as recorded by its successor. Older builds record only the fallback,
+/// which is the last version that served.
+fn ended_before<'a>(before: &Submission, now: &'a Submission) -> &'a str {
+    match now.fallback().ok().flatten() {
+        _ if !now.ended.is_empty() => &now.ended,
+        _ if before.stopped => "stopped",
+        _ if before.paused => "paused",
+        Some(old) if old.generation == before.generation => "served",
+        Some(_) => "unserved",
+        None => "",
+    }
+}
+
+fn difference(before: &Submission, now: &Submission) -> (String, Vec<Change>, String) {
+    let stopped = match (before.stopped, now.stopped) {
+        (false, true) => Some("stopped"),
+        (true, false) => Some("started"),
+        _ => None,
+    };
+    let paused = match (before.paused, now.paused) {
+        (false, true) => Some("paused"),
+        (true, false) => Some("resumed"),
+        _ => None,
+    };
+    let restarted = (now.restarted_ms > before.restarted_ms).then_some("restarted");
+    let spec = (before.document != now.document).then_some("spec");
+    let images = (before.digests() != now.digests()).then_some("images");
+    let all = [stopped, paused, restarted, spec, images];
+    let change = all.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    if change.is_empty() {
+        let same = before.generation == now.generation;
+        return entry(if same { "signed anew" } else { "nothing" });
+    }
+    let changes = changes(&before.document, &now.document).unwrap_or_default();
+    let keys = match (spec, changes.as_slice()) {
+        (None, _) => None,
+        (_, []) if differs_only_in_whitespace(&before.document, &now.document) => {
+            Some("whitespace".to_owned())
+        }
+        (_, []) => Some("comments".into()),
+        (_, changes) => Some(summary(changes)),
+    };
+    // A changed image name is more informative than a changed digest.
+    let images = images.filter(|_| !changes.iter().any(Change::is_image));
+    let rest = [stopped, paused, restarted, images].into_iter().flatten().map(str::to_owned);
+    let description = rest.chain(keys).collect::<Vec<_>>().join(", ");
+    (change, changes, description)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn submission(generation: u64, document: &str, stopped: bool) -> Submission {
+        Submission {
+            namespace: "default".into(),
+            app: "web".into(),
+            generation,
+            stopped,
+            document: document.into(),
+            ..Submission::default()
+        }
+    }
+
+    fn record(rev: u64, body: Option<Submission>) -> Record {
+        let body = body.map(|submission| submission.to_body().unwrap().into());
+        Record::new("s/default/web", rev, rev, "alice".into(), 0, body)
+    }
+
+    #[test]
+    fn history_lists_the_changes() {
+        let versions = [
+            record(1, Some(submission(1, "a = 1", false))),
+            record(2, Some(submission(2, "a = 2", false))),
+            record(3, Some(submission(3, "a = 2", true))),
+            record(4, Some(submission(4, "a = 2", false))),
+            record(5, Some(submission(4, "a = 2", false))),
+            record(6, None),
+            record(7, Some(submission(1, "a = 3", false))),
+            record(8, Some(submission(2, "a = 3\r\n", false))),
+            record(9, Some(submission(3, "a = 3 # three", false))),
+        ];
+        let rows = |versions: &[Record]| -> Vec<(u64, String, String)> {
+            let lines = lines(versions, None).into_iter();
+            lines.map(|line| (line.generation, line.change, line.description)).collect()
+        };
+        let expected = [
+            (1, "made", "made"),
+            (2, "spec", "a 1 → 2"),
+            (3, "stopped", "stopped"),
+            (4, "started", "started"),
+            (4, "signed anew", "signed anew"),
+            (0, "deleted", "deleted"),
+            (1, "made", "made"),
+            (2, "spec", "whitespace"),
+            (3, "spec", "comments"),
+        ];
+        let own = |(n, change, description): (u64, &str, &str)| {
+            (n, change.to_owned(), description.to_owned())
+        };
+        assert_eq!(rows(&versions), expected.map(own));
+        assert_eq!(rows(&versions[1..])[0].1, "the oldest that is remembered");
+    }
+
+    #[test]
+    fn history_lists_each_result() {
+        let first = submission(1, "a", false);
+        let second = submission(2, "b", false).or_else(Some(first.clone()));
+        let third = submission(3, "c", false).or_else(Some(first.clone()));
+        let fourth = submission(4, "c", true).or_else(Some(third.clone()));
+        let fifth = submission(5, "c", false).or_else(Some(third.clone()));
+        let versions = [(1, first), (2, second), (3, third), (4, fourth), (5, fifth)]
+            .map(|(rev, submission)| record(rev, Some(submission)));
+        let lines = lines(&versions, None);
+        let ended: Vec<&str> = lines.iter().map(|line| line.ended.as_str()).collect();
+        assert_eq!(ended, ["served", "unserved", "served", "stopped", ""]);
+        // The results that `quelea` recorded when it replaced each version.
+        let entry = |generation, ended: &str, fault: &str| Submission {
+            ended: ended.into(),
+            fault: fault.into(),
+            ..submission(generation, "a", false)
+        };
+        let versions = [entry(1, "", ""), entry(2, "failed", "it fell"), entry(3, "completed", "")];
+        let versions = (1..).zip(versions).map(|(rev, version)| record(rev, Some(version)));
+        let lines = self::lines(&versions.chain([record(4, None)]).collect::<Vec<_>>(), None);
+        let ended = lines.iter().map(|line| (line.ended.as_str(), line.fault.as_str()));
+        let expected = [("failed", "it fell"), ("completed", ""), ("deleted", ""), ("", "")];
+        assert_eq!(ended.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn replaced_version_records_its_last_state() {
+        let app = |phase: &str, ready, generation| App {
+            phase: phase.into(),
+            ready,
+            generation,
+            desired: 2,
+            ..App::default()
+        };
+        let first = submission(1, "a", false);
+        let second = submission(2, "b", false).or_else(Some(first.clone()));
+        assert_eq!(replaced(&first, &app("placing", 1, 1)), "unserved");
+        assert_eq!(replaced(&first, &app("completed", 2, 1)), "completed");
+        let watched = App { on_trial: true, ..app("rolling", 2, 2) };
+        assert_eq!(replaced(&second, &watched), "served");
+        let undone = App { undone: true, fault: "it fell".into(), ..app("undone", 2, 2) };
+        assert_eq!(replaced(&second, &undone), "undone");
+    }
+
+    #[test]
+    fn the_newest_version_is_shown_as_it_is_now() {
+        let app =
+            |phase: &str, ready| App { phase: phase.into(), ready, desired: 2, ..App::default() };
+        let first = submission(1, "a", false);
+        let second = submission(2, "b", false).or_else(Some(first.clone()));
+        assert_eq!(ended(&first, &app("steady", 2)), "served");
+        assert_eq!(ended(&first, &app("placing", 1)), "placing");
+        assert_eq!(ended(&second, &app("placing", 1)), "served", "a node is lost since");
+        let watched = App { on_trial: true, ..app("steady", 2) };
+        assert_eq!(ended(&second, &watched), "starting");
+        assert_eq!(ended(&Submission { paused: true, ..second }, &watched), "paused");
+        assert_eq!(ended(&first, &app("completed", 2)), "completed");
+        let undone = App { undone: true, fault: "it fell".into(), ..app("undone", 2) };
+        assert_eq!(ended(&first, &undone), "undone");
+    }
+}

@@ -1,0 +1,194 @@
+//! Starts, restarts, rolls back, pauses and resumes a deployed app.
+
+use anyhow::{Context as _, Result, bail};
+use client::types::Pod;
+use client::{only, routes};
+use records::Submission;
+use sched::spec::Kind;
+
+use super::deployment::{Deployment, newest, no_app, original, restored};
+use super::history::load_generation;
+use super::outcome::{End, Outcome};
+use super::submit::submit;
+use super::wait::{WaitOptions, wait};
+use crate::ops::context::{Context, split_namespace};
+
+/// Starts a stopped app, or runs one that has ended again.
+pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let now = Deployment::get(context, namespace, app).await?;
+    let has_ended = match now.newest.stopped {
+        // A node that has not seen the stop yet would keep its completed pods.
+        true => {
+            let pods = only(&routes::pods(), namespace, app);
+            context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over)
+        }
+        false => matches!(now.phase(), "completed" | "failed"),
+    };
+    if !now.newest.stopped && !has_ended {
+        let state = now.status.as_ref().filter(|status| status.serving() < status.desired);
+        let state = state.map_or_else(String::new, |status| {
+            let (ready, desired) = (status.serving(), status.desired);
+            format!(
+                ", but {ready} of {desired} replicas are ready; see `quelea why {namespace}/{app}`"
+            )
+        });
+        context.note(format!("{namespace}/{app} is not stopped{state}"));
+        return Ok(Outcome::unchanged(&now.newest));
+    }
+    let mut submission = Submission { stopped: false, ..now.in_effect()? };
+    if has_ended {
+        (submission.restarted_ms, submission.paused) = (now.restart_ms(), false);
+    }
+    submit_and_wait(context, options, submission).await
+}
+
+/// Submits a change and waits for it as `options` say.
+pub(super) async fn submit_and_wait(
+    context: &Context,
+    options: &WaitOptions,
+    submission: Submission,
+) -> Result<Outcome> {
+    let is_stopped = submission.stopped;
+    let ours = submit(context, submission).await?;
+    if is_stopped {
+        let outcome = Outcome::of(&ours, End::Stopped);
+        let name = outcome.name();
+        context
+            .note(format!("{name} is stopped: the change takes effect with `quelea start {name}`"));
+        return Ok(outcome);
+    }
+    wait(context, &ours, options).await
+}
+
+/// Replaces all pods of an app.
+pub async fn restart(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let deployment = Deployment::get(context, namespace, app).await?;
+    let now = deployment.in_effect()?;
+    if now.stopped {
+        bail!("{namespace}/{app} is stopped: start it with `quelea start {namespace}/{app}`");
+    }
+    let spec = now.spec().ok();
+    match spec.map(|spec| (spec.kind, spec.containers.is_empty())) {
+        Some((Kind::Cron, _)) => bail!(
+            "{namespace}/{app} is a cron app, and each run starts new pods: trigger one with `quelea run-now {namespace}/{app}`"
+        ),
+        Some((_, true)) => {
+            bail!("{namespace}/{app} defines only a service address and has no pods to restart")
+        }
+        _ => {}
+    }
+    if deployment.is_rolled_back() {
+        context.note(format!(
+            "{namespace}/{app}: its last update was rolled back; restarting generation {}",
+            now.origin
+        ));
+    }
+    let submission = Submission { restarted_ms: deployment.restart_ms(), paused: false, ..now };
+    submit_and_wait(context, options, submission).await
+}
+
+/// Rolls an app back to `generation`, or else to its last healthy version.
+pub async fn rollback(
+    context: &Context,
+    app: &str,
+    generation: Option<u64>,
+    options: &WaitOptions,
+) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
+    let before = match generation {
+        Some(generation) => load_generation(context, namespace, app, generation, false).await?.1,
+        None => previous(context, &now).await?.with_context(|| {
+            format!(
+                "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea history {namespace}/{app}` and pass --generation"
+            )
+        })?,
+    };
+    if before.document == now.document && before.digests() == now.digests() {
+        bail!(
+            "{namespace}/{app} is already the same as generation {}; `quelea history {namespace}/{app}` lists the others",
+            before.generation
+        );
+    }
+    context.note(format!("rolling {namespace}/{app} back to generation {}", before.generation));
+    let mut submission = restored(before, &now);
+    if generation.is_some() {
+        // The next rollback then returns to the version that this one leaves.
+        submission.origin = 0;
+    }
+    submit_and_wait(context, options, submission).await
+}
+
+/// Returns the last healthy version before the current one. After a rollback this is older than the
+/// restored version, never the one that the operator has just left.
+async fn previous(context: &Context, now: &Submission) -> Result<Option<Submission>> {
+    let mut from = now.clone();
+    loop {
+        if from.origin != 0 {
+            from = load_generation(context, &now.namespace, &now.app, from.origin, false).await?.1;
+        }
+        let Some(before) = from.fallback()? else { return Ok(None) };
+        if before.document != now.document || before.digests() != now.digests() {
+            return Ok(Some(before));
+        }
+        // A restart, pause or rollback repeats a version. Only the original record names its
+        // predecessor.
+        let earlier = original(&before);
+        if earlier >= original(&from) {
+            return Ok(None);
+        }
+        from = load_generation(context, &now.namespace, &now.app, earlier, false).await?.1;
+    }
+}
+
+/// Pauses an app's rollout.
+pub async fn pause(context: &Context, app: &str) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let name = format!("{namespace}/{app}");
+    let now = Deployment::get(context, namespace, app).await?;
+    if now.is_rolled_back() {
+        context.note(format!("{name} has no rollout to pause: its last update was rolled back"));
+        return Ok(Outcome::unchanged(&now.newest));
+    }
+    let is_idle =
+        matches!(now.phase(), "steady" | "stopped" | "completed" | "failed" | "scheduled");
+    let outcome = match now.newest.paused {
+        true => Outcome::unchanged(&now.newest),
+        false => {
+            let ours = submit(context, Submission { paused: true, ..now.newest }).await?;
+            Outcome::of(&ours, End::Submitted)
+        }
+    };
+    if is_idle {
+        context.note(format!(
+            "{name} has no rollout in progress; the next `quelea run` resumes rollouts"
+        ));
+    }
+    context.note(format!("{name}: rollout paused; continue with `quelea resume {name}`"));
+    Ok(outcome)
+}
+
+/// Resumes a rollout that an operator paused, or that paused after a failure.
+pub async fn resume(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let name = format!("{namespace}/{app}");
+    let now = Deployment::get(context, namespace, app).await?;
+    if now.is_rolled_back() {
+        bail!(
+            "{name} is not paused: its last update failed and was rolled back. To try that again, submit it with `quelea run`"
+        );
+    }
+    let has_failed = now.status.as_ref().is_some_and(|status| !status.fault.is_empty());
+    if !now.newest.paused && !has_failed {
+        let hint = if now.newest.stopped {
+            format!("; `quelea start {name}` starts it")
+        } else {
+            String::new()
+        };
+        context.note(format!("{name} is not paused{hint}"));
+        return Ok(Outcome::unchanged(&now.newest));
+    }
+    submit_and_wait(context, options, Submission { paused: false, ..now.newest }).await
+}

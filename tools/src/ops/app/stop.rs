@@ -1,0 +1,85 @@
+//! Stops an app, and waits until its replicas are gone.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use client::types::Pod;
+use gossip::Record;
+use records::{Key, Submission};
+
+use super::deployment::{Deployment, no_app};
+use super::outcome::{End, Outcome};
+use super::submit::submit;
+use super::watch::AppWatcher;
+use crate::ops::context::{Context, split_namespace};
+use crate::ops::failure::undecided;
+
+/// How often timeouts are checked while the watch is idle.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Stops an app. Without a `timeout` it does not wait for the replicas to terminate.
+pub async fn stop(context: &Context, app: &str, timeout: Option<Duration>) -> Result<Outcome> {
+    let (namespace, app) = split_namespace(app);
+    let ours = stop_app(context, namespace, app).await?;
+    let Some(timeout) = timeout else { return Ok(Outcome::of(&ours, End::Submitted)) };
+    gone(context, namespace, Some(app), timeout.as_secs()).await?;
+    context.note(format!("{namespace}/{app} is stopped"));
+    Ok(Outcome::of(&ours, End::Stopped))
+}
+
+/// Marks an app as stopped and returns its record.
+async fn stop_app(context: &Context, namespace: &str, app: &str) -> Result<Record> {
+    let record = context.record(&Key::App(namespace, app).to_string()).await?;
+    let last = record.filter(|record| record.body.is_some());
+    let last = last.ok_or_else(|| no_app(namespace, app))?;
+    let submission = Deployment::get(context, namespace, app).await?.in_effect()?;
+    if submission.stopped {
+        return Ok(last);
+    }
+    let ours = submit(context, Submission { stopped: true, run: 0, ..submission }).await?;
+    context.note(format!("{namespace}/{app} is being stopped"));
+    Ok(ours)
+}
+
+/// Stops an app whose program exited successfully, so that it is not restarted.
+pub(super) async fn stop_program(
+    context: &Context,
+    (namespace, app): (&str, &str),
+    timeout: Duration,
+) -> Result<()> {
+    stop_app(context, namespace, app).await?;
+    gone(context, namespace, Some(app), timeout.as_secs()).await?;
+    context.note(format!("{namespace}/{app} is stopped"));
+    context.note(format!(
+        "{namespace}/{app}: its program exited successfully; `quelea start {namespace}/{app}` runs it again. For one-off tasks, write a spec with `kind = \"job\"`"
+    ));
+    Ok(())
+}
+
+/// Waits until no live node has a replica of an app, or of a whole namespace.
+pub(super) async fn gone(
+    context: &Context,
+    namespace: &str,
+    app: Option<&str>,
+    timeout_s: u64,
+) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(timeout_s);
+    let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), app).await?;
+    loop {
+        let left = watched.apps.values().flat_map(|of| &of.pods).filter(|pod| pod.node_alive);
+        let left: Vec<&Pod> = left.collect();
+        if left.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let names: Vec<String> =
+                left.iter().map(|pod| format!("{} on {}", pod.name, pod.node)).collect();
+            return Err(undecided(format!(
+                "{namespace}/{}: still running after {timeout_s} s: {}; see `quelea events`",
+                app.unwrap_or("*"),
+                names.join(", ")
+            )));
+        }
+        watched.next(POLL_INTERVAL).await?;
+    }
+}

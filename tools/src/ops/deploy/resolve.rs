@@ -1,0 +1,118 @@
+//! Turns a spec into a submission: resolves its images, secrets, defaults and time zone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use anyhow::Result;
+use imagefs::oci::Platform;
+use imagefs::{ImageHints, ImageRecord};
+use records::Submission;
+use sched::Spec;
+use sched::spec::Container;
+
+use super::level::level;
+use super::zone;
+use crate::ops::app::deployment::newest;
+use crate::ops::context::Context;
+use crate::ops::image::resolve::{Resolver, architectures};
+use crate::ops::image::{scan, signature};
+use crate::ops::specs::Input;
+use crate::ops::values;
+
+/// Builds a submission from a spec, resolving its images, secrets and time zone.
+pub(super) async fn resolve(
+    context: &Context,
+    args: &Input,
+    document: String,
+    spec: &Spec,
+) -> Result<Submission> {
+    let last = newest(context, &spec.namespace, &spec.app).await.ok().flatten();
+    let last = last.map(|last| last.images).unwrap_or_default();
+    let mut resolver = Resolver::new(context, &spec.namespace, args.pull).with_previous(last);
+    let (mut images, mut records) = (BTreeMap::new(), Vec::new());
+    for container in spec.containers.iter().filter(|c| c.exec.is_none()) {
+        let record = resolver.resolve(&container.image).await?;
+        let image = ImageRecord::decode(&record)?;
+        for warning in ignored_settings(container, &image.says) {
+            context.note(format!("{}: {warning}", container.image));
+        }
+        signature::enforce(context, &spec.namespace, &image).await?;
+        scan::enforce(context, &spec.namespace, &image, &args.gate).await?;
+        records.push(image);
+        images.insert(container.image.clone(), record);
+    }
+    let mut require = values::requirements(context, spec).await?;
+    require.extend(architecture_constraint(&architectures(context, &[]).await, &records));
+    Ok(Submission {
+        namespace: spec.namespace.clone(),
+        app: spec.app.clone(),
+        images,
+        level: level(context, spec, &document).await?,
+        document,
+        require,
+        zone_rule: match &spec.schedule {
+            Some(schedule) if schedule.rule.is_empty() => zone::rule(&schedule.zone)?,
+            _ => String::new(),
+        },
+        ..Submission::default()
+    })
+}
+
+/// In a flock of mixed architectures, returns a constraint to those that all images support.
+fn architecture_constraint(
+    architectures: &BTreeSet<String>,
+    images: &[ImageRecord],
+) -> Option<String> {
+    let runs = |architecture: &&String| {
+        let machine = Platform::newest(architecture);
+        images.iter().all(|image| image.for_machine(&machine).is_some())
+    };
+    let fit: Vec<&str> = architectures.iter().filter(runs).map(String::as_str).collect();
+    let some = !fit.is_empty() && fit.len() < architectures.len();
+    some.then(|| format!("arch in [{}]", fit.join(", ")))
+}
+
+/// Returns warnings about an image's volumes and health check that the spec ignores.
+fn ignored_settings(container: &Container, says: &ImageHints) -> Vec<String> {
+    let kept = container.mounts.iter().map(|mount| &mount.path);
+    let kept: Vec<&String> = kept.chain(container.tmpfs.iter().map(|tmpfs| &tmpfs.path)).collect();
+    let lost = says.volumes.iter().filter(|volume| {
+        let covers = |path: &&String| Path::new(volume).starts_with(path.as_str());
+        !kept.iter().any(covers)
+    });
+    let lost = lost.map(|volume| {
+        format!(
+            "the image keeps data in {volume}, but the spec mounts no volume there: the data is lost with the next update. See `quelea spec --help volume`"
+        )
+    });
+    let check = !says.healthcheck.is_empty();
+    let unchecked = (check && container.ready.is_none() && container.live.is_none()).then(|| {
+        let check = says.healthcheck.iter().skip(1).map(String::as_str).collect::<Vec<_>>();
+        format!(
+            "the image's health check ({}) is not run: set `ready` or `live` in the spec",
+            check.join(" ")
+        )
+    });
+    lost.chain(unchecked).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ops::app::submit::tests::image;
+
+    #[test]
+    fn pods_are_constrained_to_supported_architectures() {
+        let both = BTreeSet::from(["amd64".to_owned(), "arm64".to_owned()]);
+        let (amd64, arm64) = (("linux/amd64", "a"), ("linux/arm64", "b"));
+        let multi = image(&[amd64, arm64]);
+        assert_eq!(architecture_constraint(&both, std::slice::from_ref(&multi)), None);
+        let condition = architecture_constraint(&both, &[multi, image(&[arm64])]).unwrap();
+        assert_eq!(condition, "arch in [arm64]");
+        assert!(sched::spec::Expr::parse(&condition).is_ok());
+        assert_eq!(
+            architecture_constraint(&BTreeSet::from(["amd64".to_owned()]), &[image(&[amd64])]),
+            None
+        );
+    }
+}

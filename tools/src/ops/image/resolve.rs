@@ -1,0 +1,140 @@
+//! Resolves an image name: to the image that an operator signed under it, or else at its registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, bail};
+use client::escape;
+use client::routes;
+use client::types::{Image, Nodes};
+use fetch::registry::Client;
+use imagefs::ImageRecord;
+use imagefs::oci::Platform;
+use records::Key;
+use sched::spec::Expr;
+
+use crate::ops::context::Context;
+use crate::ops::registry;
+
+/// When to resolve a tag at its registry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pull {
+    Always,
+    /// Only if the flock does not have the tag.
+    #[default]
+    Missing,
+    Never,
+}
+
+/// Resolves image references. The registry client is created on first use.
+pub struct Resolver<'a> {
+    context: &'a Context,
+    /// The namespace whose logins apply.
+    namespace: &'a str,
+    pull: Pull,
+    client: Option<Client>,
+    /// The OCI architectures to resolve for.
+    architectures: BTreeSet<String>,
+    /// The encoded records that the references last resolved to. The registry is then only asked
+    /// whether they changed, which does not count as a pull.
+    before: BTreeMap<String, Vec<u8>>,
+}
+
+impl<'a> Resolver<'a> {
+    pub fn new(context: &'a Context, namespace: &'a str, pull: Pull) -> Self {
+        let (architectures, before) = (BTreeSet::new(), BTreeMap::new());
+        Self { context, namespace, pull, client: None, architectures, before }
+    }
+
+    /// Sets the previous results.
+    pub fn with_previous(mut self, before: BTreeMap<String, Vec<u8>>) -> Self {
+        self.before = before;
+        self
+    }
+
+    /// Returns the encoded image record. It is signed with the spec, so no node chooses what runs.
+    pub async fn resolve(&mut self, reference: &str) -> Result<Vec<u8>> {
+        let name = imagefs::reference(reference)?;
+        if self.pull != Pull::Always
+            && !name.contains('@')
+            && let Some(record) = self.context.record(&Key::ImageName(&name).to_string()).await?
+            && let Some(body) = record.body
+        {
+            return Ok(body.to_vec());
+        }
+        match from_node(self.context, reference, &name).await {
+            Ok(bytes) if self.pull != Pull::Always => Ok(bytes),
+            Err(error) if self.pull == Pull::Never => Err(error),
+            _ => self.query_registry(reference).await,
+        }
+    }
+
+    async fn query_registry(&mut self, reference: &str) -> Result<Vec<u8>> {
+        if self.architectures.is_empty() {
+            self.architectures = architectures(self.context, &[]).await;
+        }
+        let before = self.before.get(reference);
+        let before = before.and_then(|bytes| Some((bytes, ImageRecord::decode(bytes).ok()?)));
+        // The first platform determines the pods' identity, so it must stay the first.
+        let first = before.as_ref().and_then(|(_, record)| Platform::parse(&record.platform));
+        let mut architectures: Vec<String> = self.architectures.iter().cloned().collect();
+        architectures.sort_by_key(|a| first.as_ref().is_none_or(|first| first.architecture != *a));
+        let client = match &self.client {
+            Some(client) => client,
+            None => {
+                let settings = registry::settings(self.context, self.namespace, reference).await?;
+                self.client.insert(Client::new(settings))
+            }
+        };
+        if let Some((bytes, record)) = &before
+            && client.still_resolves_to(reference, &architectures, record).await
+        {
+            return Ok((*bytes).clone());
+        }
+        let resolved = client.resolve(reference, &architectures).await;
+        let record = resolved.with_context(|| {
+            format!(
+                "the image {reference} is not in this flock and cannot be pulled from its registry"
+            )
+        })?;
+        self.context.note(format!(
+            "resolved {reference} to {} at {}",
+            record.manifest_digest, record.origin
+        ));
+        Ok(record.encode())
+    }
+}
+
+/// Returns the architectures of the nodes that match `require`. Falls back to all nodes, and then
+/// to this machine.
+pub async fn architectures(context: &Context, require: &[Expr]) -> BTreeSet<String> {
+    let nodes = context.endpoint.get::<Nodes>(&routes::nodes()).await;
+    let nodes = nodes.map(|known| known.nodes).unwrap_or_default();
+    let of = |require: &[Expr]| -> BTreeSet<String> {
+        let fitting = nodes.iter().filter(|node| require.iter().all(|r| r.holds(&node.labels)));
+        fitting.filter_map(|node| node.labels.get("arch").cloned()).collect()
+    };
+    let mut found = of(require);
+    if found.is_empty() {
+        found = of(&[]);
+    }
+    if found.is_empty() {
+        found.insert(Platform::plain().architecture);
+    }
+    found
+}
+
+/// Looks an image up on the connected node. Only a reference by digest is accepted, because every
+/// fetch verifies that.
+async fn from_node(context: &Context, reference: &str, name: &str) -> Result<Vec<u8>> {
+    let path = format!("{}?reference={}", routes::resolve_image(), escape(reference));
+    let image: Image = context.endpoint.get(&path).await?;
+    let bytes = identity::hex::decode(&image.record).unwrap_or_default();
+    let digest = imagefs::ImageRecord::decode(&bytes)?.manifest_digest.to_string();
+    if !name.ends_with(&digest) {
+        bail!(
+            "{}: the image tag {reference} is not signed by an operator; add the image with `quelea image import`",
+            context.endpoint
+        );
+    }
+    Ok(bytes)
+}

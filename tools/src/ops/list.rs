@@ -1,0 +1,134 @@
+//! Read-only views of a flock: its nodes, apps, events and status.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use client::types::{App, Event, Nodes, Pod, Status, Why};
+use client::{only, routes};
+use sched::Failover;
+use serde::Serialize;
+
+use super::app::watch::AppWatcher;
+use super::context::{Context, split_namespace};
+
+/// The minimum interval between requests for events.
+const FOLLOW_EVERY: Duration = Duration::from_millis(300);
+
+/// Returns the nodes as the connected node sees them.
+pub async fn nodes(context: &Context) -> Result<Nodes> {
+    Ok(context.endpoint.get(&routes::nodes()).await?)
+}
+
+/// Apps and their replicas.
+#[derive(Debug, Serialize)]
+pub struct AppList {
+    pub apps: Vec<App>,
+    pub pods: Vec<Pod>,
+}
+
+impl AppList {
+    /// Returns the current state of a watch.
+    #[must_use]
+    pub fn of(watch: &AppWatcher) -> Self {
+        let apps = watch.apps.values().filter_map(|of| of.app.clone()).collect();
+        let mut pods: Vec<Pod> = watch.apps.values().flat_map(|of| of.pods.clone()).collect();
+        pods.sort_by_cached_key(|pod| (pod.namespace.clone(), pod.app.clone(), slot(pod)));
+        Self { apps, pods }
+    }
+}
+
+/// Returns a pod's slot, so that `web.10` sorts after `web.9`.
+fn slot(pod: &Pod) -> u32 {
+    pod.name.rsplit_once('.').and_then(|(_, slot)| slot.parse().ok()).unwrap_or(u32::MAX)
+}
+
+/// Returns all apps and their replicas, or those of `[NAMESPACE/]APP`.
+pub async fn apps(context: &Context, app: Option<&str>) -> Result<AppList> {
+    let path = |path: &str| match app.map(split_namespace) {
+        Some((namespace, name)) => only(path, namespace, name),
+        None => path.to_owned(),
+    };
+    let mut apps: Vec<App> = context.endpoint.get(&path(&routes::apps())).await?;
+    let mut pods: Vec<Pod> = context.endpoint.get(&path(&routes::pods())).await?;
+    if let Some(wanted) = app {
+        let (namespace, name) = split_namespace(wanted);
+        apps.retain(|a| a.namespace == namespace && a.app == name);
+        pods.retain(|p| p.namespace == namespace && p.app == name);
+    }
+    Ok(AppList { apps, pods })
+}
+
+/// Returns the scheduler's explanation of an app's state.
+pub async fn why(context: &Context, app: &str) -> Result<Why> {
+    let (namespace, name) = split_namespace(app);
+    let path = routes::why(namespace, name);
+    let mut why: Why = context.endpoint.get(&path).await?;
+    // Only the coordinator knows what it tried; other nodes know only what it published.
+    if let Ok(endpoint) = context.reach(&why.coordinator).await
+        && let Ok(better) = endpoint.get(&path).await
+    {
+        why = better;
+    }
+    Ok(why)
+}
+
+/// Passes the connected node's events to `on_events`: once, or with `follow` as they happen. If
+/// `reasons` is not empty, only events with one of them are passed.
+pub async fn events(
+    context: &Context,
+    follow: bool,
+    reasons: &[String],
+    on_events: &mut dyn FnMut(&[Event]) -> Result<()>,
+) -> Result<()> {
+    let mut since = 0;
+    loop {
+        let requested = Instant::now();
+        let path = format!("{}?since={since}&wait={follow}", routes::events());
+        let mut events: Vec<Event> = context.endpoint.get(&path).await?;
+        since = events.last().map_or(since, |event| event.cursor + 1);
+        events.retain(|event| is_selected(&event.reason, reasons));
+        on_events(&events)?;
+        if !follow {
+            return Ok(());
+        }
+        if requested.elapsed() < FOLLOW_EVERY {
+            // Events are arriving quickly, or the node is too old for long polling.
+            tokio::time::sleep(FOLLOW_EVERY).await;
+        }
+    }
+}
+
+fn is_selected(reason: &str, wanted: &[String]) -> bool {
+    wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(reason))
+}
+
+/// A node's status, and what the loss of each node would do.
+#[derive(Serialize)]
+pub struct StatusView {
+    #[serde(flatten)]
+    pub status: Status,
+    pub failover: Vec<Failover>,
+}
+
+/// Returns the connected node's status.
+pub async fn status(context: &Context) -> Result<StatusView> {
+    let status: Status = context.endpoint.get(&routes::status()).await?;
+    // An older node has no forecast, and an operator bound to namespaces may not read it.
+    let failover: Vec<Failover> =
+        context.endpoint.get(&routes::failover()).await.unwrap_or_default();
+    Ok(StatusView { status, failover })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_selected_by_their_whole_reason() {
+        let wanted = ["containerexited".to_owned(), "NodeLost".to_owned()];
+        assert!(is_selected("ContainerExited", &wanted) && is_selected("NodeLost", &wanted));
+        assert!(!is_selected("Node", &wanted));
+        assert!(!is_selected("", &wanted), "the events of older nodes have no reason");
+        assert!(is_selected("", &[]) && is_selected("NodeLost", &[]));
+    }
+}

@@ -1,0 +1,492 @@
+//! Loads the specs of a command line from files, directories, standard input and Compose files.
+
+pub mod foreign;
+pub mod from_image;
+mod names;
+mod parts;
+pub mod sites;
+mod stack;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use abi::file::read_whole;
+use anyhow::{Context as _, Result, bail, ensure};
+use sched::Spec;
+use sched::spec::Kind;
+
+use self::foreign::ComposeOptions;
+use self::from_image::ImageOptions;
+pub use self::from_image::is_spec;
+use crate::ops::context::Context;
+use crate::ops::image::resolve::Pull;
+use crate::ops::image::scan::Gate;
+use crate::ops::report::Reporter;
+
+/// The number of skipped files listed for a directory.
+const OTHERS_MAX: usize = 8;
+
+/// What to deploy or plan.
+#[derive(Clone, Debug, Default)]
+pub struct Input {
+    /// An image, a spec file, a Compose or Kubernetes file, a directory, or `-` for standard input.
+    pub what: String,
+    /// More files or directories of the same change.
+    pub more: Vec<String>,
+    /// The arguments for an image's entrypoint.
+    pub args: Vec<String>,
+    pub options: ImageOptions,
+    pub compose: ComposeOptions,
+    pub pull: Pull,
+    pub gate: Gate,
+    /// The site to deploy to, for a spec with `sites`.
+    pub site: Option<String>,
+}
+
+impl Input {
+    /// Returns `what` and `more`.
+    #[must_use]
+    pub fn all(&self) -> Vec<String> {
+        std::iter::once(&self.what).chain(&self.more).cloned().collect()
+    }
+}
+
+/// A spec and its origin.
+#[derive(Debug)]
+pub struct Source {
+    pub name: String,
+    pub document: String,
+    pub spec: Spec,
+    /// Whether a secret or config that the app reads only at start has changed.
+    pub is_stale: bool,
+}
+
+impl Source {
+    /// `NAMESPACE/APP`.
+    pub fn app(&self) -> String {
+        format!("{}/{}", self.spec.namespace, self.spec.app)
+    }
+}
+
+/// Specs that are submitted as one change.
+#[derive(Debug, Default)]
+struct Change {
+    sources: Vec<Source>,
+    /// The images, secrets and configs that Compose files add.
+    stack: Option<compose::Conversion>,
+}
+
+/// Whether the command line names several specs, in which case the output is a list.
+pub fn are_several(what: &[String]) -> bool {
+    let holds_several = |word: &String| {
+        let text = if is_spec(word) { text(Path::new(word)).ok() } else { None };
+        text.is_some_and(|text| compose::is_foreign(&text) || parts::split(&text).len() > 1)
+    };
+    what.len() > 1 || what.first().is_some_and(|word| is_directory(word) || holds_several(word))
+}
+
+/// Whether an argument is a directory of specs. One without specs may share an image's name.
+fn is_directory(what: &str) -> bool {
+    let path = Path::new(what);
+    let is_path = what.starts_with(['.', '/']) || what.ends_with('/');
+    path.is_dir()
+        && (is_path
+            || imagefs::reference(what).is_err()
+            || !foreign::of_folder(path).is_empty()
+            || {
+                let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
+                specs.iter().any(|file| {
+                    let text = std::fs::read_to_string(file).ok();
+                    let table = text.and_then(|text| text.parse::<toml::Table>().ok());
+                    table.is_some_and(|table| table.contains_key("app"))
+                })
+            })
+}
+
+/// Returns a directory's `*.toml` files, sorted, and the names of its other entries.
+fn entries(dir: &Path) -> Result<(Vec<PathBuf>, Vec<String>)> {
+    let read = std::fs::read_dir(dir).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+    let mut found = read.with_context(|| format!("cannot read {}", dir.display()))?;
+    found.sort_by_key(std::fs::DirEntry::file_name);
+    let (mut specs, mut others) = (Vec::new(), Vec::new());
+    for entry in found {
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        if path.is_dir() {
+            others.push(format!("{name}/"));
+        } else if path.extension().is_some_and(|e| e == "toml") && !name.starts_with('.') {
+            specs.push(path);
+        } else {
+            others.push(name);
+        }
+    }
+    Ok((specs, others))
+}
+
+/// Formats the notice about skipped files.
+fn note(dir: &Path, others: &[String]) -> String {
+    let mut names = others.iter().take(OTHERS_MAX).cloned().collect::<Vec<_>>().join(", ");
+    if others.len() > OTHERS_MAX {
+        names.push_str(&format!(" and {} more", others.len() - OTHERS_MAX));
+    }
+    let mut note = format!("only *.toml is read from {}; skipped: {names}", dir.display());
+    if let Some(folder) = others.iter().find(|name| name.ends_with('/')) {
+        let folder = dir.join(folder);
+        note.push_str(&format!("; to include a subdirectory, name it too: {}", folder.display()));
+    }
+    note
+}
+
+/// Expands the arguments to files, without duplicates.
+fn files(what: &[String], reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for word in what {
+        let path = Path::new(word);
+        if word == "-" || !path.is_dir() {
+            ensure!(
+                is_spec(word),
+                "{word} is not a spec file; if it is an image, run it separately with `quelea run {word}`"
+            );
+            found.push(path.to_owned());
+            continue;
+        }
+        let (specs, others) = entries(path)?;
+        let stack = if specs.is_empty() { foreign::of_folder(path) } else { Vec::new() };
+        if !stack.is_empty() {
+            found.extend(stack);
+            continue;
+        }
+        ensure!(!specs.is_empty(), "{word} contains no *.toml spec");
+        if !others.is_empty() {
+            reporter.note(&note(path, &others));
+        }
+        found.extend(specs);
+    }
+    let mut known = BTreeSet::new();
+    found.retain(|path| known.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
+    Ok(found)
+}
+
+/// Loads the specs for `quelea plan`, without submitting anything.
+///
+/// # Errors
+/// A file is unreadable or invalid.
+pub fn planned(args: &Input, reporter: &dyn Reporter) -> Result<Vec<Source>> {
+    let Change { mut sources, stack } = change(&args.all(), &args.compose, reporter)?;
+    if let Some(stack) = &stack {
+        foreign::report_notes(stack, reporter);
+        // These values would be submitted together with the apps.
+        sources.iter_mut().for_each(|source| stack::leave_out(&mut source.spec, stack));
+    }
+    Ok(sources)
+}
+
+/// Loads the specs for `quelea run`, and stores the images and values of Compose files.
+///
+/// # Errors
+/// As [`planned`]; or an image is unavailable, or a value is refused.
+pub async fn prepared(context: &Context, args: &Input) -> Result<Vec<Source>> {
+    let reporter = context.reporter();
+    let Change { mut sources, stack } = change(&args.all(), &args.compose, reporter)?;
+    if let Some(stack) = &stack {
+        foreign::report_notes(stack, reporter);
+        stack::build(context, stack).await?;
+        // Catch a misspelled image before any value is stored.
+        stack::check_images(context, args.pull, &sources).await?;
+        let changed = stack::store(context, stack).await?;
+        for source in &mut sources {
+            source.is_stale = stack::reads(&source.spec, &changed);
+        }
+    }
+    Ok(sources)
+}
+
+/// Reads all specs, in the order in which to submit them.
+///
+/// # Errors
+/// A file is unreadable or invalid. All errors are reported, not only the first.
+fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
+    let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
+    for file in files(what, reporter)? {
+        let name = file.display().to_string();
+        let text = match text(&file) {
+            Ok(text) if compose::is_foreign(&text) => {
+                foreign.push(file);
+                continue;
+            }
+            Ok(text) => text,
+            Err(error) => {
+                errors.push(format!("{error:#}"));
+                continue;
+            }
+        };
+        for part in parts::split(&text) {
+            let document = names::with_dashes(part.text.to_owned(), reporter);
+            match parse_part(&document, &name, part.lines_before, reporter) {
+                Ok(spec) => {
+                    sources.push(Source { name: name.clone(), document, spec, is_stale: false })
+                }
+                Err(error) => errors.push(format!("{error:#}")),
+            }
+        }
+    }
+    let stack = match foreign.is_empty() {
+        true => None,
+        false => {
+            Some(foreign::convert(&foreign, args).map_err(|error| match errors.is_empty() {
+                true => anyhow::anyhow!("{error}\nnothing was submitted"),
+                false => anyhow::anyhow!("{}\n{error}; nothing was submitted", errors.join("\n")),
+            })?)
+        }
+    };
+    for app in stack.iter().flat_map(|stack| &stack.apps) {
+        let (name, document) = (app.at.to_string(), app.text.clone());
+        let spec = parse(&document, &name, reporter)?;
+        sources.push(Source { name, document, spec, is_stale: false });
+    }
+    let mut apps: BTreeMap<String, &str> = BTreeMap::new();
+    for source in &sources {
+        if let Some(other) = apps.insert(source.app(), &source.name) {
+            errors.push(format!(
+                "the app {} is defined twice, in {other} and in {}",
+                source.app(),
+                source.name
+            ));
+        }
+    }
+    if !errors.is_empty() {
+        bail!("{}; nothing was submitted", errors.join("\n"));
+    }
+    Ok(Change { sources: in_order(sources), stack })
+}
+
+/// Puts jobs named by `before` first, so that apps wait for the new version and not the old run.
+fn in_order(sources: Vec<Source>) -> Vec<Source> {
+    let awaited: BTreeSet<(String, String)> = sources
+        .iter()
+        .flat_map(|source| {
+            let job = |job: &String| (source.spec.namespace.clone(), job.clone());
+            source.spec.before.iter().map(job)
+        })
+        .collect();
+    let is_awaited = |source: &Source| {
+        let spec = &source.spec;
+        spec.kind == Kind::Job && awaited.contains(&(spec.namespace.clone(), spec.app.clone()))
+    };
+    let (mut first, others): (Vec<_>, Vec<_>) = sources.into_iter().partition(is_awaited);
+    first.extend(others);
+    first
+}
+
+/// Reads a spec; `-` is standard input.
+pub fn read(file: &Path, reporter: &dyn Reporter) -> Result<String> {
+    text(file).map(|text| names::with_dashes(text, reporter))
+}
+
+/// Reads a file of specs unchanged.
+fn text(file: &Path) -> Result<String> {
+    let what = if file == Path::new("-") { Path::new("on standard input") } else { file };
+    let cannot = || format!("cannot read the spec {}", what.display());
+    let bytes = match bytes(file) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            bail!("{}: {error}; split it into several files", cannot())
+        }
+        bytes => bytes.with_context(cannot)?,
+    };
+    String::from_utf8(bytes).with_context(cannot)
+}
+
+/// Reads a file, a pipe or standard input (`-`) to its end.
+///
+/// A stream is asked for several times and can be read only once, so its content is kept. So is its
+/// error: a second read would return the rest as if that were all.
+fn bytes(file: &Path) -> io::Result<Vec<u8>> {
+    static STREAMS: Mutex<BTreeMap<PathBuf, io::Result<Vec<u8>>>> = Mutex::new(BTreeMap::new());
+    let is_stdin = file == Path::new("-");
+    let read = || match is_stdin {
+        true => read_whole(io::stdin(), compose::FILE_BYTES_MAX),
+        false => read_whole(std::fs::File::open(file)?, compose::FILE_BYTES_MAX),
+    };
+    if !is_stdin && file.is_file() {
+        return read();
+    }
+    // Nothing panics while it holds the lock.
+    let mut streams = STREAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    match streams.entry(file.to_owned()).or_insert_with(read) {
+        Ok(bytes) => Ok(bytes.clone()),
+        Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+    }
+}
+
+/// Parses a spec and reports its errors.
+pub fn parse(document: &str, name: &str, reporter: &dyn Reporter) -> Result<Spec> {
+    parse_part(document, name, 0, reporter)
+}
+
+/// As [`parse`], for a spec that follows `lines_before` other lines of its file.
+fn parse_part(
+    document: &str,
+    name: &str,
+    lines_before: usize,
+    reporter: &dyn Reporter,
+) -> Result<Spec> {
+    Spec::parse(document, name).map_err(|diagnostics| {
+        let count = diagnostics.len();
+        for mut diagnostic in diagnostics {
+            diagnostic.line += lines_before;
+            reporter.note(&format!("{diagnostic}\n"));
+        }
+        let errors = if count == 1 { "error" } else { "errors" };
+        anyhow::anyhow!("{name}: {count} {errors}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ops::report::Silent;
+
+    fn spec(app: &str, more: &str) -> String {
+        format!("app = \"{app}\"\n{more}\n[[container]]\nname = \"c\"\nimage = \"i\"\n")
+    }
+
+    fn dir(name: &str, files: &[(&str, String)]) -> PathBuf {
+        let dir = std::env::temp_dir().join(format!("quelea-{name}-{}", std::process::id()));
+        for (file, text) in files {
+            let path = dir.join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn a_directory_is_its_specs_and_jobs_that_others_wait_for_come_first() {
+        let dir = dir(
+            "order",
+            &[
+                ("a.toml", spec("web", "before = [\"migrate\"]")),
+                ("b.toml", spec("db", "")),
+                ("z.toml", spec("migrate", "kind = \"job\"")),
+                ("README.md", String::new()),
+                ("later/c.toml", spec("later", "")),
+            ],
+        );
+        let path = dir.display().to_string();
+        let again = dir.join("b.toml").display().to_string();
+        assert!(is_directory(&path));
+        let apps = |what: &[String]| -> Vec<String> {
+            change(what, &ComposeOptions::default(), &Silent)
+                .unwrap()
+                .sources
+                .iter()
+                .map(Source::app)
+                .collect()
+        };
+        let expected = ["default/migrate", "default/web", "default/db"];
+        assert_eq!(
+            apps(&[path.clone(), again]),
+            expected,
+            "a file that is named twice counts once"
+        );
+        let (_, others) = entries(&dir).unwrap();
+        let note = note(&dir, &others);
+        assert!(note.contains("README.md, later/; to include a subdirectory"), "{note}");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn all_errors_and_duplicate_apps_are_reported() {
+        let dir = dir(
+            "wrong",
+            &[
+                ("a.toml", spec("a", "replica = 3")),
+                ("b.toml", spec("b", "")),
+                ("c.toml", spec("b", "replicas = 2")),
+                ("d.toml", "app =".into()),
+            ],
+        );
+        let said = format!(
+            "{:#}",
+            change(&[dir.display().to_string()], &ComposeOptions::default(), &Silent).unwrap_err()
+        );
+        for part in [
+            "a.toml: 1 error",
+            "d.toml: 1 error",
+            "default/b is defined twice",
+            "nothing was submitted",
+        ] {
+            assert!(said.contains(part), "{said}");
+        }
+        let image = change(
+            &["nginx".into(), dir.join("b.toml").display().to_string()],
+            &ComposeOptions::default(),
+            &Silent,
+        );
+        assert!(image.unwrap_err().to_string().contains("`quelea run nginx`"));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_file_of_several_specs_and_a_compose_file_are_one_change() {
+        let compose = "services: { web: { image: i, volumes: [\"./a.conf:/etc/a.conf\"] }, db: { image: d } }";
+        let both = format!("{}---\n\n{}", spec("a", ""), spec("b", "replica = 3"));
+        let dir = dir(
+            "stack",
+            &[
+                ("apps.toml", both.clone()),
+                ("good.toml", both.replace("replica ", "replicas ")),
+                ("shop/compose.yaml", compose.to_owned()),
+                ("shop/a.conf", "x".into()),
+            ],
+        );
+        let path = |name: &str| dir.join(name).display().to_string();
+        let all = |what: &[String]| change(what, &ComposeOptions::default(), &Silent);
+        assert!(are_several(&[path("good.toml")]) && are_several(&[path("shop/compose.yaml")]));
+        assert!(are_several(&[path("shop")]), "as `docker compose up` in that folder");
+        let change = all(&[path("good.toml"), path("shop")]).unwrap();
+        let apps: Vec<String> = change.sources.iter().map(Source::app).collect();
+        assert_eq!(apps, ["default/a", "default/b", "shop/web", "shop/db"]);
+        assert_eq!(change.stack.unwrap().values.len(), 1);
+        assert!(all(&[path("apps.toml")]).unwrap_err().to_string().contains("apps.toml: 1 error"));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn files_of_several_mebibytes_are_read_to_their_end() {
+        let padding = format!("# {}\n---\n", "long ".repeat(6)).repeat(80_000);
+        let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: pod}\nspec: {containers: [{name: c, image: i}]}\n";
+        let files = [
+            ("apps.toml", format!("{}---\n{padding}{}", spec("first", ""), spec("last", ""))),
+            ("chart.yaml", format!("{padding}{pod}")),
+        ];
+        let dir = dir("large", &files);
+        let paths = files.map(|(name, _)| dir.join(name).display().to_string());
+        let change = change(&paths, &ComposeOptions::default(), &Silent).unwrap();
+        let apps: Vec<String> = change.sources.iter().map(Source::app).collect();
+        assert_eq!(apps, ["default/first", "default/last", "default/pod"]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn an_endless_stream_is_refused_with_the_limit() {
+        let error = format!("{:#}", text(Path::new("/dev/zero")).unwrap_err());
+        let expected =
+            format!("/dev/zero: the file is larger than {} bytes", compose::FILE_BYTES_MAX);
+        assert!(error.contains(&expected), "{error}");
+    }
+
+    #[test]
+    fn the_rest_of_a_pipe_does_not_pass_for_its_content() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(b"app = \"\xff\"").unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/proc/self/fd/{}", reader.as_raw_fd()));
+        assert!(text(&path).is_err() && text(&path).is_err());
+        assert_eq!(bytes(&path).unwrap(), b"app = \"\xff\"", "a secret need not be text");
+    }
+}

@@ -1,0 +1,170 @@
+//! Reads and converts Compose and Kubernetes files.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use abi::file::read_whole;
+use anyhow::{Context as _, Result, ensure};
+use compose::{Conversion, Entry, Files, Request, Source, Weight};
+
+use crate::ops::report::Reporter;
+use crate::text::hanging;
+
+/// The default files of `docker compose`, each with its override file.
+const DEFAULTS: [[&str; 2]; 4] = [
+    ["compose.yaml", "compose.override.yaml"],
+    ["compose.yml", "compose.override.yml"],
+    ["docker-compose.yml", "docker-compose.override.yml"],
+    ["docker-compose.yaml", "docker-compose.override.yaml"],
+];
+
+/// Options for Compose files.
+#[derive(Clone, Debug, Default)]
+pub struct ComposeOptions {
+    /// The namespace of the apps; by default the Compose project's name.
+    pub project: Option<String>,
+    /// The profiles to enable.
+    pub profile: Vec<String>,
+    /// The files with variables, instead of `.env`.
+    pub env_file: Vec<PathBuf>,
+    /// The accepted differences in behaviour.
+    pub force: Vec<String>,
+}
+
+struct Disk;
+
+impl Files for Disk {
+    fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>> {
+        let is_stream = path.file_name().is_some_and(|name| name == "-");
+        if is_stream || !path.metadata()?.is_file() {
+            let path = if is_stream { Path::new("-") } else { path };
+            return read_whole(super::bytes(path)?.as_slice(), most);
+        }
+        read_whole(std::fs::File::open(path)?, most)
+    }
+
+    fn stat(&self, path: &Path) -> Option<Entry> {
+        let found = path.metadata().ok()?;
+        Some(if found.is_dir() {
+            Entry::Directory
+        } else if found.is_file() {
+            Entry::File { bytes: found.len(), mode: found.mode() & 0o777 }
+        } else {
+            Entry::Other
+        })
+    }
+
+    fn names(&self, path: &Path) -> std::io::Result<Vec<String>> {
+        let entries = std::fs::read_dir(path)?;
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+}
+
+/// Returns the files that `docker compose up` would use in a directory.
+pub(super) fn of_folder(dir: &Path) -> Vec<PathBuf> {
+    let found = DEFAULTS.iter().find(|names| dir.join(names[0]).is_file());
+    let files = found.into_iter().flatten().map(|name| dir.join(name));
+    files.filter(|path| path.is_file()).collect()
+}
+
+/// Expands a directory to its Compose files; a file stands for itself.
+pub fn files(path: &Path) -> Vec<PathBuf> {
+    if path.is_dir() { of_folder(path) } else { vec![path.to_owned()] }
+}
+
+/// Converts files as one project.
+///
+/// # Errors
+/// A file is invalid; the error says where.
+pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
+    let absolute = |path: &PathBuf| {
+        std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    let environment: Vec<(String, OsString)> =
+        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into(), value)).collect();
+    let lossy = |(name, value): &(String, OsString)| (name.clone(), value.to_string_lossy().into());
+    let vars: BTreeMap<String, String> = environment.iter().map(lossy).collect();
+    let request = Request {
+        files: files.iter().map(absolute).collect::<Result<_>>()?,
+        project: args.project.clone(),
+        profiles: args.profile.clone(),
+        env_files: args.env_file.iter().map(absolute).collect::<Result<_>>()?,
+        vars,
+        force: args.force.iter().cloned().collect(),
+    };
+    let mut converted = compose::convert(&Disk, &request)?;
+    for (name, value) in environment.into_iter().filter(|(_, value)| value.to_str().is_none()) {
+        restore_bytes(&mut converted, &name, value)?;
+    }
+    Ok(converted)
+}
+
+/// Gives values the bytes of a variable that is not UTF-8, in place of the converter's lossy text.
+///
+/// # Errors
+/// The variable was interpolated into a text.
+fn restore_bytes(converted: &mut Conversion, name: &str, bytes: OsString) -> Result<()> {
+    let lossy = bytes.to_string_lossy().into_owned();
+    let inline = converted.values.iter().filter(|value| value.source == Source::Inline);
+    let inline = inline.filter_map(|value| std::str::from_utf8(&value.bytes).ok());
+    let mut texts = converted.apps.iter().map(|app| app.text.as_str()).chain(inline);
+    ensure!(
+        !texts.any(|text| text.contains(&lossy)),
+        "the environment variable {name} is not valid UTF-8, so it cannot be interpolated: declare a secret with `environment: {name}`"
+    );
+    let (source, bytes) = (Source::Variable(name.to_owned()), bytes.into_vec());
+    for value in converted.values.iter_mut().filter(|value| value.source == source) {
+        value.bytes.clone_from(&bytes);
+    }
+    Ok(())
+}
+
+/// Reports the conversion notes, grouped by severity.
+pub fn report_notes(converted: &Conversion, reporter: &dyn Reporter) {
+    let mut last = None;
+    for note in &converted.notes {
+        let heading = match note.weight {
+            Weight::Change => "forced",
+            Weight::Lacking => "needs manual action",
+            Weight::Differs => "behaves differently",
+            Weight::Needless => "left out",
+        };
+        if last != Some(heading) {
+            reporter.note(&format!("{heading}:"));
+        }
+        last = Some(heading);
+        reporter.note(&format!("  {}", hanging(&note.to_string(), 4)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_converter_has_the_limits_of_the_flock() {
+        assert_eq!(compose::value_bytes_max(true), records::sealed::VALUE_BYTES_MAX);
+        assert_eq!(compose::value_bytes_max(false), records::CONFIG_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_variable_that_is_not_text_keeps_its_bytes_or_is_refused() {
+        let latin = || OsString::from_vec(b"caf\xe9".to_vec());
+        let value = |source| compose::ValueObject {
+            is_secret: true,
+            namespace: "shop".into(),
+            name: "pw".into(),
+            bytes: "caf\u{fffd}".into(),
+            source,
+        };
+        let values = vec![value(Source::Variable("PW".into()))];
+        let mut converted = Conversion { values, ..Conversion::default() };
+        restore_bytes(&mut converted, "PW", latin()).unwrap();
+        assert_eq!(converted.values[0].bytes, b"caf\xe9");
+        converted.values.push(value(Source::Inline));
+        assert!(restore_bytes(&mut converted, "PW", latin()).is_err());
+    }
+}

@@ -1,0 +1,139 @@
+//! The tables of nodes, apps and replicas.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use client::types::{App, Node, Nodes, Pod};
+
+use crate::ops::list::AppList;
+use crate::output::{self, Column, Format, column, wide};
+
+fn cpus(milli: u64) -> String {
+    format!("{:.1}", milli as f64 / 1000.0)
+}
+
+fn label(node: &Node, name: &str) -> String {
+    node.labels.get(name).cloned().unwrap_or_else(|| "-".into())
+}
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { text.into() }
+}
+
+const NODE_COLUMNS: &[Column<Node>] = &[
+    column("NODE", |n| n.name.clone()),
+    column("STATE", |n| {
+        let more = super::node::states(n);
+        format!("{}{more}", n.state)
+    }),
+    column("ROW", |n| label(n, "row")),
+    column("RACK", |n| label(n, "rack")),
+    column("POWER", |n| label(n, "power")),
+    column("PODS", |n| n.pods.to_string()),
+    column("CPU FREE", |n| format!("{}/{}", cpus(n.cpu_free_milli), cpus(n.cpu_milli))),
+    column("MEMORY FREE", |n| {
+        format!("{}/{}", output::bytes(n.memory_free_bytes), output::bytes(n.memory_bytes))
+    }),
+    column("PREFIX", |n| n.prefix.clone()),
+    wide("DEVICES", super::node::devices),
+    wide("RTT", |n| match n.rtt_us {
+        0 => "-".into(),
+        us => format!("{:.2} ms", us as f64 / 1000.0),
+    }),
+    wide("ADDRESS", |n| n.address.clone()),
+    wide("VERSION", |n| n.version.clone()),
+    wide("KERNEL", |n| n.kernel.clone()),
+    wide("PHASE", |n| or_dash(&n.phase)),
+    wide("BOOT STATE", |n| or_dash(&n.boot_state)),
+    wide("UP", |n| output::age(n.booted_ms)),
+    wide("CONDITIONS", |n| n.conditions.join("; ")),
+];
+
+const APP_COLUMNS: &[Column<App>] = &[
+    column("APP", |a| format!("{}/{}", a.namespace, a.app)),
+    column("KIND", |a| a.kind.clone()),
+    column("READY", |a| format!("{}/{}", a.serving(), a.desired)),
+    column("PHASE", |a| match &a.next_run {
+        Some(next) if a.phase == "scheduled" => format!("next {next}"),
+        _ => a.phase.clone(),
+    }),
+    column("GENERATION", |a| a.generation.to_string()),
+    column("COORDINATOR", |a| a.coordinator.clone()),
+    wide("ADDRESS", |a| or_dash(&a.address)),
+    wide("SIGNED BY", |a| a.operator.clone()),
+    wide("UP-TO-DATE", |a| a.ready.to_string()),
+];
+
+const POD_COLUMNS: &[Column<Pod>] = &[
+    column("REPLICA", |p| format!("{}/{}", p.namespace, p.name)),
+    column("NODE", |p| p.node.clone()),
+    column("STATE", |p| match (p.node_alive, p.ready) {
+        (false, _) => "lost".into(),
+        (true, true) if p.primary => "ready, primary".into(),
+        (true, true) => "ready".into(),
+        (true, false) => p.state.clone(),
+    }),
+    column("GENERATION", |p| output::generation(p.generation)),
+    column("IP", |p| p.ip.clone()),
+    column("RESTARTS", |p| p.restarts.to_string()),
+    column("AGE", |p| output::age(p.started_ms)),
+    wide("CLAIM", |p| p.claim.clone()),
+    wide("DEVICES", |p| or_dash(&p.devices.join(", "))),
+    column("REASON", |p| p.reason.clone()),
+];
+
+/// Prints the nodes of a flock.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_nodes(format: Format, nodes: &Nodes) -> Result<()> {
+    if format == Format::Json {
+        return output::json(nodes);
+    }
+    output::list(format, &nodes.nodes, NODE_COLUMNS, |n| n.name.clone())
+}
+
+/// Prints apps and their replicas.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_apps(format: Format, list: &AppList) -> Result<()> {
+    let AppList { apps, pods } = list;
+    match format {
+        Format::Json => return output::json(list),
+        Format::Name => {
+            let name = |p: &Pod| output::name(&p.namespace, &p.name);
+            return output::list(format, pods, POD_COLUMNS, name);
+        }
+        Format::Table | Format::Wide => {}
+    }
+    if apps.is_empty() {
+        println!("no apps; deploy one with `quelea run IMAGE` or `quelea run FILE`");
+        return Ok(());
+    }
+    println!("{}", output::table(apps, APP_COLUMNS, format == Format::Wide));
+    if !pods.is_empty() {
+        println!("\n{}", output::table(pods, POD_COLUMNS, format == Format::Wide));
+    }
+    Ok(())
+}
+
+/// Like [`print_apps`], with a column for the site.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_apps_by_site(format: Format, sites: &BTreeMap<String, AppList>) -> Result<()> {
+    if format == Format::Json {
+        return output::json(&BTreeMap::from([("sites", sites)]));
+    }
+    let apps = sites.iter().flat_map(|(site, of)| of.apps.iter().map(move |app| (&**site, app)));
+    let pods = sites.iter().flat_map(|(site, of)| of.pods.iter().map(move |pod| (&**site, pod)));
+    if format == Format::Name {
+        pods.for_each(|(site, pod)| println!("{site} {}", output::name(&pod.namespace, &pod.name)));
+        return Ok(());
+    }
+    let all = format == Format::Wide;
+    println!("{}", output::grouped_table(Some("SITE"), apps, APP_COLUMNS, all));
+    println!("\n{}", output::grouped_table(Some("SITE"), pods, POD_COLUMNS, all));
+    Ok(())
+}

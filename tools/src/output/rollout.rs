@@ -1,0 +1,176 @@
+//! Shows a rollout: a progress bar on a terminal and one line per change otherwise, then the
+//! outcome as text, as JSON and as an exit code.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use client::printable::printable;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::{Format, fancy, json};
+use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::wait::{Progress, WaitOptions};
+use crate::ops::context::Context;
+use crate::ops::failure::Code;
+
+/// Returns options that show the rollout of one app.
+#[must_use]
+pub fn show(detach: bool, timeout_s: u64) -> WaitOptions {
+    let mut options = show_lines(detach, timeout_s);
+    if fancy() {
+        let bar = OnceCell::new();
+        options.progress =
+            Box::new(move |progress: Progress<'_>| draw(bar.get_or_init(new_bar), progress));
+    }
+    options
+}
+
+/// Like [`show`], but never with a bar, which concurrent rollouts cannot share.
+#[must_use]
+pub fn show_lines(detach: bool, timeout_s: u64) -> WaitOptions {
+    WaitOptions { detach, timeout: Duration::from_secs(timeout_s), progress: Box::new(print_line) }
+}
+
+fn new_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} ready  {wide_msg}");
+    ProgressBar::new(1).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+}
+
+fn draw(bar: &ProgressBar, progress: Progress<'_>) {
+    match progress {
+        // Failures stay visible instead of being overwritten by the next message.
+        Progress::Replica { text, has_problem: true, .. } | Progress::NoReplica { why: text } => {
+            bar.println(printable(text));
+        }
+        Progress::Replica { text, .. } => bar.set_message(printable(text).into_owned()),
+        Progress::Counts { ready, desired } => {
+            bar.set_length(u64::from(desired));
+            bar.set_position(u64::from(ready));
+        }
+        Progress::End(End::Served | End::Completed) => bar.finish_and_clear(),
+        Progress::End(_) => bar.abandon(),
+    }
+}
+
+fn print_line(progress: Progress<'_>) {
+    match progress {
+        Progress::Replica { elapsed, text, .. } => {
+            eprintln!("{:7.3} s  {}", elapsed.as_secs_f64(), text.trim_end());
+        }
+        Progress::NoReplica { why } => eprintln!("{why}"),
+        Progress::Counts { .. } | Progress::End(_) => {}
+    }
+}
+
+/// Prints an app's outcome and returns the exit code.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn finish(context: &Context, format: Format, outcome: &Outcome) -> Result<ExitCode> {
+    print_failure(outcome);
+    match format {
+        Format::Json => json(outcome)?,
+        Format::Name => println!("{}", outcome.name()),
+        Format::Table | Format::Wide => {
+            let output = outcome.output.as_deref().unwrap_or_default();
+            let mut out = std::io::stdout().lock();
+            let written = out.write_all(output).and_then(|()| out.flush());
+            written.context("cannot write the app's output")?;
+        }
+    }
+    Ok(number(outcome, context).into())
+}
+
+/// Like [`finish`], for the apps of one change, after [`print_summary`].
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn finish_all(context: &Context, format: Format, outcomes: &[Outcome]) -> Result<ExitCode> {
+    match format {
+        Format::Json => json(&outcomes)?,
+        Format::Name => outcomes.iter().for_each(|outcome| println!("{}", outcome.name())),
+        Format::Table | Format::Wide => {}
+    }
+    Ok(one_code(outcomes.iter().map(|outcome| number(outcome, context))).into())
+}
+
+/// Prints a failure that the progress has not shown.
+fn print_failure(outcome: &Outcome) {
+    if matches!(outcome.outcome, End::Failed | End::Undecided) {
+        eprintln!("quelea: {}", outcome.reason);
+    }
+}
+
+/// Prints each app's outcome, and how to continue after a failure.
+pub fn print_summary(outcomes: &[Outcome]) {
+    outcomes.iter().for_each(print_failure);
+    let width = outcomes.iter().map(|outcome| outcome.name().len()).max().unwrap_or(0);
+    for outcome in outcomes {
+        eprintln!("{:width$}  {}", outcome.name(), summary(outcome));
+    }
+    if outcomes.iter().any(|outcome| outcome.outcome == End::Failed && outcome.generation == 0) {
+        eprintln!(
+            "the submitted apps stay deployed; run the same command again to submit the rest, which skips unchanged apps"
+        );
+    }
+}
+
+/// Formats a one-line summary.
+fn summary(outcome: &Outcome) -> String {
+    let (ready, desired) = (outcome.ready.unwrap_or(0), outcome.desired.unwrap_or(0));
+    match outcome.outcome {
+        End::Submitted => "submitted".into(),
+        End::Unchanged => format!("unchanged, {ready} of {desired} ready"),
+        End::Served => format!("{ready} of {desired} ready"),
+        End::Completed => "completed".into(),
+        End::Scheduled => outcome
+            .next_run
+            .as_ref()
+            .map_or_else(String::new, |next| format!("runs next at {next}")),
+        End::Stopped => "stopped, as requested".into(),
+        End::Failed if outcome.generation == 0 => "not submitted".into(),
+        End::Failed => "failed".into(),
+        End::Undone => format!("failed and rolled back: {}", outcome.reason),
+        End::Paused => format!("failed and paused: {}", outcome.reason),
+        End::Undecided => format!("still in progress, {ready} of {desired} ready"),
+    }
+}
+
+/// Returns the exit code.
+fn number(outcome: &Outcome, context: &Context) -> u8 {
+    let code = match outcome.outcome {
+        End::Undone => Code::Undone,
+        End::Paused => Code::Paused,
+        // An undecided update has its own code even without `--detailed-exitcode`.
+        End::Undecided if outcome.on_trial => return Code::Undecided as u8,
+        End::Undecided => Code::Undecided,
+        End::Failed => outcome.code.unwrap_or(Code::Failed),
+        _ => return outcome.exit_code.unwrap_or(0),
+    };
+    outcome.exit_code.unwrap_or_else(|| code.number(context.detailed_exitcode))
+}
+
+/// Returns 0 on success, the code that all failures share, or 1 if they differ.
+fn one_code(codes: impl Iterator<Item = u8>) -> u8 {
+    let failed: BTreeSet<u8> = codes.filter(|code| *code != 0).collect();
+    match failed.first() {
+        None => 0,
+        Some(code) if failed.len() == 1 => *code,
+        Some(_) => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_codes_are_combined() {
+        let code = |codes: &[u8]| one_code(codes.iter().copied());
+        assert_eq!((code(&[0, 0]), code(&[0, 3, 3]), code(&[3, 5])), (0, 3, 1));
+    }
+}
