@@ -5,26 +5,29 @@
 //! blob must hash to the digest in the signed spec, so a malicious peer can only waste time.
 
 pub mod chain;
+mod error;
 pub mod pull;
 mod refusals;
 pub mod registry;
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::paths;
 use client::types::{BlobProgress, Link};
-use client::{Endpoint, empty};
+use client::{Endpoint, Error, ErrorCode, empty};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Response, StatusCode};
-use identity::Error;
 use imagefs::{BlobRef, ImageRecord, Store};
 use rustls::ClientConfig;
-use storage::reserve;
 
+pub use crate::error::FetchError;
+use crate::error::PeerError;
 use crate::pull::{Failure, Progress, Puller, rank};
 use crate::registry::known::RegistryAccess;
 
@@ -64,9 +67,21 @@ pub struct FetchResult {
     pub received_bytes: u64,
     /// If the disk was too full: the bytes to free first.
     pub lacks_bytes: u64,
-    /// The source on success; otherwise each source that was tried, with its error.
-    pub result: Result<String, String>,
+    /// The source, on success.
+    pub result: Result<String, FetchError>,
 }
+
+/// Missing disk space.
+#[derive(Clone, Debug)]
+pub struct Shortage {
+    /// How much has to be freed.
+    pub bytes: u64,
+    /// The disk's figures and the remedy.
+    pub explanation: String,
+}
+
+/// Checks whether blobs of this many bytes fit into the store at a path.
+pub type SpaceCheck = fn(&Path, u64) -> Option<Shortage>;
 
 /// Gets images into a store.
 pub struct Fetcher {
@@ -75,6 +90,7 @@ pub struct Fetcher {
     puller: Arc<Puller>,
     /// This node's API address, at which peers can stream the layers that it is receiving.
     own: SocketAddr,
+    check_space: SpaceCheck,
 }
 
 impl Fetcher {
@@ -84,8 +100,9 @@ impl Fetcher {
         tls: Arc<ClientConfig>,
         puller: Arc<Puller>,
         own: SocketAddr,
+        check_space: SpaceCheck,
     ) -> Self {
-        Self { store, tls, puller, own }
+        Self { store, tls, puller, own, check_space }
     }
 
     /// Fetches one image. Returns once it is complete and linked, or all sources have failed.
@@ -93,14 +110,14 @@ impl Fetcher {
         let digest = order.record.manifest_digest.to_string();
         let missing = self.store.missing(&order.record);
         // A complete image needs no more space.
+        let blob_bytes = || self.store.stored_bytes(order.record.room_for(&missing));
         if !missing.is_empty()
-            && let Err(lacks) = reserve::check(
-                self.store.root(),
-                reserve::image_bytes(self.store.stored_bytes(order.record.room_for(&missing))),
-            )
+            && let Some(shortage) = (self.check_space)(self.store.root(), blob_bytes())
         {
-            let result = Err(format!("image {}: {lacks}", order.record.reference));
-            return FetchResult { digest, received_bytes: 0, lacks_bytes: lacks.bytes(), result };
+            let Shortage { bytes: lacks_bytes, explanation } = shortage;
+            let image = order.record.reference.clone();
+            let result = Err(FetchError::DiskFull { image, explanation });
+            return FetchResult { digest, received_bytes: 0, lacks_bytes, result };
         }
         let received = AtomicU64::new(0);
         let result = self.fetch(order, &received);
@@ -109,12 +126,12 @@ impl Fetcher {
         FetchResult { digest, received_bytes: received.into_inner(), lacks_bytes: 0, result }
     }
 
-    fn fetch(&self, order: &Order, received: &AtomicU64) -> Result<String, String> {
+    fn fetch(&self, order: &Order, received: &AtomicU64) -> Result<String, FetchError> {
         let record = &order.record;
         // Protect the blobs from garbage collection until the image is linked.
         let _pin = self.store.pin(record);
-        let failed = |e: &dyn std::fmt::Display| format!("image {}: {e}", record.reference);
-        let runtime = runtime().map_err(|e| failed(&e))?;
+        let image = || record.reference.clone();
+        let runtime = runtime(record)?;
         let mut tried = Vec::new();
         let mut source = "this node".to_owned();
         for (name, addr) in &order.holders {
@@ -124,20 +141,20 @@ impl Fetcher {
             }
             match runtime.block_on(self.fetch_from(name, *addr, &missing, received)) {
                 Ok(()) => source.clone_from(name),
-                Err(error) => tried.push(format!("{name} ({addr}): {error}")),
+                Err(error) => tried.push((name.clone(), *addr, error.to_string())),
             }
         }
         let missing = self.store.missing(record);
         if !missing.is_empty() && !order.pullers.is_empty() {
-            source = self.pull_all(order, missing, received).map_err(|e| failed(&e))?;
+            source = self.pull_all(order, missing, received)?;
+        } else if !missing.is_empty() && tried.is_empty() {
+            return Err(FetchError::NoHolder { image: image() });
         } else if !missing.is_empty() {
-            return Err(failed(&if tried.is_empty() {
-                "no live node holds it; import it again with `quelea image import`".to_owned()
-            } else {
-                format!("looked for it at {}", tried.join("; "))
-            }));
+            return Err(FetchError::Peers { image: image(), tried });
         }
-        self.store.link(record).map(|_| source).map_err(|e| failed(&e))
+        let linked = self.store.link(record);
+        linked.map_err(|error| FetchError::Store { image: image(), error: Arc::new(error) })?;
+        Ok(source)
     }
 
     async fn fetch_from(
@@ -146,19 +163,17 @@ impl Fetcher {
         addr: SocketAddr,
         blobs: &[BlobRef],
         received: &AtomicU64,
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerError> {
         let endpoint = self.endpoint(node, addr);
         for blob in blobs {
             let path = paths::blob(blob);
-            let response = endpoint.send(Method::GET, &self.next(&path), empty()).await;
-            let mut response = response.map_err(|e| e.to_string())?;
+            let mut response = endpoint.send(Method::GET, &self.next(&path), empty()).await?;
             if response.status() == StatusCode::ACCEPTED {
                 let progress = read_progress(response).await?;
                 if self.fetch_from_predecessor(progress.ask, *blob, received).await {
                     continue;
                 }
-                let direct = endpoint.send(Method::GET, &path, empty()).await;
-                response = direct.map_err(|e| e.to_string())?;
+                response = endpoint.send(Method::GET, &path, empty()).await?;
             }
             self.take(*blob, response, received).await?;
         }
@@ -183,7 +198,9 @@ impl Fetcher {
             match endpoint.send(Method::GET, &paths::blob(&blob), empty()).await {
                 Ok(response) => return self.take(blob, response, received).await.is_ok(),
                 // It has requested the layer but received nothing yet.
-                Err(Error::Refused { status: 404, .. }) if began.elapsed() < GOSSIP_DELAY_MAX => {
+                Err(Error::Refused { code: ErrorCode::NotFound, .. })
+                    if began.elapsed() < GOSSIP_DELAY_MAX =>
+                {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(_) => return false,
@@ -201,21 +218,21 @@ impl Fetcher {
         blob: BlobRef,
         response: Response<Incoming>,
         received: &AtomicU64,
-    ) -> Result<(), String> {
-        let mut ingest = self.store.ingest(blob).map_err(|e| e.to_string())?;
+    ) -> Result<(), PeerError> {
+        let mut ingest = self.store.ingest(blob)?;
         let mut body = response.into_body();
         loop {
             let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame())
                 .await
-                .map_err(|_| format!("silent for {IDLE_TIMEOUT:?}"))?;
+                .map_err(|_| PeerError::Stalled(IDLE_TIMEOUT))?;
             let Some(frame) = frame else { break };
-            let frame = frame.map_err(|e| e.to_string())?;
+            let frame = frame?;
             if let Some(bytes) = frame.data_ref() {
                 received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                ingest.write(bytes).map_err(|e| e.to_string())?;
+                ingest.write(bytes)?;
             }
         }
-        ingest.commit().map_err(|e| e.to_string())?;
+        ingest.commit()?;
         failpoint::hit("fetching");
         Ok(())
     }
@@ -226,10 +243,10 @@ impl Fetcher {
         order: &Order,
         missing: Vec<BlobRef>,
         received: &AtomicU64,
-    ) -> Result<String, String> {
+    ) -> Result<String, FetchError> {
         let (todo, done) = (Mutex::new(missing.into_iter()), Mutex::new(Vec::new()));
         let work = || {
-            let runtime = runtime().map_err(|e| e.to_string())?;
+            let runtime = runtime(&order.record)?;
             loop {
                 let next = todo.lock().unwrap_or_else(PoisonError::into_inner).next();
                 let Some(blob) = next else { return Ok(()) };
@@ -244,15 +261,17 @@ impl Fetcher {
             let threads: Vec<_> = (0..PARALLEL_BLOBS_MAX).map(|_| scope.spawn(work)).collect();
             let ended = threads.into_iter().map(|thread| thread.join());
             // Join all threads; blobs that succeeded are kept for the next attempt.
-            let ended = ended.map(|end| end.unwrap_or_else(|_| Err("a fetch thread ended".into())));
-            let results: Vec<Result<(), String>> = ended.collect();
+            let ended = ended.map(|end| {
+                end.unwrap_or_else(|_| Err(thread_failed(&order.record, ErrorKind::Interrupted)))
+            });
+            let results: Vec<Result<(), FetchError>> = ended.collect();
             results.into_iter().find_map(Result::err)
         });
         let mut through = done.into_inner().unwrap_or_else(PoisonError::into_inner);
         through.sort();
         match failed {
-            Some(message) => Err(message),
-            None => Ok(format!("{} through {}", order.record.origin, through.join(", "))),
+            Some(error) => Err(error),
+            None => Ok(format!("{} via node {}", order.record.origin, through.join(", "))),
         }
     }
 
@@ -262,8 +281,8 @@ impl Fetcher {
         order: &Order,
         blob: BlobRef,
         received: &AtomicU64,
-    ) -> Result<String, String> {
-        let mut tried = Vec::new();
+    ) -> Result<String, FetchError> {
+        let (image, mut tried) = (order.record.reference.clone(), Vec::new());
         for (name, addr) in rank(&blob.digest, order.pullers.clone()).into_iter().take(PULLERS_MAX)
         {
             let result = match addr {
@@ -272,11 +291,13 @@ impl Fetcher {
             };
             match result {
                 Ok(()) => return Ok(name),
-                Err(Failure::Refused(message)) => return Err(message),
+                Err(Failure::Refused(message)) => {
+                    return Err(FetchError::Registry { image, message });
+                }
                 Err(Failure::Here(message)) => tried.push(format!("{name}: {message}")),
             }
         }
-        Err(format!("{} {} did not come through {}", blob.kind, blob.digest, tried.join("; ")))
+        Err(FetchError::Pullers { image, blob, tried })
     }
 
     async fn pull_here(
@@ -297,7 +318,7 @@ impl Fetcher {
                 Progress::Failed(failure) => return Err(failure.clone()),
             }
             if progress.changed().await.is_err() {
-                return Err(Failure::Here("its thread ended".into()));
+                return Err(Failure::Here("the image pull thread exited unexpectedly".into()));
             }
         }
     }
@@ -318,7 +339,7 @@ impl Fetcher {
         loop {
             match endpoint.send(Method::GET, &asked, empty()).await {
                 Ok(response) if response.status() == StatusCode::ACCEPTED => {
-                    let progress = read_progress(response).await.map_err(Failure::Here)?;
+                    let progress = read_progress(response).await.map_err(Failure::here)?;
                     if progress.ask.is_some() {
                         if self.fetch_from_predecessor(progress.ask, blob, received).await {
                             return Ok(());
@@ -331,18 +352,20 @@ impl Fetcher {
                     }
                     if moved.elapsed() > PULL_STALL_TIMEOUT {
                         let message = format!(
-                            "it got no more than {received_bytes} bytes in {PULL_STALL_TIMEOUT:?}"
+                            "the registry pull stalled for {PULL_STALL_TIMEOUT:?} after {received_bytes} bytes"
                         );
                         return Err(Failure::Here(message));
                     }
                 }
                 Ok(response) => {
-                    return self.take(blob, response, received).await.map_err(Failure::Here);
+                    return self.take(blob, response, received).await.map_err(Failure::here);
                 }
-                Err(Error::Refused { status: 424, message }) => {
+                Err(Error::Refused { code: ErrorCode::RegistryRefused, message, .. }) => {
                     return Err(Failure::Refused(message));
                 }
-                Err(Error::Refused { status: 404, .. }) if began.elapsed() < GOSSIP_DELAY_MAX => {
+                Err(Error::Refused { code: ErrorCode::NotFound, .. })
+                    if began.elapsed() < GOSSIP_DELAY_MAX =>
+                {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(Failure::Here(error.to_string())),
@@ -352,11 +375,16 @@ impl Fetcher {
 }
 
 /// Parses the body of a 202 response.
-async fn read_progress(response: Response<Incoming>) -> Result<BlobProgress, String> {
-    let bytes = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
+async fn read_progress(response: Response<Incoming>) -> Result<BlobProgress, PeerError> {
+    let bytes = response.into_body().collect().await?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
+fn runtime(record: &ImageRecord) -> Result<tokio::runtime::Runtime, FetchError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| thread_failed(record, error.kind()))
+}
+
+fn thread_failed(record: &ImageRecord, kind: ErrorKind) -> FetchError {
+    FetchError::Thread { image: record.reference.clone(), kind }
 }

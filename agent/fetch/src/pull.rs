@@ -49,6 +49,12 @@ pub enum Failure {
     Here(String),
 }
 
+impl Failure {
+    pub(crate) fn here(error: impl fmt::Display) -> Self {
+        Self::Here(error.to_string())
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -161,7 +167,7 @@ impl Puller {
             match thread.spawn(move || puller.work()) {
                 Ok(_) => state.workers += 1,
                 Err(error) if state.workers == 0 => {
-                    let message = format!("no thread to get it with: {error}");
+                    let message = format!("cannot start a thread for the image pull: {error}");
                     if let Some(job) = state.waiting.pop_back() {
                         job.progress.send_replace(Progress::Failed(Failure::Here(message)));
                     }
@@ -203,13 +209,12 @@ impl Puller {
         if self.store.has(&job.blob) {
             return Ok(());
         }
-        let here = |e: &dyn fmt::Display| Failure::Here(e.to_string());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|e| here(&e))?;
+        let runtime = runtime.map_err(Failure::here)?;
         let origin = &job.record.origin;
         let digest = job.blob.digest;
         let remote = Remote::at(origin, &digest.to_string())
-            .ok_or_else(|| Failure::Refused(format!("{origin:?} is no repository")))?;
+            .ok_or_else(|| Failure::Refused(format!("invalid image repository {origin:?}")))?;
         let bytes = match job.blob.kind {
             BlobKind::Manifest => runtime.block_on(client.manifest(&remote, &digest.to_string())),
             BlobKind::Config => {
@@ -217,21 +222,22 @@ impl Puller {
             }
             BlobKind::Layer => {
                 let layer = job.record.layers.iter().find(|layer| layer.diff_id == digest);
-                let layer =
-                    layer.ok_or_else(|| Failure::Refused("it is not of this image".into()))?;
+                let layer = layer.ok_or_else(|| {
+                    Failure::Refused(format!("layer {digest} is not part of the image"))
+                })?;
                 let mut blob = Blob::new(client, &runtime, remote, &layer.blob, layer.blob_bytes);
                 let mut report = |done| drop(job.progress.send_replace(Progress::Coming(done)));
                 let unpacked = self.store.unpack(layer, &mut blob, &mut report);
                 return match (unpacked, blob.fault) {
                     (Ok(_), _) => Ok(()),
                     (Err(_), Some(fault)) => Err(self.failed((origin, &digest), fault, cached)),
-                    (Err(error), None) => Err(here(&error)),
+                    (Err(error), None) => Err(Failure::here(error)),
                 };
             }
         };
         let bytes = bytes.map_err(|fault| self.failed((origin, &digest), fault, cached))?;
-        let mut ingest = self.store.ingest(job.blob).map_err(|e| here(&e))?;
-        ingest.write(&bytes).and_then(|()| ingest.commit()).map_err(|e| here(&e))
+        let mut ingest = self.store.ingest(job.blob).map_err(Failure::here)?;
+        ingest.write(&bytes).and_then(|()| ingest.commit()).map_err(Failure::here)
     }
 
     fn failed(&self, blob: (&str, &Digest), fault: Fault, cached: &CachedClient) -> Failure {
@@ -240,7 +246,7 @@ impl Puller {
         if !cached.login_errors.is_empty() {
             // Another node may be able to read them.
             message.push_str(&format!(
-                "; logins that are not for this node: {}",
+                "; this node cannot decrypt some registry logins: {}",
                 cached.login_errors.join("; ")
             ));
             return Failure::Here(message);

@@ -50,7 +50,7 @@ impl Refusals {
         let holds = |refusal: &&Refusal| refusal.until > now && refusal.versions == *versions;
         let refusal = known.filter(holds).max_by_key(|refusal| refusal.until)?;
         let wait_s = refusal.until.duration_since(now).as_secs() + 1;
-        Some(format!("{}; it is asked again in {wait_s} s", refusal.message))
+        Some(format!("{}; retrying in {wait_s} s", refusal.message))
     }
 
     /// Records a refusal; `retry_s` is the response's `Retry-After`.

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 use client::escape;
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Method, header};
+use quelea_http::{Url, basic_auth};
 use serde::Deserialize;
 
 use super::hosts::{IDENTITY, Target};
-use super::http::{Url, Wire};
 use super::{ERROR_BYTES_MAX, Fault, read_body};
 
 /// The specification's minimum, and the default without `expires_in`.
@@ -69,22 +69,6 @@ fn challenges(text: &str) -> Vec<Challenge> {
     found
 }
 
-/// The Basic credentials for `user:password`, RFC 7617.
-pub(super) fn basic(login: &str) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::from("Basic ");
-    for chunk in login.as_bytes().chunks(3) {
-        let byte = |i: usize| u32::from(chunk.get(i).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for i in 0..4 {
-            let digit = DIGITS.get((bits >> (18 - 6 * i) & 63) as usize).copied();
-            let digit = digit.filter(|_| i <= chunk.len()).unwrap_or(b'=');
-            out.push(char::from(digit));
-        }
-    }
-    out
-}
-
 #[derive(Deserialize)]
 struct Token {
     #[serde(default)]
@@ -111,7 +95,7 @@ pub(super) fn retry_after(headers: &HeaderMap) -> Option<u64> {
 
 /// Answers a registry's challenge, for a pull or to check a login.
 pub(super) async fn answer(
-    wire: &Wire,
+    http: &quelea_http::Client,
     target: &Target<'_>,
     is_pull: bool,
     headers: &HeaderMap,
@@ -130,14 +114,14 @@ pub(super) async fn answer(
     let Some(bearer) = all.iter().find(|c| c.scheme == "bearer") else {
         return match target.login.filter(|_| all.iter().any(|c| c.scheme == "basic")) {
             Some(login) => Ok(Authorization {
-                header: basic(&login.words()),
+                header: basic_auth(&login.words()),
                 lifetime: Duration::from_secs(3600),
             }),
             None => Err(refused(
                 401,
                 None,
                 format!(
-                    "it wants a login: give one by `quelea registry login {}`",
+                    "the registry requires a login; run `quelea registry login {}`",
                     target.base.host()
                 ),
             )),
@@ -145,10 +129,12 @@ pub(super) async fn answer(
     };
     let realm = bearer.get("realm").unwrap_or_default();
     let wrong = |words: String| Fault::Wrong { origin: origin.clone(), words };
-    let mut url = Url::parse(realm).map_err(wrong)?;
+    let mut url = Url::parse(realm).map_err(|error| wrong(format!("token server: {error}")))?;
     // Never send a password in clear text over the network if the registry itself uses TLS.
     if !url.is_tls() && target.base.is_tls() && !url.is_loopback() {
-        return Err(wrong(format!("it sends for its token to {realm}, which is not encrypted")));
+        return Err(wrong(format!(
+            "refusing to use the registry's token server {realm}: it does not use HTTPS"
+        )));
     }
     let scope = format!("repository:{}:pull", target.repository);
     // Like `docker login`, check a login without a scope: some token servers reject a wrong
@@ -169,31 +155,34 @@ pub(super) async fn answer(
             let form: Vec<String> = fixed.into_iter().chain(parameters).map(pair).collect();
             let kind = "application/x-www-form-urlencoded".to_owned();
             let headers = [(header::CONTENT_TYPE, kind)];
-            wire.send_advising(advice, Method::POST, &url, &headers, &form.join("&").into()).await
+            http.send_advising(advice, Method::POST, &url, &headers, &form.join("&").into()).await
         }
         None => {
             parameters.for_each(|(name, value)| url.add_query(name, &escape(value)));
-            let login = target.login.map(|login| (header::AUTHORIZATION, basic(&login.words())));
-            wire.send_advising(advice, Method::GET, &url, login.as_slice(), &Bytes::new()).await
+            let login =
+                target.login.map(|login| (header::AUTHORIZATION, basic_auth(&login.words())));
+            http.send_advising(advice, Method::GET, &url, login.as_slice(), &Bytes::new()).await
         }
     };
-    let unreachable = |words| Fault::Unreachable {
+    let unreachable = |words: String| Fault::Unreachable {
         origin: origin.clone(),
-        words: format!("its token server {}: {words}", url.host()),
+        words: format!("token server {}: {words}", url.host()),
     };
     let answer = sent.map_err(|error| unreachable(error.to_string()))?;
     let (status, retry_s) = (answer.status(), retry_after(answer.headers()));
-    let body = read_body(answer, 4 * ERROR_BYTES_MAX).await.map_err(unreachable)?;
+    let body = read_body(answer, 4 * ERROR_BYTES_MAX)
+        .await
+        .map_err(|error| unreachable(error.to_string()))?;
     if status.is_server_error() {
-        return Err(unreachable(format!("answers {status}")));
+        return Err(unreachable(format!("returned HTTP {status}")));
     }
     if !status.is_success() {
         let detail = error_message(&body);
-        let words = format!("its token server {} gives no token: {detail}", url.host());
+        let words = format!("token server {} refused to issue a token: {detail}", url.host());
         return Err(refused(status.as_u16(), retry_s, words));
     }
     let read: Token = serde_json::from_slice(&body)
-        .map_err(|e| wrong(format!("its token server's answer is no token: {e}")))?;
+        .map_err(|e| wrong(format!("invalid response from the registry's token server: {e}")))?;
     let token = if read.token.is_empty() { read.access_token } else { read.token };
     let lifetime = read.expires_in.map_or(TOKEN_LIFETIME_MIN, Duration::from_secs);
     let lifetime = lifetime.clamp(TOKEN_LIFETIME_MIN, TOKEN_LIFETIME_MAX);
@@ -233,7 +222,7 @@ pub(super) fn clock_skew_hint(date: &str) -> Option<String> {
     let off = now.duration_since(theirs).or_else(|_| theirs.duration_since(now)).ok()?;
     (off > CLOCK_SKEW_MAX).then(|| {
         format!(
-            "it refuses the token that it had just given, and its clock differs from this machine's by {} s: set this machine's clock",
+            "the registry rejected a token that it had just issued, and its clock differs from this machine's by {} s; set this machine's clock",
             off.as_secs()
         )
     })
@@ -277,14 +266,6 @@ mod tests {
         assert_eq!(read(&at(1_000_000), &at(1_000_090)), Some(0), "over already");
         assert_eq!(read("soon", ""), None);
         assert_eq!(retry_after(&HeaderMap::new()), None);
-    }
-
-    #[test]
-    fn a_login_is_base64() {
-        // RFC 7617, section 2.
-        assert_eq!(basic("Aladdin:open sesame"), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
-        assert_eq!(basic("a:b"), "Basic YTpi");
-        assert_eq!(basic("a:bc"), "Basic YTpiYw==");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use hyper::body::{Bytes, Incoming};
 use imagefs::{Digest, Remote};
 use tokio::runtime::Runtime;
 
-use super::{Client, Fault, Resource, http};
+use super::{Client, Fault, IDLE_TIMEOUT, Resource};
 
 const RESUMES_MAX: u32 = 10;
 const RESUME_DELAY: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 500 });
@@ -87,7 +87,7 @@ impl<'a> Blob<'a> {
 /// The next bytes of a body; empty at its end, on a timeout or on an error.
 async fn frame(body: &mut Incoming) -> Bytes {
     loop {
-        match tokio::time::timeout(http::IDLE_TIMEOUT, body.frame()).await {
+        match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => match frame.into_data() {
                 Ok(data) if !data.is_empty() => return data,
                 _ => {}
@@ -117,7 +117,7 @@ impl Read for Blob<'_> {
                     self.resumes += 1;
                     if self.resumes > RESUMES_MAX {
                         let words = format!(
-                            "the blob {} broke off {RESUMES_MAX} times, last after {} of {} bytes",
+                            "download of blob {} was interrupted {RESUMES_MAX} times, last after {} of {} bytes",
                             self.digest, self.at, self.size_bytes
                         );
                         self.fault =

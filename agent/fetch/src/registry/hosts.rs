@@ -3,10 +3,8 @@
 use std::fmt;
 
 use imagefs::Remote;
+use quelea_http::{Proxy, Url};
 use zeroize::Zeroizing;
-
-use super::http::Url;
-use super::proxy::Proxy;
 
 /// Where the API of `docker.io` is.
 const DOCKER_API: &str = "registry-1.docker.io";

@@ -48,7 +48,7 @@ impl RegistryAccess {
             let Some(prefix) = prefix_of(record) else { continue };
             match opener.open_record(record, pages, holders) {
                 Ok(value) => settings.logins.extend(login(&prefix, &value)),
-                Err(reason) => login_errors.push(reason),
+                Err(error) => login_errors.push(error.to_string()),
             }
         }
         (settings, login_errors)

@@ -11,14 +11,10 @@
 
 mod auth;
 mod blob;
-mod dns;
 mod hosts;
-mod http;
 pub mod known;
-mod proxy;
 #[cfg(test)]
 mod tests;
-mod trust;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -26,21 +22,19 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hosts::{Target, targets};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response, StatusCode, header};
 use imagefs::oci::{
     CONFIG_BYTES_MAX, Document, INDEX_DEPTH_MAX, MANIFEST_BYTES_MAX, Platform, media, pick,
 };
 use imagefs::{Digest, ImageRecord, Remote};
+use quelea_http::BodyError;
 
 pub use blob::Blob;
-pub use dns::addresses;
 pub use hosts::{IDENTITY, Login, Route, Settings, covers};
-pub use http::{Url, Wire, connect};
-pub use proxy::Proxy;
-pub use trust::are_authorities;
 
+/// A registry that sends nothing for this long is given up.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 /// Redirects followed for one answer.
 const REDIRECTS_MAX: usize = 5;
 /// Attempts before a registry counts as unreachable.
@@ -110,7 +104,7 @@ enum Resource<'a> {
 #[derive(Debug)]
 pub struct Client {
     settings: Settings,
-    wire: Wire,
+    http: quelea_http::Client,
     /// `Authorization` values and their expiry, by user, host and repository.
     tokens: Mutex<BTreeMap<String, (String, Instant)>>,
 }
@@ -118,9 +112,13 @@ pub struct Client {
 impl Client {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let wire =
-            Wire::new(settings.proxy.clone(), settings.proxy_loopback, settings.authorities());
-        Self { settings, wire, tokens: Mutex::default() }
+        let http = quelea_http::Client::new(
+            settings.proxy.clone(),
+            settings.proxy_loopback,
+            settings.authorities(),
+        )
+        .with_response_timeout(IDLE_TIMEOUT);
+        Self { settings, http, tokens: Mutex::default() }
     }
 
     #[must_use]
@@ -151,7 +149,10 @@ impl Client {
         while let Some((version, platform, depth)) = todo.pop_front() {
             read += 1;
             if depth > INDEX_DEPTH_MAX || read > MANIFESTS_MAX {
-                return Err(wrong(&origin, &"its indexes name each other without end"));
+                return Err(wrong(
+                    &origin,
+                    &"the image index is nested too deeply or lists too many manifests",
+                ));
             }
             let bytes = self.manifest(&remote, &version).await?;
             named.get_or_insert_with(|| Digest::of(&bytes));
@@ -186,7 +187,8 @@ impl Client {
         }
         let named = named.unwrap_or_default();
         ImageRecord::of_platforms(found, &named, architectures).ok_or_else(|| {
-            let words = unfit.map_or_else(|| "it has no image".into(), |error| error.to_string());
+            let words = unfit
+                .map_or_else(|| "the image index lists no image".into(), |error| error.to_string());
             wrong(&origin, &words)
         })
     }
@@ -224,7 +226,10 @@ impl Client {
             repository: repository.to_owned(),
             version: String::new(),
         };
-        let fault = Fault::Unreachable { origin: prefix.into(), words: "it is no host".into() };
+        let fault = Fault::Unreachable {
+            origin: prefix.into(),
+            words: "invalid registry host name".into(),
+        };
         let target = targets(&self.settings, &remote).pop().ok_or(fault)?;
         self.request(&target, Resource::Anything).await.map(drop)
     }
@@ -296,7 +301,7 @@ impl Client {
         match deciding.into_iter().next_back() {
             None => Err(Fault::Unreachable {
                 origin,
-                words: "the flock's settings allow only mirrors, and name none".into(),
+                words: "the registry is set to --only-mirrors but has no mirror; see `quelea registry set`".into(),
             }),
             Some(Fault::Refused { status, retry_s, words: own, .. }) if refused => {
                 let words = if targets.len() == 1 { own } else { words };
@@ -351,7 +356,7 @@ impl Client {
             Resource::Referrers(digest) => format!("/v2/{}/referrers/{digest}", target.repository),
             Resource::Anything => "/v2/".to_owned(),
         };
-        let start = target.base.join(&path).map_err(&unreachable)?;
+        let start = target.base.join(&path).map_err(|error| unreachable(error.to_string()))?;
         let key = target.token_key();
         let (mut url, mut token, mut authenticated) = (start.clone(), self.token(&key), false);
         let method = if matches!(resource, Resource::Head(_)) { Method::HEAD } else { Method::GET };
@@ -366,7 +371,7 @@ impl Client {
                 headers.push((header::AUTHORIZATION, token.clone()));
             }
             let answer = self
-                .wire
+                .http
                 .send_advising(
                     Some(&target.trust_command),
                     method.clone(),
@@ -383,7 +388,7 @@ impl Client {
             if status == StatusCode::UNAUTHORIZED && url.same_host(&start) && !authenticated {
                 authenticated = true;
                 let is_pull = !matches!(resource, Resource::Anything);
-                let fresh = auth::answer(&self.wire, target, is_pull, answer.headers()).await?;
+                let fresh = auth::answer(&self.http, target, is_pull, answer.headers()).await?;
                 token = Some(fresh.header);
                 self.cache_token(key.clone(), token.clone().unwrap_or_default(), fresh.lifetime);
                 continue;
@@ -391,17 +396,19 @@ impl Client {
             if status.is_redirection() {
                 redirects += 1;
                 let to = answer.headers().get(header::LOCATION).and_then(|to| to.to_str().ok());
-                let to = to.ok_or_else(|| unreachable(format!("{status} without a place")))?;
+                let to = to.ok_or_else(|| {
+                    unreachable(format!("redirect ({status}) without a Location header"))
+                })?;
                 if redirects > REDIRECTS_MAX {
                     return Err(unreachable(format!(
-                        "sent on {REDIRECTS_MAX} times, last to {to}"
+                        "more than {REDIRECTS_MAX} redirects (last: {to})"
                     )));
                 }
-                url = url.join(to).map_err(&unreachable)?;
+                url = url.join(to).map_err(|error| unreachable(error.to_string()))?;
                 continue;
             }
             if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
-                return Err(unreachable(format!("{} answers {status}", url.host())));
+                return Err(unreachable(format!("{} returned HTTP {status}", url.host())));
             }
             self.drop_token(&key);
             return Err(refused(target, resource, authenticated, answer).await);
@@ -457,20 +464,24 @@ async fn refused(
             clock.unwrap_or_default()
         }
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if target.login.is_some() => format!(
-            "the login {:?} is not enough: give another by `quelea registry login {host}`",
+            "access denied for user {:?}; log in as another user with `quelea registry login {host}`",
             target.login.map(|login| login.user.as_str()).unwrap_or_default()
         ),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => format!(
-            "there is no such image, or it is private: give a login by `quelea registry login {host}`"
+            "the image does not exist or is private; log in with `quelea registry login {host}`"
         ),
         StatusCode::TOO_MANY_REQUESTS => format!(
-            "it was asked too often from this address: wait, or give a login by `quelea registry login {host}`"
+            "registry rate limit reached for this IP address; wait, or log in with `quelea registry login {host}`"
         ),
         StatusCode::NOT_FOUND => match resource {
-            Resource::Manifest(version) | Resource::Head(version) => format!("it has no {version}"),
-            Resource::Blob(digest, _) => format!("it has the image and not its blob {digest}"),
-            Resource::Referrers(_) => "it has no referrers API".into(),
-            Resource::Anything => "it is no registry".into(),
+            Resource::Manifest(version) | Resource::Head(version) => {
+                format!("tag or digest {version} not found")
+            }
+            Resource::Blob(digest, _) => {
+                format!("the registry has the image but lacks its blob {digest}")
+            }
+            Resource::Referrers(_) => "the registry does not support the referrers API".into(),
+            Resource::Anything => "the server is not an image registry".into(),
         },
         _ => String::new(),
     };
@@ -494,16 +505,13 @@ async fn read_small(
     max: u64,
 ) -> Result<Vec<u8>, Fault> {
     let body = read_body(answer, usize::try_from(max).unwrap_or(usize::MAX)).await;
-    body.map(Vec::from).map_err(|words| Fault::Unreachable { origin: remote.origin(), words })
+    body.map(Vec::from)
+        .map_err(|error| Fault::Unreachable { origin: remote.origin(), words: error.to_string() })
 }
 
 /// Reads a whole body of at most `max` bytes, within the idle timeout.
-async fn read_body(answer: Response<Incoming>, max: usize) -> Result<Bytes, String> {
-    let read =
-        tokio::time::timeout(http::IDLE_TIMEOUT, Limited::new(answer.into_body(), max).collect());
-    let body = read.await.map_err(|_| format!("silent for {:?}", http::IDLE_TIMEOUT))?;
-    let body = body.map_err(|e| format!("the answer broke off or has over {max} bytes: {e}"))?;
-    Ok(body.to_bytes())
+async fn read_body(answer: Response<Incoming>, max: usize) -> Result<Bytes, BodyError> {
+    quelea_http::read_body_within(answer.into_body(), max, IDLE_TIMEOUT).await
 }
 
 fn verified(
@@ -517,7 +525,9 @@ fn verified(
         None => Ok(bytes),
         Some(expected) => Err(Fault::Wrong {
             origin: remote.origin(),
-            words: format!("the {what} {expected} it sent hashes to {found}"),
+            words: format!(
+                "digest mismatch: the {what} {expected} from the registry hashes to {found}"
+            ),
         }),
     }
 }

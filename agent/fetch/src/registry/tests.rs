@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use imagefs::oci::{Descriptor, media};
+use quelea_http::{Proxy, Url};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use zeroize::Zeroizing;
@@ -206,7 +207,7 @@ fn private_pull_uses_a_token_follows_a_redirect_and_resumes() {
         runtime.block_on(keys.client(&registry, false).resolve(&reference, &here())).unwrap_err();
     let text = refused.to_string();
     assert!(
-        text.contains("401") && text.contains("who?") && text.contains("gives no token"),
+        text.contains("401") && text.contains("who?") && text.contains("refused to issue a token"),
         "{text}"
     );
     // Nobody whom this machine trusts vouches for it.
@@ -249,13 +250,13 @@ fn errors_include_the_registrys_message() {
         runtime.block_on(client.resolve(&reference, &here())).unwrap_err()
     };
     for (version, words) in [
-        (":gone", ["404", "it has no gone"]),
-        (":often", ["429", "asked too often"]),
-        (":down", ["503", "answers"]),
-        (":circle", ["sent on 5 times", "circle"]),
+        (":gone", ["404", "tag or digest gone not found"]),
+        (":often", ["429", "rate limit"]),
+        (":down", ["503", "returned HTTP"]),
+        (":circle", ["more than 5 redirects", "circle"]),
         (":foreign", ["linux/s390x", "no image for"]),
         (":page", ["image manifest", "expected value"]),
-        (":noconfig", ["404", "not its blob"]),
+        (":noconfig", ["404", "lacks its blob"]),
         (&format!("@{pinned}"), [&pinned, "hashes to"]),
     ] {
         let text = said(version).to_string();
@@ -279,7 +280,7 @@ fn stalled_truncated_or_corrupt_layers_are_not_stored() {
             (_, "manifests") => answer("200 OK", "", &manifest),
             _ if parts[4] == Digest::of(&config).to_string() => answer("200 OK", "", &config),
             ("silent", _) => {
-                std::thread::sleep(2 * http::IDLE_TIMEOUT);
+                std::thread::sleep(2 * IDLE_TIMEOUT);
                 vec![]
             }
             ("resets", _) => vec![],
@@ -309,11 +310,11 @@ fn stalled_truncated_or_corrupt_layers_are_not_stored() {
         })
     };
     for (repository, words) in [
-        ("silent", "silent for 1s"),
+        ("silent", "within 1s"),
         ("resets", "close_notify"),
-        ("stops", "broke off 10 times"),
+        ("stops", "interrupted 10 times"),
         ("lies", "the bytes hash to"),
-        ("forgot", "not its blob"),
+        ("forgot", "lacks its blob"),
     ] {
         let said = get(repository).unwrap_err();
         assert!(said.contains(words), "{repository}: {said}");
@@ -469,7 +470,10 @@ fn a_mirrors_404_is_not_final_while_the_registry_is_unreachable() {
     };
     let fault = get("localhost:1", "1", false).unwrap_err();
     assert!(matches!(fault, Fault::Unreachable { .. }), "{fault}");
-    assert!(fault.to_string().contains("it has no 1"), "what was tried is told: {fault}");
+    assert!(
+        fault.to_string().contains("tag or digest 1 not found"),
+        "what was tried is told: {fault}"
+    );
     assert_eq!(get(&registry, "1", false).unwrap(), b"{}");
     let fault = get(&registry, "2", false).unwrap_err();
     assert!(matches!(fault, Fault::Refused { status: 403, .. }), "{fault}");
@@ -612,7 +616,7 @@ fn stalled_error_and_token_bodies_time_out() {
         false => bearer_challenge(request),
     });
     let error = get_manifest(&keys, &host).unwrap_err().to_string();
-    assert!(error.contains("token server") && error.contains("silent for"), "{error}");
+    assert!(error.contains("token server") && error.contains("timed out"), "{error}");
 }
 
 #[test]
@@ -632,10 +636,15 @@ fn a_running_client_follows_the_machines_trust_store() {
     let host = keys.serve(|_| answer("200 OK", "", b""));
     let url = Url::parse(&format!("https://{host}/")).unwrap();
     let bundle = std::env::temp_dir().join(format!("quelea-trust-{}.pem", std::process::id()));
-    let mut wire = Wire::new(None, false, String::new());
-    wire.trust = trust::Trust::of(vec![bundle.clone()], String::new());
+    let http =
+        quelea_http::Client::new(None, false, String::new()).with_trust_store(bundle.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let get = || runtime.block_on(wire.send(Method::GET, &url, &[], &Bytes::new())).map(drop);
+    let get = || {
+        runtime
+            .block_on(http.send(Method::GET, &url, &[], &Bytes::new()))
+            .map(drop)
+            .map_err(|error| error.to_string())
+    };
     assert!(get().unwrap_err().contains("install ca-certificates"));
     let other = Keys::new().authority;
     std::fs::write(&bundle, &other).unwrap();
@@ -653,8 +662,9 @@ fn no_ca_is_advised_for_a_certificate_of_another_name() {
     let keys = Keys::new();
     let host = keys.serve(|_| answer("200 OK", "", b"")).replace("localhost", "127.0.0.1");
     let url = Url::parse(&format!("https://{host}/")).unwrap();
-    let wire = Wire::new(None, false, keys.authority.clone());
+    let http = quelea_http::Client::new(None, false, keys.authority.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let error = runtime.block_on(wire.send(Method::GET, &url, &[], &Bytes::new())).unwrap_err();
+    let error =
+        runtime.block_on(http.send(Method::GET, &url, &[], &Bytes::new())).unwrap_err().to_string();
     assert!(error.contains("not valid for name") && !error.contains("private CA"), "{error}");
 }

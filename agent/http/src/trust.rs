@@ -4,18 +4,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use pki::roots;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 
-/// Where distributions keep the certificates that they trust.
-const BUNDLES: [&str; 5] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 /// Exists only on a machine that runs Quelea's boot image, which has no shell.
 const BOOT_IMAGE_FILE: &str = "/etc/quelea/image";
 
@@ -23,27 +16,22 @@ const BOOT_IMAGE_FILE: &str = "/etc/quelea/image";
 type Versions = Vec<Option<(u64, u64, i64, i64)>>;
 
 /// A TLS client configuration that follows the machine's trust store.
-pub(super) struct Trust {
+pub(crate) struct Trust {
     /// The first of these files that holds a certificate is the trust store.
-    bundles: Vec<PathBuf>,
+    pub(crate) bundles: Vec<PathBuf>,
     /// PEM, trusted in addition.
     authorities: String,
     cached: Mutex<Option<(Versions, Arc<ClientConfig>)>>,
 }
 
 impl Trust {
-    pub(super) fn new(authorities: String) -> Self {
-        let bundles = cert_file().into_iter().chain(BUNDLES.map(PathBuf::from)).collect();
-        Self::of(bundles, authorities)
-    }
-
-    pub(super) fn of(bundles: Vec<PathBuf>, authorities: String) -> Self {
-        Self { bundles, authorities, cached: Mutex::default() }
+    pub(crate) fn new(authorities: String) -> Self {
+        Self { bundles: roots::bundles(), authorities, cached: Mutex::default() }
     }
 
     /// The configuration for a new connection. A changed trust store also empties the session
     /// cache, so a CA that was removed does not live on in resumed sessions.
-    pub(super) fn config(&self) -> Result<Arc<ClientConfig>, rustls::Error> {
+    pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, rustls::Error> {
         let version = |path: &PathBuf| {
             let meta = std::fs::metadata(path).ok()?;
             Some((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
@@ -64,37 +52,24 @@ impl Trust {
     }
 
     fn roots(&self) -> RootCertStore {
-        let mut roots = self.machine_roots();
+        let mut roots = roots::load(&self.bundles);
         let own = CertificateDer::pem_slice_iter(self.authorities.as_bytes());
         roots.add_parsable_certificates(own.flatten());
         roots
     }
 
-    fn machine_roots(&self) -> RootCertStore {
-        let mut roots = RootCertStore::empty();
-        for bundle in &self.bundles {
-            let Ok(pem) = std::fs::read(bundle) else { continue };
-            // Some bundles hold a malformed certificate; the others still count.
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-            if !roots.is_empty() {
-                break;
-            }
-        }
-        roots
-    }
-
     /// Why a server's certificate was rejected, and the remedy. `command` adds a CA for this
     /// server; without one the CA has to go into the machine's trust store.
-    pub(super) fn explain(&self, error: &CertificateError, command: Option<&str>) -> String {
+    pub(crate) fn explain(&self, error: &CertificateError, command: Option<&str>) -> String {
         match error {
             // A private CA with the name of a trusted one shows as a bad signature.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 let is_boot_image = Path::new(BOOT_IMAGE_FILE).exists();
                 let remedy = match command {
                     Some(command) => format!("run `{command}`"),
-                    None => store_remedy(cert_file().as_deref(), is_boot_image),
+                    None => store_remedy(roots::cert_file().as_deref(), is_boot_image),
                 };
-                let public = match self.machine_roots().is_empty() {
+                let public = match roots::load(&self.bundles).is_empty() {
                     true => "this machine has no root certificates: install ca-certificates; ",
                     false => "",
                 };
@@ -108,16 +83,12 @@ impl Trust {
             CertificateError::Other(other)
                 if format!("{other:?}").contains("CaUsedAsEndEntity") =>
             {
-                "TLS certificate is a CA's; give the server one with basicConstraints=CA:FALSE"
+                "the server's TLS certificate is a CA certificate; give the server one with basicConstraints=CA:FALSE"
                     .into()
             }
             _ => format!("TLS certificate is invalid: {error}"),
         }
     }
-}
-
-fn cert_file() -> Option<PathBuf> {
-    std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// How to add a CA to this machine's trust store.
@@ -130,14 +101,6 @@ fn store_remedy(cert_file: Option<&Path>, is_boot_image: bool) -> String {
         None if is_boot_image => "rebuild the boot image with `quelea boot build --ca FILE` and start it with `quelea upgrade NODE --kernel DIR/vmlinuz --initramfs DIR/initramfs.cpio`".into(),
         None => "copy its certificate to /usr/local/share/ca-certificates/NAME.crt on each node and run `update-ca-certificates`".into(),
     }
-}
-
-/// Whether the text holds PEM certificates, all of which a client can use as CAs.
-#[must_use]
-pub fn are_authorities(pem: &str) -> bool {
-    let mut roots = RootCertStore::empty();
-    let mut all = CertificateDer::pem_slice_iter(pem.as_bytes());
-    all.all(|one| one.is_ok_and(|one| roots.add(one).is_ok())) && !roots.is_empty()
 }
 
 #[cfg(test)]

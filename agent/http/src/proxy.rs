@@ -1,4 +1,4 @@
-//! The HTTP proxy on the way to registries, as `https_proxy` and `no_proxy` name it.
+//! The HTTP proxy for hosts outside the flock, as `https_proxy` and `no_proxy` name it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -18,6 +18,18 @@ pub struct Proxy {
     no_proxy_rules: Vec<NoProxyRule>,
 }
 
+/// An invalid proxy setting. It never holds the password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProxyError {
+    /// The scheme is not `http`.
+    #[error("{0} proxies are not supported; use http://HOST:PORT")]
+    Scheme(String),
+    /// The host or the port is malformed.
+    #[error("invalid proxy address {0:?}: expected HOST:PORT")]
+    Address(String),
+}
+
 /// One entry of `no_proxy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NoProxyRule {
@@ -32,17 +44,13 @@ impl Proxy {
     /// Reads `HOST:PORT` or `http://USER:PASSWORD@HOST:PORT`.
     ///
     /// # Errors
-    /// The message never contains the password.
-    pub fn parse(text: &str) -> Result<Proxy, String> {
+    /// Another scheme, or a malformed address.
+    pub fn parse(text: &str) -> Result<Proxy, ProxyError> {
         let text = text.trim();
         let rest = match text.split_once("://") {
             None => text,
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-            Some((scheme, _)) => {
-                return Err(format!(
-                    "a proxy is asked by HTTP, not by {scheme}: write http://HOST:PORT"
-                ));
-            }
+            Some((scheme, _)) => return Err(ProxyError::Scheme(scheme.to_owned())),
         };
         let rest = rest.split('/').next().unwrap_or_default();
         let (login, at) = match rest.rsplit_once('@') {
@@ -52,11 +60,11 @@ impl Proxy {
         let (host, port) = host_and_port(at);
         let port = match port {
             None => PORT,
-            Some(port) => port.parse().map_err(|_| format!("{at:?} is no HOST:PORT of a proxy"))?,
+            Some(port) => port.parse().map_err(|_| ProxyError::Address(at.to_owned()))?,
         };
         let odd = |c: char| c.is_whitespace() || c.is_control() || "?#".contains(c);
         if host.is_empty() || host.contains(odd) {
-            return Err(format!("{at:?} is no HOST:PORT of a proxy"));
+            return Err(ProxyError::Address(at.to_owned()));
         }
         Ok(Proxy { host: host.to_owned(), port, login, no_proxy_rules: Vec::new() })
     }
@@ -71,15 +79,15 @@ impl Proxy {
     }
 
     /// Whether a host is reached through it.
-    pub(super) fn carries(&self, host: &str, port: u16) -> bool {
+    pub(crate) fn carries(&self, host: &str, port: u16) -> bool {
         !self.no_proxy_rules.iter().any(|no_proxy_rules| no_proxy_rules.holds(host, port))
     }
 
-    pub(super) fn host(&self) -> (&str, u16) {
+    pub(crate) fn host(&self) -> (&str, u16) {
         (&self.host, self.port)
     }
 
-    pub(super) fn login(&self) -> Option<&str> {
+    pub(crate) fn login(&self) -> Option<&str> {
         self.login.as_ref().map(|login| login.as_str())
     }
 }
@@ -195,7 +203,7 @@ mod tests {
         {
             assert!(Proxy::parse(bad).is_err(), "{bad}");
         }
-        let error = Proxy::parse("http://ann:hunter2@proxy:x").unwrap_err();
+        let error = Proxy::parse("http://ann:hunter2@proxy:x").unwrap_err().to_string();
         assert!(!error.contains("hunter2"), "{error}");
     }
 

@@ -9,13 +9,28 @@ use std::time::Duration;
 use abi::dns::{self, A, AAAA};
 use abi::resolv::ResolvConf;
 use ring::rand::SecureRandom as _;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpStream, UdpSocket};
 
 /// Queries to each server per record type.
 const ATTEMPTS: usize = 2;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// NOERROR and NXDOMAIN. After any other response code the next server is tried.
 const FINAL_RCODES: [u8; 2] = [0, 3];
+
+/// Connects to the first address of a host that accepts the connection.
+///
+/// # Errors
+/// The name has no address, or none of them answers.
+pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut last = io::Error::other("the host name has no IP address");
+    for address in addresses(host).await? {
+        match TcpStream::connect((address, port)).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
 
 /// Resolves a host name or an IP literal.
 ///
@@ -35,7 +50,7 @@ pub async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     }
     let conf = ResolvConf::read();
     if conf.servers.is_empty() {
-        return Err(io::Error::other("/etc/resolv.conf names no name server"));
+        return Err(io::Error::other("no DNS server is configured in /etc/resolv.conf"));
     }
     look_up(&conf, host).await
 }
@@ -53,8 +68,8 @@ async fn look_up(conf: &ResolvConf, host: &str) -> io::Result<Vec<IpAddr>> {
     let servers: Vec<String> = conf.servers.iter().map(|server| server.ip().to_string()).collect();
     let servers = servers.join(", ");
     Err(io::Error::other(match answered {
-        true => format!("the name server ({servers}) knows no such name"),
-        false => format!("no name server gives an answer ({servers})"),
+        true => format!("host name not found by the DNS server ({servers})"),
+        false => format!("no DNS server answered ({servers})"),
     }))
 }
 
@@ -87,7 +102,7 @@ async fn query_server(
     let mut id = [0; 2];
     ring::rand::SystemRandom::new()
         .fill(&mut id)
-        .map_err(|_| io::Error::other("no random bytes"))?;
+        .map_err(|_| io::Error::other("cannot get random bytes from the kernel"))?;
     let query = dns::build_query(u16::from_ne_bytes(id), name, kind, None);
     socket.send(&query).await?;
     let mut packet = [0; 1500];
@@ -154,9 +169,9 @@ mod tests {
         assert_eq!(resolve(&[2, 0]), found, "SERVFAIL");
         assert_eq!(resolve(&[5, 4, 0]), found, "REFUSED, NOTIMP");
         assert!(
-            resolve(&[3, 0]).unwrap_err().contains("knows no such name"),
+            resolve(&[3, 0]).unwrap_err().contains("host name not found"),
             "NXDOMAIN is an answer"
         );
-        assert!(resolve(&[2, 5]).unwrap_err().contains("no name server gives an answer"));
+        assert!(resolve(&[2, 5]).unwrap_err().contains("no DNS server answered"));
     }
 }
