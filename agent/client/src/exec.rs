@@ -68,7 +68,7 @@ pub fn failure_bytes(code: i32, why: &str) -> Vec<u8> {
 pub fn failure(bytes: &[u8]) -> (i32, String) {
     match bytes.split_first_chunk::<4>() {
         Some((code, why)) => (i32::from_be_bytes(*code), String::from_utf8_lossy(why).into_owned()),
-        None => (125, "it could not be started".to_owned()),
+        None => (125, "the command could not be started".to_owned()),
     }
 }
 
@@ -119,7 +119,7 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option
         };
         let length = usize::try_from(from.read_u32().await?).unwrap_or(usize::MAX);
         if length > FRAME_BYTES_MAX {
-            return Err(invalid("exec frame over its bound"));
+            return Err(invalid("exec stream frame exceeds the size limit"));
         }
         let mut bytes = vec![0; length];
         from.read_exact(&mut bytes).await?;
@@ -150,7 +150,7 @@ mod tests {
             assert_eq!(failure(&failure_bytes(127, "no")), (127, "no".to_owned()));
             assert_eq!(failure(b"abc").0, 125);
             assert_eq!(read(&mut from).await.unwrap(), None);
-            assert!(read(&mut [1, 0, 1, 0, 1].as_slice()).await.is_err(), "over its bound");
+            assert!(read(&mut [1, 0, 1, 0, 1].as_slice()).await.is_err(), "exceeds the size limit");
             // A two-byte frame of a later build, followed by output.
             let mut later = [9, 0, 0, 0, 2, 7, 7, 1, 0, 0, 0, 1, b'x'].as_slice();
             assert_eq!(read(&mut later).await.unwrap(), Some((Kind::Stdout, b"x".to_vec())));

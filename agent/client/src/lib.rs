@@ -1,6 +1,7 @@
 //! The API of a node: its [`routes`], its JSON [`types`], the frames of [`exec`] and [`netboot`],
 //! and a client for TLS and for the local unix socket.
 
+mod error;
 pub mod exec;
 pub mod history;
 pub mod invited;
@@ -10,6 +11,7 @@ pub mod paths;
 pub mod printable;
 pub mod routes;
 pub mod strangers;
+pub mod sys;
 pub mod types;
 
 use std::net::SocketAddr;
@@ -19,21 +21,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use identity::NODE_SUFFIX;
 use identity::pinned::SERVER_NAME;
-use identity::{Error, NODE_SUFFIX};
+use quelea_http::{BodyError, Stream};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::types::{Failure, News};
+pub use crate::error::{Error, ErrorCode};
+use crate::types::News;
 
 /// TCP port of the API.
 pub const API_PORT: u16 = 7402;
@@ -163,15 +166,7 @@ impl Endpoint {
             .await
             .map_err(|_| unreachable(format!("no connection within {CONNECT_TIMEOUT:?}")))?
             .map_err(|error| unreachable(error.to_string()))?;
-        let (sender, connection) =
-            hyper::client::conn::http1::handshake::<_, Body>(TokioIo::new(stream))
-                .await
-                .map_err(|error| unreachable(error.to_string()))?;
-        // Ends with the connection; a failure shows up in the request as well.
-        tokio::spawn(async move {
-            let _ = connection.with_upgrades().await;
-        });
-        Ok(sender)
+        quelea_http::handshake(stream).await.map_err(|error| unreachable(error.to_string()))
     }
 
     async fn request(
@@ -202,12 +197,8 @@ impl Endpoint {
         if status.is_success() || status == hyper::StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
-        let bytes = read_all(response).await.map_err(fail)?;
-        let message = serde_json::from_slice::<Failure>(&bytes).map_or_else(
-            |_| format!("{what}: {status}: {}", String::from_utf8_lossy(&bytes).trim()),
-            |failure| failure.error,
-        );
-        Err(Error::Refused { status: status.as_u16(), message })
+        let bytes = read_all(response).await.map_err(|error| fail(error.to_string()))?;
+        Err(Error::of_response(&what, status, &bytes))
     }
 
     /// Sends a request and reads a JSON answer.
@@ -229,10 +220,10 @@ impl Endpoint {
         let fail = |reason: String| Error::Request { endpoint: self.to_string(), what, reason };
         let bytes = match read_all(response).await {
             Ok(bytes) => bytes,
-            Err(reason) => return Err(fail(reason)),
+            Err(error) => return Err(fail(error.to_string())),
         };
         serde_json::from_slice(&bytes)
-            .map_err(|error| fail(format!("the answer is not what was asked for: {error}")))
+            .map_err(|error| fail(format!("unexpected response from the node: {error}")))
     }
 
     /// A client that reuses one connection, opened at the first request.
@@ -305,7 +296,7 @@ impl Endpoint {
     /// Watches apps: all of them, or those that the query names.
     ///
     /// # Errors
-    /// [`Error::Refused`] with 404 from a node of a build that cannot be watched.
+    /// [`ErrorCode::NoSuchRoute`] from a node of a build that cannot be watched.
     pub async fn watch(&self, query: &str) -> Result<Watch, Error> {
         let path = routes::watch() + query;
         let response = self.send(Method::GET, &path, empty()).await?;
@@ -319,7 +310,7 @@ impl Watch {
     /// # Errors
     /// The connection broke, or the node sends nonsense.
     pub async fn next(&mut self) -> Result<Option<News>, Error> {
-        let fail = |reason: String| Error::Malformed { what: "change", reason };
+        let fail = |reason: String| Error::Malformed { what: "watch event", reason };
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.read.drain(..=end).collect();
@@ -390,7 +381,7 @@ type ConnectFuture<'a> =
     Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
 async fn tls_handshake(
-    stream: impl Stream + 'static,
+    stream: impl Stream,
     name: String,
     tls: &Arc<ClientConfig>,
 ) -> std::io::Result<Box<dyn Stream>> {
@@ -399,14 +390,10 @@ async fn tls_handshake(
     Ok(Box::new(connector.connect(name, stream).await?))
 }
 
-async fn read_all(response: Response<Incoming>) -> Result<Bytes, String> {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+/// Without a timeout: a node may take long over a large list.
+async fn read_all(response: Response<Incoming>) -> Result<Bytes, BodyError> {
+    quelea_http::read_body_within(response.into_body(), ANSWER_BYTES_MAX, Duration::MAX).await
 }
-
-/// What a request can run over.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 #[cfg(test)]
 mod tests {

@@ -155,7 +155,12 @@ impl Frame {
     /// # Errors
     /// The stream ended, or the frame is malformed.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Self> {
-        let invalid = || std::io::Error::new(std::io::ErrorKind::InvalidData, "no netboot frame");
+        let invalid = || {
+            std::io::Error::new(
+                std::io::ErrorKind::InvalidData,
+                "invalid frame in the network boot tunnel",
+            )
+        };
         let length = usize::from(from.read_u16().await?);
         if length > FRAME_BYTES_MAX {
             return Err(invalid());

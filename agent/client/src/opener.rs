@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip::Record;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::Method;
 use records::sealed::{Bind as Sealing, SealError, SealedValue, SealingSecret, WrappedKeys};
 use records::{ConfigObject, Key, Keyring};
@@ -20,7 +19,37 @@ use crate::{Endpoint, empty};
 const SHARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most nodes that are asked for a key.
 pub const HOLDERS_MAX: usize = 3;
+/// The longest response that carries a key.
+const KEYS_BYTES_MAX: usize = 4096;
 
+/// A secret or config object that cannot be read on this node. `secret` is `NAMESPACE/NAME`.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SecretError {
+    /// The record of a config object is malformed.
+    #[error("cannot decode config object {key}: {error}")]
+    MalformedConfig { key: String, error: sched::Error },
+    /// The record of a secret is malformed.
+    #[error("cannot decode secret {secret}: {error}")]
+    MalformedSecret { secret: String, error: sched::Error },
+    /// The record is of another kind.
+    #[error("record {key} is not a secret")]
+    NotASecret { key: String },
+    /// Decryption failed, or the secret's reader rules exclude the node.
+    #[error(transparent)]
+    Seal(#[from] SealError),
+    /// No other node could be called.
+    #[error("cannot request the key of secret {secret} from other nodes: {error}")]
+    Runtime { secret: String, error: std::io::Error },
+    /// No other node sent the key; `tried` has each one's name and error.
+    #[error(
+        "secret {secret} was encrypted before this node joined, and no other node sent its key ({}); set the secret again with `quelea secret set`",
+        .tried.join("; ")
+    )]
+    KeyUnavailable { secret: String, tried: Vec<String> },
+}
+
+/// Decrypts secrets with this node's key.
 pub struct Opener {
     secret: SealingSecret,
     trust: Arc<Keyring>,
@@ -49,14 +78,15 @@ impl Opener {
         record: &Record,
         pages: &[Record],
         holders: &[(String, SocketAddr)],
-    ) -> Result<Zeroizing<Vec<u8>>, String> {
+    ) -> Result<Zeroizing<Vec<u8>>, SecretError> {
         let body = record.body.as_deref().unwrap_or_default();
         let Some(Key::Sealed(namespace, name)) = Key::parse(&record.key) else {
-            let object = ConfigObject::from_body(body).map_err(|e| format!("{}: {e}", record.key));
+            let object = ConfigObject::from_body(body).map_err(|error| {
+                SecretError::MalformedConfig { key: record.key.to_string(), error }
+            });
             return object.map(|object| Zeroizing::new(object.bytes));
         };
-        let sealed =
-            SealedValue::decode(body).map_err(|e| format!("secret {namespace}/{name}: {e}"))?;
+        let sealed = decode(body, namespace, name)?;
         let bind = Sealing { namespace, name, generation: record.rev };
         let mut pages = wrapped(pages);
         let opened = match sealed.open(&pages, &self.secret, &bind) {
@@ -66,7 +96,7 @@ impl Opener {
             }
             opened => opened,
         };
-        opened.map(|opened| Zeroizing::new(opened.as_bytes().to_vec())).map_err(|e| e.to_string())
+        Ok(Zeroizing::new(opened?.as_bytes().to_vec()))
     }
 
     /// Asks nodes that can read the secret to wrap its key for this one. They do if its signed
@@ -76,32 +106,30 @@ impl Opener {
         holders: &[(String, SocketAddr)],
         namespace: &str,
         name: &str,
-    ) -> Result<WrappedKeys, String> {
+    ) -> Result<WrappedKeys, SecretError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|e| format!("secret {namespace}/{name}: {e}"))?;
+        let secret = format!("{namespace}/{name}");
+        let runtime =
+            runtime.map_err(|error| SecretError::Runtime { secret: secret.clone(), error })?;
         let mut tried = Vec::new();
         for (node, addr) in holders.iter().take(HOLDERS_MAX) {
             let (addr, tls) = (*addr, self.tls.clone());
             let endpoint = Endpoint::Https { addr, node: node.clone(), tls };
             let path = crate::routes::secret_key(namespace, name);
             let asked = async {
-                let answer = endpoint.send(Method::GET, &path, empty()).await;
-                let body = Limited::new(answer.map_err(|e| e.to_string())?.into_body(), 4096);
-                let bytes = body.collect().await.map_err(|e| e.to_string())?.to_bytes();
-                WrappedKeys::decode(&bytes).map_err(|e| e.to_string())
+                let response = endpoint.send(Method::GET, &path, empty()).await?;
+                let bytes = quelea_http::read_body(response.into_body(), KEYS_BYTES_MAX).await?;
+                Ok::<_, Box<dyn std::error::Error>>(WrappedKeys::decode(&bytes)?)
             };
             let asked =
                 runtime.block_on(async { tokio::time::timeout(SHARE_TIMEOUT, asked).await });
             match asked {
                 Ok(Ok(keys)) => return Ok(keys),
                 Ok(Err(error)) => tried.push(format!("{node}: {error}")),
-                Err(_) => tried.push(format!("{node}: silent for {SHARE_TIMEOUT:?}")),
+                Err(_) => tried.push(format!("{node}: no response within {SHARE_TIMEOUT:?}")),
             }
         }
-        Err(format!(
-            "the secret {namespace}/{name} was sealed before this node joined, and no node handed on its key ({}): seal it anew by `quelea secret set`",
-            tried.join("; ")
-        ))
+        Err(SecretError::KeyUnavailable { secret, tried })
     }
 
     /// Wraps a value's key for a node that joined after it was sealed.
@@ -113,17 +141,22 @@ impl Opener {
         record: &Record,
         pages: &[Record],
         with: &str,
-    ) -> Result<WrappedKeys, String> {
+    ) -> Result<WrappedKeys, SecretError> {
         let Some(Key::Sealed(namespace, name)) = Key::parse(&record.key) else {
-            return Err(format!("{} is no secret", record.key));
+            return Err(SecretError::NotASecret { key: record.key.to_string() });
         };
         let body = record.body.as_deref().unwrap_or_default();
-        let sealed = SealedValue::decode(body).map_err(|e| e.to_string())?;
+        let sealed = decode(body, namespace, name)?;
         let bind = Sealing { namespace, name, generation: record.rev };
-        let key = sealed.data_key(&wrapped(pages), &self.secret, &bind);
-        let wrapped = key.and_then(|key| sealed.wrap_for(&key, with, &self.trust, &bind));
-        wrapped.map_err(|e| e.to_string())
+        let key = sealed.data_key(&wrapped(pages), &self.secret, &bind)?;
+        Ok(sealed.wrap_for(&key, with, &self.trust, &bind)?)
     }
+}
+
+fn decode(body: &[u8], namespace: &str, name: &str) -> Result<SealedValue, SecretError> {
+    let secret = || format!("{namespace}/{name}");
+    SealedValue::decode(body)
+        .map_err(|error| SecretError::MalformedSecret { secret: secret(), error })
 }
 
 fn wrapped(pages: &[Record]) -> Vec<WrappedKeys> {
@@ -173,7 +206,7 @@ mod tests {
         let page = Record::new("x/shop/db/1", 1, 1, "n1".into(), 0, Some(keys.encode().into()));
         assert_eq!(new.open_record(&for_all, &[page], &[]).unwrap().as_slice(), b"hunter2");
         let for_one = sealed(vec![Rule::Node("n1".into())]);
-        assert!(old.share(&for_one, &[], "n2").unwrap_err().contains("n1"));
+        assert!(old.share(&for_one, &[], "n2").unwrap_err().to_string().contains("n1"));
         assert!(old.share(&for_all, &[], "n3").is_err(), "it has no key");
         fs::remove_dir_all(&dir).unwrap();
     }
@@ -202,7 +235,7 @@ mod tests {
         let (nobody, circle) = admitted("nowhere");
         assert!(nobody.is_empty());
         let refused = circle.readers("shop", &ring).map(drop).unwrap_err().to_string();
-        assert!(refused.contains("row=nowhere") && refused.contains("certified"), "{refused}");
+        assert!(refused.contains("row=nowhere") && refused.contains("labels signed"), "{refused}");
         fs::remove_dir_all(&dir).unwrap();
     }
 }

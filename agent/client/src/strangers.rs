@@ -92,7 +92,7 @@ pub async fn search() -> std::io::Result<Vec<Card>> {
     let mut nonce = [0; 8];
     let random = ring::rand::SystemRandom::new();
     ring::rand::SecureRandom::fill(&random, &mut nonce)
-        .map_err(|_| std::io::Error::other("the kernel gave no random bytes"))?;
+        .map_err(|_| std::io::Error::other("cannot get random bytes from the kernel"))?;
     let mut sockets = Vec::new();
     for (name, address) in interfaces()? {
         let socket = UdpSocket::bind((address, 0)).await?;

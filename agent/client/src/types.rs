@@ -20,10 +20,14 @@ pub use self::pods::*;
 pub use self::sites::*;
 pub use self::usage::*;
 pub use self::volumes::*;
+use crate::ErrorCode;
 
 /// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Failure {
     /// What was attempted, on what, why it failed, and what to do.
     pub error: String,
+    /// One of the [error codes](#error-codes). Older builds send none.
+    #[serde(default)]
+    pub code: ErrorCode,
 }

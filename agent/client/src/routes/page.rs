@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{Access, Audit, Route};
+use crate::ErrorCode;
 
 const INTRODUCTION: &str = "\
 # The HTTP API
@@ -55,12 +56,15 @@ struct Type {
 fn structs(source: &'static str) -> Vec<Type> {
     let (mut types, mut doc) = (Vec::<Type>::new(), Vec::new());
     let (mut serialized, mut inside, mut flattened) = (false, false, false);
+    let mut renamed = None;
     for line in source.lines().map(str::trim) {
         if let Some(text) = line.strip_prefix("/// ") {
             doc.push(text.replace("[`", "`").replace("`]", "`"));
         } else if line.starts_with("#[") {
             serialized |= line.contains("Serialize");
             flattened |= line.contains("flatten");
+            let name = line.split_once("rename = \"").and_then(|(_, rest)| rest.split('"').next());
+            renamed = renamed.or(name);
         } else {
             let doc = std::mem::take(&mut doc).join(" ");
             let name = line.strip_prefix("pub struct ").and_then(|rest| rest.strip_suffix(" {"));
@@ -69,12 +73,12 @@ fn structs(source: &'static str) -> Vec<Type> {
                 types.push(Type { name, doc, fields: Vec::new() });
                 inside = true;
             } else if let Some((name, kind)) = field.filter(|_| inside) {
-                let name = if flattened { "" } else { name };
+                let name = if flattened { "" } else { renamed.unwrap_or(name) };
                 types.last_mut().unwrap().fields.push((name, kind.trim_end_matches(','), doc));
             } else {
                 inside = false;
             }
-            (serialized, flattened) = (false, false);
+            (serialized, flattened, renamed) = (false, false, None);
         }
     }
     types
@@ -106,7 +110,7 @@ fn json_type(rust: &str, types: &[Type]) -> String {
         .or_else(|| Some(format!("array of {}", inner("Vec<")?)))
         .or_else(|| Some(format!("map of {}", inner("BTreeMap<String, ")?)));
     container.unwrap_or_else(|| match rust {
-        "String" | "SocketAddr" | "IpAddr" => "string".into(),
+        "String" | "ErrorCode" | "SocketAddr" | "IpAddr" => "string".into(),
         "bool" => "boolean".into(),
         "u16" | "u32" | "u64" | "i32" => "integer".into(),
         pair if pair.starts_with('(') => "pair".into(),
@@ -114,6 +118,16 @@ fn json_type(rust: &str, types: &[Type]) -> String {
         name => linked(name, types),
     })
 }
+
+const ERROR_CODES: &str = "
+## Error codes
+
+Match the `code` of a [Failure](#failure), not its text: codes are stable, texts change. Treat a
+missing or unknown code as the first one of its status.
+
+| code | status | meaning |
+|---|---|---|
+";
 
 const NEWS: &str = "
 ### News
@@ -151,6 +165,10 @@ fn page() -> String {
         let route = format!("`{} {}`", route.method(), route.pattern());
         writeln!(page, "| {route} |{summary} | {request} | {response} | {access} | {audit} |")
             .unwrap();
+    }
+    page += ERROR_CODES;
+    for (code, status, meaning) in ErrorCode::TABLE {
+        writeln!(page, "| `{code:?}` | {status} |{meaning} |").unwrap();
     }
     page += "\n## Types\n";
     for Type { name, doc, fields } in &types {

@@ -64,6 +64,16 @@ pub struct App {
 }
 
 impl App {
+    /// Whether it has failed, or should serve and lacks replicas.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        let serves =
+            matches!(self.kind.as_str(), "service" | "daemon") && self.phase != "completed";
+        !self.stopped && (self.phase == "failed" || serves && self.available < self.desired)
+    }
+}
+
+impl App {
     /// Replicas that are ready in any version, as far as the answering node's build reports them.
     #[must_use]
     pub fn serving(&self) -> u32 {
@@ -134,6 +144,10 @@ pub struct Why {
     pub coordinator: String,
     /// One or more lines of explanation.
     pub text: String,
+    /// By port or host name, why no live node publishes it. Older builds send none.
+    pub unpublished: Option<BTreeMap<String, String>>,
+    /// The pods whose current volumes are on no live node. Older builds send none.
+    pub awaiting_volumes: Option<Vec<String>>,
 }
 
 /// A line of a watch stream. Each change of an app is sent as its current state.

@@ -45,6 +45,8 @@ pub struct Node {
     pub draining: bool,
     /// Node conditions, as messages.
     pub conditions: Vec<String>,
+    /// The same conditions with their reason codes. Older builds send none.
+    pub condition_details: Vec<NodeCondition>,
     /// The requested availability: empty, `cordon` or `drain`.
     pub wish: String,
     /// The boot counter of this record. A restarted node is a member before its new record arrives.
@@ -70,6 +72,15 @@ pub struct Node {
     pub devices_used: BTreeMap<String, u32>,
     /// It runs no pods: `[capacity] pods = 0`.
     pub tiebreaker: bool,
+}
+
+/// A current problem of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeCondition {
+    /// A stable code, listed in [events.md](events.md). Empty if an older node reports it.
+    pub reason: String,
+    pub message: String,
 }
 
 /// The requested availability of a node.
@@ -155,6 +166,8 @@ pub struct Status {
     pub layers: String,
     /// Node conditions, as messages.
     pub conditions: Vec<String>,
+    /// The same conditions with their reason codes. Older builds send none.
+    pub condition_details: Vec<NodeCondition>,
     /// Packet counters of the overlay.
     pub overlay: BTreeMap<String, u64>,
     /// The ports that are open on this node.
@@ -162,7 +175,7 @@ pub struct Status {
 }
 
 /// An event on the answering node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Counts up by one on each node.
     pub cursor: u64,
@@ -170,5 +183,15 @@ pub struct Event {
     pub at_ms: u64,
     /// The subject, such as `node/n2`, `app/default/hello` or `pod/hello.3`.
     pub about: String,
+    /// The text for people. Its wording may change; match `reason` instead.
     pub message: String,
+    /// A stable code, listed in [events.md](events.md). Empty if an older build recorded it.
+    #[serde(default)]
+    pub reason: String,
+    /// `Normal` or `Warning`. Empty if an older build recorded it.
+    #[serde(default, rename = "type")]
+    pub kind: String,
+    /// The values in the message, by name.
+    #[serde(default)]
+    pub fields: BTreeMap<String, String>,
 }
