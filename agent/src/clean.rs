@@ -4,11 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use containers::cgroup::Cgroups;
+use containers::cgroup::{self, Cgroups};
 use nix::mount::{MntFlags, umount2};
 use setup::config::NodeFile;
-
-use crate::runtime::cgroup_name;
 
 /// Lists mounts in order of creation.
 const MOUNTS: &str = "/proc/self/mountinfo";
@@ -24,9 +22,12 @@ pub fn run(config: &Path) -> Result<()> {
         && let Some(name) = &file.name
         && let Some(cgroups) = Cgroups::probe()
     {
-        let name = cgroup_name(&info, name);
+        let name = cgroup::node_name(&info.id, name);
         if cgroups.root.join(&name).exists() {
-            cgroups.node(&name)?.remove().context("processes of pods remain")?;
+            cgroups
+                .node(&name)?
+                .remove()
+                .context("cannot stop the processes in the node's pod cgroup")?;
         }
     }
     let mounts =

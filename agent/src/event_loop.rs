@@ -20,9 +20,6 @@ use fetch::FetchResult;
 use mio::{Events, Poll, Token};
 use pods::worker::JobResult;
 
-use crate::api::core::Call;
-use crate::node::Exit;
-
 pub(crate) const GOSSIP: Token = Token(0);
 pub(crate) const WAKER: Token = Token(1);
 pub(crate) const INIT: Token = Token(2);
@@ -34,6 +31,18 @@ const WORK: Duration = Duration::from_millis(5);
 const ITEMS_MAX: usize = 1024;
 /// The most socket events in one turn.
 const READY_MAX: usize = 256;
+
+/// How the agent ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The process exits; its supervisor may start another.
+    Quit,
+    /// Maintenance is over: the process continues as a full agent.
+    Serve,
+}
+
+/// A function to run on the core thread.
+pub(crate) type Call<N> = Box<dyn FnOnce(&mut N) + Send>;
 
 /// What the loop drives: a [`crate::node::Node`], or a stub in tests.
 pub(crate) trait Handler: Sized {

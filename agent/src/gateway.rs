@@ -23,6 +23,15 @@ const RETRY: Duration = Duration::from_secs(1);
 
 type Plans = BTreeMap<String, LinkPlan>;
 
+/// Why this node cannot serve as a gateway.
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error(transparent)]
+    Links(#[from] netshim::Error),
+    #[error("cannot start the process that exchanges state with another site: {0}")]
+    Process(std::io::Error),
+}
+
 enum Event {
     /// [`Mailbox`] has changed.
     Wake,
@@ -127,7 +136,7 @@ impl Worker {
             let is_due = Instant::now() >= retry_at;
             if is_due {
                 retry_at = Instant::now() + RETRY;
-                let failure = self.start_missing().err();
+                let failure = self.start_missing().err().map(|error| error.to_string());
                 lock(&self.mailbox).failure = failure;
             }
             if is_new || is_due {
@@ -136,12 +145,12 @@ impl Worker {
         }
     }
 
-    fn start_missing(&mut self) -> Result<(), String> {
+    fn start_missing(&mut self) -> Result<(), StartError> {
         if self.links.is_none() {
             let events = self.events.clone();
             let on_message = move |from, bytes| drop(events.try_send(Event::Message(from, bytes)));
             let links = Links::spawn(self.config.clone(), &self.overlay, Box::new(on_message));
-            self.links = Some(links.map_err(|error| error.to_string())?);
+            self.links = Some(links?);
         }
         for site in self.plans.keys() {
             if !self.processes.contains_key(site) {
@@ -149,9 +158,7 @@ impl Worker {
                 let (events, number) = (self.events.clone(), self.started);
                 let respond =
                     move |response| events.send(Event::Response(number, response)).is_ok();
-                let process = Process::start(number, respond);
-                let process =
-                    process.map_err(|error| format!("cannot start a process: {error}"))?;
+                let process = Process::start(number, respond).map_err(StartError::Process)?;
                 self.processes.insert(site.clone(), process);
             }
         }
@@ -216,7 +223,10 @@ impl Worker {
                 };
             }
             None => {
-                tracing::warn!(site, "the exchange process has ended; starting another");
+                tracing::warn!(
+                    site,
+                    "the process that exchanges state with another site exited; restarting it"
+                );
                 self.processes.remove(&site);
                 self.reports.remove(&site);
             }

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use abi::file::{Durability, replace_with};
 use anyhow::{Context as _, Result, bail};
-use client::Endpoint;
 use client::invited::Admission;
 use client::types::Nodes;
-use identity::{Error, base64, hex, invite, pinned};
+use client::{Endpoint, Error};
+use identity::{base64, hex, invite, pinned};
 use setup::config::NodeFile;
 use setup::service::facts::Facts;
 use setup::service::plan::{InstallRequest, Plan, Service, plan};
@@ -47,7 +47,7 @@ impl Seed {
             Some(Self { public, addr: addr.parse().ok()? })
         });
         parsed.with_context(|| {
-            format!("{text:?} is no KEY@ADDRESS:PORT: the line was not copied whole")
+            format!("invalid node {text:?}: expected KEY@ADDRESS:PORT; copy the whole join command again")
         })
     }
 }
@@ -59,7 +59,7 @@ impl Seed {
 pub fn run(ticket: &str, seeds: &[String]) -> Result<String> {
     let half = std::env::var(HALF).ok().and_then(|half| base64::decode_url(half.trim()));
     let half: [u8; 32] = half.and_then(|half| half.try_into().ok()).with_context(|| {
-        format!("${HALF} holds no half of a key: the line was not copied whole")
+        format!("${HALF} is missing or incomplete; copy the whole join command again")
     })?;
     let seeds = seeds.iter().map(|text| Seed::parse(text)).collect::<Result<Vec<_>>>()?;
     let used = sha256(ticket.as_bytes());
@@ -89,12 +89,12 @@ fn preflight(resuming: bool) -> Result<Plan> {
     let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
     if let Some(flock) = facts.flock.as_ref().filter(|_| !resuming) {
         bail!(
-            "this machine is the node {} of the flock {:?}: `quelea remove` takes it out of that one first; the line works still",
+            "this machine is already node {} of the flock {:?}; remove it with `quelea remove` first (the invite is still valid)",
             named.unwrap_or_default(),
             flock.name
         );
     }
-    let own = std::fs::read("/proc/self/exe").context("cannot read this program")?;
+    let own = std::fs::read("/proc/self/exe").context("cannot read the running quelead binary")?;
     let files = FILES.iter().map(|(path, text)| (*path, text.as_bytes()));
     let sha256: BTreeMap<String, String> = files
         .chain([(QUELEAD, &own[..])])
@@ -105,7 +105,7 @@ fn preflight(resuming: bool) -> Result<Plan> {
     let wanted = InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade: false, clock_s };
     plan(&facts, &wanted).map_err(|reasons| {
         let reasons = reasons.join("\n  ");
-        anyhow::anyhow!("nothing was changed, and the line works still:\n  {reasons}")
+        anyhow::anyhow!("cannot join this machine; nothing was changed, and the invite is still valid:\n  {reasons}")
     })
 }
 
@@ -123,7 +123,7 @@ async fn redeem(ticket: &str, seeds: &[Seed]) -> Result<(Admission, IpAddr)> {
         }
     }
     bail!(
-        "no node lets this machine in; is TCP {} of the flock's nodes open for it? {}",
+        "cannot reach any node of the flock; check that TCP port {} is open from this machine: {}",
         client::API_PORT,
         silent.join("; ")
     )
@@ -140,12 +140,13 @@ fn own_address(node: SocketAddr) -> Result<IpAddr> {
 
 fn become_node(admission: Admission, half: &[u8; 32], address: IpAddr) -> Result<()> {
     let Admission { half: other, mut given } = admission;
-    let other = hex::decode_array(&other).context("the node has sent no half of a key")?;
-    let key = identity::pkcs8(&invite::node_key(half, &other));
-    given.files.insert("node.key".into(), identity::pem("PRIVATE KEY", &key));
+    let other =
+        hex::decode_array(&other).context("the inviting node's response has no valid key share")?;
+    let seed = invite::node_key(half, &other);
+    given.files.insert("node.key".into(), pki::ed25519::key_pem(&seed));
     let file = NodeFile { address: Some(address), ..NodeFile::default() };
     setup::adopt::adopt(&given, &file, Path::new(NODE_FILE), None, false).with_context(|| {
-        format!("the invite is used up: `quelea invite {}` makes another line", given.name)
+        format!("cannot install the node's credentials, and the invite is used up; create a new one with `quelea invite {}`", given.name)
     })?;
     Ok(())
 }
@@ -167,7 +168,9 @@ fn install(plan: &Plan) -> Result<()> {
                 file.set_permissions(PermissionsExt::from_mode(mode))
             })
         };
-        write().with_context(|| format!("cannot write {path}: the same line goes on from here"))?;
+        write().with_context(|| {
+            format!("cannot write {path}; run the same join command again to resume")
+        })?;
     }
     Ok(())
 }
@@ -183,7 +186,11 @@ fn sh(script: &str) -> Result<String> {
         .spawn()
         .context("cannot run `sh`")?;
     // The shell reads the whole script before it exits.
-    child.stdin.take().context("`sh` has no input")?.write_all(script.as_bytes())?;
+    child
+        .stdin
+        .take()
+        .context("cannot write to the standard input of `sh`")?
+        .write_all(script.as_bytes())?;
     let output = child.wait_with_output()?;
     if !output.status.success() {
         bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
@@ -204,7 +211,7 @@ async fn ready() -> Result<String> {
             let own = nodes.iter().find(|node| node.name == name);
             if !others.is_empty() && own.is_some_and(|own| !own.prefix.is_empty()) {
                 return Ok(format!(
-                    "this machine is the node {name}; it hears {}",
+                    "this machine joined as node {name}; connected to {}",
                     others.join(", ")
                 ));
             }
@@ -212,7 +219,7 @@ async fn ready() -> Result<String> {
         tokio::time::sleep(READY_EVERY).await;
     }
     bail!(
-        "{name} hears no other node after {} s: are UDP 7400 and 7401 and TCP 7402 open between the machines? See `journalctl -u quelea`; the same line waits again",
+        "node {name} has not reached any other node after {} s; check that UDP 7400 and 7401 and TCP 7402 are open between the machines, and see `journalctl -u quelea`; run the same join command to wait again",
         READY_TIMEOUT.as_secs()
     )
 }

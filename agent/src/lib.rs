@@ -17,14 +17,15 @@
 //! Decisions are made elsewhere: placement in [`sched`], membership and records in [`gossip`], the
 //! rights of a process in [`initd`].
 
-pub mod api;
-pub mod backtrace;
+mod api;
+mod audit;
+mod calls;
 pub mod clean;
 pub mod decompressor;
+mod error;
 mod event_loop;
 pub mod events;
 pub mod gateway;
-pub mod heaps;
 pub mod join;
 pub mod logging;
 mod monitor;
@@ -34,4 +35,6 @@ pub mod node;
 #[cfg(test)]
 mod rig;
 pub mod runtime;
+mod state;
 pub mod stranger;
+mod sys;

@@ -21,18 +21,18 @@ use client::printable::printable;
 const USAGE: &str = "\
 usage: quelead agent [--config FILE] [--maintenance] [--reason TEXT]
                                         run this node's agent (default FILE: /etc/quelea/node.toml);
-                                        with --maintenance serve no pods and wait for an operator
+                                        with --maintenance run no pods and wait for an operator
        quelead agent --stranger [--config FILE]
                                         without a configuration: wait to be adopted by an operator
        quelead init [--config FILE] [--namespace]
                                         run as PID 1 and keep the agent running
        quelead join INVITE KEY@ADDRESS...
-                                        make this machine a node, by the line that `quelea invite` prints
-       quelead clean [--config FILE]    remove the pods, mounts and links of a stopped node
+                                        join this machine to a flock; `quelea invite` prints the command
+       quelead clean [--config FILE]    remove the pods, mounts and network interfaces of a stopped node
        quelead --version | --help
 
 SIGTERM stops the agent gracefully: its pods keep running, and the next agent takes them over.
-`quelea up` makes it a service of systemd. By hand, a unit needs no more than:
+`quelea up` installs the agent as a systemd service. A minimal unit of your own:
 
     [Unit]
     StartLimitIntervalSec=0
@@ -41,11 +41,11 @@ SIGTERM stops the agent gracefully: its pods keep running, and the next agent ta
     Restart=always
 
 Settings that give a unit a mount namespace (PrivateTmp=, ProtectHome=, ...) keep the agent from starting:
-the next one would not see the files of containers that run.
+after a restart it would not see the mounts of running containers.
 ";
 
 fn main() -> ExitCode {
-    agent::backtrace::forbid();
+    client::sys::forbid_backtraces();
     // These roles come first: anything that runs before them costs memory in every pod.
     let all: Vec<OsString> = std::env::args_os().collect();
     if all.get(1).is_some_and(|role| role == "shim") {
@@ -98,7 +98,7 @@ fn parse(
 
     let mut config = PathBuf::from("/etc/quelea/node.toml");
     let mut namespace = false;
-    let (mut maintenance, mut reason) = (false, String::from("as it was told"));
+    let (mut maintenance, mut reason) = (false, String::from("started with --maintenance"));
     let mut stranger = false;
     let name = role.as_ref().map(|role| role.to_string_lossy().into_owned()).unwrap_or_default();
     match name.as_str() {
@@ -106,8 +106,8 @@ fn parse(
         "--version" | "-V" => return Ok(Role::Version),
         "agent" | "init" | "clean" => {}
         "join" => return join(args),
-        "" => return Err("which role?".into()),
-        other => return Err(format!("no role is named {other:?}").into()),
+        "" => return Err("missing command".into()),
+        other => return Err(format!("unknown command {other:?}").into()),
     }
     let mut parser = lexopt::Parser::from_args(args);
     while let Some(arg) = parser.next()? {
@@ -139,10 +139,11 @@ fn join(args: impl Iterator<Item = OsString>) -> Result<Role, lexopt::Error> {
     let words: Result<Vec<String>, OsString> = args.map(OsString::into_string).collect();
     let mut words = words.map_err(lexopt::Error::NonUnicodeValue)?.into_iter();
     let ticket = words.next().filter(|word| !word.starts_with('-'));
-    let ticket = ticket.ok_or("which invite? `quelea invite NODE` prints the whole line")?;
+    let ticket =
+        ticket.ok_or("missing invite; `quelea invite NODE` prints the whole join command")?;
     let nodes: Vec<String> = words.collect();
     if nodes.is_empty() {
-        return Err("which node lets this machine in? The line was not copied whole".into());
+        return Err("missing KEY@ADDRESS of a node; copy the whole join command again".into());
     }
     Ok(Role::Join { ticket, nodes })
 }

@@ -11,18 +11,18 @@ mod tiebreaker;
 use std::io;
 use std::time::Duration;
 
-use client::types::App;
-use fetch::registry::Wire;
+use events::Event;
 use setup::config::NodeConfig;
 
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::command::Report;
+use crate::state::ServerState;
 
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
 pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> {
     let shared = ServerState { core: shared.core.patient(), ..shared };
-    let wire = Wire::new(config.registry.settings().proxy, false, String::new());
+    let http = quelea_http::Client::new(config.registry.proxy(), false, String::new());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // They end with the core thread.
     let run = move || {
@@ -33,8 +33,8 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
                 load::run(&shared),
                 tiebreaker::run(&shared),
                 history::run(&shared),
-                alerts::run(&shared, &wire),
-                logs::run(&shared, &wire)
+                alerts::run(&shared, &http),
+                logs::run(&shared, &http)
             )
         }))
     };
@@ -47,18 +47,6 @@ async fn trim_heap() -> Result<(), ApiError> {
         tokio::time::sleep(TICK).await;
         imagefs::trim_heap();
     }
-}
-
-pub(crate) fn is_degraded(app: &App) -> bool {
-    let serves = matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed";
-    !app.stopped && (app.phase == "failed" || serves && app.available < app.desired)
-}
-
-/// Bytes of the state disk: all, and free beyond the reserve.
-pub(crate) fn disk(shared: &ServerState) -> Option<(u64, u64)> {
-    let disk = rustix::fs::statvfs(&shared.state).ok()?;
-    let free = (disk.f_bavail * disk.f_frsize).saturating_sub(shared.store.limits().reserve_bytes);
-    Some((disk.f_blocks * disk.f_frsize, free))
 }
 
 /// Makes an event when a task begins to fail, and when it recovers.
@@ -74,12 +62,12 @@ impl Health {
 
     async fn report(&mut self, shared: &ServerState, error: Option<&io::Error>) {
         if std::mem::replace(&mut self.is_failing, error.is_some()) != error.is_some() {
-            let state =
-                error.map_or_else(|| "works again".into(), |error| format!("fails: {error}"));
-            let _ = shared
-                .core
-                .command(Report { about: "monitor", message: format!("{} {state}", self.task) })
-                .await;
+            let task = self.task.to_owned();
+            let event = match error {
+                Some(error) => Event::MonitorTaskFailed { task, error: error.to_string() },
+                None => Event::MonitorTaskRecovered { task },
+            };
+            let _ = shared.core.command(Report { about: "monitor", event }).await;
         }
     }
 }

@@ -6,11 +6,11 @@ use std::path::Path;
 use imagefs::namespace_is_private;
 
 const PRIVATE: &str = "\
-the agent was started in a mount namespace of its own: after a restart it would not see the files of containers that run.
-Under systemd `systemctl revert quelea` takes back what was changed of its unit. Or take out by `systemctl edit quelea` what makes one:
+the agent cannot run in a private mount namespace: after a restart it would not see the mounts of running containers.
+Under systemd, run `systemctl revert quelea` to undo changes to the unit, or remove these settings with `systemctl edit quelea`:
 PrivateTmp=, PrivateDevices=, PrivateMounts=, ProtectHome=, ProtectSystem=, ProtectKernelTunables=, ProtectKernelModules=, ProtectKernelLogs=, ProtectControlGroups=,
 ReadOnlyPaths=, ReadWritePaths=, InaccessiblePaths=, TemporaryFileSystem=, BindPaths=, RootDirectory=.
-For another network use `nsenter --net=FILE`, which makes none, not `ip netns exec`.";
+To enter a network namespace, use `nsenter --net=FILE`; `ip netns exec` also creates a mount namespace.";
 
 /// Refuses to start where the next agent would not see this one's mounts. A namespace of `quelea
 /// dev` passes: it has its own PID 1, which starts all its agents.

@@ -9,36 +9,38 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use client::opener::Opener;
-use containers::cgroup::{Cgroups, NodeCgroup};
+use containers::cgroup::{self, Cgroups, NodeCgroup};
 use crossbeam_channel::{Receiver, bounded};
+use events::Condition;
 use fetch::pull::Puller;
-use fetch::{Fetcher, ORDERS_MAX};
-use identity::tls;
-use identity::{Credentials, FlockInfo};
+use fetch::registry::Settings;
+use fetch::{Fetcher, ORDERS_MAX, Shortage};
+use identity::{Credentials, tls};
 use imagefs::{LayerBackend, Mounts, Store};
 use initd::init::link::{self, AgentEnd, ToAgent, ToInit};
 use initd::init::systemd;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll};
 use netshim::podnet::HostNetwork;
+use pods::grants::HostGrants;
 use pods::worker::{JOBS_MAX, JobResult, Worker};
 use setup::adopt;
 use setup::boot_facts::{self, Boot, Net};
 use setup::config::{NodeConfig, NodeFile};
-use storage::disk;
 use storage::journal::Journal;
-use storage::volumes;
+use storage::volumes::slots::{MOVES_MAX, Order};
+use storage::{disk, reserve, volumes};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::api::core::{CALLS_MAX, Core};
-use crate::api::server::{self, ServerState};
+use crate::api::server;
+use crate::calls::{CALLS_MAX, Core};
 use crate::event_loop::{self, Handler as _, INIT, Inbox, SIGNALS, WAKER, signalled};
-use crate::heaps;
-use crate::moves::{self, MOVERS, MOVES_MAX, Mover};
+use crate::moves::{MOVERS, Mover};
 use crate::node::{
-    Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_conditions, find_pods,
+    Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_condition, find_pods,
 };
-use crate::stranger;
+use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
+use crate::{stranger, sys};
 
 /// The interval at which the machine is polled for its address.
 const ADDRESS_POLL: Duration = Duration::from_millis(100);
@@ -56,33 +58,35 @@ const STACK_BYTES: usize = 1 << 20;
 /// What stopped it from starting: on what, why, and what to do.
 pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit> {
     check_root()?;
-    heaps::share();
+    sys::share_heap();
     let file = match NodeFile::open(config_path) {
         // A broken configuration must not lock out the operator who has to fix it.
         Err(error) if maintenance.is_some() => {
-            tracing::warn!(%error, "going on without a configuration");
+            tracing::warn!(%error, "cannot read the node configuration; continuing with defaults");
             NodeFile::default()
         }
         file => file?,
     };
     if maintenance.is_some() && !file.credentials.join("node.pem").exists() {
-        tracing::info!("{} holds no credentials of a flock", file.credentials.display());
+        tracing::info!("no node credentials in {}", file.credentials.display());
         return stranger::run(config_path, &file).map(|()| Exit::Quit);
     }
     let signals = initd::init::end_signals()?;
-    let link = AgentEnd::from_env().context("PID 1's link")?;
+    let link =
+        AgentEnd::from_env().context("cannot open the socket to the init process (PID 1)")?;
     if file.maintenance && adopt::install(&file, config_path)? {
-        tracing::info!("an operator has adopted this machine: its configuration is on its disk");
+        tracing::info!("this machine was adopted earlier; using the configuration on its disk");
         let Some(link) = link.filter(|_| maintenance.is_some()) else { return Ok(Exit::Serve) };
         link.send(&ToInit::Retry)?;
         return Ok(Exit::Quit);
     }
-    let by_file =
-        file.maintenance.then_some("node.toml says `maintenance = true`; `quelea adopt` ends it");
+    let by_file = file
+        .maintenance
+        .then_some("node.toml sets `maintenance = true`; run `quelea adopt` to end maintenance");
     let maintenance = maintenance.filter(|reason| !reason.is_empty()).or(by_file);
     let credentials = Credentials::open(&file.credentials).with_context(|| {
         format!(
-            "{} holds no credentials of a flock; make them with `quelea init node`",
+            "no valid node credentials in {}; create them with `quelea init node`",
             file.credentials.display()
         )
     })?;
@@ -93,7 +97,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     };
     if config.name != credentials.node {
         anyhow::bail!(
-            "{} names this node {}, but its credentials in {} are those of {}",
+            "{} names this node {}, but the credentials in {} belong to node {}",
             config_path.display(),
             config.name,
             config.credentials.display(),
@@ -102,7 +106,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     }
     let machine = Machine::new(file, config_path.into(), link, maintenance);
     match maintenance {
-        Some(reason) => tracing::warn!(reason, "maintenance: no pods are served here"),
+        Some(reason) => tracing::warn!(reason, "maintenance mode: this node runs no pods"),
         None => check_tun()?,
     }
     for dir in [&config.state, &config.run, &config.run.join("pods")] {
@@ -130,12 +134,12 @@ fn wait_for_address(
         let lacks = match resolved {
             Some(config) if has_address(config.address) => return Ok(Some(config)),
             Some(config) => format!(
-                "no link has the address {}, which {} gives this node",
+                "no network interface has the address {}, which is set in {}",
                 config.address,
                 path.display()
             ),
             None => format!(
-                "{} has no `address`, and {} names none yet",
+                "{} sets no `address`, and {} lists no detected IP address yet",
                 path.display(),
                 file.run.join("net").display()
             ),
@@ -186,13 +190,15 @@ fn start(
     let store = Arc::new(Store::open(images)?.with_sandbox(crate::decompressor::command));
     let root = Cgroups::probe();
     let cgroups = root.as_ref().map(|root| delegated(root).unwrap_or_else(|| root.clone()));
-    let mut conditions = cgroup_conditions(cgroups.as_ref());
-    conditions.extend(config.unnamed());
+    let mut conditions = Vec::from_iter(cgroup_condition(cgroups.as_ref()));
+    let invalid = config.unnamed().into_iter();
+    conditions
+        .extend(invalid.map(|error| Condition::InvalidNodeSetting { error: error.to_string() }));
     if let Some(old) = setup::host::old_kernel() {
         tracing::warn!("{old}");
-        conditions.push(old);
+        conditions.push(Condition::KernelTooOld { error: old.to_string() });
     }
-    let name = cgroup_name(&credentials.info, &config.name);
+    let name = cgroup::node_name(&credentials.info.id, &config.name);
     let cgroup = if idle { None } else { open_cgroup(cgroups.as_ref().zip(root.as_ref()), &name)? };
     let (adopted, remains) = if idle {
         Default::default()
@@ -200,8 +206,11 @@ fn start(
         find_pods(&config.run.join("pods"), cgroup.as_ref())
     };
 
-    let mut poll = Poll::new().context("cannot make an epoll")?;
-    let waker = Arc::new(mio::Waker::new(poll.registry(), WAKER).context("cannot make a waker")?);
+    let mut poll = Poll::new().context("cannot create an epoll instance")?;
+    let waker = Arc::new(
+        mio::Waker::new(poll.registry(), WAKER)
+            .context("cannot create the event loop's eventfd")?,
+    );
     let (job_sender, jobs) = bounded(JOBS_MAX);
     let (done_sender, done) = bounded(ANSWERS_MAX);
     let (order_sender, orders) = bounded(ORDERS_MAX);
@@ -214,17 +223,23 @@ fn start(
     let trust = Arc::new(credentials.trust()?);
     let tls = tls::client(&config.credentials, "node")?;
     let opener = Arc::new(Opener::new(credentials.sealing_secret()?, trust.clone(), tls));
-    let puller = Puller::new(store.clone(), config.registry.settings(), opener.clone());
+    // `localhost` differs on each node, so it goes through the proxy too.
+    let settings =
+        Settings { proxy: config.registry.proxy(), proxy_loopback: true, ..Settings::default() };
+    let puller = Puller::new(store.clone(), settings, opener.clone());
     let mut layering = String::new();
     if !idle {
-        conditions.extend(volumes::recover(&config.state));
+        let failed = volumes::recover(&config.state).into_iter();
+        conditions.extend(
+            failed.map(|error| Condition::VolumeRecoveryFailed { error: error.to_string() }),
+        );
         let mut mounts = Mounts::new(config.run.join("layers"))?;
         if config.images.loop_devices {
             mounts.use_loops();
         }
         sweep(config, &store, &mut mounts, (&adopted, &remains), &mut conditions);
         if mounts.choose(&store, config.images.unpack_layers)? == LayerBackend::Unpacked {
-            conditions.push(UNPACKED.to_owned());
+            conditions.push(Condition::ImageLayersUnpacked {});
         }
         let quelead = std::env::current_exe().context("cannot find the agent's own binary")?;
         let upper = store.upper_dir("x").with_file_name("");
@@ -233,7 +248,8 @@ fn start(
             Worker::new(store.clone(), mounts, cgroup.clone(), upper, &quelead, opener, host);
         layering = worker.bounding().to_string();
         let tls = tls::client(&config.credentials, "node")?;
-        let fetcher = Fetcher::new(store.clone(), tls, puller.clone(), config.api_addr());
+        let fetcher =
+            Fetcher::new(store.clone(), tls, puller.clone(), config.api_addr(), check_space);
         // A big layer takes seconds to walk; pods do not wait for that.
         let mut monitor = disk::UsageMonitor::default();
         spawn("layers", waker.clone(), layers, done_sender.clone(), move |layers| {
@@ -247,7 +263,8 @@ fn start(
         for _ in 0..MOVERS {
             start_mover(mover.clone(), moves.clone())?;
         }
-        pods::logs::start(&config.state, &config.run).context("cannot start a thread for logs")?;
+        pods::logs::start(&config.state, &config.run)
+            .context("cannot start the log retention thread")?;
         spawn("worker", waker.clone(), jobs, done_sender, move |job| worker.run(job))?;
         spawn("fetch", waker.clone(), orders, fetched_sender, move |order| {
             Some(fetcher.run(&order))
@@ -259,7 +276,7 @@ fn start(
         let Some(fd) = fd else { continue };
         poll.registry()
             .register(&mut SourceFd(&fd), token, Interest::READABLE)
-            .context("cannot watch signals and PID 1's link")?;
+            .context("cannot poll for signals and messages of the init process (PID 1)")?;
     }
     let journal = open_journal(config, idle, &mut conditions)?;
     let channels = Channels {
@@ -275,12 +292,12 @@ fn start(
         store: store.clone(),
         cgroup,
         channels,
-        registry: poll.registry().try_clone().context("cannot share the epoll")?,
+        registry: poll.registry().try_clone().context("cannot duplicate the epoll descriptor")?,
         adopted,
         remains,
         conditions,
         machine,
-        granted: config.grants.open(cgroups.as_ref()),
+        granted: HostGrants::open(&config.grants, cgroups.as_ref()),
         layering,
     };
     let mut node = Node::open(config.clone(), resources)?;
@@ -290,8 +307,8 @@ fn start(
         state: config.state.clone(),
         puller,
         chains: Arc::default(),
-        slots: Arc::new(Semaphore::new(server::UPLOADS_MAX)),
-        relays: crate::api::relay::slots(),
+        slots: Arc::new(Semaphore::new(UPLOADS_MAX)),
+        relays: relay_slots(),
         netboot: Arc::default(),
         strangers: Arc::default(),
         trust,
@@ -308,7 +325,7 @@ fn start(
         gossip = %config.gossip_addr(),
         overlay = %config.overlay_addr(),
         api = %config.api_addr(),
-        "the agent runs"
+        "the agent has started"
     );
     node.notify_ready();
     // Polling is edge-triggered: messages from before the registration would be missed.
@@ -319,19 +336,24 @@ fn start(
     event_loop::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals })
 }
 
-/// The condition of a kernel that cannot mount layers from files.
-const UNPACKED: &str = "images are unpacked into directories, which takes longer and twice their room: Linux mounts them from files since 6.12";
+/// Keeps an image from using the disk's reserve.
+fn check_space(store: &Path, blob_bytes: u64) -> Option<Shortage> {
+    let shortage = reserve::check(store, reserve::image_bytes(blob_bytes)).err()?;
+    Some(Shortage { bytes: shortage.bytes(), explanation: shortage.to_string() })
+}
 
 /// Falls back to the run directory, so that a failing disk does not stop the node.
 fn open_journal(
     config: &NodeConfig,
     idle: bool,
-    conditions: &mut Vec<String>,
+    conditions: &mut Vec<Condition>,
 ) -> anyhow::Result<Journal> {
     if !idle {
         match Journal::start(&config.state) {
             Ok(journal) => return Ok(journal),
-            Err(error) => conditions.push(format!("history and audit log are not kept: {error}")),
+            Err(error) => {
+                conditions.push(Condition::JournalUnavailable { error: error.to_string() })
+            }
         }
     }
     Ok(Journal::start(&config.run.join("journal"))?)
@@ -343,7 +365,7 @@ fn sweep(
     store: &Store,
     mounts: &mut Mounts,
     (adopted, remains): (&[SurvivingPod], &[String]),
-    conditions: &mut Vec<String>,
+    conditions: &mut Vec<Condition>,
 ) {
     // The remains of pods are torn down in order later.
     let claims: Vec<&String> = adopted.iter().map(|pod| &pod.claim).chain(remains).collect();
@@ -359,22 +381,22 @@ fn sweep(
         Ok(swept) => tracing::info!(
             containers = swept.released.len(),
             layers = swept.layers,
-            "let go of mounts that no pod uses"
+            "unmounted file systems that no pod uses"
         ),
-        Err(error) => conditions.push(format!("mounts of earlier pods remain: {error}")),
+        Err(error) => conditions.push(Condition::MountCleanupFailed { error: error.to_string() }),
     }
     match store.sweep_uppers(&uppers) {
         Ok(0) => {}
-        Ok(removed) => tracing::info!(removed, "removed what pods of before had written"),
-        Err(error) => conditions.push(format!("files of earlier pods remain: {error}")),
+        Ok(removed) => tracing::info!(removed, "removed the writable layers of terminated pods"),
+        Err(error) => conditions.push(Condition::LayerCleanupFailed { error: error.to_string() }),
     }
 }
 
 /// A thread that moves files of volumes.
-fn start_mover(mover: Mover, orders: Receiver<moves::Order>) -> anyhow::Result<()> {
+fn start_mover(mover: Mover, orders: Receiver<Order>) -> anyhow::Result<()> {
     let thread = std::thread::Builder::new().name("moves".into()).stack_size(STACK_BYTES);
     let run = move || orders.iter().for_each(|order| mover.run(order));
-    thread.spawn(run).context("cannot start a thread that moves files")?;
+    thread.spawn(run).context("cannot start a thread for volume moves")?;
     Ok(())
 }
 
@@ -412,13 +434,13 @@ fn start_api(shared: ServerState, config: &NodeConfig) -> anyhow::Result<()> {
         .stack_size(STACK_BYTES)
         .spawn(move || runtime.block_on(server::serve(shared, socket, addr, tls, sender)))
         .context("cannot start the api thread")?;
-    receiver.blocking_recv().context("the api thread ended")?
+    receiver.blocking_recv().context("the API server thread exited during start-up")?
 }
 
 fn check_root() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         anyhow::bail!(
-            "the agent makes namespaces and mounts and needs root; start it as root or by `sudo`"
+            "the agent needs root to create namespaces and mounts; start it as root or with `sudo`"
         );
     }
     Ok(())
@@ -427,23 +449,17 @@ fn check_root() -> anyhow::Result<()> {
 fn check_tun() -> anyhow::Result<()> {
     if !Path::new("/dev/net/tun").exists() {
         anyhow::bail!(
-            "/dev/net/tun is missing: pods would have no network; load the module by `modprobe tun`"
+            "/dev/net/tun is missing: pods would have no network; load the module with `modprobe tun`"
         );
     }
     Ok(())
-}
-
-/// The name of a node's cgroup: nodes of several flocks may share a machine.
-pub fn cgroup_name(flock: &FlockInfo, node: &str) -> String {
-    let id = flock.id.get(..8).unwrap_or(&flock.id);
-    format!("quelea-{id}-{node}")
 }
 
 /// The cgroup that systemd delegates for pods; the root belongs to systemd.
 fn delegated(root: &Cgroups) -> Option<Cgroups> {
     let group = systemd::pods_cgroup()?;
     let delegated = root.delegated(&group);
-    delegated.inspect_err(|error| tracing::warn!(%error, "pods are not in the cgroup {group}")).ok()
+    delegated.inspect_err(|error| tracing::warn!(%error, "cannot use systemd's delegated cgroup {group} for pods")).ok()
 }
 
 fn open_cgroup(
@@ -452,7 +468,7 @@ fn open_cgroup(
 ) -> anyhow::Result<Option<NodeCgroup>> {
     let Some((cgroups, root)) = cgroups else { return Ok(None) };
     let cgroup = if cgroups == root { cgroups.node(name) } else { cgroups.node_after(root, name) };
-    let failed = || format!("cannot make this node's cgroup below {}", cgroups.root.display());
+    let failed = || format!("cannot create this node's cgroup below {}", cgroups.root.display());
     cgroup.with_context(failed).map(Some)
 }
 

@@ -5,35 +5,20 @@
 //! Submitting a record needs no grant here: the map checks its signer's rights.
 
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use client::ErrorCode;
 use client::routes::{Access, Audit, Route};
 use client::types::Change;
 use identity::tls::{Caller, Peer};
 use records::{Grants, KeyRecord, Keyring, Verb};
 use setup::host;
 
-use super::server::{ApiError, ServerState};
-
-/// An action for the audit log. A handler attaches one to its response if the route does not
-/// determine it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AuditAction {
-    pub(crate) signer: Option<String>,
-    pub(crate) verb: String,
-    pub(crate) what: String,
-    /// Generations of the app.
-    pub(crate) before: u64,
-    pub(crate) after: u64,
-}
-
-impl AuditAction {
-    /// An action on a node's machine.
-    pub(crate) fn on(node: &str, verb: &str) -> Self {
-        Self { verb: verb.to_owned(), what: format!("node/{node}"), ..Self::default() }
-    }
-}
+use super::body::small_body;
+use crate::audit::AuditAction;
+use crate::error::ApiError;
+use crate::state::ServerState;
 
 /// Checks a request against its route's [`Access`], hands the caller's [`Grants`] to the handler,
 /// and writes the audit log.
@@ -43,7 +28,8 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
-        return ApiError(403, "who is calling?".into()).into_response();
+        return ApiError(ErrorCode::Forbidden, "the request has no client certificate".into())
+            .into_response();
     };
     let path = request.uri().path().to_owned();
     match authorize(&shared.trust, &caller, route, &path) {
@@ -52,6 +38,13 @@ pub(super) async fn guard(
     };
     let response = next.run(request).await;
     let status = response.status();
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    if status == StatusCode::BAD_REQUEST && content_type.is_none_or(|t| t != "application/json") {
+        // axum rejects a malformed path or query in plain text, without a code.
+        let text = small_body(response.into_body()).await.unwrap_or_default();
+        let message = format!("invalid request for {path}: {}", String::from_utf8_lossy(&text));
+        return ApiError(ErrorCode::InvalidRequest, message).into_response();
+    }
     let by_handler = response.extensions().get::<AuditAction>().cloned();
     if (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
         && let Some(action) = by_handler.or_else(|| audit_action(route, &path, &shared.name))
@@ -67,18 +60,15 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, ApiE
     let (peer, record, what, see) = match caller {
         Caller::Root => return Ok(None),
         Caller::Operator(peer) => {
-            (peer, trust.operator(&peer.name), "an operator", "quelea operator ls")
+            (peer, trust.operator(&peer.name), "operator", "quelea operator ls")
         }
-        Caller::Node(peer) => (peer, trust.node(&peer.name), "a node", "quelea nodes"),
+        Caller::Node(peer) => (peer, trust.node(&peer.name), "node", "quelea nodes"),
     };
     let present = record.filter(|record| record.public == peer.public);
     present.map(Some).ok_or_else(|| {
         ApiError(
-            403,
-            format!(
-                "this is not the present key of {what} {}: it was removed, or has been given a new one; see `{see}`",
-                peer.name
-            ),
+            ErrorCode::KeyRevoked,
+            format!("the client key of {what} {} was revoked or replaced; see `{see}`", peer.name),
         )
     })
 }
@@ -93,7 +83,10 @@ fn authorize(
     let Some(record) = check_key(trust, caller)? else { return Ok(Grants::default()) };
     let (grants, access) = (Grants::of(&record), route.access());
     if grants.is_scraper() && access != Access::Scraper {
-        return Err(ApiError(403, format!("this key is for {} alone", Route::Metrics.pattern())));
+        return Err(ApiError(
+            ErrorCode::Forbidden,
+            format!("permission denied: this key may only scrape {}", Route::Metrics.pattern()),
+        ));
     }
     match (access, caller) {
         (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {}
@@ -103,7 +96,12 @@ fn authorize(
         (Access::Grant(verb), Caller::Operator(Peer { name, .. })) => {
             check_grant(&grants, name, verb, route.namespace(path))?
         }
-        _ => return Err(ApiError(403, "a node is calling: this call is for operators".into())),
+        _ => {
+            return Err(ApiError(
+                ErrorCode::Forbidden,
+                "permission denied: this API route is for operators, not nodes".into(),
+            ));
+        }
     }
     Ok(grants)
 }
@@ -120,9 +118,9 @@ pub(super) fn check_grant(
     }
     let place = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
     Err(ApiError(
-        403,
+        ErrorCode::Forbidden,
         format!(
-            "{name} may not do this: it needs the grant `{}`{place}, and {name} has: {}; who holds the flock's ca.key replaces them by `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`",
+            "operator {name} may not do this without the grant `{}`{place} (current grants: {}); the holder of the flock's ca.key can replace the grants with `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`",
             verb.as_str(),
             grants.words()
         ),
@@ -133,13 +131,12 @@ fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result
     if grants.reads(namespace) {
         return Ok(());
     }
-    let what = namespace.map_or("this: it concerns the whole flock".into(), |namespace| {
-        format!("what is in the namespace {namespace}")
-    });
+    let what =
+        namespace.map_or("flock-wide data".into(), |namespace| format!("namespace {namespace}"));
     Err(ApiError(
-        403,
+        ErrorCode::Forbidden,
         format!(
-            "{name} may not read {what}, and {name} has: {}; who holds the flock's ca.key replaces them by `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`, where --read-all lets it read every namespace",
+            "operator {name} may not read {what} (current grants: {}); the holder of the flock's ca.key can replace the grants with `quelea operator grant {name} --verb VERBS --namespace NAMESPACE` (--read-all allows reading every namespace)",
             grants.words()
         ),
     ))

@@ -5,12 +5,14 @@ use std::net::Ipv4Addr;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
+use client::ErrorCode;
 use client::types::Only;
 use records::Grants;
 use serde::Deserialize;
 
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Services, views};
+use crate::state::ServerState;
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
@@ -42,7 +44,10 @@ pub(super) async fn addresses(
 }
 
 fn no_such_app(namespace: &str, app: &str) -> ApiError {
-    ApiError(404, format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
+    ApiError(
+        ErrorCode::NotFound,
+        format!("no app {namespace}/{app} in this flock; see `quelea ps`"),
+    )
 }
 
 pub(super) async fn app(

@@ -8,8 +8,9 @@ use axum::response::Json;
 use records::Grants;
 use serde::Deserialize;
 
-use super::server::{Answer, ServerState};
+use crate::error::Answer;
 use crate::node::Outbox;
+use crate::state::ServerState;
 
 #[derive(Deserialize)]
 pub(super) struct Since {

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::Json;
+use client::ErrorCode;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use identity::tls::Caller;
@@ -16,9 +17,11 @@ use storage::volumes::{self, Owner, receive};
 use storage::{disk, reserve};
 use tokio::sync::mpsc;
 
-use super::server::{Answer, ApiError, ServerState, small_body};
+use super::body::small_body;
+use crate::error::{Answer, ApiError};
 use crate::node::command::{ExpectFiles, TakeFiles};
 use crate::node::{Cluster, Volumes};
+use crate::state::ServerState;
 
 /// Chunks queued between the network and the writing thread.
 pub(super) const PIECES_MAX: usize = 8;
@@ -48,18 +51,18 @@ pub(super) type Slot = Path<(String, String, u32)>;
 
 /// The slot that a path names.
 pub(super) fn owner(Path((namespace, app, slot)): Slot) -> Result<Owner, ApiError> {
-    Owner::named(namespace, app, slot).map_err(|reason| ApiError(400, reason))
+    Owner::named(namespace, app, slot)
+        .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))
 }
 
 fn node(caller: Caller) -> Result<String, ApiError> {
     match caller {
         Caller::Node(peer) => Ok(peer.name),
-        _ => Err(ApiError(403, "files of volumes come from nodes: see `quelea volume`".into())),
+        _ => Err(ApiError(
+            ErrorCode::Forbidden,
+            "only nodes may send volume data; see `quelea volume`".into(),
+        )),
     }
-}
-
-fn failed(error: impl std::fmt::Display) -> ApiError {
-    ApiError(500, error.to_string())
 }
 
 /// The owner announces a transfer. The body holds the volumes' history; earlier builds send none.
@@ -73,24 +76,29 @@ pub(super) async fn expect(
     let (from, owner) = (node(caller)?, owner(slot)?);
     let history = match small_body(body).await?.as_ref() {
         [] => History::default(),
-        json => serde_json::from_slice(json).map_err(|error| ApiError(400, error.to_string()))?,
+        json => serde_json::from_slice(json)
+            .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?,
     };
     let Transfer { epoch, copy, .. } = transfer;
     let history = if copy { history } else { history.arrive(host::wall_ms()) };
     let expected = ExpectFiles { owner: owner.clone(), from: from.clone(), epoch, copy };
     let answer = shared.core.command(expected).await?;
-    let (places, spec) = answer.map_err(|reason| ApiError(409, reason))?;
+    let (places, spec) = answer.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     let state = shared.state.clone();
     let upper = shared.store.upper_dir("x").with_file_name("");
     let made = tokio::task::spawn_blocking(move || {
-        std::fs::create_dir_all(&state).map_err(|error| error.to_string())?;
-        reserve::check(&state, transfer.bytes.unwrap_or(0)).map_err(|lacks| lacks.to_string())?;
+        std::fs::create_dir_all(&state)?;
+        reserve::check(&state, transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
         let bounding = disk::bounding(&upper);
         volumes::expect(&state, &places, (transfer.epoch, &from, history), &spec, &bounding)
+            .map_err(io::Error::other)
     });
-    let made = made.await.map_err(failed)?;
+    let made = made.await.map_err(ApiError::interrupted)?;
     made.map(Json).map_err(|reason| {
-        ApiError(507, format!("{} cannot take the files of {owner}: {reason}", shared.name))
+        ApiError(
+            ErrorCode::InsufficientStorage,
+            format!("node {} cannot accept the volumes of {owner}: {reason}", shared.name),
+        )
     })
 }
 
@@ -133,7 +141,13 @@ async fn receive_pass(
         .await?;
     let places = places.filter(|(_, epoch)| *epoch == transfer.epoch).map(|(places, _)| places);
     let places = places.ok_or_else(|| {
-        ApiError(409, format!("{} expects no files of {owner} from {from}", shared.name))
+        ApiError(
+            ErrorCode::Conflict,
+            format!(
+                "node {} expects no transfer of the volumes of {owner} from {from}",
+                shared.name
+            ),
+        )
     })?;
     let written = consume(body, move |pieces| {
         let dir = places.arriving();
@@ -146,7 +160,10 @@ async fn receive_pass(
         mark::Disk::sync_all(&Real, &dir)
     });
     written.await?.map(Json).map_err(|error| {
-        ApiError(507, format!("{} cannot keep the files of {owner}: {error}", shared.name))
+        ApiError(
+            ErrorCode::InsufficientStorage,
+            format!("node {} cannot store the volumes of {owner}: {error}", shared.name),
+        )
     })
 }
 
@@ -168,7 +185,7 @@ pub(super) async fn consume(
         }
     }
     drop(give);
-    written.await.map_err(failed)
+    written.await.map_err(ApiError::interrupted)
 }
 
 /// Reads the chunks of a channel as one stream.
@@ -204,11 +221,11 @@ pub(super) async fn take(
     let taken = tokio::task::spawn_blocking(move || {
         mark::take(&Real, &places, transfer.epoch, &from, host::wall_ms())
     });
-    let taken = taken.await.map_err(failed)?;
+    let taken = taken.await.map_err(ApiError::interrupted)?;
     let mark = taken.map_err(|error| {
         let none = error.kind() == io::ErrorKind::NotFound;
-        let reason = format!("{} cannot take the files of {owner}: {error}", shared.name);
-        ApiError(if none { 404 } else { 409 }, reason)
+        let reason = format!("node {} cannot accept the volumes of {owner}: {error}", shared.name);
+        ApiError(if none { ErrorCode::NotFound } else { ErrorCode::Conflict }, reason)
     })?;
     failpoint::hit("files-taken");
     shared.core.patient().command(TakeFiles { owner, mark }).await?;
@@ -232,8 +249,11 @@ pub(super) async fn keep(
         mark::keep_copy(&Real, &places, transfer.epoch, &from, host::wall_ms(), (taken, keep))?;
         volumes::sweep(&state)
     });
-    let kept = kept.await.map_err(failed)?;
+    let kept = kept.await.map_err(ApiError::interrupted)?;
     kept.map(Json).map_err(|error| {
-        ApiError(409, format!("{} cannot keep a copy of {owner}: {error}", shared.name))
+        ApiError(
+            ErrorCode::Conflict,
+            format!("node {} cannot store a copy of the volumes of {owner}: {error}", shared.name),
+        )
     })
 }

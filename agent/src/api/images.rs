@@ -1,5 +1,6 @@
 //! Images: listing, resolving, importing and verifying them, and serving their blobs.
 
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -8,9 +9,9 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::types::{BlobProgress, Link};
 use fetch::chain::CHAIN_BYTES_MIN;
-use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use identity::tls::Caller;
 use imagefs::{BlobKind, BlobRef, PartialLayer};
@@ -19,9 +20,11 @@ use serde::Deserialize;
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::server::{Answer, ApiError, ServerState};
+use super::body::{next_chunk, streamed};
+use crate::error::{Answer, ApiError};
 use crate::node::command::{AddImage, MakeRoom};
 use crate::node::{Cluster, Images};
+use crate::state::ServerState;
 
 /// The largest tar that can be imported.
 const IMPORT_BYTES_MAX: u64 = 64 << 30;
@@ -70,10 +73,10 @@ pub(super) async fn resolve(
     let read = move |images: &Images, cluster: &Cluster| {
         let image = images.resolve(&reference, cluster)?;
         let shown = images.is_visible(&image.digest, &allowed, cluster);
-        shown.then_some(image).ok_or_else(|| (404, images.not_found(&reference, cluster)))
+        shown.then_some(image).ok_or_else(|| images.not_found(&reference, cluster))
     };
     let found = shared.core.read(read).await?;
-    let mut image = found.map_err(|(status, message)| ApiError(status, message))?;
+    let mut image = found?;
     hide_users(&mut image, &grants);
     Ok(Json(image))
 }
@@ -88,9 +91,10 @@ pub(super) async fn verify(
         .core
         .read(move |images: &Images, cluster: &Cluster| images.resolve(&reference, cluster))
         .await?;
-    let image = found.map_err(|(status, message)| ApiError(status, message))?;
+    let image = found?;
     let bytes = identity::hex::decode(&image.record).unwrap_or_default();
-    let record = imagefs::ImageRecord::decode(&bytes).map_err(|e| ApiError(500, e.to_string()))?;
+    let record =
+        imagefs::ImageRecord::decode(&bytes).map_err(|e| ApiError::new(ErrorCode::Internal, e))?;
     // Shares the limit of blob uploads: each takes a core and the disk.
     let slot = shared.slots.clone().acquire_owned().await;
     let store = shared.store.clone();
@@ -98,8 +102,8 @@ pub(super) async fn verify(
         let _slot = slot;
         store.damaged(&record)
     });
-    let read = read.await.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
-    let damaged = read.map_err(|error| ApiError(404, error.to_string()))?;
+    let read = read.await.map_err(ApiError::interrupted)?;
+    let damaged = read.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
     let damaged = damaged.iter().map(|blob| format!("{} {}", blob.kind, blob.digest)).collect();
     Ok(Json(client::types::VerifyResponse { node: shared.name.to_string(), damaged }))
 }
@@ -119,38 +123,27 @@ pub(super) async fn import(
     Query(query): Query<ImportQuery>,
     mut body: Body,
 ) -> Answer<client::types::Image> {
-    let failed =
-        |what: &str, error: &dyn std::fmt::Display| ApiError(500, format!("{what}: {error}"));
+    let failed = |error: std::io::Error| {
+        ApiError(ErrorCode::Internal, format!("cannot store the uploaded image: {error}"))
+    };
     let uploads = shared.state.join("uploads");
-    std::fs::create_dir_all(&uploads).map_err(|e| failed("cannot keep the upload", &e))?;
+    std::fs::create_dir_all(&uploads).map_err(failed)?;
     // The file has no name, so an interrupted import leaves nothing behind.
-    let file = unnamed_file(&uploads).map_err(|e| failed("cannot keep the upload", &e))?;
+    let file = unnamed_file(&uploads).map_err(failed)?;
     let (mut taken, mut checked) = (0, None);
-    loop {
-        use std::io::Write as _;
-
-        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
-        let frame = frame.map_err(|_| {
-            ApiError(408, format!("the upload was silent for {IDLE_TIMEOUT:?}: import it again"))
-        })?;
-        let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
-        if let Some(chunk) = frame.data_ref() {
-            taken += chunk.len() as u64;
-            if taken > IMPORT_BYTES_MAX {
-                return Err(ApiError(
-                    413,
-                    format!(
-                        "the image has more than {IMPORT_BYTES_MAX} bytes: leave out what it does not run"
-                    ),
-                ));
-            }
-            if checked.is_none_or(|at| taken - at >= SPACE_CHECK_BYTES) {
-                checked = Some(taken);
-                room(&shared, 0).await?;
-            }
-            (&file).write_all(chunk).map_err(|e| failed("cannot keep the upload", &e))?;
+    while let Some(chunk) = next_chunk(&mut body, IDLE_TIMEOUT).await? {
+        taken += chunk.len() as u64;
+        if taken > IMPORT_BYTES_MAX {
+            let message = format!(
+                "the image exceeds the import limit of {IMPORT_BYTES_MAX} bytes; make it smaller"
+            );
+            return Err(ApiError(ErrorCode::TooLarge, message));
         }
+        if checked.is_none_or(|at| taken - at >= SPACE_CHECK_BYTES) {
+            checked = Some(taken);
+            room(&shared, 0).await?;
+        }
+        (&file).write_all(&chunk).map_err(failed)?;
     }
     // Unpacking needs about as much space again as the upload.
     room(&shared, reserve::image_bytes(shared.store.stored_bytes(taken))).await?;
@@ -167,12 +160,11 @@ pub(super) async fn import(
         // The path of the descriptor would mean nothing to the user.
         let _ = sender.send(result.map_err(|error| error.to_string().replace(&path, "the upload")));
     });
-    let record = receiver
-        .await
-        .map_err(|_| ApiError(500, "the import was interrupted".into()))?
-        .map_err(|error| ApiError(422, format!("the image cannot be imported: {error}")))?;
+    let record = receiver.await.map_err(ApiError::interrupted)?.map_err(|error| {
+        ApiError(ErrorCode::InvalidImage, format!("the image cannot be imported: {error}"))
+    })?;
     let added = shared.core.command(AddImage { image: record }).await?;
-    added.map(Json).map_err(|(status, message)| ApiError(status, message))
+    added.map(Json).map_err(ApiError::from)
 }
 
 /// Waits for disk space while unused images are removed, and refuses if that is not enough.
@@ -189,9 +181,9 @@ pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), 
         }
     }
     Err(ApiError(
-        507,
+        ErrorCode::InsufficientStorage,
         format!(
-            "the image is not kept: {lacks}; what nobody needs was removed: import it on another node, or make room"
+            "not enough disk space for the image, even after removing unused images: {lacks}; you can also import the image on another node"
         ),
     ))
 }
@@ -213,9 +205,16 @@ pub(super) fn blob_ref(kind: &str, digest: &str, size_bytes: u64) -> Result<Blob
         "manifest" => BlobKind::Manifest,
         "config" => BlobKind::Config,
         "layer" => BlobKind::Layer,
-        other => return Err(ApiError(400, format!("no such kind of blob: {other}"))),
+        other => {
+            return Err(ApiError(
+                ErrorCode::InvalidRequest,
+                format!("invalid blob kind {other:?}: expected manifest, config or layer"),
+            ));
+        }
     };
-    let digest = digest.parse().map_err(|e| ApiError(400, format!("{digest}: {e}")))?;
+    let digest = digest.parse().map_err(|e| {
+        ApiError(ErrorCode::InvalidRequest, format!("invalid digest {digest}: {e}"))
+    })?;
     Ok(BlobRef { kind, digest, size_bytes })
 }
 
@@ -245,11 +244,16 @@ pub(super) async fn check_blob(
                 images.is_blob_visible(&digest, &grants, cluster)
             })
             .await?;
-    let hidden = || ApiError(403, format!("{digest} is part of no image that you may read"));
+    let hidden = || {
+        ApiError(
+            ErrorCode::Forbidden,
+            format!("permission denied: blob {digest} belongs to no image that you may read"),
+        )
+    };
     shown.then_some(()).ok_or_else(hidden)
 }
 
-/// ImportQuery by a node that can forward a layer while it is still receiving it.
+/// The query of a node that can forward a layer while it is still receiving it.
 #[derive(Default, Deserialize)]
 pub(super) struct Next {
     /// The address of its API.
@@ -285,13 +289,16 @@ pub(super) async fn hand_on(
 /// Streams a blob of this node's store.
 pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Response, ApiError> {
     let slot = shared.slots.clone().acquire_owned().await;
-    let slot = slot.map_err(|_| ApiError(503, "the agent is stopping".into()))?;
+    let slot = slot.map_err(|_| ApiError::stopping())?;
     let (mut file, length) = match shared.store.open_blob(blob) {
         Ok(found) => found,
         Err(error) => {
             let arriving = shared.store.arriving(&blob.digest);
             let arriving = arriving.ok_or_else(|| {
-                ApiError(404, format!("{} {} is not here: {error}", blob.kind, blob.digest))
+                ApiError(
+                    ErrorCode::NotFound,
+                    format!("{} {} not found on this node: {error}", blob.kind, blob.digest),
+                )
             })?;
             let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(2);
             std::thread::spawn(move || {
@@ -353,9 +360,4 @@ fn send_arriving(arriving: &PartialLayer, sender: &mpsc::Sender<std::io::Result<
             }
         }
     }
-}
-
-/// A response body that is fed by a channel.
-pub(super) fn streamed(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Body {
-    Body::new(crate::moves::Pieces(receiver))
 }

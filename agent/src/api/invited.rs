@@ -6,15 +6,17 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::invited::Admission;
 use hyper::body::Bytes;
 use identity::tls::curl_pin;
 use tokio::sync::mpsc;
 
-use super::images::streamed;
-use super::server::{Answer, ApiError, ServerState};
+use super::body::streamed;
+use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::Admit;
+use crate::state::ServerState;
 
 /// The script that downloads `quelead` if needed, and joins.
 const SCRIPT: &str = include_str!("invited.sh");
@@ -25,7 +27,7 @@ const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
 async fn check(shared: &ServerState, ticket: String) -> Result<(), ApiError> {
     let invited =
         shared.core.read(move |cluster: &Cluster| cluster.check_invite(&ticket).map(drop)).await?;
-    invited.map_err(|(status, message)| ApiError(status, message))
+    invited.map_err(ApiError::from)
 }
 
 /// Quotes a word for the shell.
@@ -47,7 +49,7 @@ pub(super) async fn script(
     // that was admitted already resumes with the files it has.
     let refused = match check(&shared, ticket.clone()).await {
         Ok(()) => String::new(),
-        Err(ApiError(409, message)) => message,
+        Err(ApiError(code, message)) if code.status() == 409 => message,
         Err(ApiError(_, message)) => return refusal(&message).into_response(),
     };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
@@ -55,7 +57,7 @@ pub(super) async fn script(
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
     let public = shared.trust.node(&shared.name).and_then(|own| own.public.try_into().ok());
     let (Some(public), true) = (public, !host.is_empty() && host.bytes().all(plain)) else {
-        return refusal("this node does not know its own key or address yet: try again")
+        return refusal("the inviting node does not know its own key or address yet; try again")
             .into_response();
     };
     let values = [
@@ -78,13 +80,14 @@ pub(super) async fn quelead(
 ) -> Result<Response, ApiError> {
     check(&shared, ticket).await?;
     let slot = shared.slots.clone().acquire_owned().await;
-    let slot = slot.map_err(|_| ApiError(503, "the agent is stopping".into()))?;
+    let slot = slot.map_err(|_| ApiError::stopping())?;
     let opened = std::fs::File::open("/proc/self/exe").and_then(|file| {
         let length = file.metadata()?.len();
         Ok((file, length))
     });
-    let (mut file, length) =
-        opened.map_err(|error| ApiError(500, format!("cannot read quelead: {error}")))?;
+    let (mut file, length) = opened.map_err(|error| {
+        ApiError(ErrorCode::Internal, format!("cannot read the quelead binary: {error}"))
+    })?;
     let (sender, receiver) = mpsc::channel(2);
     std::thread::spawn(move || {
         let _slot = slot;
@@ -106,13 +109,13 @@ pub(super) async fn admit(
     Path(ticket): Path<String>,
 ) -> Answer<Admission> {
     let admitted = shared.core.command(Admit { ticket }).await?;
-    let (admission, durable) = admitted.map_err(|(status, message)| ApiError(status, message))?;
+    let (admission, durable) = admitted?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => Ok(Json(admission)),
         _ => Err(ApiError(
-            503,
+            ErrorCode::Unavailable,
             format!(
-                "{} cannot say that the new key is on disk: `quelea invite {}` makes another line",
+                "node {} could not confirm that the new node's key is on disk; create a new invite with `quelea invite {}`",
                 shared.name, admission.given.name
             ),
         )),

@@ -2,11 +2,14 @@
 
 use axum::extract::State;
 use axum::{Json, body::Body};
+use client::ErrorCode;
 use identity::rotation::{KeyStatus, Step};
 
-use super::server::{Answer, ApiError, ServerState, small_body};
+use super::body::small_body;
+use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::InstallKeys;
+use crate::state::ServerState;
 
 /// Serialises steps: each is planned on the core thread, written here, and installed on the core
 /// thread.
@@ -19,16 +22,25 @@ pub(super) async fn stand(State(shared): State<ServerState>) -> Answer<KeyStatus
 pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answer<KeyStatus> {
     let bytes = small_body(body).await?;
     // The error would show what was sent, and that holds a key.
-    let step: Step = serde_json::from_slice(&bytes)
-        .map_err(|_| ApiError(400, "the request is not a step of a key rotation".into()))?;
+    let step: Step = serde_json::from_slice(&bytes).map_err(|_| {
+        ApiError(
+            ErrorCode::InvalidRequest,
+            "invalid request body: expected a key rotation step".into(),
+        )
+    })?;
     let _one = STEP.lock().await;
     let planned = shared.core.read(move |cluster: &Cluster| cluster.plan_key_step(&step)).await?;
-    let (ring, path) = planned.map_err(|(status, message)| ApiError(status, message))?;
+    let (ring, path) = planned?;
     let written = ring.clone();
     tokio::task::spawn_blocking(move || written.write(&path))
         .await
-        .map_err(|error| ApiError(500, format!("the keys were not written: {error}")))?
-        .map_err(|error| ApiError(500, format!("the keys stay as they were: {error}")))?;
+        .map_err(ApiError::interrupted)?
+        .map_err(|error| {
+            ApiError(
+                ErrorCode::Internal,
+                format!("cannot save the new gossip keys; the old keys stay in use: {error}"),
+            )
+        })?;
     let applied = shared.core.command(InstallKeys { ring }).await?;
-    applied.map(Json).map_err(|(status, message)| ApiError(status, message))
+    applied.map(Json).map_err(ApiError::from)
 }

@@ -9,20 +9,21 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Json;
+use client::ErrorCode;
 use client::types;
-use http_body_util::BodyExt as _;
 use records::Grants;
-use serde::de::DeserializeOwned;
 use setup::host;
 use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
-use super::access::AuditAction;
-use super::server::{Answer, ApiError, ServerState, small_body};
+use super::body::{json_body, next_chunk};
+use crate::audit::AuditAction;
+use crate::error::{Answer, ApiError};
 use crate::node::command::{
     AdoptMachine, EndMaintenance, RequestPower, SetAvailability, StartUpgrade,
 };
 use crate::node::{Cluster, LocalPods, Machine, Network, Outbox, Services, views};
+use crate::state::ServerState;
 
 /// The most of the kernel log that is returned.
 const CONSOLE_BYTES_MAX: usize = 64 * 1024;
@@ -32,15 +33,6 @@ const RECORD_BYTES_MAX: usize = 8192;
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(700);
 /// An upload that sends nothing for this long is aborted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-
-pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, ApiError> {
-    let bytes = small_body(body).await?;
-    serde_json::from_slice(&bytes).map_err(|e| ApiError(400, format!("the request's body: {e}")))
-}
-
-fn refused((status, message): (u16, String)) -> ApiError {
-    ApiError(status, message)
-}
 
 pub(super) async fn status(
     State(shared): State<ServerState>,
@@ -87,15 +79,15 @@ pub(super) async fn node(
 }
 
 fn no_such_node(name: &str) -> ApiError {
-    ApiError(404, format!("no node {name} in this flock; see `quelea nodes`"))
+    ApiError(ErrorCode::NotFound, format!("no node {name} in this flock; see `quelea nodes`"))
 }
 
 pub(super) async fn wish(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::Availability>), ApiError> {
-    let wanted: types::Availability = read(body).await?;
-    shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await?.map_err(refused)?;
+    let wanted: types::Availability = json_body(body).await?;
+    shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await??;
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
     Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
 }
@@ -104,23 +96,26 @@ pub(super) async fn power(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), ApiError> {
-    let order: types::PowerOrder = read(body).await?;
+    let order: types::PowerOrder = json_body(body).await?;
     let requested = shared.core.command(RequestPower { power: order.power.clone() }).await?;
-    await_refusal(requested.map_err(refused)?).await?;
+    await_refusal(requested?).await?;
     Ok((Extension(AuditAction::on(&shared.name, &order.power)), Json(order)))
 }
 
 /// Fails if PID 1 refuses the request in time.
 async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), ApiError> {
     match tokio::time::timeout(REFUSAL_TIMEOUT, refusal).await {
-        Ok(Ok(reason)) => Err(ApiError(409, format!("PID 1 refused: {reason}"))),
+        Ok(Ok(reason)) => Err(ApiError(
+            ErrorCode::Conflict,
+            format!("the machine's init process (PID 1) refused the request: {reason}"),
+        )),
         // No refusal: the request is under way.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
 }
 
 pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Availability> {
-    shared.core.command(EndMaintenance {}).await?.map_err(refused)?;
+    shared.core.command(EndMaintenance {}).await??;
     Ok(Json(types::Availability { wish: String::new() }))
 }
 
@@ -128,8 +123,9 @@ pub(super) async fn console() -> Answer<types::Console> {
     let (sender, receiver) = oneshot::channel();
     // Reading the kernel log may take a while.
     std::thread::spawn(move || sender.send(read_console()));
-    let read = receiver.await.map_err(|_| ApiError(500, "the console's reader ended".into()))?;
-    read.map(Json).map_err(|error| ApiError(500, format!("cannot read /dev/kmsg: {error}")))
+    let read = receiver.await.map_err(ApiError::interrupted)?;
+    read.map(Json)
+        .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot read /dev/kmsg: {error}")))
 }
 
 fn read_console() -> std::io::Result<types::Console> {
@@ -189,8 +185,8 @@ pub(super) async fn adopt(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Answer<types::AdoptAnswer> {
-    let given: types::Adopt = read(body).await?;
-    let kept = shared.core.command(AdoptMachine { given }).await?.map_err(refused)?;
+    let given: types::Adopt = json_body(body).await?;
+    let kept = shared.core.command(AdoptMachine { given }).await??;
     Ok(Json(types::AdoptAnswer { kept }))
 }
 
@@ -199,26 +195,18 @@ pub(super) async fn upgrade(
     mut body: Body,
 ) -> Answer<types::UpgradeResponse> {
     let bad = |error: identity::Error| match error {
-        identity::Error::Untrusted { .. } => ApiError(403, error.to_string()),
-        identity::Error::Io { .. } => ApiError(507, error.to_string()),
-        _ => ApiError(400, error.to_string()),
+        identity::Error::Untrusted { .. } => ApiError::new(ErrorCode::Forbidden, error),
+        identity::Error::Io { .. } => ApiError::new(ErrorCode::InsufficientStorage, error),
+        _ => ApiError::new(ErrorCode::InvalidRequest, error),
     };
-    let mut staging: UpgradeReceiver =
-        shared.core.read(Machine::upgrade_receiver).await?.map_err(refused)?;
-    loop {
-        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame())
-            .await
-            .map_err(|_| ApiError(408, format!("the upload was silent for {IDLE_TIMEOUT:?}")))?;
-        let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
-        if let Some(bytes) = frame.data_ref() {
-            staging.write(bytes).map_err(bad)?;
-        }
+    let mut staging: UpgradeReceiver = shared.core.read(Machine::upgrade_receiver).await??;
+    while let Some(chunk) = next_chunk(&mut body, IDLE_TIMEOUT).await? {
+        staging.write(&chunk).map_err(bad)?;
     }
     let (dir, order, by) = staging.finish().map_err(bad)?;
     let image = order.image();
     let requested = shared.core.command(StartUpgrade { dir, order, by }).await?;
-    let (boot, refusal) = requested.map_err(refused)?;
+    let (boot, refusal) = requested?;
     await_refusal(refusal).await?;
     Ok(Json(types::UpgradeResponse { image, boot }))
 }

@@ -4,6 +4,7 @@ use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::history::{Range, Series};
 use client::types::{App, Event, HttpTraffic, IngressRoute, Only};
 use records::Grants;
@@ -12,10 +13,10 @@ use setup::host;
 use telemetry::exposition::{CONTENT_TYPE, Exposition};
 use telemetry::ring::Ring;
 
-use super::server::{Answer, ApiError, ServerState};
-use crate::monitor;
+use crate::error::{Answer, ApiError};
 use crate::node::metrics::{self, PodState};
 use crate::node::{Cluster, LocalPods, Outbox, Services};
+use crate::state::ServerState;
 
 pub(super) async fn scrape(
     State(shared): State<ServerState>,
@@ -33,9 +34,9 @@ pub(super) async fn scrape(
     let (local, routes) = shared.core.read(read).await?;
     let mut out = shared.core.read(metrics::counters).await?;
     let failures = shared.core.read(metrics::failures).await?;
-    out.family("node_failures", "Conditions that keep the node from doing its work.")
+    out.family("node_failures", "Number of node conditions that make the node unhealthy.")
         .sample(&[], failures.conditions.len() as u64);
-    out.family("node_missed_copies", "Slots whose scheduled volume copies fail or are overdue.")
+    out.family("node_missed_copies", "Replicas whose scheduled volume copies fail or are overdue.")
         .sample(&[], failures.copies.len() as u64);
     machine(&mut out, &shared);
     apps(&mut out, &coordinated);
@@ -48,15 +49,23 @@ fn machine(out: &mut Exposition, shared: &ServerState) {
     let usage = super::usage::machine();
     let net = usage.net.unwrap_or_default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
-    add("node_cpus", usage.cpus_milli / 1000, "CPUs of the machine.");
+    add("node_cpus", usage.cpus_milli / 1000, "Number of CPUs of the node.");
     add("node_cpu_seconds_total", usage.cpu_us, "Busy time of all CPUs.");
-    add("node_memory_bytes", usage.memory_total_bytes, "Memory of the machine.");
-    add("node_memory_used_bytes", usage.memory_bytes, "Memory that is not available.");
-    add("node_received_bytes_total", net.received_bytes, "Received on all interfaces.");
-    add("node_sent_bytes_total", net.sent_bytes, "Sent on all interfaces.");
+    add("node_memory_bytes", usage.memory_total_bytes, "Total memory of the node.");
+    add(
+        "node_memory_used_bytes",
+        usage.memory_bytes,
+        "Memory in use on the node (total minus available).",
+    );
+    add(
+        "node_received_bytes_total",
+        net.received_bytes,
+        "Bytes received on all network interfaces.",
+    );
+    add("node_sent_bytes_total", net.sent_bytes, "Bytes sent on all network interfaces.");
     add("agent_cpu_seconds_total", usage.agent_cpu_us, "CPU time of the agent.");
     add("agent_resident_bytes", usage.agent_rss_bytes, "Resident memory of the agent.");
-    if let Some((size, free)) = monitor::disk(shared) {
+    if let Some((size, free)) = shared.disk_space() {
         add("disk_size_bytes", size, "Size of the state disk.");
         add("disk_free_bytes", free, "Free space on the state disk, less its reserve.");
     }
@@ -70,14 +79,14 @@ fn apps(out: &mut Exposition, apps: &[App]) {
             out.sample(&[("namespace", &app.namespace), ("app", &app.app)], value(app));
         }
     };
-    add("app_desired_replicas", |app| app.desired.into(), "Replicas wanted.");
+    add("app_desired_replicas", |app| app.desired.into(), "Desired replicas of the app.");
     add("app_ready_replicas", |app| app.available.into(), "Replicas ready, in any version.");
     add("app_updated_replicas", |app| app.ready.into(), "Replicas ready in the newest version.");
-    add("app_generation", |app| app.generation, "Submissions of the spec.");
+    add("app_generation", |app| app.generation, "Number of times the app's spec was submitted.");
     add(
         "app_degraded",
-        |app| monitor::is_degraded(app).into(),
-        "1 if it lacks replicas or has failed.",
+        |app| app.is_degraded().into(),
+        "1 if the app lacks replicas or has failed.",
     );
 }
 
@@ -92,10 +101,10 @@ fn pods(out: &mut Exposition, pods: &[PodState]) {
             );
         }
     };
-    add("pod_ready", &|n| Some(pods[n].is_ready.into()), "1 if its probes pass.");
-    add("pod_restarts_total", &|n| Some(pods[n].restarts), "Restarts of its containers.");
-    add("pod_cpu_seconds_total", &|n| usage[n].0, "CPU time.");
-    add("pod_memory_bytes", &|n| usage[n].1, "Memory, with the page cache.");
+    add("pod_ready", &|n| Some(pods[n].is_ready.into()), "1 if the pod's probes pass.");
+    add("pod_restarts_total", &|n| Some(pods[n].restarts), "Restarts of the pod's containers.");
+    add("pod_cpu_seconds_total", &|n| usage[n].0, "CPU time used by the pod.");
+    add("pod_memory_bytes", &|n| usage[n].1, "Memory used by the pod, including page cache.");
 }
 
 type Labels<'a> = [(&'a str, &'a str); 2];
@@ -116,7 +125,7 @@ fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
             Some(([("namespace", namespace), ("app", app)], &route.traffic))
         })
         .collect();
-    out.family("ingress_requests_total", "Responses, by status class.");
+    out.family("ingress_requests_total", "HTTP responses of the ingress, by status class.");
     for ([namespace, app], traffic) in &apps {
         for (status, count) in
             ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(traffic.responses)
@@ -124,11 +133,14 @@ fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
             out.sample(&[*namespace, *app, ("status", status)], count);
         }
     }
-    out.family("ingress_received_bytes_total", "Request bodies.");
+    out.family("ingress_received_bytes_total", "Bytes of request bodies received by the ingress.");
     apps.iter().for_each(|(labels, traffic)| out.sample(labels, traffic.received_bytes));
-    out.family("ingress_sent_bytes_total", "Response bodies.");
+    out.family("ingress_sent_bytes_total", "Bytes of response bodies sent by the ingress.");
     apps.iter().for_each(|(labels, traffic)| out.sample(labels, traffic.sent_bytes));
-    out.family("ingress_request_duration_seconds", "Time to the response head.");
+    out.family(
+        "ingress_request_duration_seconds",
+        "Time from an ingress request to its response headers.",
+    );
     for (labels, traffic) in &apps {
         out.histogram(
             labels,
@@ -165,7 +177,10 @@ pub(super) async fn history(
     let found =
         Ring::open(&shared.state).and_then(|ring| ring.query(host::wall_ms() / 1000, &range));
     let mut all = found.map_err(|error| {
-        ApiError(500, format!("cannot read the history of {}: {error}", shared.name))
+        ApiError(
+            ErrorCode::Internal,
+            format!("cannot read the metrics history of node {}: {error}", shared.name),
+        )
     })?;
     all.retain(|series| {
         series.name.split_once('/').is_none_or(|(namespace, _)| grants.reads(Some(namespace)))

@@ -4,9 +4,9 @@
 //! Any node answers for the whole flock from its replicated records. Logs, exec, usage and blobs
 //! need the node that has them; a client reaches that one through a [`relay`].
 
-pub(crate) mod access;
+mod access;
 mod apps;
-pub mod core;
+pub(crate) mod body;
 mod events;
 mod files;
 mod images;
@@ -17,17 +17,17 @@ mod lookup;
 mod machine;
 mod metrics;
 mod net;
-pub mod netboot;
+mod netboot;
 mod pod_list;
 mod pods;
-pub mod programs;
-pub mod pulls;
+mod programs;
+mod pulls;
 mod records;
-pub mod relay;
+mod relay;
 mod restore;
 pub(crate) mod router;
 mod scheduling;
-pub mod server;
+pub(crate) mod server;
 mod shares;
 mod site_copies;
 #[cfg(test)]

@@ -6,14 +6,16 @@ use std::net::Ipv4Addr;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Json;
+use client::ErrorCode;
 use client::types::{Flow, IngressRoute, NetPeer, Trace};
 use netshim::names::Directory;
 use netshim::service::{self, ConnectionEntry, Place};
 use records::Grants;
 use serde::Deserialize;
 
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Network, Services, Sites, ingress_authority};
+use crate::state::ServerState;
 
 pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
     let read = |network: &Network| (network.overlay().peers(), network.overlay().narrow_paths());
@@ -57,7 +59,7 @@ pub(super) async fn ingress(
 /// The CA that browsers must trust for hosts with `tls = "internal"`.
 pub(super) async fn authority(State(shared): State<ServerState>) -> Answer<String> {
     let certificate = shared.core.read(ingress_authority).await?;
-    Ok(Json(certificate.map_err(|reason| ApiError(500, reason))?))
+    Ok(Json(certificate.map_err(|error| ApiError::new(ErrorCode::Internal, error))?))
 }
 
 pub(super) async fn flows(
@@ -71,7 +73,12 @@ pub(super) async fn flows(
     let named = |place| named(&directory, &grants, place);
     // The file is a few MiB at most, on a tmpfs.
     let read = std::fs::read(&path);
-    let read = read.map_err(|error| ApiError(500, format!("{}: {error}", path.display())))?;
+    let read = read.map_err(|error| {
+        ApiError(
+            ErrorCode::Internal,
+            format!("cannot read the connection table {}: {error}", path.display()),
+        )
+    })?;
     let view = |flow: ConnectionEntry| Flow {
         protocol: if flow.tcp { "tcp" } else { "udp" }.into(),
         client: named(flow.client),
@@ -123,5 +130,5 @@ pub(super) async fn trace(
             services.trace(&from, &to, &grants, cluster, network)
         })
         .await?;
-    Ok(Json(traced.map_err(|reason| ApiError(404, reason))?))
+    Ok(Json(traced.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?))
 }

@@ -11,24 +11,27 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, Request, State};
 use axum::response::Response;
+use client::ErrorCode;
 use client::netboot::{Frame, Hello, PORTS, PROTOCOL, Peer, SESSION_FIRST};
+use events::Event;
 use hyper_util::rt::TokioIo;
 use identity::tls::Caller;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::relay::upgraded;
-use super::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::Cluster;
 use crate::node::command::Report;
+use crate::state::{NetbootSession, ServerState};
 
 /// An operator who sends nothing for this long is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,24 +51,6 @@ const DATAGRAM_BYTES_MAX: usize = 2048;
 /// Per direction.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The lock that admits one operator at a time, and the connections that wait to be accepted.
-pub struct NetbootSession {
-    turn: Arc<Semaphore>,
-    pending: Mutex<BTreeMap<u32, TcpStream>>,
-}
-
-impl Default for NetbootSession {
-    fn default() -> Self {
-        Self { turn: Arc::new(Semaphore::new(1)), pending: Mutex::default() }
-    }
-}
-
-impl NetbootSession {
-    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<u32, TcpStream>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[derive(Deserialize)]
 pub(super) struct NetbootQuery {
     /// The provisioning interface; by default the one with the node's address.
@@ -81,19 +66,23 @@ pub(super) async fn open(
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let turn = shared.netboot.turn.clone().try_acquire_owned().map_err(|_| {
-        ApiError(409, "an operator boots machines through this node already".into())
+        ApiError(
+            ErrorCode::Conflict,
+            "another network boot session (`quelea boot serve`) already uses this node".into(),
+        )
     })?;
     let own = shared.core.read(|cluster: &Cluster| cluster.config.address).await?;
-    let link = find_interface(query.interface.as_deref(), own).map_err(|why| ApiError(409, why))?;
-    let sockets = bind(&link, query.http).await.map_err(|why| ApiError(409, why))?;
+    let link = find_interface(query.interface.as_deref(), own)?;
+    let sockets = bind(&link, query.http).await?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    let who = match caller.0 {
+    let operator = match caller.0 {
         Caller::Root => "root".to_owned(),
         Caller::Operator(peer) | Caller::Node(peer) => peer.name,
     };
-    let message = format!("{who} boots machines through {} of this node", link.interface);
-    shared.core.command(Report { about: "machine", message }).await?;
+    let interface = link.interface.clone();
+    let event = Event::NetbootStarted { operator: operator.clone(), interface: interface.clone() };
+    shared.core.command(Report { about: "machine", event }).await?;
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let state = shared.netboot.clone();
@@ -101,8 +90,8 @@ pub(super) async fn open(
             let _ = tunnel(TokioIo::new(upgraded), &state, link, sockets).await;
             state.pending().clear();
         }
-        let message = format!("{who} boots no more machines through this node");
-        let _ = shared.core.patient().command(Report { about: "machine", message }).await;
+        let event = Event::NetbootStopped { operator, interface };
+        let _ = shared.core.patient().command(Report { about: "machine", event }).await;
         drop(turn);
     });
     Ok(answer)
@@ -113,7 +102,8 @@ pub(super) async fn take(
     Path(number): Path<u32>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let gone = || ApiError(404, format!("connection {number} is gone"));
+    let gone =
+        || ApiError(ErrorCode::NotFound, format!("network boot connection {number} is closed"));
     let mut guest = shared.netboot.pending().remove(&number).ok_or_else(gone)?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
@@ -129,8 +119,10 @@ pub(super) async fn take(
 }
 
 /// The interface with this name, or else the one with the address `own`.
-fn find_interface(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, String> {
-    let all = nix::ifaddrs::getifaddrs().map_err(|e| format!("cannot list interfaces: {e}"))?;
+fn find_interface(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, ApiError> {
+    let all = nix::ifaddrs::getifaddrs().map_err(|e| {
+        ApiError(ErrorCode::Conflict, format!("cannot list network interfaces: {e}"))
+    })?;
     let mut seen = Vec::new();
     for item in all {
         let ip = |a: &Option<nix::sys::socket::SockaddrStorage>| {
@@ -157,7 +149,11 @@ fn find_interface(name: Option<&str>, own: std::net::IpAddr) -> Result<Hello, St
         }
     }
     let name = name.map_or_else(|| format!("with {own}"), str::to_owned);
-    Err(format!("no interface {name} with an IPv4 address here; there are {}", seen.join(", ")))
+    let seen = seen.join(", ");
+    Err(ApiError(
+        ErrorCode::Conflict,
+        format!("this node has no IPv4 interface {name}; available: {seen}"),
+    ))
 }
 
 struct Sockets {
@@ -172,9 +168,12 @@ async fn udp(link: &Hello, address: Ipv4Addr, port: u16) -> std::io::Result<UdpS
     Ok(socket)
 }
 
-async fn bind(link: &Hello, http: u16) -> Result<Sockets, String> {
+async fn bind(link: &Hello, http: u16) -> Result<Sockets, ApiError> {
     let failed = |what: &str, port: u16, e: &std::io::Error| {
-        format!("cannot listen on {what} {port} of {}: {e}", link.interface)
+        ApiError(
+            ErrorCode::Conflict,
+            format!("cannot listen on {what} port {port} of interface {}: {e}", link.interface),
+        )
     };
     let mut sockets = Vec::new();
     for port in PORTS {
@@ -386,7 +385,7 @@ mod tests {
             assert_eq!(answer, Frame::Datagram(SESSION_FIRST, peer, b"ack 1".to_vec()));
             Frame::Close(SESSION_FIRST).write(&mut to).await.unwrap();
 
-            let _guest = TcpStream::connect(web_at).await.unwrap();
+            let _guest = tokio::net::TcpStream::connect(web_at).await.unwrap();
             assert!(matches!(Frame::read(&mut from).await.unwrap(), Frame::Connection(1, _)));
             assert!(state.pending().contains_key(&1));
 

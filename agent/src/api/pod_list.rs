@@ -4,13 +4,15 @@
 use axum::extract::{Extension, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use client::ErrorCode;
 use client::types::{Only, Pod};
 use records::Grants;
 use tokio::sync::mpsc;
 
-use super::images::streamed;
-use super::server::{ApiError, ServerState};
+use super::body::streamed;
+use crate::error::ApiError;
 use crate::node::{Cluster, Page, views};
+use crate::state::ServerState;
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
@@ -40,7 +42,8 @@ async fn respond<F: Future<Output = Result<Page<Pod>, ApiError>> + Send>(
     let mut page = read(None).await?;
     let json = [(header::CONTENT_TYPE, "application/json")];
     if page.next.is_none() {
-        let body = encode(page.items, true).map_err(|error| ApiError(500, error.to_string()))?;
+        let body =
+            encode(page.items, true).map_err(|error| ApiError::new(ErrorCode::Internal, error))?;
         return Ok((json, body).into_response());
     }
     let (sender, receiver) = mpsc::channel(2);
@@ -118,7 +121,7 @@ mod tests {
             let start = after.map_or(0, |after| after.parse().unwrap());
             let items: Vec<Pod> = pods.iter().skip(start).take(size).cloned().collect();
             let next = (items.len() == size).then(|| (start + size).to_string());
-            let error = (failing == Some(start)).then(|| ApiError(503, "stopping".into()));
+            let error = (failing == Some(start)).then(ApiError::stopping);
             std::future::ready(error.map_or(Ok(Page { items, next }), Err))
         };
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {

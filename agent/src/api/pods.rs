@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::types::{PodDetail, TerminatedPod};
 use containers::log::Tail;
 use hyper::body::Bytes;
@@ -12,10 +13,11 @@ use pods::ended;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::images::streamed;
-use super::server::{Answer, ApiError, ServerState};
+use super::body::streamed;
+use crate::error::{Answer, ApiError};
 use crate::node::command::RefreshPod;
 use crate::node::{Cluster, LocalPods};
+use crate::state::ServerState;
 
 /// The interval at which a followed log is polled.
 const FOLLOW_EVERY: Duration = Duration::from_millis(100);
@@ -32,12 +34,12 @@ pub(super) async fn detail(
 ) -> Answer<PodDetail> {
     let look = RefreshPod { namespace: namespace.clone(), pod: pod.clone() };
     let asked = shared.core.command(look).await?;
-    if let Some(answer) = asked.map_err(|message| ApiError(404, message))? {
+    if let Some(answer) = asked.map_err(|error| ApiError::new(ErrorCode::NotFound, error))? {
         // If the shim has exited or hangs, the last known state is used.
         let _ = tokio::time::timeout(REFRESH_TIMEOUT, answer).await;
     }
     let found = shared.core.read(move |pods: &LocalPods| pods.detail(&namespace, &pod)).await?;
-    found.map(Json).map_err(|message| ApiError(404, message))
+    found.map(Json).map_err(|error| ApiError::new(ErrorCode::NotFound, error))
 }
 
 #[derive(Deserialize)]
@@ -98,14 +100,17 @@ pub(super) async fn logs(
         Ok(found) => found,
         Err(message) => {
             let left = ended_logs(&shared, &name, query.claim.as_deref()).await?;
-            left.ok_or(ApiError(404, message))?
+            left.ok_or_else(|| ApiError::new(ErrorCode::NotFound, message))?
         }
     };
     let container = match query.container {
         Some(name) if containers.contains(&name) => name,
         Some(name) => {
             let known = containers.join(", ");
-            return Err(ApiError(404, format!("{pod} has no container {name}; it has {known}")));
+            return Err(ApiError(
+                ErrorCode::NotFound,
+                format!("pod {pod} has no container {name}; its containers are: {known}"),
+            ));
         }
         None => containers.into_iter().next().unwrap_or_default(),
     };
@@ -113,7 +118,9 @@ pub(super) async fn logs(
         Some(lines) => Tail::last(&dir, &container, lines),
         None => Tail::oldest(&dir, &container),
     };
-    let mut tail = opened.map_err(|e| ApiError(500, format!("the log of {pod}: {e}")))?;
+    let mut tail = opened.map_err(|e| {
+        ApiError(ErrorCode::Internal, format!("cannot open the log of pod {pod}: {e}"))
+    })?;
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(async move {
         let mut since = query.since;

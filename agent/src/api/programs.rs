@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
+use client::ErrorCode;
 use client::exec::{self, Kind};
 use client::exec::{FORWARD, NO_INPUT_HEADER, TERMINAL_HEADER};
 use client::types;
@@ -15,11 +16,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 
+use super::body::json_body;
 use super::pods::PodPath;
 use super::relay::upgraded;
-use super::server::{ApiError, ServerState, small_body};
+use crate::error::ApiError;
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
 use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession};
+use crate::state::ServerState;
 
 /// How long the caller gets to close the connection after the last frame. Closing it here with the
 /// caller's data in flight would reset it, and the exit code could be lost.
@@ -42,13 +45,16 @@ pub(super) async fn exec_in(
 ) -> Result<Response, ApiError> {
     let answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    let bytes = small_body(request.into_body()).await?;
-    let exec: types::Exec = serde_json::from_slice(&bytes)
-        .map_err(|error| ApiError(400, format!("the request is not an exec: {error}")))?;
+    let exec: types::Exec = json_body(request.into_body()).await?;
     if exec.argv.is_empty() {
-        return Err(ApiError(400, "no program to run: give one after `--`".into()));
+        return Err(ApiError(
+            ErrorCode::InvalidRequest,
+            "no program to run: give one after `--`".into(),
+        ));
     }
-    let failed = |e: std::io::Error| ApiError(500, format!("cannot make a pipe: {e}"));
+    let failed = |e: std::io::Error| {
+        ApiError(ErrorCode::Internal, format!("cannot create a pipe for exec: {e}"))
+    };
     let (ours, stdio) = if exec.terminal {
         (None, None)
     } else {
@@ -76,7 +82,7 @@ pub(super) async fn exec_in(
     };
     let started = shared.core.command(Exec { request }).await?;
     let ExecSession { claim, exec: id, events } =
-        started.map_err(|message| ApiError(404, message))?;
+        started.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
     tokio::spawn(async move {
         let result = match upgrade.await {
             Ok(upgraded) => pump_exec(TokioIo::new(upgraded), ours, events).await,
@@ -131,10 +137,16 @@ pub(super) async fn attach(
     let mut answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let command = Attach { namespace, pod, container: query.container };
-    let (claim, container, streams) =
-        shared.core.command(command).await?.map_err(|message| ApiError(404, message))?;
-    let gone = || ApiError(409, "the pod is gone".into());
-    let attached = streams.await.map_err(|_| gone())?.map_err(|message| ApiError(409, message))?;
+    let (claim, container, streams) = shared
+        .core
+        .command(command)
+        .await?
+        .map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
+    let gone = || ApiError(ErrorCode::Conflict, "the pod has terminated".into());
+    let attached = streams
+        .await
+        .map_err(|_| gone())?
+        .map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     let AttachSession { input, output, errors, terminal } = attached;
     let yes = HeaderValue::from_static("1");
     if terminal {
@@ -143,7 +155,9 @@ pub(super) async fn attach(
     if input.is_none() {
         answer.headers_mut().insert(NO_INPUT_HEADER, yes);
     }
-    let failed = |e: std::io::Error| ApiError(500, format!("cannot attach: {e}"));
+    let failed = |e: std::io::Error| {
+        ApiError(ErrorCode::Internal, format!("cannot attach to the container: {e}"))
+    };
     let size = if terminal { input.as_ref().map(OwnedFd::try_clone) } else { None };
     let streams = Streams { input, output, errors, terminal: size.transpose().map_err(failed)? };
     let (ended, over) = oneshot::channel();
@@ -171,10 +185,15 @@ pub(super) async fn forward(
     let upgrade = hyper::upgrade::on(&mut request);
     let command = Connect { namespace, pod: pod.clone(), port };
     let connected = shared.core.command(command).await?;
-    let connected = connected.map_err(|message| ApiError(404, message))?;
-    let gone = || ApiError(409, format!("{pod} is gone"));
-    let socket = connected.await.map_err(|_| gone())?.map_err(|message| ApiError(502, message))?;
-    let failed = |e: std::io::Error| ApiError(500, format!("the connection to {pod}: {e}"));
+    let connected = connected.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
+    let gone = || ApiError(ErrorCode::Conflict, format!("pod {pod} has terminated"));
+    let socket = connected
+        .await
+        .map_err(|_| gone())?
+        .map_err(|error| ApiError::new(ErrorCode::UpstreamFailed, error))?;
+    let failed = |e: std::io::Error| {
+        ApiError(ErrorCode::Internal, format!("cannot set up the connection to pod {pod}: {e}"))
+    };
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true).map_err(failed)?;
     let mut socket = tokio::net::TcpStream::from_std(socket).map_err(failed)?;
@@ -202,11 +221,11 @@ async fn finish(to: &mut (impl AsyncWrite + Unpin), ended: ExecEvent) -> std::io
 }
 
 fn pod_gone() -> ExecEvent {
-    ExecEvent::Failed { reason: "the pod is gone".into(), code: 125 }
+    ExecEvent::Failed { reason: "the pod has terminated".into(), code: 125 }
 }
 
 fn left() -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::BrokenPipe, "the caller went away")
+    std::io::Error::new(std::io::ErrorKind::BrokenPipe, "the client disconnected")
 }
 
 fn nonblocking(fd: OwnedFd) -> std::io::Result<OwnedFd> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::types::BlobProgress;
 use fetch::pull::{Failure, Progress};
 use identity::tls::Caller;
@@ -12,8 +13,9 @@ use imagefs::BlobRef;
 use records::Grants;
 
 use super::images::{Next, blob_ref, check_blob, hand_on};
-use super::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::command::RelayImage;
+use crate::state::ServerState;
 
 /// After this long the caller gets a progress report and repeats its request.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
@@ -30,8 +32,12 @@ pub(super) async fn pull(
     let wanted = blob_ref(&kind, &digest, 0)?;
     check_blob(&shared, &wanted, grants).await?;
     let record = shared.core.command(RelayImage { digest: manifest.clone() }).await?;
-    let unknown =
-        || ApiError(404, format!("no signed spec names the image {manifest} with {digest}"));
+    let unknown = || {
+        ApiError(
+            ErrorCode::NotFound,
+            format!("no app that this node knows uses image {manifest} with blob {digest}"),
+        )
+    };
     let (record, known) = record.ok_or_else(unknown)?;
     let same = |blob: &BlobRef| (blob.kind, blob.digest) == (wanted.kind, wanted.digest);
     let blob = record.blobs().into_iter().find(same).ok_or_else(unknown)?;
@@ -44,7 +50,9 @@ pub(super) async fn pull(
         };
         let state = match tokio::time::timeout(PROGRESS_AFTER, over).await {
             Ok(Ok(state)) => state,
-            Ok(Err(_)) => Progress::Failed(Failure::Here("its thread ended".into())),
+            Ok(Err(_)) => {
+                Progress::Failed(Failure::Here("the image pull thread exited unexpectedly".into()))
+            }
             Err(_) => progress.borrow().clone(),
         };
         match state {
@@ -54,8 +62,12 @@ pub(super) async fn pull(
                 return Ok((StatusCode::ACCEPTED, Json(BlobProgress { come_bytes, ask: None }))
                     .into_response());
             }
-            Progress::Failed(Failure::Refused(reason)) => return Err(ApiError(424, reason)),
-            Progress::Failed(Failure::Here(reason)) => return Err(ApiError(502, reason)),
+            Progress::Failed(Failure::Refused(reason)) => {
+                return Err(ApiError(ErrorCode::RegistryRefused, reason));
+            }
+            Progress::Failed(Failure::Here(reason)) => {
+                return Err(ApiError(ErrorCode::UpstreamFailed, reason));
+            }
         }
     }
     hand_on(&shared, &blob, &caller, &next).await

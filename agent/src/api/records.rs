@@ -6,6 +6,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Json, Response};
+use client::ErrorCode;
 use client::types::{Change, Records};
 use identity::tls::Caller;
 use records::registry::LOGIN;
@@ -14,10 +15,12 @@ use serde::Deserialize;
 use storage::{audit, history};
 
 use super::access::check_grant;
-use super::server::{Answer, ApiError, ServerState, small_body};
+use super::body::small_body;
+use crate::error::{Answer, ApiError};
 use crate::events;
 use crate::node::Cluster;
 use crate::node::command::{Plan, Submit};
+use crate::state::ServerState;
 
 /// A record that is not on disk by then is not acknowledged.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,14 +37,19 @@ pub(super) async fn plan(
     body: Body,
 ) -> Answer<sched::Plan> {
     let body = axum::body::to_bytes(body, SUBMISSION_BYTES_MAX).await;
-    let body = body.map_err(|error| ApiError(413, format!("the submission: {error}")))?.to_vec();
+    let body = body
+        .map_err(|error| {
+            ApiError(ErrorCode::TooLarge, format!("cannot read the submitted app spec: {error}"))
+        })?
+        .to_vec();
     let submission = Submission::from_body(&body);
-    let namespace = submission.map_err(|error| ApiError(400, error.to_string()))?.namespace;
+    let namespace =
+        submission.map_err(|error| ApiError::new(ErrorCode::InvalidSpec, error))?.namespace;
     if let Caller::Operator(peer) = caller {
         check_grant(&grants, &peer.name, Verb::Deploy, Some(&namespace))?;
     }
     let plan = shared.core.command(Plan { body }).await?;
-    plan.map(Json).map_err(|message| ApiError(400, message))
+    plan.map(Json).map_err(|error| ApiError::new(ErrorCode::InvalidSpec, error))
 }
 
 /// Stores a signed record.
@@ -50,10 +58,11 @@ pub(super) async fn submit(
     body: Body,
 ) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
-    let record = gossip::Record::decode(&bytes)
-        .ok_or_else(|| ApiError(400, "the request's body is no record of the map".into()))?;
+    let record = gossip::Record::decode(&bytes).ok_or_else(|| {
+        ApiError(ErrorCode::InvalidRequest, "invalid request body: expected a signed record".into())
+    })?;
     let (action, taken) = shared.core.command(Submit { record }).await?;
-    let (accepted, durable) = taken.map_err(|(status, message)| ApiError(status, message))?;
+    let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {
             let mut response = Json(accepted).into_response();
@@ -64,9 +73,9 @@ pub(super) async fn submit(
             Ok(response)
         }
         _ => Err(ApiError(
-            503,
+            ErrorCode::Unavailable,
             format!(
-                "{} has taken it but cannot say that it is on disk after {DURABLE_TIMEOUT:?}: look whether it is there before submitting again",
+                "node {} accepted the change but did not write it to disk within {DURABLE_TIMEOUT:?}; check whether it took effect before submitting it again",
                 accepted.node
             ),
         )),
@@ -89,7 +98,10 @@ pub(super) async fn list(
 ) -> Answer<Records> {
     if !records::OPERATOR_KINDS.iter().any(|kind| prefix.starts_with(kind)) {
         let kinds = records::OPERATOR_KINDS.join(", ");
-        return Err(ApiError(400, format!("{prefix:?}: a prefix begins with one of {kinds}")));
+        return Err(ApiError(
+            ErrorCode::InvalidRequest,
+            format!("invalid record key prefix {prefix:?}: it must start with one of {kinds}"),
+        ));
     }
     let read = move |cluster: &Cluster| {
         let shown = |record: &gossip::Record| shows(&grants, &record.key);
@@ -168,10 +180,10 @@ pub(super) async fn audit(
     Ok(Json(changes))
 }
 
-async fn from_disk<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, identity::Error> + Send + 'static,
+async fn from_disk<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
+    read: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, ApiError> {
     let read = tokio::task::spawn_blocking(read).await;
-    let read = read.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
-    read.map_err(|error| ApiError(500, error.to_string()))
+    let read = read.map_err(ApiError::interrupted)?;
+    read.map_err(|error| ApiError::new(ErrorCode::Internal, error))
 }

@@ -5,35 +5,26 @@
 //! nodes and to unadopted machines that answered a recent search.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Json, Response};
-use client::API_PORT;
 use client::strangers::{self, Card};
-use client::{exec, paths};
+use client::{API_PORT, ErrorCode, exec, paths};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
+use crate::state::{RELAYS_MAX, ServerState};
 
-/// Concurrent tunnels through one node; more are refused.
-pub const RELAYS_MAX: usize = 64;
 /// How long an unadopted machine stays reachable after it answered a search.
 const SEEN_FOR: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Per direction.
 const BUFFER_BYTES: usize = 32 * 1024;
-
-/// Enforces [`RELAYS_MAX`].
-#[must_use]
-pub fn slots() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(RELAYS_MAX))
-}
 
 pub(super) async fn relay(
     State(shared): State<ServerState>,
@@ -42,13 +33,15 @@ pub(super) async fn relay(
 ) -> Result<Response, ApiError> {
     let name = node.clone();
     let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await?;
-    let addr = addr.map_err(|message| ApiError(404, message))?;
+    let addr = addr.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
     tunnel(&shared, &node, addr, &mut request).await
 }
 
 /// Searches this node's links for unadopted machines.
 pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<Card>> {
-    let failed = |e: std::io::Error| ApiError(500, format!("cannot search: {e}"));
+    let failed = |e: std::io::Error| {
+        ApiError(ErrorCode::Internal, format!("cannot search for unadopted machines: {e}"))
+    };
     let found = strangers::search().await.map_err(failed)?;
     let now = Instant::now();
     let mut seen = shared.strangers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,12 +61,14 @@ pub(super) async fn stranger(
         shared.strangers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).copied();
     if seen.is_none_or(|at| at.elapsed() > SEEN_FOR) {
         return Err(ApiError(
-            404,
-            format!("{address} did not answer here within {SEEN_FOR:?}; see `quelea strangers`"),
+            ErrorCode::NotFound,
+            format!(
+                "this node has not discovered an unadopted machine at {address} in the last {SEEN_FOR:?}; run `quelea strangers`"
+            ),
         ));
     }
     let addr = SocketAddr::new(address, API_PORT);
-    tunnel(&shared, "that machine", addr, &mut request).await
+    tunnel(&shared, "the unadopted machine", addr, &mut request).await
 }
 
 async fn tunnel(
@@ -84,13 +79,17 @@ async fn tunnel(
 ) -> Result<Response, ApiError> {
     let slot = shared.relays.clone().try_acquire_owned().map_err(|_| {
         ApiError(
-            503,
-            format!("this node carries {RELAYS_MAX} connections already: ask another one"),
+            ErrorCode::Unavailable,
+            format!(
+                "this node already relays {RELAYS_MAX} connections, the maximum; use another node"
+            ),
         )
     })?;
     let answer = upgraded(request, paths::RELAY_PROTOCOL);
     let upgrade = hyper::upgrade::on(request);
-    let failed = |why: String| ApiError(502, format!("cannot reach {target} at {addr}: {why}"));
+    let failed = |why: String| {
+        ApiError(ErrorCode::UpstreamFailed, format!("cannot reach {target} at {addr}: {why}"))
+    };
     let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
         .await
         .map_err(|_| failed(format!("no answer within {CONNECT_TIMEOUT:?}")))?

@@ -7,18 +7,19 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Json, Response};
-
+use client::ErrorCode;
 use client::types::RestoreResponse;
-use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use imagefs::{BlobRef, ImageRecord};
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::access::AuditAction;
+use super::body::{next_chunk, small_body};
 use super::images::{blob_ref, room};
-use super::server::{Answer, ApiError, ServerState, small_body};
+use crate::audit::AuditAction;
+use crate::error::{Answer, ApiError};
 use crate::node::command::AddImage;
+use crate::state::ServerState;
 
 /// An upload that sends nothing for this long is aborted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,7 +37,8 @@ pub(super) async fn image(
     body: Body,
 ) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
-    let record = ImageRecord::decode(&bytes).map_err(|error| ApiError(400, error.to_string()))?;
+    let record = ImageRecord::decode(&bytes)
+        .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
     let missing = shared.store.missing(&record);
     if !missing.is_empty() {
         let missing = missing.iter().map(upload_path).collect();
@@ -44,10 +46,12 @@ pub(super) async fn image(
     }
     let (store, name) = (shared.store.clone(), record.reference.clone());
     let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
-    let linked = linked.map_err(|error| ApiError(500, format!("the store's thread: {error}")))?;
-    let image = linked.map_err(|error| ApiError(422, format!("image {name}: {error}")))?;
+    let linked = linked.map_err(ApiError::interrupted)?;
+    let image = linked.map_err(|error| {
+        ApiError(ErrorCode::InvalidImage, format!("cannot restore image {name}: {error}"))
+    })?;
     let added = shared.core.command(AddImage { image: image.record }).await?;
-    added.map_err(|(status, message)| ApiError(status, message))?;
+    added?;
     let action = AuditAction {
         verb: "restore".into(),
         what: format!("image/{name}"),
@@ -68,22 +72,17 @@ pub(super) async fn blob(
     let (done, taken) = oneshot::channel();
     // Hashing and writing a large layer take seconds, so they get their own thread.
     std::thread::spawn(move || done.send(ingest(&store, blob, chunks)));
-    loop {
-        let frame = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
-        let frame =
-            frame.map_err(|_| ApiError(408, format!("silent for {IDLE_TIMEOUT:?}: {name}")))?;
-        let Some(frame) = frame else { break };
-        let frame = frame.map_err(|e| ApiError(400, format!("the upload broke off: {e}")))?;
-        if let Ok(chunk) = frame.into_data()
-            && sender.send(chunk).await.is_err()
-        {
+    while let Some(chunk) = next_chunk(&mut body, IDLE_TIMEOUT).await? {
+        if sender.send(chunk).await.is_err() {
             // The thread has failed, and reports why below.
             break;
         }
     }
     drop(sender);
-    let taken = taken.await.map_err(|_| ApiError(500, "the import was interrupted".into()))?;
-    taken.map_err(|error| ApiError(422, format!("blob {name}: {error}")))?;
+    let taken = taken.await.map_err(ApiError::interrupted)?;
+    taken.map_err(|error| {
+        ApiError(ErrorCode::InvalidImage, format!("cannot restore blob {name}: {error}"))
+    })?;
     Ok(Json(RestoreResponse::default()))
 }
 

@@ -1,16 +1,19 @@
 //! Binds each route of [`client::routes`] to its handler and its access check.
 
 use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Router, middleware};
+use client::ErrorCode;
 use client::routes::{Access, Route};
 
-use super::server::{ApiError, ServerState};
 use super::{
     access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
     pod_list, pods, programs, pulls, records, relay, restore, shares, site_copies, usage, volumes,
     watch,
 };
+use crate::error::ApiError;
+use crate::state::ServerState;
 
 /// `None` for the routes that a node does not serve.
 fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
@@ -104,10 +107,18 @@ pub(crate) fn members(state: ServerState) -> Router {
         let guard = middleware::from_fn_with_state((state.clone(), route), access::guard);
         router = router.route(route.pattern(), handler.route_layer(guard));
     }
-    let unknown = |request: Request| async move {
-        ApiError(404, format!("{} {}: no such call", request.method(), request.uri().path()))
-    };
-    router.fallback(unknown).with_state(state)
+    router
+        .fallback(|request: Request| async move { no_such_route(&request) })
+        .method_not_allowed_fallback(|request: Request| async move {
+            (StatusCode::METHOD_NOT_ALLOWED, no_such_route(&request))
+        })
+        .with_state(state)
+}
+
+/// Released clients recognise this error by its last words.
+fn no_such_route(request: &Request) -> ApiError {
+    let (method, path) = (request.method(), request.uri().path());
+    ApiError(ErrorCode::NoSuchRoute, format!("unknown API route {method} {path}: no such call"))
 }
 
 /// The API for callers without a certificate. Each handler checks the invite.
@@ -118,7 +129,10 @@ pub(super) fn invitees(state: ServerState) -> Router {
         router = router.route(route.pattern(), handler);
     }
     let unknown = || async {
-        ApiError(403, "without a certificate of this flock only an invite is taken".into())
+        ApiError(
+            ErrorCode::Forbidden,
+            "a client certificate of this flock is required, except to join with an invite".into(),
+        )
     };
     router.fallback(unknown).with_state(state)
 }

@@ -4,13 +4,16 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Json;
+use client::ErrorCode;
 use records::Grants;
 use sched::rebalance::Move;
 use sched::{Failover, NamespaceStatus};
 
-use super::server::{Answer, ApiError, ServerState};
+use super::body::json_body;
+use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::{ForecastFailover, MovePod, PlanRebalance};
+use crate::state::ServerState;
 
 pub(super) async fn namespaces(
     State(shared): State<ServerState>,
@@ -30,8 +33,12 @@ pub(super) async fn rebalance(State(shared): State<ServerState>) -> Answer<Vec<M
 }
 
 pub(super) async fn move_pod(State(shared): State<ServerState>, body: Body) -> Answer<Move> {
-    let step: Move = super::machine::read(body).await?;
+    let step: Move = json_body(body).await?;
     let command = MovePod { claim: step.claim.clone(), to: step.to.clone() };
-    shared.core.command(command).await?.map_err(|reason| ApiError(409, reason))?;
+    shared
+        .core
+        .command(command)
+        .await?
+        .map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     Ok(Json(step))
 }

@@ -1,39 +1,33 @@
 //! The API server: one thread with one tokio runtime. Queries about the flock go to the core thread
-//! ([`super::core`]).
+//! ([`crate::calls`]).
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Json, Response};
-use client::opener::Opener;
-use client::types::Failure;
+use client::ErrorCode;
 use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
-use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
-use imagefs::Store;
 use nix::sys::socket::{setsockopt, sockopt};
+use quelea_http::Stream;
 use rustls::ServerConfig;
-use storage::journal::Journal;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio_rustls::server::TlsStream;
 
-use super::core::Core;
 use super::limiter::{Bounds, BusyGuard, Limiter, Permit};
 use super::router;
+use crate::error::ApiError;
+use crate::state::ServerState;
 
 /// Authenticated connections from the network; an idle one is evicted for a new one.
 const CONNECTIONS: Bounds = Bounds { all: 512, each: 128 };
@@ -49,10 +43,6 @@ const BACKLOG: u32 = 4096;
 /// The TCP MSS in both directions: it fits the minimum MTU of 1,280 with IPv6. Images and volumes
 /// must also cross paths that silently drop larger packets.
 const SEGMENT_MAX_BYTES: u32 = 1_220;
-/// Blobs sent at once; more wait.
-pub const UPLOADS_MAX: usize = 8;
-/// The largest request body, except for uploads.
-pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// A TLS handshake that takes longer is given up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An authenticated caller that gets no slot by then is refused.
@@ -64,50 +54,11 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted: out of descriptors, for example.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Clone)]
-pub struct ServerState {
-    pub core: Core,
-    pub store: Arc<Store>,
-    /// The node's state directory.
-    pub state: PathBuf,
-    /// Gets blobs from registries.
-    pub puller: Arc<fetch::pull::Puller>,
-    /// The chains of nodes that forward layers to each other.
-    pub chains: Arc<Mutex<fetch::chain::Chains>>,
-    /// Enforces [`UPLOADS_MAX`].
-    pub slots: Arc<Semaphore>,
-    /// Enforces [`super::relay::RELAYS_MAX`].
-    pub relays: Arc<Semaphore>,
-    /// Unadopted machines that answered a search, and when.
-    pub strangers: Arc<Mutex<BTreeMap<IpAddr, Instant>>>,
-    /// The provisioning network, for one operator at a time.
-    pub netboot: Arc<super::netboot::NetbootSession>,
-    /// The current keys and grants of nodes and operators.
-    pub trust: Arc<records::Keyring>,
-    /// Decrypts secrets for this node.
-    pub opener: Arc<Opener>,
-    pub name: Arc<str>,
-    /// Writes the audit log and app history.
-    pub journal: Journal,
-}
-
-/// An error response: status and message.
-pub(crate) struct ApiError(pub(crate) u16, pub(crate) String);
-
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.0).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        (status, Json(Failure { error: self.1 })).into_response()
-    }
-}
-
-pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
-
 /// Serves until the process ends.
 ///
 /// # Errors
 /// A socket that cannot be bound: which, and why.
-pub async fn serve(
+pub(crate) async fn serve(
     shared: ServerState,
     socket: PathBuf,
     tcp: SocketAddr,
@@ -207,16 +158,16 @@ async fn handshake(
 async fn overloaded() -> ApiError {
     let Bounds { all, each } = CONNECTIONS;
     ApiError(
-        503,
+        ErrorCode::Unavailable,
         format!(
-            "the node serves as many requests as it can ({all}, {each} of them for one address): end some, or ask another node"
+            "too many API connections to this node (limit {all}, {each} per client address); close some, or use another node"
         ),
     )
 }
 
 /// Serves a connection until it closes or is evicted.
 async fn serve_caller(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: impl Stream,
     app: Router,
     caller: Option<Caller>,
     Permit { evicted, slot }: Permit,
@@ -232,15 +183,10 @@ async fn serve_caller(
             hyper::service::Service::call(&app, request.map(|body| RequestBody(Some(body))));
         async move { Ok::<_, Infallible>(answer.await?.map(|body| ResponseBody { body, _busy: busy })) }
     });
-    // A disconnect in mid-request is not an error of the server.
-    let served = hyper::server::conn::http1::Builder::new()
-        .timer(hyper_util::rt::TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service)
-        .with_upgrades();
+    let served = quelea_http::serve(stream, service, Some(IDLE_TIMEOUT));
     tokio::select! {
         _ = evicted => {}
-        _ = served => {}
+        () = served => {}
     }
 }
 
@@ -323,7 +269,7 @@ async fn bind(
     let unix = UnixListener::bind(socket)
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("cannot protect {}", socket.display()))?;
+        .with_context(|| format!("cannot set the permissions of {}", socket.display()))?;
     let tcp = listen(tcp).with_context(|| {
         format!("cannot listen on TCP {tcp}: is another agent running, or is the address not this machine's? See `ports.api` and `address` in node.toml")
     })?;
@@ -340,22 +286,8 @@ fn listen(addr: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Serves one connection until its client is done.
-pub(crate) async fn connection(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    app: Router,
-) {
-    // A disconnect in mid-request is not an error of the server.
-    let _ = hyper::server::conn::http1::Builder::new()
-        .timer(hyper_util::rt::TokioTimer::new())
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app))
-        .with_upgrades()
-        .await;
-}
-
-pub(crate) async fn small_body(body: Body) -> Result<Bytes, ApiError> {
-    axum::body::to_bytes(body, BODY_BYTES_MAX)
-        .await
-        .map_err(|error| ApiError(413, format!("the request's body: {error}")))
+pub(crate) async fn connection(stream: impl Stream, app: Router) {
+    quelea_http::serve(stream, TowerToHyperService::new(app), Some(IDLE_TIMEOUT)).await;
 }
 
 #[cfg(test)]

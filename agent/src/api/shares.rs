@@ -1,10 +1,12 @@
 //! Sharing the keys of secrets with nodes that joined after they were sealed.
 
 use axum::extract::{Extension, Path, State};
+use client::ErrorCode;
 use identity::tls::Caller;
 
-use super::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::Cluster;
+use crate::state::ServerState;
 
 /// The key of a secret, wrapped for the calling node.
 pub(super) async fn share(
@@ -13,7 +15,10 @@ pub(super) async fn share(
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Vec<u8>, ApiError> {
     let Caller::Node(peer) = caller else {
-        return Err(ApiError(403, "keys of secrets are handed on to nodes".into()));
+        return Err(ApiError(
+            ErrorCode::Forbidden,
+            "permission denied: only nodes may request the key of a secret".into(),
+        ));
     };
     let key = records::Key::Sealed(&namespace, &name).to_string();
     let found = shared
@@ -23,8 +28,9 @@ pub(super) async fn share(
             record.and_then(|record| Some((cluster.assemble(&record)?, cluster.key_pages(&key))))
         })
         .await?;
-    let (record, pages) = found
-        .ok_or_else(|| ApiError(404, format!("no secret {namespace}/{name} is known here")))?;
+    let (record, pages) = found.ok_or_else(|| {
+        ApiError(ErrorCode::NotFound, format!("secret {namespace}/{name} not found on this node"))
+    })?;
     let keys = shared.opener.share(&record, &pages, &peer.name);
-    keys.map(|keys| keys.encode()).map_err(|reason| ApiError(403, reason))
+    keys.map(|keys| keys.encode()).map_err(|error| ApiError::new(ErrorCode::Forbidden, error))
 }

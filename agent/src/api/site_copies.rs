@@ -6,6 +6,7 @@ use std::io;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::Json;
+use client::ErrorCode;
 use client::types::CopyFiles;
 use hyper::body::Bytes;
 use serde::Deserialize;
@@ -15,12 +16,13 @@ use storage::volumes::send::Sender;
 use storage::volumes::{self, Owner, Snapshot};
 use tokio::sync::{mpsc, oneshot};
 
+use super::body::json_body;
 use super::files::{PIECES_MAX, Slot, consume, owner};
-use super::machine::read;
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::moves::{Pieces, send_pass, snapshot};
-use crate::node::CopyTarget;
 use crate::node::command::{BeginExport, EndExport};
+use crate::node::{CopyTarget, TransferError};
+use crate::state::ServerState;
 
 /// Streams a consistent copy of a slot's volumes.
 pub(super) async fn export(
@@ -28,13 +30,15 @@ pub(super) async fn export(
     slot: Slot,
     body: Body,
 ) -> Result<Body, ApiError> {
-    let (owner, wanted) = (owner(slot)?, read::<CopyFiles>(body).await?);
+    let (owner, wanted) = (owner(slot)?, json_body::<CopyFiles>(body).await?);
     let (respond, response) = oneshot::channel();
     // A task of its own releases the volumes even if the client goes away.
     tokio::spawn(async move {
         let begin = BeginExport { owner: owner.clone(), to: wanted.to.clone() };
         let begun = shared.core.command(begin).await;
-        let target = match begun.and_then(|begun| begun.map_err(|reason| ApiError(409, reason))) {
+        let target = match begun
+            .and_then(|begun| begun.map_err(|error| ApiError::new(ErrorCode::Conflict, error)))
+        {
             Ok(target) => target,
             Err(refusal) => return drop(respond.send(Err(refusal))),
         };
@@ -50,11 +54,11 @@ pub(super) async fn export(
                 })
                 .await;
             }
-            Err(reason) => drop(respond.send(Err(ApiError(409, reason)))),
+            Err(reason) => drop(respond.send(Err(ApiError::new(ErrorCode::Conflict, reason)))),
         }
         let _ = shared.core.patient().command(EndExport { owner }).await;
     });
-    response.await.map_err(|_| ApiError(503, "the agent is stopping".into()))?
+    response.await.map_err(|_| ApiError::stopping())?
 }
 
 /// Takes a snapshot, unless nothing writes to the volumes.
@@ -63,7 +67,7 @@ async fn freeze(
     owner: &Owner,
     wanted: &CopyFiles,
     target: CopyTarget,
-) -> Result<Option<Snapshot>, String> {
+) -> Result<Option<Snapshot>, TransferError> {
     if !target.runs || wanted.whole {
         return Ok(None);
     }
@@ -91,15 +95,18 @@ pub(super) async fn import(
 ) -> Answer<()> {
     let owner = owner(slot)?;
     if !identity::name_is_valid(&from) {
-        return Err(ApiError(400, format!("{from:?} is not a site name")));
+        return Err(ApiError(ErrorCode::InvalidRequest, format!("invalid site name {from:?}")));
     }
     let (state, places) = (shared.state.clone(), owner.places(&shared.state));
     let kept = consume(body, move |stream| {
-        reserve::check(&state, bytes).map_err(|lacks| io::Error::other(lacks.to_string()))?;
+        reserve::check(&state, bytes).map_err(io::Error::other)?;
         let taken = CopySource { volume: Some(volume), by_hand: true, bytes: None };
         volumes::import(&state, &places, &format!("site {from}"), taken, stream)
     });
     kept.await?.map(Json).map_err(|error| {
-        ApiError(507, format!("{} cannot keep a copy of {owner}: {error}", shared.name))
+        ApiError(
+            ErrorCode::InsufficientStorage,
+            format!("node {} cannot store a copy of the volumes of {owner}: {error}", shared.name),
+        )
     })
 }

@@ -13,8 +13,9 @@ use records::Grants;
 use setup::host;
 use tokio::sync::oneshot;
 
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, LocalPods, views};
+use crate::state::ServerState;
 
 /// The most pids tried in one cgroup to find a pod's network namespace.
 const PIDS_MAX: usize = 64;
@@ -49,7 +50,7 @@ pub(super) async fn usage(
         usage.at_us = usage.at_us.saturating_add(took_us / 2);
         let _ = sender.send(usage);
     });
-    receiver.await.map(Json).map_err(|_| ApiError(500, "the reading was interrupted".into()))
+    receiver.await.map(Json).map_err(ApiError::interrupted)
 }
 
 fn pod(known: PodUsage, dir: Option<&Path>) -> PodUsage {

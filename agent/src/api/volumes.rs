@@ -7,6 +7,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
+use client::ErrorCode;
 use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
 use containers::beneath;
 use pods::grants;
@@ -16,11 +17,12 @@ use setup::host;
 use storage::reserve;
 use storage::volumes::{self, Data, mark, retention};
 
+use super::body::json_body;
 use super::files::{Slot, owner};
-use super::machine::read;
-use super::server::{Answer, ApiError, ServerState};
+use crate::error::{Answer, ApiError};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, TakeFiles};
 use crate::node::{Cluster, LocalPods, Volumes, views};
+use crate::state::ServerState;
 
 /// See [`Volume::state`].
 fn state_name(state: &mark::State, kept: bool) -> &'static str {
@@ -39,15 +41,15 @@ fn state_name(state: &mark::State, kept: bool) -> &'static str {
 fn note(state: &mark::State) -> String {
     match state {
         mark::State::Live => String::new(),
-        mark::State::MovedOn { to, .. } => format!("an old copy: they were moved to {to}"),
+        mark::State::MovedOn { to, .. } => format!("old copy; the volumes were moved to {to}"),
         mark::State::Arriving { from } | mark::State::Arrived { from } => {
-            format!("they come from {from}")
+            format!("being received from {from}")
         }
-        mark::State::Superseded { reason } => format!("kept: {reason}"),
-        mark::State::Copy { from, .. } => format!("a copy of what {from} has"),
-        mark::State::Deleted => "deleted, kept for a while".into(),
+        mark::State::Superseded { reason } => format!("superseded copy, kept on disk: {reason}"),
+        mark::State::Copy { from, .. } => format!("copy of the volumes on {from}"),
+        mark::State::Deleted => "deleted; the data is kept for a grace period".into(),
         mark::State::Unknown(state) => {
-            format!("in a state that only a later build knows ({state}): upgrade the node")
+            format!("volume state {state} was written by a newer version; upgrade the node")
         }
     }
 }
@@ -93,7 +95,7 @@ pub(super) async fn list(
         let kept = volumes::list_retained(&state).into_iter().map(|data| volume(data, true));
         own.chain(kept).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
     });
-    let found = found.await.map_err(|error| ApiError(500, format!("the reader ended: {error}")))?;
+    let found = found.await.map_err(ApiError::interrupted)?;
     Ok(Json(found))
 }
 
@@ -102,18 +104,18 @@ pub(super) async fn move_on(
     slot: Slot,
     body: Body,
 ) -> Answer<types::MoveFiles> {
-    let types::MoveFiles { to } = read(body).await?;
+    let types::MoveFiles { to } = json_body(body).await?;
     let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to }).await?;
-    let to = ordered.map_err(|reason| ApiError(409, reason))?;
+    let to = ordered.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     Ok(Json(types::MoveFiles { to: Some(to) }))
 }
 
 pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
-    let types::CopyFiles { to, volume, whole } = read(body).await?;
+    let types::CopyFiles { to, volume, whole } = json_body(body).await?;
     let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
-    let copy = crate::moves::Copy { to, volume, run, whole, keep, by_hand };
+    let copy = volumes::slots::Copy { to, volume, run, whole, keep, by_hand };
     let ordered = shared.core.command(CopyFiles { owner: owner(slot)?, copy }).await?;
-    ordered.map(Json).map_err(|reason| ApiError(409, reason))
+    ordered.map(Json).map_err(|error| ApiError::new(ErrorCode::Conflict, error))
 }
 
 pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
@@ -134,7 +136,7 @@ pub(super) async fn restore(
     slot: Slot,
     body: Body,
 ) -> Answer<RestoreFiles> {
-    let wanted: RestoreFiles = read(body).await?;
+    let wanted: RestoreFiles = json_body(body).await?;
     let owner = owner(slot)?;
     let named = owner.clone();
     let may = shared
@@ -143,13 +145,16 @@ pub(super) async fn restore(
             volumes.plan_restore(&named, cluster, pods)
         })
         .await?;
-    let (places, epoch) = may.map_err(|reason| ApiError(409, reason))?;
+    let (places, epoch) = may.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     let (kept, path) = (wanted.kept.clone(), wanted.path.clone());
     let granted = path.clone().map(Demand::HostPath);
     let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
     if let Some(path) = granted.filter(|path| !path.met(&features)) {
         let (name, fix) = (&shared.name, path.fix());
-        return Err(ApiError(403, format!("{name} does not let pods have that directory: {fix}")));
+        return Err(ApiError(
+            ErrorCode::Forbidden,
+            format!("node {name} does not grant access to that host directory: {fix}"),
+        ));
     }
     let state = shared.state.clone();
     let restored = tokio::task::spawn_blocking(move || match path {
@@ -163,15 +168,17 @@ pub(super) async fn restore(
             let copy = kept.as_deref().and_then(|kept| places.copy(&mark::Real, kept));
             if let Some(dir) = copy {
                 let bytes = volumes::disk_usage(&dir).bytes;
-                reserve::check(&state, bytes)
-                    .map_err(|lacks| io::Error::other(lacks.to_string()))?;
+                reserve::check(&state, bytes).map_err(io::Error::other)?;
             }
             mark::restore(&mark::Real, &places, kept.as_deref(), epoch, host::wall_ms())
         }
     });
-    let restored = restored.await.map_err(|error| ApiError(500, error.to_string()))?;
+    let restored = restored.await.map_err(ApiError::interrupted)?;
     let mark = restored.map_err(|error| {
-        ApiError(409, format!("{} cannot restore files of {owner}: {error}", shared.name))
+        ApiError(
+            ErrorCode::Conflict,
+            format!("node {} cannot restore the volumes of {owner}: {error}", shared.name),
+        )
     })?;
     shared.core.patient().command(TakeFiles { owner, mark }).await?;
     Ok(Json(RestoreFiles { epoch, ..wanted }))
@@ -191,7 +198,8 @@ pub(super) async fn remove(
 ) -> Answer<()> {
     let owner = owner(slot)?;
     let places = shared.core.command(ReleaseFiles { owner: owner.clone() }).await?;
-    let (places, state) = (places.map_err(|reason| ApiError(409, reason))?, shared.state.clone());
+    let (places, state) =
+        (places.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?, shared.state.clone());
     let removed = tokio::task::spawn_blocking(move || {
         let disk = &mark::Real;
         let mut there = mark::Disk::is_dir(disk, &places.home());
@@ -204,8 +212,14 @@ pub(super) async fn remove(
     });
     match removed.await {
         Ok(Ok(true)) => Ok(Json(())),
-        Ok(Ok(false)) => Err(ApiError(404, format!("{} has no files of {owner}", shared.name))),
-        Ok(Err(error)) => Err(ApiError(500, format!("cannot remove the files: {error}"))),
-        Err(error) => Err(ApiError(500, format!("the remover ended: {error}"))),
+        Ok(Ok(false)) => Err(ApiError(
+            ErrorCode::NotFound,
+            format!("node {} has no volumes of {owner}", shared.name),
+        )),
+        Ok(Err(error)) => Err(ApiError(
+            ErrorCode::Internal,
+            format!("cannot delete the volumes of {owner}: {error}"),
+        )),
+        Err(error) => Err(ApiError::interrupted(error)),
     }
 }

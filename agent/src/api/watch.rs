@@ -5,16 +5,18 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Query, State};
+use client::ErrorCode;
 use client::types::{News, Only};
 use hyper::body::Bytes;
 use records::Grants;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::images::streamed;
-use super::server::{ApiError, ServerState};
+use super::body::streamed;
+use crate::error::ApiError;
 use crate::node::command::Watch;
 use crate::node::{Cluster, views};
+use crate::state::ServerState;
 
 /// Changes within this time are sent as one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
@@ -98,8 +100,9 @@ async fn send_changes(
 }
 
 async fn send(sender: &Lines, change: &News) -> Result<(), ApiError> {
-    let mut line = serde_json::to_vec(change).map_err(|error| ApiError(500, error.to_string()))?;
+    let mut line =
+        serde_json::to_vec(change).map_err(|error| ApiError::new(ErrorCode::Internal, error))?;
     line.push(b'\n');
-    let gone = |_| ApiError(499, "the client has disconnected".into());
+    let gone = |_| ApiError(ErrorCode::Unavailable, "the client has disconnected".into());
     sender.send(Ok(line.into())).await.map_err(gone)
 }

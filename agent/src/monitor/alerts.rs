@@ -5,17 +5,18 @@ use std::io::ErrorKind;
 use std::time::Instant;
 
 use client::types::{App, IngressRoute, Only};
-use fetch::registry::{Url, Wire};
 use gossip::State;
+use quelea_http::Url;
 use records::Grants;
 use serde_json::{Value, json};
 use storage::volumes::Owner;
 use telemetry::alerts::{Alerts, DiskTrend, Id, Notification, View};
 
 use super::{Health, TICK};
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::command::PublishAlerts;
 use crate::node::{Cluster, Services, metrics, views};
+use crate::state::ServerState;
 
 // Every node observes these.
 const APP: &str = "AppDegraded";
@@ -37,7 +38,7 @@ fn id(name: &str, subject: &str) -> Id {
     Id { name: name.to_owned(), subject: subject.to_owned() }
 }
 
-pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiError> {
+pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
     let (mut alerts, mut trend) = (Alerts::new(&shared.name), DiskTrend::default());
     let (mut health, start) = (Health::of("sending alerts"), Instant::now());
     loop {
@@ -49,11 +50,11 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiErro
             continue;
         };
         let now_s = start.elapsed().as_secs();
-        let hours_left = super::disk(shared).and_then(|(_, free)| trend.hours_left(now_s, free));
+        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
         let (view, details) = observe(shared, &alerts, hours_left).await?;
         for due in alerts.step(now_s, settings.alert_after_s(), &view) {
             let sent =
-                telemetry::sink::post(wire, &url, &body(shared, &due, &details).await?).await;
+                telemetry::sink::post(http, &url, &body(shared, &due, &details).await?).await;
             health.report(shared, sent.as_ref().err()).await;
             if sent.is_err_and(|error| error.kind() != ErrorKind::InvalidData) {
                 break;
@@ -77,7 +78,7 @@ async fn observe(
         shared.core.list(apps).await?.iter().filter_map(app_problem).collect();
     let (node, mut details) = (&*shared.name, Details::new());
     if let Some(hours) = disk_hours_left {
-        let summary = format!("the disk of {node} is full within {} h", hours + 1);
+        let summary = format!("the disk of {node} will be full within {} h", hours + 1);
         problems.insert(id(DISK, node), summary);
     }
     let failures = shared.core.read(metrics::failures).await?;
@@ -99,7 +100,7 @@ async fn observe(
 
 fn app_problem(app: &App) -> Option<(Id, String)> {
     let subject = format!("{}/{}", app.namespace, app.app);
-    if super::is_degraded(app) {
+    if app.is_degraded() {
         let App { available, desired, phase, .. } = app;
         let summary = format!("{subject} has {available} of {desired} replicas ready ({phase})");
         return Some((id(APP, &subject), summary));

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use pods::cdi::{DIRECTORIES, Inventory};
 
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::command::SetDevices;
+use crate::state::ServerState;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 

@@ -9,11 +9,12 @@ use setup::host;
 use telemetry::ring::{Ring, STEP_S};
 
 use super::Health;
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::{Cluster, LocalPods, Services, metrics};
+use crate::state::ServerState;
 
 pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let (mut ring, mut health) = (None, Health::of("recording the history"));
+    let (mut ring, mut health) = (None, Health::of("recording the metrics history"));
     let mut last: Option<(Instant, Totals)> = None;
     loop {
         let (now, totals) = (Instant::now(), totals(shared).await?);

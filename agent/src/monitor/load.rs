@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 
 use client::types::HttpTraffic;
 use containers::cgroup;
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::rt::TokioIo;
 use sched::autoscale::{Load, REPORT_INTERVAL_US};
 use sched::spec::ScaleMetric;
 use tokio::task::JoinSet;
 
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::cluster::AppKey;
 use crate::node::command::{Connect, ReportLoad, Watch};
 use crate::node::{Cluster, LocalPods, Services};
+use crate::state::ServerState;
 
 const INTERVAL: Duration = Duration::from_micros(REPORT_INTERVAL_US);
 /// While an app has no replica, a request for it is noticed within this time.
@@ -146,17 +145,13 @@ async fn scrape(shared: ServerState, connect: Connect, metric: ScaleMetric) -> O
     let socket = shared.core.command(connect).await.ok()?.ok()?.await.ok()?.ok()?;
     let stream = std::net::TcpStream::from(socket);
     stream.set_nonblocking(true).ok()?;
-    let io = TokioIo::new(tokio::net::TcpStream::from_std(stream).ok()?);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.ok()?;
+    let stream = tokio::net::TcpStream::from_std(stream).ok()?;
+    let mut sender = quelea_http::handshake(stream).await.ok()?;
     let request = hyper::Request::get(&metric.path).header("host", "localhost");
     let request = request.header("connection", "close").body(client::full(Vec::new())).ok()?;
-    let exchange = async move {
-        let response =
-            sender.send_request(request).await.ok().filter(|r| r.status().is_success())?;
-        Limited::new(response.into_body(), SCRAPE_BYTES_MAX).collect().await.ok()
-    };
-    let (body, _) = tokio::join!(exchange, connection);
-    sum_of(&String::from_utf8_lossy(&body?.to_bytes()), &metric.name)
+    let response = sender.send_request(request).await.ok().filter(|r| r.status().is_success())?;
+    let body = quelea_http::read_body(response.into_body(), SCRAPE_BYTES_MAX).await.ok()?;
+    sum_of(&String::from_utf8_lossy(&body), &metric.name)
 }
 
 /// The sum of a metric's series in Prometheus' text format.

@@ -3,16 +3,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use fetch::registry::Wire;
 use telemetry::forwarder::{Forwarder, Source};
 
 use super::{Health, TICK};
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::{Cluster, LocalPods, metrics};
+use crate::state::ServerState;
 
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiError> {
+pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
     let mut health = Health::of("forwarding logs");
     loop {
         let settings = shared.core.read(metrics::settings).await?;
@@ -23,7 +23,7 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiErro
         let mut forwarder = Forwarder::new(sink, &settings.logs_since, &shared.state);
         while shared.core.read(metrics::settings).await? == settings {
             let (sources, until) = (sources(shared).await?, Instant::now() + POLL);
-            let sent = forward(&mut forwarder, wire, sources.clone(), until).await;
+            let sent = forward(&mut forwarder, http, sources.clone(), until).await;
             health.report(shared, sent.and(forwarder.checkpoint(&sources)).as_ref().err()).await;
             tokio::time::sleep_until(until.into()).await;
         }
@@ -32,12 +32,12 @@ pub(super) async fn run(shared: &ServerState, wire: &Wire) -> Result<(), ApiErro
 
 async fn forward(
     forwarder: &mut Forwarder,
-    wire: &Wire,
+    http: &quelea_http::Client,
     mut busy: Vec<Source>,
     until: Instant,
 ) -> io::Result<()> {
     while !busy.is_empty() && Instant::now() < until {
-        busy = forwarder.round(wire, busy).await?;
+        busy = forwarder.round(http, busy).await?;
     }
     Ok(())
 }

@@ -9,9 +9,10 @@ use setup::config::Tiebreaker;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::api::server::{ApiError, ServerState};
+use crate::error::ApiError;
 use crate::node::Cluster;
 use crate::node::command::TiebreakerReplied;
+use crate::state::ServerState;
 
 /// A later reply is of no use: the scheduler has probed again by then.
 const TIMEOUT: Duration = Duration::from_millis(900);

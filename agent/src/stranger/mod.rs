@@ -89,10 +89,11 @@ impl Identity {
 /// # Errors
 /// The machine cannot listen.
 pub fn run(config_path: &Path, file: &NodeFile) -> anyhow::Result<()> {
-    let link = AgentEnd::from_env().context("PID 1's link")?;
+    let link =
+        AgentEnd::from_env().context("cannot open the socket to the init process (PID 1)")?;
     // An adoption at an earlier boot is on the disk.
     if adopt::install(file, config_path)? {
-        tracing::info!("an operator has adopted this machine: its configuration is on its disk");
+        tracing::info!("this machine was adopted earlier; using the configuration on its disk");
         return notify(link.as_ref(), &ToInit::Retry);
     }
     let closed = is_closed(&boot_facts::read("/proc/cmdline".as_ref()));
@@ -117,7 +118,7 @@ fn is_closed(cmdline: &str) -> bool {
 
 fn notify(link: Option<&AgentEnd>, message: &ToInit) -> anyhow::Result<()> {
     if let Some(link) = link {
-        link.send(message).context("PID 1's link")?;
+        link.send(message).context("cannot send a message to the init process (PID 1)")?;
     }
     Ok(())
 }
@@ -137,7 +138,7 @@ async fn heartbeat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
 async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Result<()> {
     if closed {
         tracing::info!(
-            "quelea.adopt=off: nobody can adopt this machine; it waits for a boot with a configuration"
+            "quelea.adopt=off: adoption is disabled; boot this machine with a configuration"
         );
         return std::future::pending().await;
     }

@@ -11,9 +11,9 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Json;
 use axum::routing::{get, post};
-use client::API_PORT;
 use client::strangers::{self, ADOPT_PATH, CARD_PATH, Card};
 use client::types::{Adopt, AdoptAnswer};
+use client::{API_PORT, ErrorCode};
 use setup::adopt;
 use setup::boot_facts::Boot;
 use setup::config::NodeFile;
@@ -21,7 +21,9 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
 
 use super::Identity;
-use crate::api::server::{Answer, ApiError, connection, small_body};
+use crate::api::body::json_body;
+use crate::api::server::connection;
+use crate::error::{Answer, ApiError};
 
 /// Concurrent connections; more wait.
 const CONNECTIONS_MAX: usize = 4;
@@ -120,8 +122,8 @@ fn router(state: Arc<Adoption>) -> Router {
         .route(ADOPT_PATH, post(adopt))
         .fallback(|request: Request| async move {
             let (method, path) = (request.method(), request.uri().path());
-            let why = "this machine belongs to no flock; adopt it by `quelea adopt`";
-            ApiError(404, format!("{method} {path}: {why}"))
+            let why = "this machine belongs to no flock; adopt it with `quelea adopt`";
+            ApiError(ErrorCode::NotAdopted, format!("{method} {path}: {why}"))
         })
         .with_state(state)
 }
@@ -132,21 +134,23 @@ async fn card(State(state): State<Arc<Adoption>>) -> Json<Card> {
 
 /// Only the first valid adoption succeeds.
 async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAnswer> {
-    let bytes = small_body(body).await?;
-    let given: Adopt =
-        serde_json::from_slice(&bytes).map_err(|e| ApiError(400, format!("no adoption: {e}")))?;
+    let given: Adopt = json_body(body).await?;
     if state.taken.load(Ordering::Relaxed) {
-        return Err(ApiError(409, "this machine has just been adopted".into()));
+        return Err(ApiError(ErrorCode::Conflict, "this machine has just been adopted".into()));
     }
     let disk = Boot::read(&state.file.run).state == "disk";
     // There is no await between the check and the store, so requests cannot interleave.
     let adopted = adopt::adopt(&given, &state.file, &state.path, None, disk).map_err(|error| {
-        let status = if matches!(error, identity::Error::Io { .. }) { 500 } else { 400 };
-        ApiError(status, error.to_string())
+        let code = if matches!(error, identity::Error::Io { .. }) {
+            ErrorCode::Internal
+        } else {
+            ErrorCode::InvalidRequest
+        };
+        ApiError::new(code, error)
     })?;
     state.taken.store(true, Ordering::Relaxed);
     let kept = adopted.words(!disk);
-    tracing::info!("adopted as {}; {kept}", given.name);
+    tracing::info!("this machine was adopted as node {}; {kept}", given.name);
     let ended = Arc::clone(&state);
     tokio::spawn(async move {
         // Leaves time for the response to be sent.
@@ -218,7 +222,7 @@ mod tests {
             assert!(error.contains("node.key"), "{error}");
             assert!(!etc.join("node.toml").exists(), "nothing has changed");
             let huge =
-                Adopt { name: "x".repeat(crate::api::server::BODY_BYTES_MAX), ..given.clone() };
+                Adopt { name: "x".repeat(crate::api::body::BODY_BYTES_MAX), ..given.clone() };
             assert!(right.post::<AdoptAnswer>(ADOPT_PATH, &huge).await.is_err());
             right.post::<AdoptAnswer>(ADOPT_PATH, &given).await.unwrap();
             state.adopted.notified().await;

@@ -1,8 +1,9 @@
 //! Authorization, lists, single objects and missing ones.
 
 use axum::http::Method;
+use client::ErrorCode;
 use client::types::{
-    App, AppDetail, Change, Event, Flow, Node, Nodes, Pod, Status, Trace, Usage, Why,
+    App, AppDetail, Change, Event, Failure, Flow, Node, Nodes, Pod, Status, Trace, Usage, Why,
 };
 use identity::rotation::{KeyStatus, Ring};
 use identity::tls::Caller;
@@ -33,7 +34,7 @@ fn certificates_of_evicted_nodes_are_refused() {
     rig.submit(gone).unwrap();
     rig.settle();
     let (status, said) = rig.call(Method::GET, "/v1/status", n2, vec![]);
-    assert!(status == 403 && said.contains("not the present key of a node n2"), "{said}");
+    assert!(status == 403 && said.contains("key of node n2 was revoked or replaced"), "{said}");
 }
 
 #[test]
@@ -67,9 +68,9 @@ fn api_answers_404_with_where_to_look() {
         ("/v1/nodes/n9", 404, "no node n9 in this flock; see `quelea nodes`"),
         ("/v1/pods/default/web.0", 404, "default/web.0 does not run on n1"),
         ("/v1/pods/default/web.0/logs", 404, "default/web.0 does not run on n1"),
-        ("/v1/images/resolve?reference=web:1", 404, "image web:1 is not there"),
-        ("/v1/net/trace?from=web&to=db", 404, "no replica of that name runs"),
-        ("/v1/records?prefix=a/", 400, "a prefix begins with one of k/, s/"),
+        ("/v1/images/resolve?reference=web:1", 404, "image web:1 not found"),
+        ("/v1/net/trace?from=web&to=db", 404, "no running replica matches"),
+        ("/v1/records?prefix=a/", 400, "must start with one of k/, s/"),
         ("/v1/of-a-later-build", 404, "GET /v1/of-a-later-build: no such call"),
     ] {
         let (is, said) = rig.get(path);
@@ -80,14 +81,14 @@ fn api_answers_404_with_where_to_look() {
     };
     for (path, body, status, words) in [
         ("/v1/node/power", "{\"power\":\"off\"}", 409, "PID 1 of n1 is not Quelea's"),
-        ("/v1/node/power", "off", 400, "the request's body: expected"),
+        ("/v1/node/power", "off", 400, "request body: expected"),
         ("/v1/node/upgrade", "", 409, "PID 1 of n1 is not Quelea's"),
         ("/v1/node/retry", "", 409, "n1 is not in maintenance"),
         (
             "/v1/node/adopt",
             "{\"name\":\"n7\",\"files\":{}}",
             409,
-            "only a machine in maintenance is adopted",
+            "only a machine in maintenance can be adopted",
         ),
         (
             "/v1/pods/default/web.0/exec",
@@ -99,10 +100,31 @@ fn api_answers_404_with_where_to_look() {
         ("/v1/pods/default/web.0/attach", "", 404, "does not run on n1"),
         ("/v1/pods/default/web.0/forward/80", "", 404, "does not run on n1"),
         ("/v1/relay/n9", "", 404, "n1 knows no node n9 in this flock"),
-        ("/v1/node/strangers/10.0.0.9", "", 404, "10.0.0.9 did not answer here within"),
+        ("/v1/node/strangers/10.0.0.9", "", 404, "unadopted machine at 10.0.0.9"),
     ] {
         let (is, said) = post(&mut rig, path, body);
         assert!(is == status && said.contains(words), "{path}: {is} {said}");
+    }
+}
+
+#[test]
+fn every_error_response_has_a_code() {
+    let mut rig = Rig::new();
+    rig.peer("n2", &[]);
+    let (root, n2) = (Caller::Root, rig.caller("n2"));
+    for (method, path, caller, status, code) in [
+        (Method::GET, "/v1/apps/default/web", &root, 404, ErrorCode::NotFound),
+        (Method::GET, "/v1/of-a-later-build", &root, 404, ErrorCode::NoSuchRoute),
+        (Method::DELETE, "/v1/nodes", &root, 405, ErrorCode::NoSuchRoute),
+        (Method::GET, "/v1/events?since=x", &root, 400, ErrorCode::InvalidRequest),
+        (Method::GET, "/v1/volumes/default/db/x", &root, 400, ErrorCode::InvalidRequest),
+        (Method::POST, "/v1/plan", &root, 400, ErrorCode::InvalidSpec),
+        (Method::POST, "/v1/node/retry", &root, 409, ErrorCode::Conflict),
+        (Method::GET, "/v1/pods", &n2, 403, ErrorCode::Forbidden),
+    ] {
+        let (is, body) = rig.call(method, path, caller.clone(), vec![]);
+        let failure: Failure = serde_json::from_str(&body).expect(path);
+        assert_eq!((is, failure.code), (status, code), "{path}: {body}");
     }
 }
 
@@ -115,14 +137,16 @@ fn an_events_long_poll_waits_for_news() {
     let news = rig.follow(&format!("/v1/events?since={next}&wait=true"));
     rig.settle();
     assert!(news.is_empty(), "nothing has happened");
-    rig.command(Report { about: "machine", message: "a fan fell out".into() });
+    let event = events::Event::MonitorTaskRecovered { task: "cooling".into() };
+    rig.command(Report { about: "machine", event });
     let mut told = String::new();
     rig.until("it is told", |_| {
         told.extend(news.try_iter());
         !told.is_empty()
     });
     let told: Vec<Event> = serde_json::from_str(&told).unwrap();
-    assert_eq!((told[0].cursor, told[0].message.as_str()), (next, "a fan fell out"));
+    assert_eq!((told[0].cursor, told[0].message.as_str()), (next, "cooling works again"));
+    assert_eq!((&*told[0].reason, &*told[0].fields["task"]), ("MonitorTaskRecovered", "cooling"));
 }
 
 #[test]
@@ -183,7 +207,7 @@ fn gossip_keys_change_step_by_step_and_no_answer_holds_one() {
         rig.call(Method::POST, "/v1/keys", Caller::Root, body.as_bytes().to_vec())
     };
     let (status, early) = post(&mut rig, &steps[1]);
-    assert!(status == 409 && early.contains("has not been accepted here"), "{early}");
+    assert!(status == 409 && early.contains("has not been accepted by this node"), "{early}");
     let secret = steps[0].split("\"key\":\"").nth(1).unwrap()[..64].to_owned();
     let (status, said) = post(&mut rig, &steps[0].replace("\"epoch\"", "\"epohc\""));
     assert!(status == 400 && !said.contains(&secret), "{said}");
@@ -199,7 +223,7 @@ fn gossip_keys_change_step_by_step_and_no_answer_holds_one() {
     let own = Ring::first([1; 32]).next([]).unwrap().next(["n1".to_owned()]).unwrap();
     let last = serde_json::to_string(&own.steps().unwrap()[2]).unwrap();
     let (status, said) = post(&mut rig, &last);
-    assert!(status == 409 && said.contains("this is the node that is evicted"), "{said}");
+    assert!(status == 409 && said.contains("cannot evict itself"), "{said}");
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn volume_files_of_a_stale_epoch_or_a_thief_are_refused() {
     assert_eq!(step(&mut rig, &n2, Method::POST, "take?epoch=5", vec![]).0, 404, "not all is here");
     let cut = bytes[..bytes.len() / 2].to_vec();
     let (status, said) = step(&mut rig, &n2, Method::PUT, "last?epoch=5", cut);
-    assert!(status == 507 && said.contains("cannot keep the files of kv.0"), "{status} {said}");
+    assert!(status == 507 && said.contains("cannot store the volumes of kv.0"), "{status} {said}");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_copy_stays_a_copy() {
     assert_eq!(step(&mut rig, &n2, Method::PUT, "last?epoch=4", bytes).0, 200);
     assert_eq!(step(&mut rig, &n2, Method::POST, "keep?epoch=4&keep=2", vec![]).0, 200);
     let kept: Vec<client::types::Volume> = rig.json("/v1/volumes");
-    assert!(kept.len() == 1 && kept[0].note == "a copy of what n2 has", "{kept:?}");
+    assert!(kept.len() == 1 && kept[0].note == "copy of the volumes on n2", "{kept:?}");
     let own = rig.json::<client::types::FilesOf>("/v1/volumes/default/kv/0").nodes;
     assert_eq!(own, [("n2".to_owned(), 4)].into(), "the slot's own files are n2's");
 }

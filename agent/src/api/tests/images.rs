@@ -140,9 +140,9 @@ fn a_blob_without_a_signed_record_is_not_pulled() {
     rig.peer("n2", &[]);
     let (n2, digest) = (rig.caller("n2"), Digest::of(b"x"));
     for (path, status, words) in [
-        (format!("/v1/pulls/{digest}/layer/{digest}"), 404, "no signed spec names the image"),
-        (format!("/v1/blobs/layer/{digest}/9"), 404, "is not here"),
-        (format!("/v1/blobs/lyaer/{digest}/9"), 400, "no such kind of blob: lyaer"),
+        (format!("/v1/pulls/{digest}/layer/{digest}"), 404, "no app that this node knows uses"),
+        (format!("/v1/blobs/layer/{digest}/9"), 404, "not found on this node"),
+        (format!("/v1/blobs/lyaer/{digest}/9"), 400, "invalid blob kind"),
         ("/v1/blobs/layer/sha256:7/9".to_owned(), 400, "sha256:7"),
     ] {
         let (is, said) = rig.call(Method::GET, &path, n2.clone(), vec![]);

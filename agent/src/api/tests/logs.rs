@@ -34,7 +34,10 @@ fn a_log_is_read_from_a_line_or_a_time_on() {
     assert_eq!(lines("?tail=1"), [3]);
     assert_eq!(lines("?since=2026-01-01T00:00:02Z"), [2, 3]);
     let (status, said) = rig.get("/v1/pods/default/web.0/logs?container=side");
-    assert!(status == 404 && said.contains("web.0 has no container side; it has main"), "{said}");
+    assert!(
+        status == 404 && said.contains("web.0 has no container side; its containers are: main"),
+        "{said}"
+    );
 }
 
 #[test]

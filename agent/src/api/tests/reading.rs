@@ -2,6 +2,7 @@
 
 use axum::http::Method;
 use client::types::{App, Event, Node, Nodes, Pod, Records, Status, Usage, Volume};
+use events::Condition;
 use identity::tls::Caller;
 use records::KeyRecord;
 use storage::volumes::Owner;
@@ -86,7 +87,7 @@ fn lists_leave_out_what_is_in_other_namespaces() {
         rig.call(Method::GET, &path, robot.clone(), vec![])
     };
     let (status, said) = trace(&mut rig, "ci/web", "shop/db");
-    assert!(status == 200 && said.contains("shop/db lets it pass"), "{said}");
+    assert!(status == 200 && said.contains("shop/db allows the connection"), "{said}");
     let (status, said) = trace(&mut rig, "shop/db", "192.0.2.1");
     assert!(status == 404 && said.contains("neither"), "{said}");
 }
@@ -121,16 +122,25 @@ fn volumes_of_other_namespaces_are_not_listed() {
 #[test]
 fn conditions_of_nodes_name_no_app_of_another_namespace() {
     let (mut rig, robot) = two_namespaces(false);
-    add_condition(&mut rig.node, "shop/db is not reached by this node: 80/tcp is used by nginx");
-    add_condition(&mut rig.node, "cgroup v2 at /sys/fs/cgroup lacks io");
+    let conflicts = "shop/db is not reached by this node: 80/tcp is used by nginx".into();
+    add_condition(&mut rig.node, Condition::PortConflict { conflicts });
+    let (path, controllers) = ("/sys/fs/cgroup".into(), "io".into());
+    add_condition(&mut rig.node, Condition::CgroupControllersMissing { path, controllers });
     rig.settle();
     let alice = rig.caller("alice");
     for (caller, tells) in [(alice, true), (robot, false)] {
         let node: Node = ask(&mut rig, &caller, "/v1/nodes/n1");
         let status: Status = ask(&mut rig, &caller, "/v1/status");
-        for conditions in [node.conditions, status.conditions] {
+        for (conditions, details) in [
+            (node.conditions, node.condition_details),
+            (status.conditions, status.condition_details),
+        ] {
+            assert!(details.iter().map(|detail| &detail.message).eq(&conditions), "{details:?}");
             assert_eq!(conditions.iter().any(|text| text.contains("shop/db")), tells);
-            assert!(conditions.iter().any(|text| text.contains("lacks io")), "{conditions:?}");
+            assert!(
+                conditions.iter().any(|text| text.contains("controllers io")),
+                "{conditions:?}"
+            );
         }
     }
 }

@@ -36,7 +36,7 @@ fn a_record_is_acknowledged_once_it_is_on_the_disk() {
     assert_eq!((deeds, changes[0].what.as_str()), (vec!["run"], "app/default/web"));
 
     let (status, said) = post(&mut rig, "/v1/records", b"{}".to_vec());
-    assert!(status == 400 && said.contains("no record of the map"), "{said}");
+    assert!(status == 400 && said.contains("expected a signed record"), "{said}");
     let (status, said) = post(&mut rig, "/v1/records", vec![0; 70_000]);
     assert!(status == 413, "{said}");
 }

@@ -36,13 +36,16 @@ fn deleted_files_are_kept_for_a_while_and_come_back() {
     let listed: Vec<Volume> = rig.json("/v1/volumes");
     assert!(listed.len() == 1 && listed[0].live && listed[0].bytes > 0, "{listed:?}");
     let (status, said) = delete(&mut rig, "");
-    assert!(status == 409 && said.contains("still wants its slot 0"), "{said}");
+    assert!(status == 409 && said.contains("kv.0 is still a replica of its app"), "{said}");
 
     rig.put("s/default/kv", None).unwrap();
     let (status, said) = delete(&mut rig, "");
     assert_eq!(status, 200, "{said}");
     let kept: Vec<Volume> = rig.json("/v1/volumes");
-    assert!(!kept[0].live && kept[0].note == "deleted, kept for a while", "{kept:?}");
+    assert!(
+        !kept[0].live && kept[0].note == "deleted; the data is kept for a grace period",
+        "{kept:?}"
+    );
     assert_eq!(delete(&mut rig, "").0, 404, "there are none that count");
 
     let stopped = Submission { stopped: true, ..rig.submission(&kv("")) };
@@ -72,7 +75,7 @@ fn path_traversal_in_volume_names_is_refused() {
     let mut rig = Rig::new();
     for path in ["/v1/volumes/default/..%2F..%2Fetc/0", "/v1/volumes/%2E%2E/kv/0"] {
         let (status, said) = rig.call(Method::DELETE, path, Caller::Root, vec![]);
-        assert!(status == 400 && said.contains("name no app"), "{path}: {status} {said}");
+        assert!(status == 400 && said.contains("invalid app name"), "{path}: {status} {said}");
     }
 }
 
@@ -87,5 +90,8 @@ fn impossible_copies_and_moves_are_refused() {
     let (status, said) = post("move", "{\"to\":\"n9\"}");
     assert!(status == 409 && said.contains("default/kv is stopped or deleted"), "{said}");
     let (status, said) = post("restore", "{\"path\":\"/etc\"}");
-    assert!(status == 403 && said.contains("does not let pods have that directory"), "{said}");
+    assert!(
+        status == 403 && said.contains("does not grant access to that host directory"),
+        "{said}"
+    );
 }

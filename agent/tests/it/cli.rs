@@ -24,8 +24,8 @@ fn usage_and_version() {
 #[test]
 fn wrong_usage_is_code_2() {
     for (args, words) in [
-        (&[][..], "which role?"),
-        (&["agnet"][..], "no role is named \"agnet\""),
+        (&[][..], "missing command"),
+        (&["agnet"][..], "unknown command \"agnet\""),
         (&["agent", "--confg", "x"][..], "--confg"),
         (&["agent", "--namespace"][..], "--namespace"),
     ] {

@@ -3,28 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::ErrorCode;
 use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::server::ApiError;
-use crate::event_loop::thread_cpu;
+use crate::error::ApiError;
+use crate::event_loop::{Call, thread_cpu};
 use crate::node::command::Command;
 use crate::node::{Cluster, Node, Page, Part, Query};
 
 /// The queue's length. Further calls are refused with 503, except follow-ups of an accepted call,
 /// which wait.
-pub const CALLS_MAX: usize = 256;
+pub(crate) const CALLS_MAX: usize = 256;
 
 /// A command that uses more CPU time is logged.
 const SLOW: Duration = Duration::from_millis(50);
 
-/// A function to run on the core thread.
-pub type Call<N = Node> = Box<dyn FnOnce(&mut N) + Send>;
-
 /// A handle to the core thread.
 #[derive(Clone)]
-pub struct Core {
-    calls: Sender<Call>,
+pub(crate) struct Core {
+    calls: Sender<Call<Node>>,
     waker: Arc<mio::Waker>,
     /// Free slots in the queue; a call releases its slot when it starts.
     room: Arc<Semaphore>,
@@ -34,13 +32,13 @@ pub struct Core {
 
 impl Core {
     /// `calls` must have room for [`CALLS_MAX`] calls.
-    pub fn new(calls: Sender<Call>, waker: Arc<mio::Waker>) -> Self {
+    pub(crate) fn new(calls: Sender<Call<Node>>, waker: Arc<mio::Waker>) -> Self {
         Self { calls, waker, room: Arc::new(Semaphore::new(CALLS_MAX)), patient: false }
     }
 
     /// A handle whose calls wait for room, for work that no client would retry.
     #[must_use]
-    pub fn patient(&self) -> Self {
+    pub(crate) fn patient(&self) -> Self {
         Self { patient: true, ..self.clone() }
     }
 
@@ -99,36 +97,32 @@ impl Core {
         // The caller may have gone away.
         let run = move |node: &mut Node| drop(sender.send(run(node)));
         self.queue(Box::new(run)).await?;
-        receiver.await.map_err(|_| stopping())
+        receiver.await.map_err(|_| ApiError::stopping())
     }
 
-    async fn queue(&self, run: Call) -> Result<(), ApiError> {
+    async fn queue(&self, run: Call<Node>) -> Result<(), ApiError> {
         let room = self.room.clone();
         let room = if self.patient {
-            room.acquire_owned().await.map_err(|_| stopping())?
+            room.acquire_owned().await.map_err(|_| ApiError::stopping())?
         } else {
-            let busy = || format!("the node is busy: {CALLS_MAX} calls wait; try again");
-            room.try_acquire_owned().map_err(|_| ApiError(503, busy()))?
+            let busy = || format!("the node is busy: {CALLS_MAX} requests are queued; try again");
+            room.try_acquire_owned().map_err(|_| ApiError(ErrorCode::Unavailable, busy()))?
         };
-        let call: Call = Box::new(move |node| {
+        let call: Call<Node> = Box::new(move |node| {
             drop(room);
             run(node);
         });
         // With a slot, sending fails only after the event loop has ended.
-        self.calls.try_send(call).map_err(|_| stopping())?;
-        self.waker.wake().map_err(|_| stopping())
+        self.calls.try_send(call).map_err(|_| ApiError::stopping())?;
+        self.waker.wake().map_err(|_| ApiError::stopping())
     }
 }
 
 fn log_if_slow(command: &str, began: Duration) {
     let took = thread_cpu().saturating_sub(began);
     if took > SLOW {
-        tracing::warn!(command, ?took, "a slow command blocked the core thread");
+        tracing::warn!(command, ?took, "a slow API command blocked the agent's event loop");
     }
-}
-
-fn stopping() -> ApiError {
-    ApiError(503, "the agent is stopping".into())
 }
 
 #[cfg(test)]
@@ -150,11 +144,11 @@ mod tests {
         while calls.len() < CALLS_MAX {
             tokio::task::yield_now().await;
         }
-        let Err(ApiError(status, reason)) = core.read(|_: &Cluster| ()).await else {
+        let Err(ApiError(code, reason)) = core.read(|_: &Cluster| ()).await else {
             panic!("taken")
         };
-        assert_eq!(status, 503);
-        assert!(reason.contains("256 calls wait"), "{reason}");
+        assert_eq!(code, ErrorCode::Unavailable);
+        assert!(reason.contains("256 requests are queued"), "{reason}");
         let insisting = tokio::spawn({
             let core = core.clone();
             async move { core.patient().read(|_: &Cluster| ()).await.is_ok() }

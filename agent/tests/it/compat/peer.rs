@@ -17,7 +17,7 @@ impl Bed {
     pub(crate) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
-            recorded: serde_json::from_str(&source("tests/compat/podman.json"))
+            recorded: serde_json::from_str(&source("tests/it/compat/podman.json"))
                 .expect("podman.json"),
         }
     }

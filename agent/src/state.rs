@@ -1,0 +1,81 @@
+//! What the API's handlers and the monitor's tasks share.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use client::opener::Opener;
+use imagefs::Store;
+use storage::journal::Journal;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+use crate::calls::Core;
+
+/// Blobs sent at once; more wait.
+pub(crate) const UPLOADS_MAX: usize = 8;
+/// Concurrent tunnels through one node; more are refused.
+pub(crate) const RELAYS_MAX: usize = 64;
+
+/// The handles of a running node.
+#[derive(Clone)]
+pub(crate) struct ServerState {
+    pub(crate) core: Core,
+    pub(crate) store: Arc<Store>,
+    /// The node's state directory.
+    pub(crate) state: PathBuf,
+    /// Gets blobs from registries.
+    pub(crate) puller: Arc<fetch::pull::Puller>,
+    /// The chains of nodes that forward layers to each other.
+    pub(crate) chains: Arc<Mutex<fetch::chain::Chains>>,
+    /// Enforces [`UPLOADS_MAX`].
+    pub(crate) slots: Arc<Semaphore>,
+    /// Enforces [`RELAYS_MAX`].
+    pub(crate) relays: Arc<Semaphore>,
+    /// Unadopted machines that answered a search, and when.
+    pub(crate) strangers: Arc<Mutex<BTreeMap<IpAddr, Instant>>>,
+    /// The provisioning network, for one operator at a time.
+    pub(crate) netboot: Arc<NetbootSession>,
+    /// The current keys and grants of nodes and operators.
+    pub(crate) trust: Arc<records::Keyring>,
+    /// Decrypts secrets for this node.
+    pub(crate) opener: Arc<Opener>,
+    pub(crate) name: Arc<str>,
+    /// Writes the audit log and app history.
+    pub(crate) journal: Journal,
+}
+
+impl ServerState {
+    /// Bytes of the state disk: all, and free beyond the reserve.
+    pub(crate) fn disk_space(&self) -> Option<(u64, u64)> {
+        let disk = rustix::fs::statvfs(&self.state).ok()?;
+        let free =
+            (disk.f_bavail * disk.f_frsize).saturating_sub(self.store.limits().reserve_bytes);
+        Some((disk.f_blocks * disk.f_frsize, free))
+    }
+}
+
+/// The value of [`ServerState::relays`].
+pub(crate) fn relay_slots() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(RELAYS_MAX))
+}
+
+/// The lock that admits one operator at a time, and the connections that wait to be accepted.
+pub(crate) struct NetbootSession {
+    pub(crate) turn: Arc<Semaphore>,
+    pending: Mutex<BTreeMap<u32, TcpStream>>,
+}
+
+impl Default for NetbootSession {
+    fn default() -> Self {
+        Self { turn: Arc::new(Semaphore::new(1)), pending: Mutex::default() }
+    }
+}
+
+impl NetbootSession {
+    pub(crate) fn pending(&self) -> MutexGuard<'_, BTreeMap<u32, TcpStream>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
