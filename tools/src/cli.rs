@@ -3,23 +3,37 @@
 #[cfg(test)]
 mod advice;
 mod apps;
+mod boot;
+mod dev;
 mod help;
 mod ingress;
+mod machines;
+mod monitor;
 mod nodes;
 mod objects;
+mod quota;
+#[cfg(test)]
+mod reference;
 mod scan;
 pub(crate) mod spellings;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 
 pub use apps::*;
+pub use boot::*;
+pub use dev::*;
 pub use help::command;
 pub use ingress::*;
+pub use machines::*;
+pub use monitor::*;
 pub use nodes::*;
 pub use objects::*;
+pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
+
+use crate::output::Format;
 
 /// Run containers on a flock: a cluster of machines without a master
 ///
@@ -74,19 +88,6 @@ impl Global {
             self.node = self.node.take().filter(is_address);
         }
     }
-}
-
-/// The output format.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// Table
-    Table,
-    /// Table with all columns
-    Wide,
-    /// JSON, as returned by the API
-    Json,
-    /// Names only, one per line
-    Name,
 }
 
 /// The commands, in the order of `quelea --help`. `help::GROUPS` names the first of each group.
@@ -173,7 +174,7 @@ pub enum Command {
     Logs(Logs),
     /// Show a replica's containers and dropped log output
     Pod {
-        /// Replica, as [NAMESPACE/]APP.SLOT, or APP.NODE for a daemon
+        /// Replica, as [NAMESPACE/]APP.SLOT (web.0), or APP.NODE for a daemon
         #[arg(value_name = "REPLICA")]
         target: String,
     },
@@ -194,13 +195,16 @@ pub enum Command {
         /// Stream new entries until interrupted
         #[arg(short, long)]
         follow: bool,
+        /// Show only events with this reason, such as ContainerExited (repeatable)
+        #[arg(long, value_name = "REASON", value_delimiter = ',')]
+        reason: Vec<String>,
     },
     /// Open the web dashboard
-    Dashboard(crate::cmd::monitor::dashboard::Dashboard),
+    Dashboard(Dashboard),
     /// Configure log forwarding and alerts
     ///
     /// Without options, prints the settings. An empty value turns a destination off.
-    Monitor(crate::cmd::monitor::Monitor),
+    Monitor(Monitor),
 
     /// Manage host names and TLS certificates
     #[command(subcommand)]
@@ -210,9 +214,9 @@ pub enum Command {
     Net(Net),
     /// List the other sites that this flock has joined
     Sites,
-    /// Join flocks as sites that reach each other's apps
+    /// Link flocks as sites whose apps can reach each other
     #[command(subcommand)]
-    Site(crate::cmd::site::SiteAction),
+    Site(SiteAction),
 
     /// Manage images
     #[command(subcommand)]
@@ -282,7 +286,7 @@ pub enum Command {
     ///
     /// Shows the moves and asks first. Each replacement is ready before its pod stops, as far as
     /// the app's `[update]` allows. Replicas with local volumes stay: see `quelea volume move`.
-    Rebalance(crate::cmd::node::rebalance::Rebalance),
+    Rebalance(Rebalance),
     /// Drain a node and reboot it
     Reboot(Power),
     /// Drain a node and power it off
@@ -307,10 +311,10 @@ pub enum Command {
     ///
     /// The node leaves the flock, and its credentials and configuration are deleted. Its volumes,
     /// images and logs stay in /var/lib/quelea, unless you give --purge.
-    Remove(crate::cmd::remove::Remove),
+    Remove(Remove),
     /// Remove a dead or departed node from the member list
     ///
-    /// The node no longer counts towards the majority.
+    /// The node is no longer counted when the flock determines its majority.
     Forget {
         /// Node name
         #[arg(value_name = "NODE")]
@@ -323,17 +327,17 @@ pub enum Command {
     ///
     /// The flock's keys are kept on this machine. Run it again to add machines, or to resume after
     /// an interruption. Existing nodes are left unchanged.
-    Up(crate::cmd::up::Up),
+    Up(Up),
     /// Check machines for problems and suggest fixes
-    Doctor(crate::cmd::doctor::Doctor),
+    Doctor(Doctor),
     /// Print a one-time join command for a new machine
-    Invite(crate::cmd::invite::Invite),
+    Invite(Invite),
     /// Create the keys of a flock or node manually
     #[command(subcommand)]
     Init(Init),
     /// Build boot images and boot machines over the network
     #[command(subcommand)]
-    Boot(crate::cmd::boot::Boot),
+    Boot(Boot),
     /// List unconfigured machines waiting to be adopted
     ///
     /// Searches the node's local networks. The list is not authenticated: before you adopt a
@@ -349,7 +353,7 @@ pub enum Command {
     Operator(Operator),
     /// Limit what a namespace may reserve
     #[command(subcommand)]
-    Quota(crate::cmd::flock::quota::QuotaAction),
+    Quota(QuotaAction),
     /// Show the audit log of all nodes
     ///
     /// Lists who changed what, when and from where.
@@ -382,61 +386,6 @@ pub enum Command {
     Completion {
         /// Shell to complete for
         shell: clap_complete::Shell,
-    },
-}
-
-/// `quelea dev`.
-#[derive(Args, Debug)]
-pub struct Dev {
-    /// Without a subcommand, the flock is started
-    #[command(subcommand)]
-    pub action: Option<DevAction>,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub nodes: u8,
-    /// Number of racks [default: one per node, at most 3]
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub racks: Option<u8>,
-    /// File with the `[grants]` settings of node.toml, applied to every node
-    #[arg(long, value_name = "FILE")]
-    pub grants: Option<PathBuf>,
-    /// Keep each image on two nodes, as in production; both copies use the same disk
-    #[arg(long)]
-    pub second_copies: bool,
-    /// Run in the background once the flock is up
-    #[arg(short, long)]
-    pub detach: bool,
-    /// Use a copy of this bundle instead of creating new keys
-    #[arg(long, value_name = "DIR")]
-    pub bundle: Option<PathBuf>,
-    /// Number the nodes from 10.77.SUBNET.1, to run two flocks on one network
-    #[arg(long, default_value_t = 0, hide = true)]
-    pub subnet: u8,
-    /// Additional seed address
-    #[arg(long, hide = true, value_name = "ADDRESS")]
-    pub join: Vec<std::net::SocketAddr>,
-    /// Stop when the parent process exits
-    #[arg(long, hide = true)]
-    pub with_parent: bool,
-    /// Run as the background supervisor (used by --detach)
-    #[arg(long, hide = true)]
-    pub supervise: bool,
-}
-
-/// Commands for a running dev flock.
-#[derive(Subcommand, Debug)]
-pub enum DevAction {
-    /// Stop the flock and delete all its data
-    Stop,
-    /// Simulate a power failure by killing all of a node's processes
-    Kill {
-        /// Node name, such as n2
-        node: String,
-    },
-    /// Restart a killed node with its disk intact
-    Start {
-        /// Node name
-        node: String,
     },
 }
 

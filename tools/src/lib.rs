@@ -1,8 +1,8 @@
-//! `quelea`, the operator's command line.
+//! `quelea`, the operator's command line, in three layers.
 //!
-//! `cli` defines the arguments, `context` selects the node to connect to, `cmd` implements the
-//! commands, `dev` runs a flock on this machine and `output` prints. No cluster decision is made
-//! here: the program queries nodes and signs what it submits.
+//! `cli` defines the arguments, `ops` carries out the operations and `output` prints. `cmd` joins
+//! them, in one module per topic. No cluster decision is made here: the program queries nodes and
+//! signs what it submits.
 //!
 //! `exit` defines the exit codes. Error messages go to standard error.
 
@@ -31,10 +31,12 @@ macro_rules! eprint {
 
 pub mod cli;
 pub mod cmd;
-pub mod context;
-pub mod dev;
+pub mod each_site;
 pub mod exit;
-pub mod flocks;
+#[cfg(test)]
+mod layers;
+pub mod ops;
 pub mod output;
+pub mod port_mapping;
 pub mod terminal;
-mod zone;
+pub mod text;

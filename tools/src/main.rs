@@ -6,14 +6,14 @@ use clap::FromArgMatches as _;
 use tools::cli::Cli;
 
 fn main() -> ExitCode {
-    agent::backtrace::forbid();
+    client::sys::forbid_backtraces();
     let mut cli = match Cli::from_arg_matches(&tools::cli::command().get_matches()) {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
     cli.global.ignore_pod_node(|name| std::env::var(name).ok());
     let codes = tools::exit::Codes::new(&cli);
-    match tools::cmd::run(cli) {
+    match tools::each_site::run(cli) {
         Ok(code) => code,
         // `quelea logs web | head -1`: a closed pipe is not an error.
         Err(error)
@@ -25,9 +25,9 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             tools::output::eprint(format_args!("quelea: {error:#}\n"));
-            if let Some(identity::Error::Unreachable { .. }) = error.downcast_ref() {
+            if let Some(client::Error::Unreachable { .. }) = error.downcast_ref() {
                 eprintln!(
-                    "Is its agent running? You can use any other node instead: --node NAME, or --node NAME@ADDRESS."
+                    "Check that quelead is running on that node, or use another node: --node NAME, or --node NAME@ADDRESS."
                 );
             }
             codes.of(&error)

@@ -4,15 +4,56 @@
 //! because names, reasons and labels come from images, containers and nodes. Only the raw output of
 //! `logs`, `exec` and `config get` is written unchanged.
 
+pub mod lists;
+pub mod node;
+pub mod quota;
+pub mod rollout;
+pub mod session;
+pub mod upload;
+
 use std::io::IsTerminal as _;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
+use clap::ValueEnum;
 use client::printable::printable;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-use crate::cli::Format;
+use crate::ops::report::Reporter;
+pub use crate::text::{age, bytes, generation, hanging, name, time};
+
+/// The output format.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Table
+    Table,
+    /// Table with all columns
+    Wide,
+    /// JSON, as returned by the API
+    Json,
+    /// Names only, one per line
+    Name,
+}
+
+/// Prints the notes of operations to standard error.
+#[derive(Clone, Copy, Debug)]
+pub struct Stderr;
+
+impl Reporter for Stderr {
+    fn note(&self, text: &str) {
+        eprintln!("{text}");
+    }
+
+    fn detail(&self, text: &str) {
+        if fancy() {
+            self.note(text);
+        }
+    }
+
+    fn upload(&self, total_bytes: u64) -> Box<dyn FnMut(u64) + Send + Sync> {
+        upload::bar(total_bytes)
+    }
+}
 
 /// A table column: its heading, whether only `-o wide` shows it, and how to format a cell.
 pub struct Column<T> {
@@ -52,10 +93,22 @@ pub fn list<T: Serialize>(
     Ok(())
 }
 
-/// Formats the name of an app or replica as users type it and `-o name` prints it.
-#[must_use]
-pub fn name(namespace: &str, name: &str) -> String {
-    if namespace == "default" { name.to_owned() } else { format!("{namespace}/{name}") }
+/// Prints the result of a command that changed `name`: `answer` as JSON, or `message` as text.
+///
+/// # Errors
+/// `answer` cannot be serialized.
+pub fn print_result(
+    format: Format,
+    name: &str,
+    message: &str,
+    answer: &impl Serialize,
+) -> Result<()> {
+    match format {
+        Format::Json => json(answer)?,
+        Format::Name => println!("{name}"),
+        Format::Table | Format::Wide => println!("{name} {message}"),
+    }
+    Ok(())
 }
 
 /// A table without borders.
@@ -98,11 +151,6 @@ pub fn grouped_table<'a, T: 'a>(
 pub fn json(value: &impl Serialize) -> Result<()> {
     println!("{}", serde_json::to_string_pretty(value)?);
     Ok(())
-}
-
-/// Indents all lines but the first, so that a line of a value cannot pass for a separate entry.
-pub fn hanging(text: &str, columns: usize) -> String {
-    text.trim_end().replace('\n', &format!("\n{:columns$}", ""))
 }
 
 /// Writes to standard error, ignoring errors.
@@ -156,77 +204,9 @@ pub fn fancy() -> bool {
     std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
-/// Formats a generation; `-` if it is unknown.
-#[must_use]
-pub fn generation(generation: u64) -> String {
-    if generation == 0 { "-".into() } else { generation.to_string() }
-}
-
-/// `12.3 MiB`.
-pub fn bytes(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < units.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{bytes} B"),
-        _ => format!("{value:.1} {}", units.get(unit).unwrap_or(&"")),
-    }
-}
-
-/// Formats the time since `at_ms`: `42s`, `5m`, `3h`, `2d`; `-` for 0.
-pub fn age(at_ms: u64) -> String {
-    if at_ms == 0 {
-        return "-".into();
-    }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seconds = now.as_secs().saturating_sub(at_ms / 1000);
-    match seconds {
-        0..=119 => format!("{seconds}s"),
-        120..=7199 => format!("{}m", seconds / 60),
-        7200..=172_799 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
-}
-
-/// `2025-11-20T17:03:11Z`, UTC.
-pub fn time(at_ms: u64) -> String {
-    // Civil date from days since 1970, proleptic Gregorian (Howard Hinnant, "chrono-compatible
-    // low-level date algorithms").
-    let seconds = at_ms / 1000;
-    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z",
-        rest / 3600,
-        rest / 60 % 60,
-        rest % 60
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_and_sizes() {
-        assert_eq!(time(0), "1970-01-01T00:00:00Z");
-        assert_eq!(time(1_709_210_096_000), "2024-02-29T12:34:56Z");
-        assert_eq!(time(1_763_658_191_000), "2025-11-20T17:03:11Z");
-        assert_eq!(bytes(512), "512 B");
-        assert_eq!(bytes(3 << 20), "3.0 MiB");
-        assert_eq!(age(0), "-");
-    }
 
     #[test]
     fn wide_columns_are_hidden_and_blanks_trimmed() {

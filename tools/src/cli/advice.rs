@@ -79,7 +79,7 @@ fn mistake(quelea: &clap::Command, words: &[String]) -> Option<String> {
         && !is_placeholder(key)
         && !key.starts_with('-')
     {
-        return sched::spec::keys::help(Some(key)).err();
+        return sched::spec::keys::help(Some(key)).err().map(|error| error.to_string());
     }
     let all = std::iter::once("quelea").chain(words.iter().map(String::as_str));
     let error = quelea.clone().try_get_matches_from(all).err()?;

@@ -2,6 +2,9 @@
 
 use clap::{Args, ValueEnum};
 
+use super::spellings::InvalidValue;
+use crate::port_mapping::PortMapping;
+
 /// `quelea run`.
 #[derive(Args, Debug)]
 #[command(
@@ -106,23 +109,23 @@ pub struct ImageOptions {
     pub port: Vec<u16>,
     /// Publish by host name (shop.example.com:80/https) or on a node port (8080:80) (repeatable)
     #[arg(short, long, value_name = "MAPPING", help_heading = "Image options")]
-    pub publish: Vec<super::PortMapping>,
+    pub publish: Vec<PortMapping>,
     /// Set an environment variable (repeatable)
     #[arg(short, long, value_name = "KEY=VALUE", help_heading = "Image options")]
     pub env: Vec<String>,
 }
 
 /// Parses a replica count, with the same bounds as a spec.
-fn replicas(text: &str) -> Result<u32, String> {
+fn replicas(text: &str) -> Result<u32, InvalidValue> {
     if text.trim().starts_with(['+', '-']) {
-        return Err("expected an absolute number of replicas, 0 to 10000".into());
+        return Err(InvalidValue::RelativeReplicas);
     }
     let number = text.trim().parse().ok().filter(|number| *number <= 10_000);
-    number.ok_or_else(|| "expected a whole number, 0 to 10000".into())
+    number.ok_or(InvalidValue::Replicas)
 }
 
 /// Parses a container port: `80` or `80/tcp`.
-fn port(text: &str) -> Result<u16, String> {
+fn port(text: &str) -> Result<u16, InvalidValue> {
     let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
     let text = text.trim();
     let text = text.strip_suffix("/tcp").unwrap_or(text);
@@ -131,17 +134,16 @@ fn port(text: &str) -> Result<u16, String> {
     }
     if let Some((outside, inside)) = text.rsplit_once(':') {
         let outside = outside.rsplit(':').next().unwrap_or(outside);
-        return Err(format!(
-            "expected only the container port: --port {inside}. To publish it on the nodes, use -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; to reach it from this machine, use `quelea port-forward`"
-        ));
+        let [text, outside, inside] = [text, outside, inside].map(str::to_owned);
+        return Err(InvalidValue::PortMapping { text, outside, inside });
     }
     if text.ends_with("/udp") {
-        return Err("the readiness check uses TCP: write a spec for a UDP port".into());
+        return Err(InvalidValue::UdpPort);
     }
     if text.contains('-') {
-        return Err("port ranges are not supported: use --port 80 --port 81".into());
+        return Err(InvalidValue::PortRange);
     }
-    Err("expected a port, 1 to 65535".into())
+    Err(InvalidValue::Port)
 }
 
 /// The image pull policy.
@@ -181,13 +183,9 @@ pub struct Top {
 }
 
 /// Parses a refresh interval; the lower bound limits the load on the nodes.
-fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| "expected a number of seconds".to_owned())?;
-    if (0.5..=3600.0).contains(&seconds) {
-        Ok(seconds)
-    } else {
-        Err("expected 0.5 to 3600 seconds".into())
-    }
+fn seconds(text: &str) -> Result<f64, InvalidValue> {
+    let seconds = text.parse::<f64>().ok().filter(|seconds| (0.5..=3600.0).contains(seconds));
+    seconds.ok_or(InvalidValue::Interval)
 }
 
 /// The sort order of `quelea top`.

@@ -9,7 +9,7 @@ use super::spellings::with_negative_numbers;
 
 /// The first command and the heading of each group. A group runs up to the start of the next, in
 /// the order of [`super::Command`], so a new command cannot be left out.
-const GROUPS: [(&str, &str); 8] = [
+pub(super) const GROUPS: [(&str, &str); 8] = [
     ("run", "App"),
     ("why", "Troubleshooting"),
     ("ingress", "Network"),

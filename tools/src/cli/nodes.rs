@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::spellings::InvalidValue;
+
 /// `quelea init`.
 #[derive(Subcommand, Debug)]
 pub enum Init {
@@ -147,7 +149,21 @@ pub struct Rotate {
     pub without: Vec<String>,
 }
 
-fn trial(text: &str) -> Result<u32, String> {
+fn trial(text: &str) -> Result<u32, InvalidValue> {
     let seconds = super::spellings::seconds(text)?;
-    u32::try_from(seconds).map_err(|_| format!("{seconds} seconds is too long"))
+    u32::try_from(seconds).map_err(|_| InvalidValue::Trial(seconds))
+}
+
+/// `quelea rebalance`.
+#[derive(Args, Debug)]
+pub struct Rebalance {
+    /// Only show the moves
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long, conflicts_with = "dry_run")]
+    pub yes: bool,
+    /// How long one move may take
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::spellings::seconds)]
+    pub timeout: u64,
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::spellings::InvalidValue;
+
 /// `quelea operator`.
 #[derive(Subcommand, Debug)]
 pub enum Operator {
@@ -241,7 +243,7 @@ pub enum VolumeAction {
         #[arg(long, value_name = "TIME")]
         max_age: Option<String>,
     },
-    /// Give up the volumes of a replica whose node is lost; it starts with new ones
+    /// Give up the volumes of a replica whose node is lost; the replica starts with new volumes
     Abandon {
         /// Replica, as [NAMESPACE/]APP.SLOT
         name: String,
@@ -287,11 +289,8 @@ impl GrantArgs {
     }
 }
 
-fn verb(text: &str) -> Result<records::Verb, String> {
-    records::Verb::parse(text).ok_or_else(|| {
-        let all = records::Verb::ALL.map(records::Verb::as_str).join(", ");
-        format!("expected one of {all}")
-    })
+fn verb(text: &str) -> Result<records::Verb, InvalidValue> {
+    records::Verb::parse(text).ok_or(InvalidValue::Verb)
 }
 
 /// `quelea restore`.

@@ -7,6 +7,7 @@ use sbom::osv::Severity;
 
 use super::Pull;
 
+/// `quelea image scan`.
 #[derive(Args, Debug)]
 pub struct Scan {
     /// Image in the flock or in a registry
@@ -21,6 +22,7 @@ pub struct Scan {
     pub gate: Gate,
 }
 
+/// The format of a software bill of materials.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum SbomFormat {
     #[value(alias = "cyclonedx-json")]

@@ -5,7 +5,38 @@ use anyhow::bail;
 use clap::{Arg, Command};
 use sched::spec::units;
 
-use crate::output;
+use crate::text::time;
+
+/// Why the value of an option is refused. clap prints it after the option and the value.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidValue {
+    #[error(transparent)]
+    Duration(#[from] sched::spec::ValueError),
+    #[error("the timeout of {0} seconds is too long")]
+    Trial(u64),
+    #[error("expected a refresh interval of 0.5 to 3600 seconds")]
+    Interval,
+    #[error("expected a number of lines or `all`")]
+    Lines,
+    #[error("expected a generation number from `quelea history`")]
+    Generation,
+    #[error("expected an absolute number of replicas, 0 to 10000")]
+    RelativeReplicas,
+    #[error("expected a whole number of replicas, 0 to 10000")]
+    Replicas,
+    #[error("expected a port, 1 to 65535")]
+    Port,
+    #[error("port ranges are not supported: use --port 80 --port 81")]
+    PortRange,
+    #[error("--port takes only TCP ports: write a spec for a UDP port")]
+    UdpPort,
+    #[error(
+        "expected only the container port: --port {inside}. To publish it on the nodes, use -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; to reach it from this machine, use `quelea port-forward`"
+    )]
+    PortMapping { text: String, outside: String, inside: String },
+    #[error("expected one of {}", records::Verb::ALL.map(records::Verb::as_str).join(", "))]
+    Verb,
+}
 
 /// Unix time has ten digits from 2001 to 2286. A shorter number may be a duration without a unit.
 const EPOCH_DIGITS: usize = 10;
@@ -16,10 +47,10 @@ pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         let whole = text.split('.').next().unwrap_or_default();
         if let Some(seconds) = whole.parse::<u64>().ok().filter(|_| whole.len() == EPOCH_DIGITS) {
-            return Ok(output::time(seconds * 1_000));
+            return Ok(time(seconds * 1_000));
         }
     } else if let Ok(ago_ms) = units::duration_ms(text) {
-        return Ok(output::time(now_ms.saturating_sub(ago_ms)));
+        return Ok(time(now_ms.saturating_sub(ago_ms)));
     } else if let Some(moment) = rfc3339(text) {
         return Ok(moment);
     }
@@ -33,21 +64,21 @@ pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
 }
 
 /// Parses a number of seconds or a duration, rounded up to whole seconds.
-pub(crate) fn seconds(text: &str) -> Result<u64, String> {
-    text.trim().parse().or_else(|_| units::duration_ms(text).map(|ms| ms.div_ceil(1_000)))
+pub(crate) fn seconds(text: &str) -> Result<u64, InvalidValue> {
+    text.trim().parse().or_else(|_| Ok(units::duration_ms(text)?.div_ceil(1_000)))
 }
 
 /// Parses `--tail`. `all` (Docker) and `-1` (kubectl) select all lines.
-pub(crate) fn lines(text: &str) -> Result<usize, String> {
+pub(crate) fn lines(text: &str) -> Result<usize, InvalidValue> {
     match text.trim() {
         "all" | "-1" => Ok(usize::MAX),
-        text => digits(text).ok_or_else(|| "expected a whole number or `all`".into()),
+        text => digits(text).ok_or(InvalidValue::Lines),
     }
 }
 
 /// Parses the generation of an app.
-pub(crate) fn generation(text: &str) -> Result<u64, String> {
-    digits(text.trim()).ok_or_else(|| "expected a generation number from `quelea history`".into())
+pub(crate) fn generation(text: &str) -> Result<u64, InvalidValue> {
+    digits(text.trim()).ok_or(InvalidValue::Generation)
 }
 
 /// Parses an unsigned number. `+1` is rejected because the user would mean "one more".
@@ -66,59 +97,22 @@ pub(super) fn with_negative_numbers(command: Command) -> Command {
     command.mut_args(takes).mut_subcommands(with_negative_numbers)
 }
 
-/// Parses RFC 3339; seconds are optional, and a space may replace the `T`.
+/// Converts RFC 3339 to UTC; seconds are optional, and a space may replace the `T`.
 fn rfc3339(text: &str) -> Option<String> {
     let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.strip_prefix(['T', 't', ' '])?;
-    let zone_at = rest.find(['Z', 'z', '+', '-'])?;
-    let (time, zone) = rest.split_at(zone_at);
-    let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
+    let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
+    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
     if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let [year, month, day] = numbers(date, '-', &[4, 2, 2])?.try_into().ok()?;
-    let time = numbers(time, ':', &[2, 2, 2]).or_else(|| numbers(time, ':', &[2, 2]))?;
-    let [hour, minute, second] = [0, 1, 2].map(|at| time.get(at).copied().unwrap_or(0));
-    let inside = (1..=12).contains(&month) && year >= 1970;
-    if !inside || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let day = days(year, month, day);
-    let exists = output::time(u64::try_from(day).ok()? * 86_400_000).starts_with(date);
-    let east = match zone {
-        "Z" | "z" => 0,
-        _ => {
-            let [hours, minutes] = numbers(zone.get(1..)?, ':', &[2, 2])?.try_into().ok()?;
-            let seconds = hours * 3600 + minutes * 60;
-            if zone.starts_with('-') { -seconds } else { seconds }
-        }
-    };
-    let seconds = day * 86_400 + hour * 3600 + minute * 60 + second - east;
-    let whole = output::time(u64::try_from(seconds).ok()?.checked_mul(1000)?);
-    exists.then(|| match fraction {
+    let seconds = if clock.len() == "HH:MM".len() { ":00" } else { "" };
+    let at_s = pki::rfc3339(&format!("{date}T{clock}{seconds}{}", zone.to_uppercase()))?;
+    let whole = time(at_s.checked_mul(1000)?);
+    Some(match fraction {
         "" => whole,
         _ => format!("{}.{fraction}Z", whole.trim_end_matches('Z')),
     })
-}
-
-/// Splits `text` into numbers with exactly the given digit counts.
-fn numbers(text: &str, between: char, digits: &[usize]) -> Option<Vec<i64>> {
-    let parts: Vec<&str> = text.split(between).collect();
-    let fits = parts.len() == digits.len()
-        && parts.iter().zip(digits).all(|(part, len)| {
-            part.len() == *len && part.bytes().all(|byte| byte.is_ascii_digit())
-        });
-    fits.then(|| parts.iter().filter_map(|part| part.parse().ok()).collect())
-}
-
-/// Days from 1970 to a civil date (Howard Hinnant, "chrono-compatible low-level date algorithms").
-fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, year_of_era) = (year / 400, year % 400);
-    let shifted = if month > 2 { month - 3 } else { month + 9 };
-    let day_of_year = (153 * shifted + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
 }
 
 #[cfg(test)]
@@ -161,7 +155,7 @@ mod tests {
             (&["scale", "web", "+1"][..], "absolute number"),
             (&["scale", "web", "-1"], "absolute number"),
             (&["run", "web", "--replicas", "+1"], "absolute number"),
-            (&["run", "web", "--timeout", "-1"], "is no duration"),
+            (&["run", "web", "--timeout", "-1"], "is not a valid duration"),
             (&["logs", "web", "--tail", "few"], "or `all`"),
             (&["rollback", "web", "--generation", "last"], "`quelea history`"),
         ] {

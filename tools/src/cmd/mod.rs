@@ -1,125 +1,110 @@
-//! The commands, in one module per topic.
+//! The commands, in one module per topic. Each passes its arguments to an operation of
+//! [`crate::ops`] and prints the result with [`crate::output`].
 
 mod app;
-pub mod boot;
+mod boot;
 mod data;
 mod deploy;
-pub mod doctor;
-pub mod flock;
+mod dev;
+mod flock;
 mod image;
 mod ingress;
-pub mod invite;
 mod list;
-pub mod monitor;
+mod machines;
+mod monitor;
 mod net;
-pub mod node;
+mod node;
 mod pod;
 mod registry;
-pub mod remove;
-pub mod site;
-pub mod up;
-mod upgrade;
+mod site;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use sched::record::CORDON;
-
-pub(crate) use client::escape;
 
 use self::app::{history, scale, stack};
 use self::data::{backup, restore, value, volume};
 use self::deploy::{convert, plan};
 use self::flock::{audit, init, keys, operator};
 use self::image::{export, push, scan};
-use self::monitor::{dashboard, top, usage};
-use self::node::stranger;
+use self::monitor::{top, usage};
 use self::pod::{exec, forward, logs};
-use crate::cli::{Cli, Command, Init};
-use crate::context::Context;
+use crate::cli::{Cli, Command, Global, Init};
+use crate::ops::context::{Context, Target};
+use crate::ops::flocks;
+use crate::ops::node::Power;
+use crate::output::Stderr;
 
-/// Runs one command.
-///
-/// # Errors
-/// The error says what was attempted, why it failed and what to do.
-pub fn run(mut cli: Cli) -> Result<ExitCode> {
-    cli.global.flock = cli.global.flock.map(crate::flocks::resolve);
-    match site::several::selected(&mut cli)?.as_slice() {
-        [] => run_at_one_flock(cli),
-        sites => site::several::run(cli, sites),
+/// The node and flock that the global options name.
+pub(crate) fn target(global: &Global) -> Target {
+    Target {
+        node: global.node.clone(),
+        flock: global.flock.clone(),
+        detailed_exitcode: global.detailed_exitcode,
+        reporter: Arc::new(Stderr),
     }
 }
 
-fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
+/// Runs one command, at one flock if it needs any.
+pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
+    let (global, format) = (&cli.global, cli.global.output);
     match cli.command {
-        Command::Up(up) => {
-            up::run(&up, &cli.global)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        Command::Remove(args) => {
-            remove::run(&args, &cli.global)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        Command::Upgrade(args) if args.all => {
-            up::renew::all(&cli.global)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        Command::Doctor(args) => return doctor::run(&args, cli.global.output),
-        Command::Dev(dev) => return crate::dev::run(&dev),
-        Command::Convert(args) => {
-            convert::convert(cli.global.output, &args)?;
-            return Ok(ExitCode::SUCCESS);
-        }
+        Command::Up(args) => machines::up(global, args)?,
+        Command::Remove(args) => machines::remove(global, args)?,
+        Command::Upgrade(args) if args.all => machines::upgrade_all(global)?,
+        Command::Doctor(args) => return machines::doctor(format, &args),
+        Command::Dev(args) => dev::run(&args)?,
+        Command::Convert(args) => convert::convert(format, &args)?,
         Command::Init(Init::Flock { dir, name, operator, pods }) => {
-            init::flock(cli.global.output, &dir, (&name, &operator), pods.as_deref())?;
-            return Ok(ExitCode::SUCCESS);
+            init::flock(format, &dir, (&name, &operator), pods.as_deref())?;
         }
         Command::Init(Init::Node { name, out, labels }) => {
-            init::node(&cli.global, &name, &labels, &out)?;
-            return Ok(ExitCode::SUCCESS);
+            init::node(global, &name, &labels, &out)?
         }
         Command::Restore(crate::cli::Restore { dir, out: Some(out), .. }) => {
-            restore::keys(&dir, &out, cli.global.output)?;
-            return Ok(ExitCode::SUCCESS);
+            restore::keys(&dir, &out, format)?;
         }
-        Command::Image(crate::cli::Image::Pack(pack)) => {
-            image::pack(&pack, cli.global.output)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        Command::Boot(boot) => return boot::run(&boot, &cli.global),
+        Command::Image(crate::cli::Image::Pack(pack)) => image::pack(&pack, format)?,
+        Command::Boot(args) => boot::run(global, args)?,
         Command::Spec(crate::cli::Spec { help: Some(key), .. }) => {
-            app::explain(cli.global.output, key.as_deref())?;
-            return Ok(ExitCode::SUCCESS);
+            app::explain(format, key.as_deref())?;
         }
         Command::Completion { shell } => {
             let mut command = <Cli as clap::CommandFactory>::command();
             clap_complete::generate(shell, &mut command, "quelea", &mut std::io::stdout());
-            return Ok(ExitCode::SUCCESS);
         }
-        _ => {}
+        _ => return run_connected(cli),
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a command that talks to a node.
+fn run_connected(mut cli: Cli) -> Result<ExitCode> {
     let typed = cli.global.clone();
-    cli.global = crate::flocks::choose(cli.global)?;
+    let chosen = flocks::choose(target(&typed))?;
+    (cli.global.node, cli.global.flock) = (chosen.node.clone(), chosen.flock.clone());
     let format = cli.global.output;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("cannot start the runtime")?;
+        .context("cannot start the async runtime")?;
     let code = runtime.block_on(async {
         match &cli.command {
             Command::Adopt(args) => {
-                stranger::adopt_any(&cli.global, args, format).await?;
+                node::adopt(&cli.global, args).await?;
                 return anyhow::Ok(ExitCode::SUCCESS);
             }
             Command::Strangers(args) => {
-                stranger::list(&cli.global, args).await?;
+                node::strangers(&cli.global, args).await?;
                 return Ok(ExitCode::SUCCESS);
             }
             _ => {}
         }
-        let context = Context::find(&cli.global)?;
+        let context = Context::find(&chosen)?;
         match cli.command {
-            Command::Invite(args) => invite::run(&context, format, &args).await?,
+            Command::Invite(args) => machines::invite(&context, format, &args).await?,
             Command::Nodes => list::nodes(&context, format).await?,
             Command::Node { target } => node::show(&context, format, &target).await?,
             Command::Label { target, labels } => {
@@ -128,14 +113,14 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             Command::Taint { target, taints } => {
                 node::taint(&context, format, &target, &taints).await?
             }
-            Command::Rebalance(args) => node::rebalance::run(&context, format, &args).await?,
+            Command::Rebalance(args) => node::rebalance(&context, format, &args).await?,
             Command::Quota(action) => flock::quota::run(&context, format, &action).await?,
             Command::Cordon { target } => node::wish(&context, format, &target, CORDON).await?,
             Command::Uncordon { target } => node::wish(&context, format, &target, "").await?,
             Command::Drain(args) => node::drain(&context, format, &args).await?,
-            Command::Reboot(args) => node::end(&context, format, &args, "reboot").await?,
-            Command::Poweroff(args) => node::end(&context, format, &args, "off").await?,
-            Command::Upgrade(args) => upgrade::upgrade(&context, format, &args).await?,
+            Command::Reboot(args) => node::power(&context, format, &args, Power::Reboot).await?,
+            Command::Poweroff(args) => node::power(&context, format, &args, Power::Off).await?,
+            Command::Upgrade(args) => node::upgrade(&context, format, &args).await?,
             Command::Console { target } => node::console(&context, format, &target).await?,
             Command::Retry { target } => node::retry(&context, format, &target).await?,
             Command::Forget { target } => node::forget(&context, format, &target).await?,
@@ -143,11 +128,13 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
                 list::ps(&context, format, app.as_deref(), watch).await?;
             }
             Command::Pod { target } => pod::show(&context, format, &target).await?,
-            Command::Dashboard(args) => dashboard::run(context, typed, &args).await?,
+            Command::Dashboard(args) => monitor::dashboard(context, target(&typed), &args).await?,
             Command::Monitor(args) => monitor::run(&context, format, args).await?,
             Command::Why { app, at: Some(at) } => usage::why(&context, format, &app, &at).await?,
             Command::Why { app, at: None } => list::why(&context, format, &app).await?,
-            Command::Events { follow } => list::events(&context, format, follow).await?,
+            Command::Events { follow, reason } => {
+                list::events(&context, format, follow, &reason).await?
+            }
             Command::Status => list::status(&context, format).await?,
             Command::Run(args) => return deploy::run(&context, format, &args).await,
             Command::Stop(args) => return deploy::stop(&context, format, &args).await,
@@ -225,7 +212,7 @@ fn run_at_one_flock(mut cli: Cli) -> Result<ExitCode> {
             Command::Keys { action: Some(crate::cli::Keys::Rotate(args)) } => {
                 keys::rotate(&context, format, &args).await?;
             }
-            // Handled above: these need no connection to a node.
+            // Handled before: these need no connection to a node.
             Command::Dev(_)
             | Command::Up(_)
             | Command::Doctor(_)

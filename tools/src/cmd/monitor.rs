@@ -1,60 +1,62 @@
-//! `quelea monitor`: the destinations of logs and alerts.
+//! `quelea monitor`, `dashboard`, `top` and `why --at`.
 
-pub mod dashboard;
 pub(super) mod top;
 pub(super) mod usage;
 
-use anyhow::{Result, anyhow};
-use clap::Args;
-use fetch::registry::Url;
-use records::{Key, MonitorSettings};
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
 use serde_json::json;
-use telemetry::sink::Sink;
 
-use crate::cli::{Format, spellings};
-use crate::context::Context;
-use crate::output;
+use crate::cli::{self, Monitor};
+use crate::ops::context::{Context, Target};
+use crate::ops::dashboard;
+use crate::ops::monitor::{self, Changes, Selection, SortBy};
+use crate::output::{self, Format};
 
-#[derive(Args, Debug)]
-pub struct Monitor {
-    /// Log destination: tcp://HOST:514 or udp://HOST:514 (syslog), journald, or http://HOST:4318
-    /// (OTLP)
-    #[arg(long, value_name = "DESTINATION")]
-    logs: Option<String>,
-    /// Webhook that receives alerts as JSON; all operators can read the URL
-    #[arg(long, value_name = "URL")]
-    webhook: Option<String>,
-    /// How long a problem must last before it raises an alert [default: 5m]
-    #[arg(long, value_name = "TIME", value_parser = spellings::seconds)]
-    alert_after: Option<u64>,
+fn selection(args: &cli::Top) -> Selection<'_> {
+    let sort = match args.sort {
+        cli::SortBy::Cpu => SortBy::Cpu,
+        cli::SortBy::Memory => SortBy::Memory,
+        cli::SortBy::Name => SortBy::Name,
+    };
+    Selection { app: args.app.as_deref(), on: &args.on, sort }
 }
 
-pub(super) async fn run(context: &Context, format: Format, args: Monitor) -> Result<()> {
-    let key = Key::Monitor.to_string();
-    let last = context.record(&key).await?;
-    let body = last.as_ref().and_then(|last| last.body.as_deref());
-    let old = body.map(MonitorSettings::decode).transpose()?.unwrap_or_default();
-    let mut new = old.clone();
-    new.logs = args.logs.unwrap_or(new.logs);
-    new.webhook = args.webhook.unwrap_or(new.webhook);
-    new.alert_after_s = args.alert_after.or(new.alert_after_s);
-    if !new.logs.is_empty() {
-        new.logs.parse::<Sink>().map_err(|error| anyhow!("--logs {}: {error}", new.logs))?;
-        if old.logs.is_empty() {
-            new.logs_since = output::time(setup::host::wall_ms());
+/// `quelea dashboard`. `typed` is the target before a node was selected.
+pub(super) async fn dashboard(
+    context: Context,
+    typed: Target,
+    args: &cli::Dashboard,
+) -> Result<()> {
+    let ready = |links: &dashboard::Links| {
+        if let Some(link) = &links.operator {
+            println!("dashboard  {link}");
+            if !args.no_open {
+                // The link is printed anyway.
+                let _ = open_browser(link);
+            }
         }
-    }
-    if !new.webhook.is_empty() {
-        Url::parse(&new.webhook).map_err(|error| anyhow!("--webhook: {error}"))?;
-    }
-    if new != old {
-        context
-            .submit(&context.operator()?.record(&key, last.as_ref(), Some(new.encode())))
-            .await?;
-        eprintln!(
-            "the nodes apply this within 10 s; `quelea events` reports a destination that fails"
-        );
-    }
+        println!("read-only  {}", links.viewer);
+    };
+    dashboard::serve(context, typed, args.listen, ready).await
+}
+
+/// Opens the link through a private file: a command line would show the token to all local users.
+fn open_browser(link: &str) -> Result<()> {
+    let dir = std::env::var_os("XDG_RUNTIME_DIR").context("no desktop session")?;
+    let page = std::path::Path::new(&dir).join("quelea-dashboard.html");
+    std::fs::write(&page, format!("<meta http-equiv=refresh content='0;url={link}'>"))?;
+    let mut open = Command::new("xdg-open");
+    std::thread::spawn(move || open.arg(page).output());
+    Ok(())
+}
+
+/// `quelea monitor`.
+pub(super) async fn run(context: &Context, format: Format, args: Monitor) -> Result<()> {
+    let changes =
+        Changes { logs: args.logs, webhook: args.webhook, alert_after_s: args.alert_after };
+    let new = monitor::configure(context, changes).await?;
     let after_s = new.alert_after_s();
     if format == Format::Json {
         return output::json(

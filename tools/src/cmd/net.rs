@@ -1,13 +1,13 @@
 //! `quelea net`: inspects the pod network.
 
 use anyhow::Result;
-use client::escape;
-use client::routes;
-use client::types::{Flow, Lookup, NetPeer, Trace};
+use client::types::{Flow, NetPeer};
 
-use crate::cli::{Format, Net};
-use crate::context::Context;
-use crate::output::{self, Column, column};
+use crate::cli::Net;
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+use crate::ops::net;
+use crate::output::{self, Column, Format, column};
 
 const PEERS: &[Column<NetPeer>] = &[
     column("NODE", |p| p.node.clone()),
@@ -32,22 +32,15 @@ const FLOWS: &[Column<Flow>] = &[
 pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Result<()> {
     match action {
         Net::Peers => {
-            let peers: Vec<NetPeer> = context.endpoint.get(&routes::net_peers()).await?;
+            let peers = net::peers(context).await?;
             output::list(format, &peers, PEERS, |peer| peer.node.clone())
         }
         Net::Flows => {
-            let flows: Vec<Flow> = context.endpoint.get(&routes::net_flows()).await?;
+            let flows = net::flows(context).await?;
             output::list(format, &flows, FLOWS, |flow| flow.client.clone())
         }
         Net::Lookup { pod, name } => {
-            let (endpoint, pod) = context.find_pod(pod).await?;
-            let found: Lookup = endpoint
-                .get(&format!(
-                    "{}?name={}",
-                    routes::lookup(&pod.namespace, &pod.name),
-                    escape(name)
-                ))
-                .await?;
+            let (found, pod) = net::lookup(context, pod, name).await?;
             match format {
                 Format::Json => output::json(&found)?,
                 _ => found.addresses.iter().for_each(|address| println!("{address}")),
@@ -55,14 +48,13 @@ pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Resu
             let summary =
                 format!("{} for {} on {}, from {}", found.status, pod.name, pod.node, found.source);
             if found.addresses.is_empty() {
-                return Err(crate::exit::missing(format!("{name} has no IPv4 address: {summary}")));
+                return Err(missing(format!("{name} has no IPv4 address: {summary}")));
             }
             eprintln!("{summary}");
             Ok(())
         }
         Net::Trace { from, to } => {
-            let path = format!("{}?from={}&to={}", routes::net_trace(), escape(from), escape(to));
-            let trace: Trace = context.endpoint.get(&path).await?;
+            let trace = net::trace(context, from, to).await?;
             if format == Format::Json {
                 return output::json(&trace);
             }

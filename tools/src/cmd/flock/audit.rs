@@ -1,16 +1,15 @@
-//! `quelea audit`: the operators' changes, merged from the logs of all nodes by time.
+//! `quelea audit`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::routes;
-use client::types::{Change, Nodes};
+use client::types::Change;
 
-use crate::cli::Format;
-use crate::cmd::data::value::login;
-use crate::context::Context;
-use crate::output::{self, Column, column};
+use crate::ops::context::Context;
+use crate::ops::flock::audit;
+use crate::ops::values::login;
+use crate::output::{self, Column, Format, column};
 
 /// The polling interval of `--follow`.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -42,7 +41,7 @@ pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Re
     // The time of the last entry seen from each node.
     let mut seen = BTreeMap::new();
     loop {
-        let changes = new_lines(context, &mut seen, !follow).await?;
+        let changes = audit::new_entries(context, &mut seen, !follow).await?;
         if !follow {
             return output::list(format, &changes, COLUMNS, |c| c.what.clone());
         }
@@ -63,41 +62,6 @@ pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Re
         }
         tokio::time::sleep(FOLLOW_EVERY).await;
     }
-}
-
-/// Returns the new entries of all live nodes. With `warn`, nodes that do not answer are reported.
-async fn new_lines(
-    context: &Context,
-    seen: &mut BTreeMap<String, u64>,
-    warn: bool,
-) -> Result<Vec<Change>> {
-    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    let mut all = Vec::new();
-    for node in &nodes.nodes {
-        let after = seen.get(&node.name).copied().unwrap_or(0);
-        let path = format!("{}?after={after}", routes::audit_log());
-        let changes = match context.way_to(&nodes.answered_by, &node.name) {
-            Ok(endpoint) if matches!(node.state.as_str(), "alive" | "suspect") => {
-                endpoint.get::<Vec<Change>>(&path).await.map_err(anyhow::Error::from)
-            }
-            Ok(_) => Err(anyhow::anyhow!("it is {}", node.state)),
-            Err(error) => Err(error),
-        };
-        match changes {
-            Ok(changes) => {
-                if let Some(last) = changes.last() {
-                    seen.insert(node.name.clone(), last.at_ms);
-                }
-                all.extend(changes);
-            }
-            Err(error) if warn => {
-                eprintln!("note: the changes made through {} are missing: {error:#}", node.name);
-            }
-            Err(_) => {}
-        }
-    }
-    all.sort_by(|a, b| (a.at_ms, &a.node).cmp(&(b.at_ms, &b.node)));
-    Ok(all)
 }
 
 #[cfg(test)]

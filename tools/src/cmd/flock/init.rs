@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
-use bundle::Bundle;
-use identity::range;
+use anyhow::Result;
 use serde_json::json;
 
-use crate::cli::{Format, Global};
-use crate::cmd::node::print_result;
-use crate::output;
+use crate::cli::Global;
+use crate::ops::flock::init;
+use crate::output::{self, Format, print_result};
 
 pub(crate) fn flock(
     format: Format,
@@ -17,10 +15,7 @@ pub(crate) fn flock(
     (name, operator): (&str, &str),
     pods: Option<&str>,
 ) -> Result<()> {
-    let bundle = match pods {
-        Some(range) => Bundle::create_with(dir, name, operator, range::parse(range)?)?,
-        None => Bundle::create(dir, name, operator)?,
-    };
+    let bundle = init::flock(dir, name, operator, pods)?;
     match format {
         Format::Json => {
             return output::json(&json!({
@@ -42,15 +37,7 @@ pub(crate) fn flock(
 
 /// Makes a node's credentials.
 pub(crate) fn node(global: &Global, name: &str, labels: &[String], out: &Path) -> Result<()> {
-    let labels = crate::cmd::node::labels(labels)?;
-    let dir = global.flock.as_deref();
-    let dir =
-        dir.context("no flock selected: pass its bundle with --flock DIR or $QUELEA_FLOCK")?;
-    Bundle::open(dir)
-        .with_context(|| {
-            format!("{} is not a flock bundle; create one with `quelea init flock`", dir.display())
-        })?
-        .issue_node_with(name, labels, out)?;
+    init::node(global.flock.as_deref(), name, labels, out)?;
     let message = format!(
         "has its credentials in {}; copy them to /etc/quelea (mode 0700) on the node, next to its node.toml",
         out.display()

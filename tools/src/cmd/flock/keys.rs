@@ -1,17 +1,12 @@
-//! `quelea keys`: lists and rotates the gossip keys.
+//! `quelea keys`.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use anyhow::Result;
+use identity::rotation::KeyStatus;
 
-use anyhow::{Context as _, Result, bail};
-use client::routes;
-use client::types::Nodes;
-use identity::rotation::{FILE, KeyStatus, NEXT_FILE, Ring, Rotation};
-
-use crate::cli::{Format, Rotate};
-use crate::context::Context;
-use crate::exit::missing;
-use crate::output::{self, Column, column, wide};
+use crate::cli::Rotate;
+use crate::ops::context::Context;
+use crate::ops::flock::keys::{self, Progress};
+use crate::output::{self, Column, Format, column, wide};
 
 fn ids(ids: &[u8]) -> String {
     ids.iter().map(u8::to_string).collect::<Vec<_>>().join(", ")
@@ -31,11 +26,7 @@ const COLUMNS: &[Column<KeyStatus>] = &[
 
 /// `quelea keys`.
 pub(crate) async fn list(context: &Context, format: Format) -> Result<()> {
-    let mut stands = Vec::new();
-    for node in flock(context).await?.live {
-        stands.push(context.reach(&node).await?.get::<KeyStatus>(&routes::keys()).await?);
-    }
-    output::list(format, &stands, COLUMNS, |s| s.node.clone())
+    output::list(format, &keys::list(context).await?, COLUMNS, |s| s.node.clone())
 }
 
 /// `quelea keys rotate`.
@@ -45,91 +36,15 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         Format::Table | Format::Wide => println!("{message}"),
         Format::Json | Format::Name => eprintln!("{message}"),
     };
-    let bundle = context.bundle()?;
-    // Only the bundle with the CA key has the gossip keys.
-    bundle.authority()?;
-    let dir = bundle.dir();
-    let members = flock(context).await?;
-    // Also check the issued credentials: a node without peers would take itself for the whole
-    // flock.
-    let issued = || anyhow::Ok(bundle.nodes()?.into_iter().collect::<BTreeSet<String>>());
-    for name in args.evict.iter().chain(&args.without) {
-        if ![&members.live, &members.gone, &issued()?].iter().any(|names| names.contains(name)) {
-            return Err(missing(format!("no node {name} in this flock; see `quelea nodes`")));
-        }
-    }
-    if args.evict.contains(&members.asked) {
-        bail!(
-            "{} is the node that you are connected to: choose another with --node",
-            members.asked
-        );
-    }
-    let unfinished = unfinished(dir, &args.evict)?;
-    let mut out: BTreeSet<String> = args.evict.iter().chain(&args.without).cloned().collect();
-    if let Some(next) = &unfinished {
-        out.extend(next.stand("").evicted);
-    }
-    // Do not start while a node is unreachable: it would be left behind.
-    let mut keys = bundle.keys()?;
-    // In a resumed rotation, some nodes may have finished already.
-    let last = unfinished.as_ref().map_or(keys.stand("").epoch, |next| next.stand("").epoch - 1);
-    for node in recipients(context, &out, &issued()?).await? {
-        let stand: KeyStatus = context.reach(&node).await?.get(&routes::keys()).await?;
-        if stand.epoch != last && (unfinished.is_none() || stand.epoch != last + 1) {
-            bail!(
-                "{node} has finished {} rotations and {} {last}: {node} missed one, or this is not the flock's newest bundle",
-                stand.epoch,
-                dir.display()
-            );
-        }
-    }
-    let next = match unfinished {
-        Some(next) => {
-            report("resuming the interrupted rotation".into());
-            next
-        }
-        None => {
-            // Save the key before any node gets it, so that an interrupted rotation can be resumed.
-            let next = keys.next(args.evict.iter().cloned())?;
-            next.write(&dir.join(NEXT_FILE))?;
-            next
-        }
+    let mut progress = |step: Progress| {
+        report(match step {
+            Progress::Resumed => "resuming the interrupted rotation".into(),
+            Progress::Accepted { key, nodes } => format!("key {key} is accepted by {nodes} nodes"),
+            Progress::Used { key, nodes } => format!("key {key} is used by {nodes} nodes"),
+            Progress::Dropped { nodes } => format!("the old key is dropped by {nodes} nodes"),
+        });
     };
-    for name in &args.evict {
-        // Revoke first, so that its signatures are void even on nodes that get the new key late.
-        crate::cmd::node::revoke(context, name).await?;
-    }
-    let mut rotation = Rotation::new(&next).context("the interrupted rotation has no key")?;
-    let id = next.stand("").uses;
-    loop {
-        // Include nodes that joined in the meantime.
-        let nodes = recipients(context, &out, &issued()?).await?;
-        let due = rotation.due(&nodes);
-        if due.is_empty() {
-            break;
-        }
-        // Save before the step starts, for machines that are set up from now on.
-        let issued = rotation.issued(&keys, &nodes).map_err(anyhow::Error::msg)?;
-        if issued != keys {
-            issued.write(&dir.join(FILE))?;
-            keys = issued;
-        }
-        for (name, step) in due {
-            let endpoint = context.reach(&name).await?;
-            endpoint.post::<KeyStatus>(&routes::rotate_keys(), &step).await.with_context(|| {
-                format!("{name} did not accept the rotation step; run `quelea keys rotate` again to continue")
-            })?;
-            rotation.told(&name);
-        }
-        match rotation.done(&nodes) {
-            1 => report(format!("key {id} is accepted by {} nodes", nodes.len())),
-            2 => report(format!("key {id} is used by {} nodes", nodes.len())),
-            _ => report(format!("the old key is dropped by {} nodes", nodes.len())),
-        }
-    }
-    next.write(&dir.join(FILE))?;
-    std::fs::remove_file(dir.join(NEXT_FILE))
-        .with_context(|| format!("cannot remove {}", dir.join(NEXT_FILE).display()))?;
+    let status = keys::rotate(context, &args.evict, &args.without, &mut progress).await?;
     for name in &args.evict {
         report(format!(
             "{name} is evicted: it cannot gossip with the flock, and its certificate is refused"
@@ -137,66 +52,13 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     }
     for name in &args.without {
         report(format!(
-            "{name} was left behind: issue new credentials with `quelea init node {name} --out DIR`"
+            "{name} was left behind without the new key: issue new credentials with `quelea init node {name} --out DIR`"
         ));
     }
     match format {
-        Format::Json => output::json(&next.stand(&members.asked)),
-        Format::Name => {
-            println!("{id}");
-            Ok(())
-        }
-        Format::Table | Format::Wide => Ok(()),
+        Format::Json => output::json(&status)?,
+        Format::Name => println!("{}", status.uses),
+        Format::Table | Format::Wide => {}
     }
-}
-
-struct Members {
-    asked: String,
-    live: BTreeSet<String>,
-    gone: BTreeSet<String>,
-}
-
-async fn flock(context: &Context) -> Result<Members> {
-    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    let is_live = |state: &str| matches!(state, "alive" | "suspect");
-    let (live, gone) = nodes.nodes.into_iter().partition::<Vec<_>, _>(|n| is_live(&n.state));
-    let names = |nodes: Vec<client::types::Node>| nodes.into_iter().map(|n| n.name).collect();
-    Ok(Members { asked: nodes.answered_by, live: names(live), gone: names(gone) })
-}
-
-/// Returns the rotation in progress, if any.
-fn unfinished(dir: &Path, evict: &[String]) -> Result<Option<Ring>> {
-    let next = Ring::read(&dir.join(NEXT_FILE))?;
-    if let Some(next) = &next
-        && let Some(name) = evict.iter().find(|name| !next.has_evicted(name))
-    {
-        bail!(
-            "a rotation is under way that may have given {name} the new key: finish it with `quelea keys rotate`, then evict {name} in another"
-        );
-    }
-    Ok(next)
-}
-
-/// Returns the nodes that get the new key: all except the excluded ones.
-///
-/// # Errors
-/// A node that was not excluded would be left behind.
-async fn recipients(
-    context: &Context,
-    out: &BTreeSet<String>,
-    issued: &BTreeSet<String>,
-) -> Result<BTreeSet<String>> {
-    let Members { mut live, gone, asked } = flock(context).await?;
-    if let Some(name) = gone.iter().find(|name| !out.contains(*name)) {
-        bail!(
-            "{name} is down and would be left behind: bring it back, or pass --evict {name} or --without {name}"
-        );
-    }
-    if let Some(name) = issued.iter().find(|name| !live.contains(*name) && !out.contains(*name)) {
-        bail!(
-            "{name} has credentials but is unknown to {asked}, so it would be left behind: start it, or pass --without {name}"
-        );
-    }
-    live.retain(|name| !out.contains(name));
-    Ok(live)
+    Ok(())
 }

@@ -1,0 +1,131 @@
+//! Arguments of `quelea boot`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+/// `quelea boot`.
+#[derive(Subcommand, Debug)]
+pub enum Boot {
+    /// Build a boot directory: kernel, initramfs, iPXE script and unified kernel image
+    Build(Build),
+    /// Boot machines over their network: DHCP, TFTP and HTTP from this machine, or through a
+    /// running node
+    ///
+    /// Runs as a proxy beside the site's DHCP server, or with --dhcp as the only one. BIOS and UEFI
+    /// machines boot by PXE (iPXE by TFTP, the rest by HTTP); UEFI machines can also use HTTP boot.
+    /// Each machine gets its name, labels and keys with its image.
+    ///
+    /// Keys are sent once per DHCP request, shortly after it, to the address that ARP maps to the
+    /// machine's MAC, under a one-time URL. They travel in plain HTTP: anyone who can sniff the
+    /// network, or impersonate the machine while it boots, gets them. Provision on a network that
+    /// only the rack is on, or use --no-credentials.
+    Serve(Box<Serve>),
+}
+
+/// `quelea boot serve`.
+#[derive(Args, Debug)]
+pub struct Serve {
+    /// The boot directory, made by `quelea boot build`
+    pub dir: PathBuf,
+    /// Names and labels of machines, by MAC address (TOML)
+    #[arg(long, value_name = "FILE")]
+    pub rack: Option<PathBuf>,
+    /// Serve on this node's network: the NAME of a node in the connected flock, or NAME@ADDRESS
+    ///
+    /// The node only relays traffic; files, names and keys stay on this machine.
+    #[arg(long, value_name = "NODE")]
+    pub on: Option<String>,
+    /// Network interface to serve on [default: the only one with an address; with --on the node's
+    /// own]
+    #[arg(short, long, value_name = "NAME")]
+    pub interface: Option<String>,
+    /// What to do with machines that --rack does not list
+    #[arg(long, value_enum, default_value_t = UnknownName::Maintenance)]
+    pub unknown: UnknownName,
+    /// Name template for unlisted machines: {mac}, {mac6} and {mac4} are the last digits of the MAC
+    #[arg(long, value_name = "TEMPLATE", default_value = "m-{mac6}")]
+    pub names: String,
+    /// Act as the DHCP server and lease this address range; only on a network without one
+    ///
+    /// Nodes keep their addresses when the server has stopped.
+    #[arg(long, value_name = "FIRST-LAST")]
+    pub dhcp: Option<String>,
+    /// The router that --dhcp hands out, or `none` [default: the serving machine's gateway on that
+    /// network, else this machine if it forwards packets]
+    #[arg(long, value_name = "ADDRESS", requires = "dhcp")]
+    pub router: Option<String>,
+    /// The name servers that --dhcp hands out, or `none` [default: the serving machine's]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', requires = "dhcp")]
+    pub dns: Option<Vec<String>>,
+    /// The time servers that --dhcp hands out, or `none` [default: the serving machine's]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "dhcp")]
+    pub ntp: Option<Vec<String>>,
+    /// The lease time of --dhcp. Nodes renew after half of it, but their leases never end
+    /// [default: 1h]
+    #[arg(long, value_name = "DURATION", requires = "dhcp")]
+    pub lease: Option<String>,
+    /// Send no credentials, for machines that already have them on a state disk
+    #[arg(long)]
+    pub no_credentials: bool,
+    /// How long after its DHCP request a machine can fetch its configuration
+    #[arg(long, value_name = "SECONDS", default_value_t = 180, value_parser = clap::value_parser!(u64).range(10..=3600))]
+    pub window: u64,
+    /// Additional kernel arguments
+    #[arg(long, value_name = "ARGS", default_value = "")]
+    pub cmdline: String,
+    /// Where credentials and leases are stored, so that they persist across boots [default:
+    /// DIR/machines]
+    #[arg(long, value_name = "DIR")]
+    pub state: Option<PathBuf>,
+    /// Port of the web server
+    #[arg(long, value_name = "PORT", default_value_t = 7403)]
+    pub http_port: u16,
+}
+
+/// The policy for unlisted machines.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnknownName {
+    /// Boot them without credentials, to wait to be adopted
+    Maintenance,
+    /// Do not answer them
+    Ignore,
+    /// Make them nodes of the flock
+    Auto,
+}
+
+/// `quelea boot build`.
+#[derive(Args, Debug)]
+pub struct Build {
+    /// The statically linked quelead that the machines run
+    #[arg(long, value_name = "FILE")]
+    pub quelead: PathBuf,
+    /// The directory to write
+    #[arg(long, value_name = "DIR")]
+    pub out: PathBuf,
+    /// The set of kernel modules
+    #[arg(long, value_enum, default_value_t = SetName::Rack)]
+    pub set: SetName,
+    /// Debian kernel package: a .deb, or a directory extracted with `dpkg-deb -x`
+    /// [default: the newest 6.12, by apt]
+    #[arg(long, value_name = "DEB|DIR")]
+    pub kernel: Option<PathBuf>,
+    /// Additional kernel arguments, such as console=ttyS1,115200 for a serial console
+    #[arg(long, value_name = "ARGS", default_value = "")]
+    pub cmdline: String,
+    /// A private CA that nodes trust beside the public ones, as PEM; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub ca: Vec<PathBuf>,
+    /// Where unpacked packages are kept [default: $XDG_CACHE_HOME/quelea, or ~/.cache/quelea]
+    #[arg(long, value_name = "DIR")]
+    pub cache: Option<PathBuf>,
+}
+
+/// Which modules an image has.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetName {
+    /// Virtio devices, on Debian's cloud kernel: small, boots fastest
+    Qemu,
+    /// Server NICs, disks, watchdogs and consoles
+    Rack,
+}

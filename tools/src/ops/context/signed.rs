@@ -1,0 +1,173 @@
+//! Reading and writing signed records. Long bodies are split into chunks and joined here.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::types::{Nodes, Records, SubmitResponse};
+use client::{Endpoint, escape, routes};
+use gossip::{Record, Trust as _};
+use hyper::Method;
+use records::Key;
+use records::chunks;
+
+use super::Context;
+
+/// Attempts to read a list that keeps changing.
+const READS_MAX: usize = 10;
+/// How long to wait for a second node to accept a value.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of nodes tried for that second copy.
+const COPIES_TRIED_MAX: usize = 3;
+
+impl Context {
+    /// Returns the newest version of a record, verified. A replacement is ordered after it.
+    ///
+    /// # Errors
+    /// The node does not answer, or the record has no authorized signature.
+    pub async fn record(&self, key: &str) -> Result<Option<Record>> {
+        let found = self.records(key).await?;
+        Ok(found.into_iter().find(|record| *record.key == *key))
+    }
+
+    /// Returns all records with this key prefix, including tombstones. A record without an
+    /// authorized signature is an error: the node is lying or has missed an operator change.
+    ///
+    /// # Errors
+    /// As [`Context::record`].
+    pub async fn records(&self, prefix: &str) -> Result<Vec<Record>> {
+        Ok(self.joined(prefix).await?.0)
+    }
+
+    /// Like [`Context::records`], for callers that need the records of all namespaces.
+    ///
+    /// # Errors
+    /// As [`Context::record`]; or this operator may not read them all.
+    pub async fn all_records(&self, prefix: &str) -> Result<Vec<Record>> {
+        let (found, partial) = self.joined(prefix).await?;
+        if partial {
+            bail!(
+                "this command needs read access to all namespaces: use another operator, or see --read-all in `quelea operator grant --help`"
+            );
+        }
+        Ok(found)
+    }
+
+    /// Returns records with their chunks joined, and whether any were withheld from this operator.
+    async fn joined(&self, prefix: &str) -> Result<(Vec<Record>, bool)> {
+        // A long list is paged, and a record and its chunks may be replaced between pages.
+        for _ in 0..READS_MAX {
+            let (found, partial) = self.verified(prefix).await?;
+            if let Some(joined) = chunks::join(found) {
+                return Ok((joined, partial));
+            }
+        }
+        bail!("{} returned incomplete records: try another node with --node", self.endpoint)
+    }
+
+    /// Returns the verified records, with chunks not yet joined.
+    async fn verified(&self, prefix: &str) -> Result<(Vec<Record>, bool)> {
+        let trust = self.trust().await?;
+        let (found, partial) = self.fetch(prefix).await?;
+        if let Some(bad) = found.iter().find(|record| !trust.admits(record)) {
+            bail!(
+                "{} returned the record {}, which is not signed by an authorized operator ({}): try another node with --node",
+                self.endpoint,
+                bad.key,
+                bad.writer
+            );
+        }
+        Ok((found, partial))
+    }
+
+    pub(super) async fn fetch(&self, prefix: &str) -> Result<(Vec<Record>, bool)> {
+        let (mut records, mut partial) = (Vec::<Record>::new(), false);
+        loop {
+            let after = records.last().map(|last| last.key.to_string()).unwrap_or_default();
+            let path =
+                format!("{}?prefix={}&after={}", routes::records(), escape(prefix), escape(&after));
+            let answer: Records = self.endpoint.get(&path).await?;
+            partial |= answer.partial;
+            let more = self.decode(&answer)?;
+            let ended = !answer.cut || more.is_empty();
+            records.extend(more);
+            if ended {
+                return Ok((records, partial));
+            }
+        }
+    }
+
+    /// Decodes the records of a response without verifying them.
+    ///
+    /// # Errors
+    /// A record is malformed.
+    pub fn decode(&self, answer: &Records) -> Result<Vec<Record>> {
+        let decode = |text: &String| identity::hex::decode(text).and_then(|b| Record::decode(&b));
+        let records: Option<Vec<Record>> = answer.records.iter().map(decode).collect();
+        records.with_context(|| format!("{} returned a malformed record", self.endpoint))
+    }
+
+    /// Submits a signed record.
+    ///
+    /// # Errors
+    /// The node refuses it.
+    pub async fn submit(&self, record: &Record) -> Result<SubmitResponse> {
+        Ok(self.submit_and_return(record).await?.0)
+    }
+
+    /// Like [`Context::submit`], but also returns the stored record, whose hash differs if it was
+    /// split into chunks.
+    ///
+    /// # Errors
+    /// As [`Context::submit`].
+    pub async fn submit_and_return(&self, record: &Record) -> Result<(SubmitResponse, Record)> {
+        let bytes = record.body.as_deref().map_or(0, <[u8]>::len);
+        ensure!(
+            bytes <= chunks::BODY_MAX_BYTES,
+            "{} is {bytes} bytes including its metadata; the limit is {}",
+            record.key.split_once('/').map_or(&*record.key, |(_, name)| name),
+            chunks::BODY_MAX_BYTES
+        );
+        let mut records = match bytes > gossip::BODY_MAX_BYTES {
+            true => self.operator()?.split_into_chunks(record.clone()),
+            false => vec![record.clone()],
+        };
+        let accepted = send(&self.endpoint, &records).await?;
+        let is_value = matches!(Key::parse(&record.key), Some(Key::Config(..) | Key::Sealed(..)));
+        if is_value && record.body.is_some() {
+            self.copy(&records).await;
+        }
+        let own = records.pop().unwrap_or_else(|| record.clone());
+        Ok((accepted, Record { body: record.body.clone(), ..own }))
+    }
+
+    /// Submits a value to a second node too. The flock may hold the only copy, and the first node
+    /// could be lost before it has gossiped it.
+    async fn copy(&self, records: &[Record]) {
+        let Ok(nodes) = self.endpoint.get::<Nodes>(&routes::nodes()).await else { return };
+        let live =
+            |node: &&client::types::Node| node.state == "alive" && node.name != nodes.answered_by;
+        let others: Vec<_> = nodes.nodes.iter().filter(live).take(COPIES_TRIED_MAX).collect();
+        for node in &others {
+            let Ok(endpoint) = self.way_to(&nodes.answered_by, &node.name) else { continue };
+            let sent = tokio::time::timeout(COPY_TIMEOUT, send(&endpoint, records)).await;
+            if matches!(sent, Ok(Ok(_))) {
+                return;
+            }
+        }
+        if !others.is_empty() {
+            let by = &nodes.answered_by;
+            self.note(format!(
+                "no second node has stored the secret or config yet: keep your copy until {by} has replicated it"
+            ));
+        }
+    }
+}
+
+/// Submits records in order and returns the response to the last one.
+async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse> {
+    let (mut node, mut accepted) = (endpoint.kept(), None);
+    for record in records {
+        accepted = Some(node.json(Method::POST, &routes::submit(), record.encode().into()).await?);
+    }
+    accepted.context("no record to submit to the node")
+}

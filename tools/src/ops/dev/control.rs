@@ -1,0 +1,81 @@
+//! The supervisor's control socket: one JSON request and one JSON response per connection.
+
+use std::io::Write as _;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use abi::file::read_whole;
+use anyhow::{Context as _, Result, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::ops::dev_flocks::run_dir;
+use crate::ops::report::Reporter;
+
+/// The longest request or answer, in bytes.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// How long the supervisor may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request to the supervisor.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Request {
+    /// Simulate a power failure of a node.
+    Kill(String),
+    /// Start a killed node.
+    Start(String),
+}
+
+/// The supervisor's response: a message for the user, or an error.
+#[derive(Debug, Serialize, Deserialize)]
+enum Answer {
+    #[serde(rename = "Ok")]
+    Done(String),
+    #[serde(rename = "Err")]
+    Failed(String),
+}
+
+/// Returns the path of the socket.
+pub(super) fn path() -> PathBuf {
+    run_dir().join("control.sock")
+}
+
+/// Sends a request and reports the response.
+pub fn send(request: &Request, reporter: &dyn Reporter) -> Result<()> {
+    let path = path();
+    let mut stream = UnixStream::connect(&path).with_context(|| {
+        format!("no dev flock is running ({}); start one with `sudo quelea dev`", path.display())
+    })?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    stream.write_all(&serde_json::to_vec(request)?)?;
+    stream.shutdown(std::net::Shutdown::Write)?;
+    let bytes = read_whole(stream, MESSAGE_BYTES_MAX)
+        .context("the dev flock's supervisor does not answer")?;
+    match serde_json::from_slice::<Answer>(&bytes)
+        .context("the dev flock's supervisor sent an invalid response")?
+    {
+        Answer::Done(message) => {
+            reporter.note(&message);
+            Ok(())
+        }
+        Answer::Failed(message) => bail!("{message}"),
+    }
+}
+
+/// Reads a request and responds with the result of `decide`.
+pub(super) fn serve(
+    mut stream: UnixStream,
+    decide: impl FnOnce(Request) -> Result<String>,
+) -> Result<()> {
+    stream.set_nonblocking(false)?;
+    stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+    let bytes = read_whole(&mut stream, MESSAGE_BYTES_MAX)?;
+    let request =
+        serde_json::from_slice::<Request>(&bytes).context("invalid request to the dev flock");
+    let answer = match request.and_then(decide) {
+        Ok(message) => Answer::Done(message),
+        Err(error) => Answer::Failed(format!("{error:#}")),
+    };
+    stream.write_all(&serde_json::to_vec(&answer)?)?;
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! Operators and their permissions.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail};
+use bundle::Bundle;
+use gossip::Record;
+use records::{Grants, Key, KeyRecord, Verb, Writer};
+use serde::Serialize;
+
+use crate::ops::context::Context;
+use crate::ops::flocks::Hosts;
+
+/// An operator, as listed.
+#[derive(Clone, Debug, Serialize)]
+pub struct View {
+    pub name: String,
+    pub verbs: Vec<String>,
+    pub namespaces: Vec<String>,
+    /// Whether the operator may also read all other namespaces.
+    pub reads_all: bool,
+    pub since_ms: u64,
+    /// The public key, in hex.
+    pub key: String,
+    /// The permissions as text.
+    #[serde(skip)]
+    pub may: String,
+}
+
+impl View {
+    fn new(record: &Record) -> Option<Self> {
+        let Some(Key::OperatorKey(name)) = Key::parse(&record.key) else { return None };
+        let key = KeyRecord::decode(record.body.as_deref()?).ok()?;
+        Some(Self {
+            name: name.to_owned(),
+            key: identity::hex::encode(&key.public),
+            since_ms: record.at_ms,
+            may: Grants::of(&key).words(),
+            verbs: key.verbs,
+            namespaces: key.namespaces,
+            reads_all: key.reads_all,
+        })
+    }
+}
+
+/// Returns all operators.
+pub async fn list(context: &Context) -> Result<Vec<View>> {
+    Ok(context.records("k/o/").await?.iter().filter_map(View::new).collect())
+}
+
+/// Returns the bundle, which must hold the CA key, and the operator's current key record.
+async fn lookup(context: &Context, name: &str) -> Result<(Bundle, Option<KeyRecord>)> {
+    let bundle = context.bundle()?;
+    bundle.authority()?;
+    let record = context.record(&Key::OperatorKey(name).to_string()).await?;
+    let body = record.and_then(|record| record.body);
+    Ok((bundle, body.map(|body| KeyRecord::decode(&body)).transpose()?))
+}
+
+fn unknown(name: &str) -> String {
+    format!("no operator {name} in this flock; see `quelea operator ls`")
+}
+
+/// Adds an operator with the permissions of `granted`, and writes their bundle to `out`.
+pub async fn add(context: &Context, name: &str, out: &Path, granted: &KeyRecord) -> Result<View> {
+    let (bundle, current) = lookup(context, name).await?;
+    if current.is_some() {
+        bail!(
+            "the flock has an operator {name} already: replace their permissions with `quelea operator grant {name} --verb VERBS`, or revoke their key with `quelea operator rm {name}`"
+        );
+    }
+    let record = bundle.issue_operator(name, granted, out)?;
+    if let Err(error) = context.submit(&record).await {
+        // Do not leave a bundle behind that the flock does not accept.
+        let _ = std::fs::remove_file(out.join("flock.json"));
+        return Err(error.context(format!("operator {name} was not added; try again")));
+    }
+    let hosts = Hosts::read(bundle.dir())?;
+    if !hosts.nodes.is_empty() {
+        // With the node addresses, the new operator needs no --node.
+        hosts.write(out)?;
+    }
+    View::new(&record).with_context(|| unknown(name))
+}
+
+/// Replaces an operator's permissions. Also returns how many of their records were signed again.
+pub async fn grant(context: &Context, name: &str, granted: &KeyRecord) -> Result<(View, usize)> {
+    let (bundle, current) = lookup(context, name).await?;
+    let current = current.with_context(|| unknown(name))?;
+    let new = current.with_rights_of(granted);
+    let grants = Grants::of(&new);
+    let loses = |verb: Verb, namespace: Option<&str>| !grants.allow(verb, namespace);
+    let taken = take_over(context, name, loses).await?;
+    let record = bundle.certify(Key::OperatorKey(name), Some(&new))?;
+    context.submit(&record).await?;
+    let view = View::new(&record).with_context(|| unknown(name))?;
+    Ok((view, taken))
+}
+
+/// Revokes an operator's key. Returns how many of their records were signed again.
+pub async fn remove(context: &Context, name: &str) -> Result<usize> {
+    let (bundle, current) = lookup(context, name).await?;
+    current.with_context(|| unknown(name))?;
+    if context.operator()?.name() == name {
+        bail!("you cannot remove yourself ({name}): use another operator whose bundle has ca.key");
+    }
+    let taken = take_over(context, name, |_, _| true).await?;
+    let record = bundle.certify(Key::OperatorKey(name), None)?;
+    context.submit(&record).await?;
+    Ok(taken)
+}
+
+/// Signs again, with the same content, the records that would become void when an operator loses a
+/// permission. Tombstones are included, or a returning node could bring deleted records back.
+/// Running it again after an interruption continues the work.
+async fn take_over(
+    context: &Context,
+    name: &str,
+    loses: impl Fn(Verb, Option<&str>) -> bool,
+) -> Result<usize> {
+    let me = context.operator()?;
+    let mut taken = 0;
+    for kind in records::OPERATOR_KINDS.iter().filter(|kind| **kind != "k/") {
+        for last in context.all_records(kind).await? {
+            let lost = match Key::parse(&last.key).map(|key| key.writer()) {
+                Some(Writer::Operator(verb, namespace)) => loses(verb, namespace),
+                _ => false,
+            };
+            if &*last.writer != name || !lost {
+                continue;
+            }
+            if me.name() == name {
+                bail!(
+                    "you are operator {name}, and this change would invalidate your signature on {}: use another operator whose bundle has ca.key",
+                    last.key
+                );
+            }
+            // A secret is bound to its revision, so it is sealed again, together with its pages.
+            let sealed =
+                matches!(Key::parse(&last.key), Some(Key::Sealed(_, name)) if !name.contains('/'));
+            if last.key.starts_with("x/") && !sealed && last.body.is_some() {
+                continue;
+            }
+            let record = if sealed && last.body.is_some() {
+                crate::ops::values::reseal(context, &last).await?
+            } else {
+                me.record(&last.key, Some(&last), last.body.as_deref().map(<[u8]>::to_vec))
+            };
+            context.submit(&record).await.with_context(|| {
+                format!(
+                    "operator {name} is unchanged; {taken} of their records are re-signed so far: run the command again to continue"
+                )
+            })?;
+            taken += 1;
+        }
+    }
+    Ok(taken)
+}

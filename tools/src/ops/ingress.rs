@@ -1,0 +1,256 @@
+//! Host names, certificates and their settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use client::routes;
+use client::types::{HttpTraffic, IngressRoute, Nodes};
+use records::{IngressSettings, Key};
+use sched::spec::units;
+use tokio::task::JoinSet;
+
+use super::context::{Context, split_namespace};
+use super::failure::missing;
+
+const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
+/// The number of nodes queried in parallel.
+const PARALLEL_MAX: usize = 8;
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `quelea run` waits for a certificate.
+const CERTIFICATE_WAIT: Duration = Duration::from_secs(20);
+/// Renewal requests in the settings; the oldest is dropped.
+const REQUESTS_MAX: usize = 32;
+
+/// Changes to the ingress settings. `None` keeps a setting, and an empty value resets it.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The URL of the ACME directory, or `staging`.
+    pub acme_directory: Option<String>,
+    /// A PEM file with the CA of a private ACME directory.
+    pub acme_ca: Option<PathBuf>,
+    /// The contact address of a new ACME account.
+    pub email: Option<String>,
+    /// The key id for external account binding.
+    pub eab_kid: Option<String>,
+    /// The name of the secret with its HMAC key.
+    pub eab_secret: Option<String>,
+    /// The DNS-01 program's path on the nodes.
+    pub dns_hook: Option<String>,
+    /// The IPv4 ranges that send the PROXY protocol.
+    pub proxy_protocol: Option<Vec<String>>,
+    /// The idle timeout of client connections.
+    pub client_timeout: Option<String>,
+}
+
+/// Changes the settings and returns them.
+pub async fn set(context: &Context, args: &Changes) -> Result<IngressSettings> {
+    if let Some(secret) = args.eab_secret.as_deref().filter(|name| !name.is_empty()) {
+        let (namespace, name) = split_namespace(secret);
+        let record = context.record(&Key::Sealed(namespace, name).to_string()).await;
+        // The error omits the argument, because the user may have passed the key itself.
+        record.ok().flatten().and_then(|record| record.body).context(
+            "--eab-secret is not the name of a secret: store the HMAC key with `quelea secret set NAME`",
+        )?;
+    }
+    update(context, |settings, _| apply(settings, args)).await
+}
+
+/// Returns the certificate of the flock's own CA, as PEM.
+pub async fn authority(context: &Context) -> Result<String> {
+    Ok(context.endpoint.get(&routes::ingress_authority()).await?)
+}
+
+/// All routes, with the state of every node that serves them.
+pub async fn routes(context: &Context) -> Result<Vec<IngressRoute>> {
+    let mut routes: Vec<IngressRoute> = context.endpoint.get(&routes::ingress()).await?;
+    let asked = context.endpoint.get::<Nodes>(&routes::nodes()).await?.answered_by;
+    let mut nodes: BTreeSet<String> = routes.iter().flat_map(|route| route.nodes.clone()).collect();
+    nodes.remove(&asked);
+    let mut answers = BTreeMap::from([(asked.clone(), routes.clone())]);
+    for nodes in Vec::from_iter(nodes).chunks(PARALLEL_MAX) {
+        let mut calls = JoinSet::new();
+        for node in nodes.iter().cloned() {
+            // Root on a node has no credentials for other nodes.
+            let Ok(endpoint) = context.way_to(&asked, &node) else { continue };
+            calls.spawn(async move {
+                (node, tokio::time::timeout(NODE_TIMEOUT, endpoint.get(&routes::ingress())).await)
+            });
+        }
+        for (node, answer) in calls.join_all().await {
+            match answer {
+                Ok(Ok(answer)) => drop(answers.insert(node, answer)),
+                _ => context.note(format!(
+                    "node {node} does not answer: its ingress traffic and errors are omitted"
+                )),
+            }
+        }
+    }
+    routes.iter_mut().for_each(|route| merge(route, &answers));
+    routes.sort_by(|a, b| (&a.host, &a.path).cmp(&(&b.host, &b.path)));
+    Ok(routes)
+}
+
+fn merge(route: &mut IngressRoute, answers: &BTreeMap<String, Vec<IngressRoute>>) {
+    let same =
+        |r: &&IngressRoute| (&r.host, &r.path, &r.app) == (&route.host, &route.path, &route.app);
+    let (mut sum, mut expiries) = (HttpTraffic::default(), Vec::new());
+    let mut errors = BTreeMap::<&str, Vec<&str>>::new();
+    for (node, routes) in answers.iter().filter(|(node, _)| route.nodes.contains(node)) {
+        let theirs = routes.iter().find(same);
+        expiries.push(theirs.and_then(|theirs| theirs.expires_s));
+        let Some(IngressRoute { errors: own, traffic, .. }) = theirs else { continue };
+        own.iter().for_each(|error| errors.entry(error).or_default().push(node));
+        if sum.latency_bounds_ms.is_empty() {
+            sum = traffic.clone();
+            continue;
+        }
+        sum.received_bytes += traffic.received_bytes;
+        sum.sent_bytes += traffic.sent_bytes;
+        sum.latency_sum_us += traffic.latency_sum_us;
+        let counts = sum.responses.iter_mut().chain(&mut sum.latency_counts);
+        counts
+            .zip(traffic.responses.iter().chain(&traffic.latency_counts))
+            .for_each(|(a, b)| *a += b);
+    }
+    let errors = errors.into_iter().map(|(error, nodes)| match nodes.len() {
+        count if count == expiries.len() && error.starts_with(&route.host) => error.to_owned(),
+        _ => format!("{}: {error}", nodes.join(", ")),
+    });
+    route.errors = errors.collect();
+    if route.nodes.is_empty() {
+        route.errors.push(format!(
+            "{}: no live node matches `nodes` of this `[[publish]]` entry",
+            route.host
+        ));
+    }
+    (route.expires_s, route.traffic) = (expiries.into_iter().min().flatten(), sum);
+}
+
+/// Waits briefly for an app's certificates, and reports any reason why browsers will not trust it.
+pub async fn report(context: &Context, app: &str) {
+    let pending =
+        |r: &IngressRoute| r.tls != "none" && r.expires_s.is_none() && r.errors.is_empty();
+    let start = Instant::now();
+    let routes = loop {
+        let Ok(mut routes) = routes(context).await else { return };
+        routes.retain(|route| route.app == app);
+        if !routes.iter().any(pending) || start.elapsed() > CERTIFICATE_WAIT {
+            break routes;
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    };
+    for route in &routes {
+        route.errors.iter().for_each(|error| context.note(format!("{app}: {error}")));
+        if pending(route) {
+            context.note(format!(
+                "{app}: {} has no certificate yet; see `quelea ingress ls`",
+                route.host
+            ));
+        }
+    }
+    if routes.iter().any(|route| route.tls == "internal") {
+        context.note(format!(
+            "{app}: the TLS certificate is from the flock's own CA; save the CA certificate with `quelea ingress ca > quelea.crt`"
+        ));
+    }
+}
+
+/// Orders a new certificate for a host, which is in lower case.
+pub async fn renew(context: &Context, host: &str) -> Result<()> {
+    let routes: Vec<IngressRoute> = context.endpoint.get(&routes::ingress()).await?;
+    if !routes.iter().any(|route| route.host == host && route.tls == "acme") {
+        return Err(missing(format!("no app publishes {host} with ACME; see `quelea ingress ls`")));
+    }
+    update(context, |settings, revision| {
+        if settings.renew.len() >= REQUESTS_MAX {
+            let oldest = settings.renew.values().min().copied();
+            settings.renew.retain(|_, request| Some(*request) != oldest);
+        }
+        settings.renew.insert(host.to_owned(), revision);
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
+
+/// Edits the ingress settings. `change` also gets the next revision number.
+async fn update(
+    context: &Context,
+    change: impl FnOnce(&mut IngressSettings, u64) -> Result<()>,
+) -> Result<IngressSettings> {
+    let key = Key::Ingress.to_string();
+    let last = context.record(&key).await?;
+    let body = last.as_ref().and_then(|last| last.body.as_deref());
+    let old = body.map(IngressSettings::decode).transpose()?.unwrap_or_default();
+    let (mut new, operator) = (old.clone(), context.operator()?);
+    change(&mut new, operator.next_rev(last.as_ref()))?;
+    if new != old {
+        context.submit(&operator.record(&key, last.as_ref(), Some(new.encode()))).await?;
+    }
+    Ok(new)
+}
+
+fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
+    let set = |field: &mut String, value: &Option<String>| {
+        value.iter().for_each(|value| *field = value.trim().to_owned())
+    };
+    set(&mut settings.directory, &args.acme_directory);
+    set(&mut settings.email, &args.email);
+    set(&mut settings.eab_kid, &args.eab_kid);
+    set(&mut settings.eab_secret, &args.eab_secret);
+    set(&mut settings.dns_hook, &args.dns_hook);
+    if settings.directory == "staging" {
+        settings.directory = STAGING.into();
+    }
+    if !settings.eab_secret.is_empty() && !settings.eab_secret.contains('/') {
+        settings.eab_secret.insert_str(0, "default/");
+    }
+    let IngressSettings { email, dns_hook, .. } = &settings;
+    ensure!(email.is_empty() || email.contains('@'), "--email {email:?} is not an email address");
+    ensure!(
+        dns_hook.is_empty() || dns_hook.starts_with('/'),
+        "--dns-hook needs the program's absolute path on the nodes"
+    );
+    ensure!(
+        settings.directory().starts_with("https://"),
+        "--acme-directory needs an https:// URL, or `staging`"
+    );
+    match &args.acme_ca {
+        Some(path) if path.as_os_str().is_empty() => settings.roots.clear(),
+        Some(path) => {
+            let pem =
+                std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+            settings.roots = pki::pem::chain(&pem);
+            ensure!(!settings.roots.is_empty(), "{} contains no PEM certificate", path.display());
+        }
+        None => {}
+    }
+    if let Some(ranges) = &args.proxy_protocol {
+        let ranges = ranges.iter().map(|text| text.trim()).filter(|text| !text.is_empty());
+        settings.proxies = ranges.map(range).collect::<Result<_>>()?;
+    }
+    match args.client_timeout.as_deref() {
+        Some("") => settings.client_timeout_ms = None,
+        Some(text) => {
+            let ms = units::duration_ms(text).map_err(|why| anyhow!("--client-timeout: {why}"))?;
+            ensure!(
+                (1000..=86_400_000).contains(&ms),
+                "--client-timeout must be between 1s and 24h"
+            );
+            settings.client_timeout_ms = Some(ms);
+        }
+        None => {}
+    }
+    Ok(())
+}
+
+fn range(text: &str) -> Result<(Ipv4Addr, u8)> {
+    let (ip, len) = text.split_once('/').unwrap_or((text, "32"));
+    let range = ip.parse().ok().zip(len.parse().ok().filter(|len| *len <= 32));
+    range.with_context(|| {
+        format!("--proxy-protocol: {text:?} is not an IPv4 range such as 10.0.0.0/24")
+    })
+}

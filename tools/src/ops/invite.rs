@@ -1,0 +1,108 @@
+//! Makes a command that joins another machine to the flock, without SSH.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result};
+use client::routes;
+use client::types::{Node, Nodes};
+use identity::base64;
+use identity::tls::curl_pin;
+
+use super::context::Context;
+use super::node::{self, is_free};
+
+/// How many nodes the command names; one of them has to be reachable.
+const NODES_MAX: usize = 2;
+
+/// A node that the new machine can contact.
+struct Seed {
+    addr: SocketAddr,
+    public: [u8; 32],
+}
+
+/// The one-time join command of a new node, in two forms.
+pub struct Invitation {
+    /// The end of its validity.
+    pub expires_ms: u64,
+    /// The command for any machine with `curl`.
+    pub by_curl: String,
+    /// The command for a machine that has the Quelea package.
+    pub installed: String,
+}
+
+/// Issues an invitation for the node `name`. `labels` are `KEY=VALUE`.
+pub async fn invite(
+    context: &Context,
+    name: &str,
+    labels: &[String],
+    valid_ms: u64,
+) -> Result<Invitation> {
+    let labels = node::labels(labels)?;
+    records::check_labels(&labels)?;
+    let bundle = context.bundle()?;
+    bundle.authority()?;
+    let known: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    is_free(&known, name)?;
+    let trust = context.trust().await?;
+    let seed = |node: &Node| {
+        let public = trust.node(&node.name)?.public.try_into().ok()?;
+        Some(Seed { addr: node.api.parse().ok()?, public })
+    };
+    let (contacted, others): (Vec<&Node>, Vec<&Node>) = known
+        .nodes
+        .iter()
+        .filter(|node| node.state == "alive")
+        .partition(|node| node.name == known.answered_by);
+    let seeds: Vec<Seed> =
+        contacted.into_iter().chain(others).filter_map(seed).take(NODES_MAX).collect();
+    let first = seeds.first().context("no node has announced its API address yet: try again")?;
+    let invited = bundle.invite(name, labels, valid_ms)?;
+    let half = base64::encode_url(&invited.half);
+    let by_curl = by_curl(first, &seeds, &invited.ticket, &half);
+    let installed = installed(&seeds, &invited.ticket, &half);
+    Ok(Invitation { expires_ms: invited.expires_ms, by_curl, installed })
+}
+
+/// The command for any machine. `curl` pins the nodes' public keys. The secret half of the invite
+/// is passed in the environment, so `curl` does not send it.
+fn by_curl(first: &Seed, seeds: &[Seed], ticket: &str, half: &str) -> String {
+    // `curl` expands braces, but not with IPv6 addresses in them.
+    let plain = seeds.iter().all(|seed| seed.addr.is_ipv4()) && seeds.len() > 1;
+    let seeds = if plain { seeds } else { std::slice::from_ref(first) };
+    let pins: Vec<String> = seeds.iter().map(|seed| curl_pin(&seed.public)).collect();
+    let addrs: Vec<String> = seeds.iter().map(|seed| seed.addr.to_string()).collect();
+    let host = if plain { format!("{{{}}}", addrs.join(",")) } else { addrs.concat() };
+    format!(
+        "curl -sSk --connect-timeout 5 --pinnedpubkey '{}' 'https://{host}/join/{ticket}' | QUELEA_INVITE={half} sh",
+        pins.join(";")
+    )
+}
+
+fn installed(seeds: &[Seed], ticket: &str, half: &str) -> String {
+    let seed = |seed: &Seed| format!(" {}@{}", base64::encode_url(&seed.public), seed.addr);
+    let seeds: String = seeds.iter().map(seed).collect();
+    format!("QUELEA_INVITE={half} quelead join {ticket}{seeds}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_names_two_nodes_and_their_keys() {
+        let seed = |addr: &str| Seed { addr: addr.parse().unwrap(), public: [1; 32] };
+        let seeds = [seed("10.0.0.1:7402"), seed("10.0.0.2:7402")];
+        let line = by_curl(&seeds[0], &seeds, "TICKET", "HALF");
+        assert!(line.contains("'https://{10.0.0.1:7402,10.0.0.2:7402}/join/TICKET'"), "{line}");
+        assert_eq!(line.matches("sha256//").count(), 2);
+        assert!(line.ends_with("| QUELEA_INVITE=HALF sh"));
+        let line = by_curl(
+            &seed("[fd00::1]:7402"),
+            &[seed("[fd00::1]:7402"), seed("10.0.0.2:1")],
+            "T",
+            "H",
+        );
+        assert!(line.contains("'https://[fd00::1]:7402/join/T'"), "{line}");
+        assert_eq!(installed(&seeds, "T", "H").matches("@10.0.0.").count(), 2);
+    }
+}

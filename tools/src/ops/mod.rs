@@ -1,0 +1,40 @@
+//! The operations: functions that take plain parameters and return typed results.
+//!
+//! They parse no command line and print nothing. Notes and warnings go to a [`report::Reporter`],
+//! and the progress of a long operation to a callback.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod app;
+pub mod backup;
+pub mod boot;
+pub mod context;
+pub mod cosign;
+pub mod dashboard;
+pub mod deploy;
+pub mod dev;
+pub mod dev_flocks;
+pub mod doctor;
+pub mod failure;
+pub mod flock;
+pub mod flocks;
+pub mod image;
+pub mod ingress;
+pub mod invite;
+pub mod list;
+pub mod monitor;
+pub mod net;
+pub mod node;
+pub mod pod;
+pub mod registry;
+pub mod registry_server;
+pub mod remove;
+pub mod report;
+pub mod restore;
+pub mod site;
+pub mod specs;
+pub mod ssh;
+pub mod up;
+pub mod upgrade;
+pub mod values;
+pub mod volumes;

@@ -1,0 +1,286 @@
+//! Operations on one node: its availability, power, labels and membership.
+
+pub mod adopt;
+pub mod rebalance;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use client::types::{Availability, Console, Node, Nodes, Pod, PowerOrder, Why};
+use client::{full, routes};
+use hyper::Method;
+use records::{Key, NodeLabels, parse_label};
+use sched::record::DRAIN;
+use sched::spec::{TAINT_PREFIX, defaults};
+use serde::Serialize;
+
+use super::context::Context;
+use super::{values, volumes};
+
+/// After this time a drain explains why pods have not moved.
+const WHY_AFTER: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Labels by key.
+pub type Labels = BTreeMap<String, String>;
+
+/// Formats a node's counted devices as `nvidia.com/gpu 3/8`, in use and in all.
+pub fn devices(node: &Node) -> String {
+    let used = |kind: &String| node.devices_used.get(kind).copied().unwrap_or(0);
+    let kinds = node.devices.iter().map(|(kind, all)| format!("{kind} {}/{all}", used(kind)));
+    let text = Vec::from_iter(kinds).join(", ");
+    if text.is_empty() { "-".into() } else { text }
+}
+
+/// Whether the node waits for a repair or for adoption.
+pub fn in_maintenance(node: &Node) -> bool {
+    let details = &node.condition_details;
+    if details.iter().all(|condition| condition.reason.is_empty()) {
+        // Older nodes report only the texts.
+        return node.conditions.iter().any(|text| text.starts_with("maintenance: "));
+    }
+    details.iter().any(|condition| condition.reason == "Maintenance")
+}
+
+/// Returns a node as the connected node sees it.
+pub async fn get(context: &Context, name: &str) -> Result<Node> {
+    Ok(context.endpoint.get(&routes::node(name)).await?)
+}
+
+/// Waits until `condition` holds for a node. Returns `None` on timeout.
+pub async fn until(
+    context: &Context,
+    name: &str,
+    timeout: Duration,
+    mut condition: impl FnMut(&Node) -> bool,
+) -> Result<Option<Node>> {
+    let start = Instant::now();
+    loop {
+        // Errors are ignored: the connected node may be the one that is rebooting.
+        if let Ok(node) = get(context, name).await
+            && condition(&node)
+        {
+            return Ok(Some(node));
+        }
+        if start.elapsed() > timeout {
+            return Ok(None);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Sends a JSON request to a node and decodes the response.
+async fn call<A: serde::de::DeserializeOwned>(
+    context: &Context,
+    node: &str,
+    method: Method,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<A> {
+    let endpoint = context.reach(node).await?;
+    Ok(endpoint.json(method, path, full(serde_json::to_vec(body)?)).await?)
+}
+
+/// Cordons or drains a node without waiting; an empty `wish` makes it schedulable again.
+pub async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Availability> {
+    let wish = Availability { wish: wish.into() };
+    call(context, name, Method::PUT, &routes::availability(), &wish).await
+}
+
+/// Drains a node and waits until only daemons are left.
+///
+/// # Errors
+/// Pods remain after the timeout.
+pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Availability> {
+    let answer = set_wish(context, target, DRAIN).await?;
+    let start = Instant::now();
+    let mut reported_why = false;
+    loop {
+        let left = left_on(context, target).await?;
+        if left.is_empty() {
+            return Ok(answer);
+        }
+        let late = start.elapsed() > Duration::from_secs(timeout_s);
+        if !reported_why && (late || start.elapsed() > WHY_AFTER) {
+            reported_why = true;
+            let apps: BTreeSet<_> = left.iter().map(|p| (&p.namespace, &p.app)).collect();
+            for (namespace, app) in apps {
+                let path = routes::why(namespace, app);
+                let why: Why = context.endpoint.get(&path).await?;
+                context.note(why.text.trim_end());
+            }
+        }
+        if late {
+            let pod = |p: &Pod| format!("{}/{} ({})", p.namespace, p.name, p.state);
+            let pods: Vec<String> = left.iter().map(pod).collect();
+            bail!(
+                "node {target} still runs {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea uncordon {target}` cancels the drain",
+                pods.join(", ")
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the pods on a node that a drain must move: all except daemons.
+async fn left_on(context: &Context, name: &str) -> Result<Vec<Pod>> {
+    let pods: Vec<Pod> = context.endpoint.get(&routes::pods()).await?;
+    let daemon = |p: &Pod| p.name == format!("{}.{}", p.app, p.node);
+    let stays = |p: &Pod| daemon(p) || p.over || p.state == "failed";
+    Ok(pods.into_iter().filter(|p| p.node == name && !stays(p)).collect())
+}
+
+/// How a node ends after its drain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Power {
+    /// It boots again.
+    Reboot,
+    /// It stays off.
+    Off,
+}
+
+/// Tells a node to drain and then end. Returns its answer, and its state before the order.
+pub async fn power(context: &Context, name: &str, power: Power) -> Result<(PowerOrder, Node)> {
+    let before = get(context, name).await?;
+    let order = PowerOrder { power: if power == Power::Reboot { "reboot" } else { "off" }.into() };
+    Ok((call(context, name, Method::POST, &routes::power(), &order).await?, before))
+}
+
+/// Waits until a node has carried out the order of [`power`].
+pub async fn wait_for_power(
+    context: &Context,
+    before: &Node,
+    power: Power,
+    timeout_s: u64,
+) -> Result<Node> {
+    let done = |node: &Node| match power {
+        Power::Reboot => node.boot > before.boot && node.state == "alive",
+        Power::Off => node.state == "left" || node.state == "dead",
+    };
+    let name = &before.name;
+    let Some(node) = until(context, name, Duration::from_secs(timeout_s), done).await? else {
+        let what = if power == Power::Reboot { "rebooted" } else { "powered off" };
+        bail!("node {name} has not {what} after {timeout_s} s; see `quelea node {name}`");
+    };
+    Ok(node)
+}
+
+/// Returns the end of a node's kernel and init log.
+pub async fn console(context: &Context, name: &str) -> Result<Console> {
+    Ok(context.reach(name).await?.get(&routes::console()).await?)
+}
+
+/// Takes a node out of maintenance mode by restarting its agent.
+pub async fn retry(context: &Context, name: &str) -> Result<Availability> {
+    call(context, name, Method::POST, &routes::retry(), &BTreeMap::<String, String>::new()).await
+}
+
+/// Removes a dead or departed node from the flock. Returns `None` if it had never joined.
+pub async fn forget(context: &Context, name: &str) -> Result<Option<Node>> {
+    if !identity::name_is_valid(name) {
+        bail!("no node is named {name:?}: names consist of a-z, 0-9 and `-`; see `quelea nodes`");
+    }
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    let Some(node) = nodes.nodes.iter().find(|node| node.name == name) else {
+        if context.bundle()?.nodes()?.iter().any(|issued| issued == name) {
+            revoke(context, name).await?;
+            return Ok(None);
+        }
+        bail!("no node {name} in this flock; see `quelea nodes`");
+    };
+    if matches!(node.state.as_str(), "alive" | "suspect") {
+        bail!(
+            "{name} is {}: only a dead or departed node can be forgotten; to lock out a stolen one, use `quelea keys rotate --evict {name}`",
+            node.state
+        );
+    }
+    revoke(context, name).await?;
+    Ok(Some(node.clone()))
+}
+
+/// Sets and removes taints, also in kubectl's spelling. Returns the same as [`label`].
+pub async fn taint(context: &Context, name: &str, changes: &[String]) -> Result<Labels> {
+    let as_label = |change: &String| {
+        let (taint, removes) = change.strip_suffix('-').map_or((&**change, false), |t| (t, true));
+        let (taint, effect) = taint.split_once(':').unwrap_or((taint, "NoSchedule"));
+        if effect != "NoSchedule" {
+            bail!(
+                "taint {change}: the only supported effect is NoSchedule; `quelea drain` moves running pods away"
+            );
+        }
+        let (key, value) = taint.split_once('=').unwrap_or((taint, "true"));
+        let suffix = if removes { "-".to_owned() } else { format!("={value}") };
+        Ok(format!("{TAINT_PREFIX}{key}{suffix}"))
+    };
+    let changes: Vec<String> = changes.iter().map(as_label).collect::<Result<_>>()?;
+    label(context, name, &changes).await
+}
+
+/// Applies `KEY=VALUE` and `KEY-`. Returns all labels that operators have set on the node.
+pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<Labels> {
+    let node = get(context, name).await?;
+    let key = Key::Labels(name).to_string();
+    let last = context.record(&key).await?;
+    let body = last.as_ref().and_then(|last| last.body.as_deref());
+    let mut given = body.map(NodeLabels::decode).transpose()?.unwrap_or_default();
+    for change in changes {
+        if let Some(label) = change.strip_suffix('-').filter(|_| !change.contains('=')) {
+            if given.labels.remove(label).is_none() {
+                match node.label_from.get(label) {
+                    Some(from) => bail!(
+                        "{name} has the label {label} from {from}: change it there, or override it with `quelea label {name} {label}=VALUE`"
+                    ),
+                    None => bail!("{name} has no label {label}; see `quelea node {name}`"),
+                }
+            }
+            continue;
+        }
+        given.labels.extend(labels(std::slice::from_ref(change))?);
+    }
+    if given.labels.contains_key("node") {
+        bail!("the label `node` is reserved: it is always the node's name");
+    }
+    if given.labels.contains_key(defaults::LABEL) {
+        bail!(
+            "the label {} is reserved for the spec version that the node supports: choose another name",
+            defaults::LABEL
+        );
+    }
+    records::check_labels(&given.labels)?;
+    let body = (!given.labels.is_empty()).then(|| given.encode());
+    context.submit(&context.operator()?.record(&key, last.as_ref(), body)).await?;
+    Ok(given.labels)
+}
+
+/// Revokes a node's key, which voids its records everywhere and drops it from the member count.
+pub async fn revoke(context: &Context, name: &str) -> Result<()> {
+    let bundle = context.bundle()?;
+    let secrets = values::readable_by(context, name).await?;
+    volumes::keep_waiting(context, name).await?;
+    let record = bundle.certify(Key::NodeKey(name), None)?;
+    context.submit(&record).await?;
+    // A later machine with this name must not inherit the labels.
+    let labels = Key::Labels(name).to_string();
+    if let Some(last) = context.record(&labels).await?.filter(|last| last.body.is_some()) {
+        context.submit(&context.operator()?.record(&labels, Some(&last), None)).await?;
+    }
+    values::warn_of(context, name, &secrets);
+    Ok(())
+}
+
+/// Parses `KEY=VALUE` arguments.
+pub fn labels(texts: &[String]) -> Result<Labels> {
+    let pairs = texts.iter().map(|text| Ok(parse_label(text)?));
+    pairs.collect()
+}
+
+/// Fails if a node already has this name.
+pub fn is_free(nodes: &Nodes, name: &str) -> Result<()> {
+    if nodes.nodes.iter().any(|n| n.name == name) {
+        bail!(
+            "the flock has a node {name} already; choose another name, or run `quelea forget {name}`"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Removes a node from the flock and uninstalls it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use client::routes;
+use client::types::{Nodes, Volume};
+use identity::FlockInfo;
+use setup::service;
+use setup::service::facts::Facts;
+
+use super::context::{Context, Target};
+use super::flocks::{self, Host, Hosts};
+use super::node::{drain, revoke, until};
+use super::ssh::{Sockets, Ssh};
+
+/// How long to wait until the other nodes see that it has left.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What to remove.
+pub struct Options {
+    /// The node's name, or its machine as `ssh` takes it.
+    pub target: String,
+    /// Whether to delete its images, logs and volumes too.
+    pub purge: bool,
+    /// Whether to stop its pods without waiting for them to run elsewhere.
+    pub force: bool,
+    /// How long the drain may take.
+    pub timeout_s: u64,
+}
+
+/// The result of a removal.
+pub struct Outcome {
+    /// The node's name; `None` if the machine had none.
+    pub name: Option<String>,
+    /// Whether data is left in `/var/lib/quelea`.
+    pub keeps_data: bool,
+}
+
+/// Drains, stops, uninstalls and forgets the node.
+///
+/// # Errors
+/// The node cannot be drained or reached, or was only partly uninstalled.
+pub fn remove(args: &Options, target: &Target) -> Result<Outcome> {
+    // With --force, another flock's node can be removed without that flock's keys.
+    let dir = match flocks::directory(target) {
+        Err(_) if args.force => None,
+        dir => Some(dir?),
+    };
+    let _lock = dir.as_deref().map(|dir| flocks::lock(Some(dir), &*target.reporter)).transpose()?;
+    let mut hosts = dir.as_deref().map(Hosts::read).transpose()?.unwrap_or_default();
+    let is_target = |host: &&Host| {
+        host.name == args.target
+            || host.ssh == args.target
+            || host.address.to_string() == args.target
+    };
+    let known = hosts.nodes.iter().find(is_target).cloned();
+    let sockets = Sockets::new()?;
+    let ssh = known.as_ref().map_or(args.target.as_str(), |host| host.ssh.as_str());
+    let ssh = Ssh::open(&sockets, 0, ssh)?;
+    let facts = Facts::parse(&ssh.script(&service::facts_script())?);
+    let own = dir.as_deref().map(identity::read_info).transpose()?;
+    let is_other = |flock: &&FlockInfo| own.as_ref().is_none_or(|own| own.id != flock.id);
+    let other = facts.flock.as_ref().filter(is_other);
+    if let Some(other) = other.filter(|_| !args.force) {
+        bail!(
+            "{} is a node of another flock, {:?} ({}): select that flock with --flock; --force uninstalls the node without notifying its flock",
+            args.target,
+            other.name,
+            other.id
+        );
+    }
+    let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
+    let name = named.or(known.map(|host| host.name));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let context = match (&name, &dir) {
+        (Some(name), Some(dir)) if other.is_none() => other_node(target, dir, &hosts, name),
+        _ => None,
+    };
+    match (&name, &context) {
+        (Some(name), Some(context)) => runtime.block_on(leave(context, name, args))?,
+        (Some(name), None) if !args.force && facts.active => {
+            bail!("no other node answers, so the pods of {name} cannot move: --force stops them")
+        }
+        _ => {}
+    }
+    ssh.script(&service::remove(args.purge))
+        .context("the node is only partly removed: repeat the command")?;
+    if let (Some(name), Some(dir), None) = (&name, &dir, other) {
+        if let Some(context) = &context {
+            runtime.block_on(forget(context, name))?;
+        }
+        hosts.nodes.retain(|host| host.name != *name);
+        hosts.write(dir)?;
+    }
+    Ok(Outcome { name, keeps_data: !args.purge && facts.has_state })
+}
+
+/// Connects to another node, which drains and forgets this one. `None` if no other node answers.
+fn other_node(target: &Target, dir: &Path, hosts: &Hosts, name: &str) -> Option<Context> {
+    let others = hosts.nodes.iter().filter(|host| host.name != name);
+    let others: Vec<&Host> = others.collect();
+    let (other, addr) = flocks::first_answer(&others)?;
+    let node = Some(format!("{other}@{addr}"));
+    Context::find(&Target { node, flock: Some(dir.into()), ..target.clone() }).ok()
+}
+
+/// Drains the node and lists the volumes that exist only on its disk.
+async fn leave(context: &Context, name: &str, args: &Options) -> Result<()> {
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    let Some(node) = nodes.nodes.iter().find(|node| node.name == *name) else { return Ok(()) };
+    if node.state != "alive" {
+        return Ok(());
+    }
+    if !args.force {
+        drain(context, name, args.timeout_s)
+            .await
+            .with_context(|| format!("{name} is not removed; --force stops its remaining pods"))?;
+    }
+    let endpoint = context.way_to(&nodes.answered_by, name)?;
+    let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await.unwrap_or_default();
+    let volumes: BTreeSet<String> = volumes
+        .iter()
+        .filter(|volume| volume.live)
+        .map(|volume| format!("{}/{}.{}", volume.namespace, volume.app, volume.slot))
+        .collect();
+    let volumes: Vec<String> = volumes.into_iter().collect();
+    match (volumes.as_slice(), args.purge, args.force) {
+        ([], ..) => {}
+        (volumes, true, false) => bail!(
+            "these replicas have volumes only on node {name}, and --purge would delete them: {}; move them with `quelea volume move`, or give --force as well; `quelea uncordon {name}` ends the drain",
+            volumes.join(", ")
+        ),
+        (volumes, true, true) => {
+            context.note(format!("deleting node {name} with the volumes of {}", volumes.join(", ")))
+        }
+        (volumes, false, _) => context
+            .note(format!("{name} keeps the volumes of {} in /var/lib/quelea", volumes.join(", "))),
+    }
+    Ok(())
+}
+
+async fn forget(context: &Context, name: &str) -> Result<()> {
+    let gone = |node: &client::types::Node| node.state != "alive" && node.state != "suspect";
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    if nodes.nodes.iter().any(|node| node.name == name) {
+        until(context, name, LEAVE_TIMEOUT, gone).await?;
+    }
+    revoke(context, name).await
+}

@@ -1,0 +1,82 @@
+//! Boots a node into another kernel and initramfs.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, bail};
+use client::full;
+use client::routes;
+use client::types::{Node, UpgradeResponse};
+use hyper::Method;
+use setup::upgrade::{Order, Part};
+
+use super::context::Context;
+use super::node::{self, until};
+
+/// What a node is to boot.
+pub struct BootImage<'a> {
+    /// The kernel's file.
+    pub kernel: &'a Path,
+    /// The initramfs file.
+    pub initramfs: &'a Path,
+    /// The kernel command line; `None` keeps the current one.
+    pub cmdline: Option<String>,
+    /// The node rolls back unless it is healthy after this time; 0 disables that.
+    pub trial_s: u32,
+}
+
+/// The result of an upgrade.
+pub struct Outcome {
+    /// The node before the upgrade.
+    pub before: Node,
+    /// The node once it was back.
+    pub after: Node,
+    /// Whether it came back with its previous image.
+    pub rolled_back: bool,
+}
+
+/// Signs and sends an image, and waits until the node is back.
+pub async fn boot_into(
+    context: &Context,
+    target: &str,
+    image: BootImage<'_>,
+    timeout_s: u64,
+) -> Result<Outcome> {
+    let BootImage { kernel, initramfs, cmdline, trial_s } = image;
+    let key = context.operator()?;
+    let (kernel, initramfs) = (read(kernel)?, read(initramfs)?);
+    let before = node::get(context, target).await?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let order = Order {
+        node: target.to_owned(),
+        kernel: Part::of(&kernel),
+        initramfs: Part::of(&initramfs),
+        cmdline,
+        trial_s,
+        at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+    };
+    let body = [order.sign(&key)?, kernel, initramfs].concat();
+    let endpoint = context.reach(target).await?;
+    let started: UpgradeResponse =
+        endpoint.json(Method::POST, &routes::upgrade(), full(body)).await?;
+    context.note(format!("{}: the boot image {} is verified and started", target, started.image));
+    // A trial ends when the node is healthy or has rolled back.
+    let trial = trial_s > 0;
+    let done = |node: &Node| {
+        // Each order has its own image id. A node without disk or peers counts its boots anew.
+        let new = node.image == started.image;
+        let back = (new || node.boot > started.boot) && node.state == "alive";
+        back && (!new || !trial || node.kept)
+    };
+    let timeout = Duration::from_secs(timeout_s);
+    let Some(node) = until(context, target, timeout, done).await? else {
+        bail!(
+            "{target} is not back after {timeout_s} s; see `quelea node {target}` and `quelea console {target}`"
+        );
+    };
+    Ok(Outcome { before, rolled_back: node.image != started.image, after: node })
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+}

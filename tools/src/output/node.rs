@@ -1,0 +1,67 @@
+//! Formats the state of a node.
+
+use client::types::Node;
+use sched::record::{CORDON, DRAIN};
+use sched::spec::TAINT_PREFIX;
+
+pub use crate::ops::node::devices;
+use crate::ops::node::in_maintenance;
+
+/// Formats a node's states other than membership, as a suffix: `, draining`.
+#[must_use]
+pub fn states(node: &Node) -> String {
+    let mut text = String::new();
+    if node.wish == DRAIN || node.draining && !in_maintenance(node) {
+        text.push_str(", draining");
+    } else if node.wish == CORDON {
+        text.push_str(", cordoned");
+    }
+    if node.tiebreaker {
+        text.push_str(", tiebreaker");
+    }
+    if node.labels.keys().any(|key| key.starts_with(TAINT_PREFIX)) {
+        text.push_str(", tainted");
+    }
+    if in_maintenance(node) {
+        text.push_str(", maintenance");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use client::types::NodeCondition;
+
+    use super::*;
+
+    #[test]
+    fn states_for_people() {
+        let node = |wish: &str, draining, condition: &str| Node {
+            wish: wish.into(),
+            draining,
+            conditions: vec![condition.into()],
+            ..Node::default()
+        };
+        assert_eq!(states(&node("", false, "no cgroup")), "");
+        assert_eq!(states(&node(CORDON, false, "")), ", cordoned");
+        assert_eq!(states(&node(DRAIN, true, "")), ", draining");
+        assert_eq!(states(&node("", true, "")), ", draining", "its machine ends");
+        assert_eq!(states(&node("", true, "maintenance: it fell")), ", maintenance");
+        assert_eq!(states(&node(CORDON, true, "maintenance: x")), ", cordoned, maintenance");
+    }
+
+    #[test]
+    fn maintenance_is_recognized_by_its_reason() {
+        let node = |reason: &str, message: &str| Node {
+            conditions: vec![message.into()],
+            condition_details: vec![NodeCondition {
+                reason: reason.into(),
+                message: message.into(),
+            }],
+            ..Node::default()
+        };
+        assert_eq!(states(&node("Maintenance", "waiting for a repair")), ", maintenance");
+        assert_eq!(states(&node("DiskPressure", "maintenance: a volume")), "");
+        assert_eq!(states(&node("", "maintenance: x")), ", maintenance", "of an older node");
+    }
+}
