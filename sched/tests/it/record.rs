@@ -48,7 +48,7 @@ fn an_unknown_state_holds_resources_and_is_not_lost() {
 fn corrupt_bodies_give_specific_errors() {
     assert!(matches!(
         ClaimRecord::decode(&[1, 9, 1]),
-        Err(Error::Truncated { what: "claim record" })
+        Err(Error::Truncated { what: "pod record" })
     ));
     assert!(matches!(ClaimRecord::decode(&[1, 2, 9, 9]), Err(Error::Field { tag: 1, .. })));
     assert!(matches!(NodeRecord::decode(&vec![0; BODY_MAX + 1]), Err(Error::TooLarge { .. })));
@@ -76,7 +76,7 @@ fn claim_summary_is_one_line() {
     assert_eq!(said(running, false, "", "full"), "its probes have not passed; full");
     let before = "its probes have not passed; before that: exited";
     assert_eq!(said(running, false, "exited", ""), before);
-    assert!(said(stopping, false, "", "").starts_with("it was told to end"));
+    assert!(said(stopping, false, "", "").starts_with("the pod is stopping"));
     assert!(said(stopping, false, "exited", "").ends_with("; before that: exited"));
     assert_eq!(said(ClaimState::Failed, false, "no room", ""), "no room");
 }
@@ -148,4 +148,16 @@ fn a_usual_claim_has_at_most_160_bytes() {
     };
     let size = record.encode().len();
     assert!(size <= 160, "{size}");
+}
+
+#[test]
+fn maintenance_is_read_from_the_reason_code_or_an_older_builds_text() {
+    let record = |text: &str, reasons: &[&str]| NodeRecord {
+        conditions: vec![text.to_owned()],
+        condition_reasons: reasons.iter().map(|reason| (*reason).to_owned()).collect(),
+        ..NodeRecord::default()
+    };
+    assert!(record("disk full", &["Maintenance"]).in_maintenance());
+    assert!(record("maintenance: disk full", &[]).in_maintenance());
+    assert!(!record("disk full", &["DiskPressure"]).in_maintenance());
 }

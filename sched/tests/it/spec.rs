@@ -116,7 +116,7 @@ fn all_errors_are_reported_with_their_positions() {
     let found = errors(text);
     let at = |i: usize, part: &str| assert!(found[i].contains(part), "{part}: {found:#?}");
     assert_eq!(found.len(), 6, "{found:#?}");
-    at(0, "1:7 `Web` is no app name");
+    at(0, "1:7 `Web` is not a valid app name");
     at(1, "2:1 unknown key `replcias` in the spec Some(\"did you mean `replicas`?\")");
     at(2, "3:1 `image` is missing in [[container]]");
     at(
@@ -148,7 +148,7 @@ fn fields_of_later_versions_are_refused_by_name() {
         ),
         (with("[place]\nprefer = []"), "`prefer` in [place] is not supported yet"),
         (with("[partition]\nminority = \"stop\""), "`minority = \"stop\"` is not supported yet"),
-        (with("env = { P = \"{{ secret.db }}\" }"), "give the secret a variable"),
+        (with("env = { P = \"{{ secret.db }}\" }"), "pass a secret as an environment variable"),
     ] {
         refused(&text, part);
     }
@@ -158,9 +158,9 @@ fn fields_of_later_versions_are_refused_by_name() {
 fn single_errors() {
     for (text, part) in [
         (String::new() + "[[container]]\nname=\"c\"\nimage=\"i\"", "`app` is missing"),
-        ("app = \"a\"".into(), "there is no `[[container]]`"),
+        ("app = \"a\"".into(), "the spec has no `[[container]]`"),
         (format!("kind = \"cron\"\n{}", with("")), "a cron app needs a `schedule`"),
-        (format!("schedule = \"@daily\"\n{}", with("")), "a service has no `schedule`"),
+        (format!("schedule = \"@daily\"\n{}", with("")), "a service cannot have `schedule`"),
         (
             format!("kind = \"cron\"\nschedule = \"0 25 * * *\"\n{}", with("")),
             "is not a valid schedule",
@@ -169,21 +169,21 @@ fn single_errors() {
             format!("kind = \"cron\"\nschedule = \"@daily\"\nzone = \"A B\"\n{}", with("")),
             "is not a valid time zone",
         ),
-        (format!("kind = \"job\"\nreplicas = 2\n{}", with("")), "a job has no `replicas`"),
-        (format!("completions = 2\n{}", with("")), "a service has no `completions`"),
+        (format!("kind = \"job\"\nreplicas = 2\n{}", with("")), "a job cannot have `replicas`"),
+        (format!("completions = 2\n{}", with("")), "a service cannot have `completions`"),
         (
             format!(
                 "kind = \"job\"\n{}",
                 with("[[volume]]\nname = \"d\"\nsize = \"1Mi\"\nkind = \"local\"")
             ),
-            "keep no `local` volumes",
+            "cannot have `local` volumes",
         ),
-        (
-            format!("kind = \"job\"\n{}", with("restart = \"always\"")),
-            "`always` would begin it again",
-        ),
+        (format!("kind = \"job\"\n{}", with("restart = \"always\"")), "it would never complete"),
         ("app = \"a\"\ncontainer = 3".into(), "expects a list of tables"),
-        ("app = \"a/b/c\"\n[[container]]\nname=\"c\"\nimage=\"i\"".into(), "is no app name"),
+        (
+            "app = \"a/b/c\"\n[[container]]\nname=\"c\"\nimage=\"i\"".into(),
+            "is not a valid app name",
+        ),
         (with("cpu = -1"), "expects CPUs from"),
         (with("cpu = \"two\""), "expects CPUs from"),
         (with("memory = \"1Ki\""), "between 1Mi and 64Ti"),
@@ -192,20 +192,23 @@ fn single_errors() {
         (with("ready = { http = \":80/\", tcp = \":80\" }"), "expects one of"),
         (with("ready = { http = \"80/x\" }"), "does not begin with a port; write `:80/x`"),
         (with("ready = { tcp = \":80\", every = \"1ms\" }"), "must be between 100ms"),
-        (with("stop = { signal = \"BOO\" }"), "one of TERM, QUIT"),
+        (with("stop = { signal = \"BOO\" }"), "a name such as `TERM`"),
         (with("groups = [\"a b\"]"), "is not a valid group"),
-        (format!("sysctls = {{ 'vm.swappiness' = 1 }}\n{}", with("")), "no sysctl of a pod"),
-        (format!("sysctls = {{ 'net.core./x' = 1 }}\n{}", with("")), "no sysctl of a pod"),
+        (format!("sysctls = {{ 'vm.swappiness' = 1 }}\n{}", with("")), "is not namespaced"),
+        (format!("sysctls = {{ 'net.core./x' = 1 }}\n{}", with("")), "is not namespaced"),
         (format!("sysctls = {{ net.core.somaxconn = 1 }}\n{}", with("")), "expects a number"),
         (with("workdir = \"srv\""), "is not a valid absolute path"),
         (with("image2 = \"x\""), "did you mean `image`?"),
-        (with("command = []"), "nothing is left to run"),
+        (with("command = []"), "there is no program to run"),
         (with("env = { A = [] }"), "`A` expects a string"),
-        (with("[place]\nrequire = [\"arch = x\"]"), "to compare, write `==`"),
+        (with("[place]\nrequire = [\"arch = x\"]"), "not a comparison operator; write `==`"),
         (with("[place]\nunique = \"hst\""), "did you mean `host`?"),
-        (with("[update]\nmax_surge = 0\nmax_unavailable = 0"), "nothing could ever be updated"),
+        (with("[update]\nmax_surge = 0\nmax_unavailable = 0"), "cannot both be 0"),
         (with("[[container]]\nname = \"c\"\nimage = \"j\""), "two containers are named `c`"),
-        (format!("kind = \"daemon\"\nreplicas = 2\n{}", with("")), "a daemon has no `replicas`"),
+        (
+            format!("kind = \"daemon\"\nreplicas = 2\n{}", with("")),
+            "a daemon cannot have `replicas`",
+        ),
         (format!("replicas = 1.5\n{}", with("")), "expects a whole number, not a fraction"),
         (format!("replicas = 10001\n{}", with("")), "between 0 and 10000"),
         (format!("replicas = \n{}", with("")), ""),
@@ -379,7 +382,7 @@ fn container_errors() {
         (with("role = \"init\""), "none of the containers has the role `main`"),
         (with("backoff = { first = \"1m\", max = \"1s\" }"), "is longer than max"),
         (with("backoff = { frist = \"1m\" }"), "did you mean `first`?"),
-        (with("live = { tcp = \":80\", pass = 3 }"), "`live` has no `pass`"),
+        (with("live = { tcp = \":80\", pass = 3 }"), "`live` cannot have `pass`"),
         (with("live = { exec = [] }"), "`exec` in `live` is empty"),
         (with("ready = { grpc = \"80\" }"), "does not begin with a port; write `:80`"),
         (with("ready = { grpc = \":0/a\" }"), "is not a valid port; write `:80`"),
@@ -389,7 +392,7 @@ fn container_errors() {
         (with("ready = { grpc = \":90\", tcp = \":90\" }"), "`ready` expects one of"),
         (with("ready = { tcp = \":90/a\" }"), "is not a valid port; write `:80`"),
         (with("start = { every = \"1s\" }"), "`start` expects one of"),
-        (with("live = { tcp = \":80\", start_grace = \"2w\" }"), "is no duration"),
+        (with("live = { tcp = \":80\", start_grace = \"2w\" }"), "is not a valid duration"),
         (with("cpu = 2\ncpu_max = 1"), "is less than its `cpu`"),
         (with("memory = \"1Mi\"\nmemory_high = \"1Gi\""), "more than its `memory`"),
         (with("memory_high = 5"), "expects a size in quotes"),
@@ -401,15 +404,15 @@ fn container_errors() {
         (with("cpuset = \"3-1\""), "is not a valid list of CPUs; write `0-3,8`"),
         (with("cpuset = \"\""), "is not a valid list of CPUs"),
         (with("cpuset = \"0,+1\""), "is not a valid list of CPUs"),
-        (with("hugepages = { \"4Mi\" = \"4Mi\" }"), "there are 2Mi, 1Gi"),
+        (with("hugepages = { \"4Mi\" = \"4Mi\" }"), "use 2Mi or 1Gi"),
         (with("hugepages = { \"2Mi\" = \"3Mi\" }"), "expects a multiple of 2Mi"),
         (with("rlimits = { nofiles = 3 }"), "did you mean `nofile`?"),
         (with("rlimits = { nofile = \"9:3\" }"), "SOFT not above HARD"),
         (with("rlimits = { nofile = -1 }"), "expects a number"),
         (with("tmpfs = [{ size = \"1Mi\" }]"), "`path` is missing in `tmpfs`"),
-        (with("tmpfs = [{ path = \"/a/../b\" }]"), "without dots"),
-        (with("tmpfs = [{ path = \"/\" }]"), "not a valid absolute path below /"),
-        (with("tmpfs = [{ path = \"/t\", mode = \"9\" }]"), "is not a valid mode"),
+        (with("tmpfs = [{ path = \"/a/../b\" }]"), "no `.` or `..` segment"),
+        (with("tmpfs = [{ path = \"/\" }]"), "not `/` itself"),
+        (with("tmpfs = [{ path = \"/t\", mode = \"9\" }]"), "is not a valid file mode"),
         (with("mounts = [{ volume = \"d\", path = \"/d\" }]"), "no volume named `d`"),
         (before(volume, "mounts = [{ volume = \"dd\", path = \"/d\" }]"), "did you mean `d`?"),
         (
@@ -417,27 +420,27 @@ fn container_errors() {
                 volume,
                 "mounts = [{ volume = \"d\", path = \"/d\" }]\ntmpfs = [{ path = \"/d/\" }]",
             ),
-            "two mounts of `c` are at `/d`",
+            "`c` has two mounts at `/d`",
         ),
         (before(&volume.repeat(2), ""), "two volumes are named `d`"),
-        (before("[[volume]]\nname = \"d\"\n", ""), "says neither `kind` nor `size`"),
+        (before("[[volume]]\nname = \"d\"\n", ""), "has neither `kind` nor `size`"),
         (before("[[volume]]\nname = \"D\"\nsize = \"1Mi\"\n", ""), "is not a valid volume name"),
-        (with("devices = [\"/dev/kvm\"]"), "names that nodes grant in node.toml"),
+        (with("devices = [\"/dev/kvm\"]"), "[grants] devices in the nodes' node.toml"),
         (with("profile = \"strong\""), "cannot be `strong`"),
-        (with("seccomp = \"unconfined\""), "no container runs without a filter"),
-        (with("caps = [\"SYS_ADMIN\"]"), "is given to no container"),
+        (with("seccomp = \"unconfined\""), "cannot run without a seccomp filter"),
+        (with("caps = [\"SYS_ADMIN\"]"), "`SYS_ADMIN` is not allowed"),
         (with("init = 1"), "expects true or false"),
-        (with("exec = [\"/bin/x\"]"), "`image` cannot stand beside `exec`"),
+        (with("exec = [\"/bin/x\"]"), "`image` cannot be combined with `exec`"),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = [\"/bin/x\"]\ndisk = \"1Gi\"\n"
                 .into(),
-            "`disk` cannot stand beside `exec`",
+            "`disk` cannot be combined with `exec`",
         ),
         (with("log = { files = 0 }"), "between 1 and 100"),
         (before("limits = \"hard\"\n", ""), "`limits` in the spec cannot be `hard`"),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = [\"sh\"]\n".into(),
-            "is not a valid absolute path",
+            "it must be absolute",
         ),
         (
             "app = \"a\"\n[[container]]\nname = \"c\"\nexec = []\n".into(),
@@ -448,7 +451,7 @@ fn container_errors() {
     }
     let init = with("role = \"init\"\nready = { tcp = \":1\" }")
         + &with("")[10..].replace("\"c\"", "\"m\"");
-    refused(&init, "an init container has no `ready`");
+    refused(&init, "an init container cannot have a `ready` probe");
 }
 
 #[test]
@@ -624,10 +627,10 @@ fn service_may_name_other_backends() {
     let own = format!("{}[service]\nsticky = true\n", with(""));
     assert_eq!(plain, Spec::parse(&own, "a").unwrap().template(), "restarts nothing");
     for (text, part) in [
-        (format!("{}[service]\napps = [\"app == db\"]\n", with("")), "runs nothing itself"),
+        (format!("{}[service]\napps = [\"app == db\"]\n", with("")), "`container` is not allowed"),
         (format!("{}[service]\nrole = \"primary\"\n", with("")), "needs a container with a probe"),
-        ("app = \"a\"\n[service]\nnear = true\n".into(), "there is no `[[container]]`"),
-        ("app = \"a\"\n[service]\napps = [\"10.0.0.5\"]\n".into(), "names apps by their labels"),
+        ("app = \"a\"\n[service]\nnear = true\n".into(), "the spec has no `[[container]]`"),
+        ("app = \"a\"\n[service]\napps = [\"10.0.0.5\"]\n".into(), "accepts only label selectors"),
         (
             "app = \"a\"\n[service]\nexternal = [\"db.example\"]\n".into(),
             "not a valid IPv4 address",
@@ -638,14 +641,14 @@ fn service_may_name_other_backends() {
         ),
         (
             "app = \"a\"\nkind = \"daemon\"\n[service]\nexternal = [\"10.0.0.5\"]\n".into(),
-            "of no kind",
+            "`kind` is not allowed",
         ),
         (
             "app = \"a\"\npublish = [{ port = 1 }]\n[service]\nexternal = [\"10.0.0.5\"]\n".into(),
-            "publish no ports for what is outside",
+            "cannot be combined with `external`",
         ),
-        ("app = \"a\"\n[service]\napps = []\n".into(), "names nobody"),
-        (format!("{}[allow]\nfrom = [\"app == b on x\"]\n", with("")), "names no ports"),
+        ("app = \"a\"\n[service]\napps = []\n".into(), "has no backends"),
+        (format!("{}[allow]\nfrom = [\"app == b on x\"]\n", with("")), "has an invalid port list"),
     ] {
         refused(&text, part);
     }
@@ -680,11 +683,11 @@ fn volumes_parse_and_report_errors() {
     for (lines, said) in [
         ("size = \"1Gi\"\nretain = \"1h\"", "`retain` is for a volume with `kind = \"local\"`"),
         ("kind = \"host\"", "`path` is missing"),
-        ("kind = \"host\"\npath = \"/srv/../etc\"", "not a valid absolute path"),
-        ("kind = \"host\"\npath = \"/srv\"\nsize = \"1Gi\"", "has no `size`"),
+        ("kind = \"host\"\npath = \"/srv/../etc\"", "no `.` or `..` segment"),
+        ("kind = \"host\"\npath = \"/srv\"\nsize = \"1Gi\"", "cannot have `size`"),
         ("kind = \"local\"\nsize = \"1Gi\"\ncopy = { keep = 2 }", "`every` is missing"),
         ("kind = \"local\"\nsize = \"1Gi\"\ncopy = { every = \"1s\" }", "must be between"),
-        ("kind = \"local\"\nsize = \"1Gi\"\nclass = \"Fast!\"", "not a valid class of disks"),
+        ("kind = \"local\"\nsize = \"1Gi\"\nclass = \"Fast!\"", "not a valid disk class"),
     ] {
         let wrong = with(lines).unwrap_err();
         assert!(wrong[0].to_string().contains(said), "{lines}: {}", wrong[0]);

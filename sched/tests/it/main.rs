@@ -1,0 +1,7 @@
+//! Tests of the scheduler's public API.
+
+mod corpus;
+mod record;
+mod replay;
+mod scheduling_keys;
+mod spec;
