@@ -4,7 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::autoscale::Load;
+use crate::error::Error;
+use crate::guard::Hold;
+use crate::msg::Refusal;
 use crate::quota::Quota;
+use crate::reason::{MoveReason, ScaleReason, UpdateFault};
 use crate::record::{ClaimRecord, NodeRecord};
 use crate::spec::Spec;
 
@@ -81,6 +85,7 @@ pub enum MemberState {
 
 /// An input of [`Sched::step`](crate::Sched::step).
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "passed to one step, never stored")]
 pub enum Input<'a> {
     /// A member changed. This node itself is always alive and need not be fed.
     Member { name: &'a str, state: MemberState },
@@ -295,7 +300,7 @@ pub enum Event {
         app: String,
         slot: u32,
         node: String,
-        reason: String,
+        reason: Refusal,
     },
     /// A slot is moved: its pod failed, its node died or drains.
     Moving {
@@ -303,7 +308,7 @@ pub enum Event {
         app: String,
         slot: u32,
         node: String,
-        reason: String,
+        reason: MoveReason,
     },
     /// A pod of this node is evicted for an app of a higher priority.
     Preempted {
@@ -325,15 +330,13 @@ pub enum Event {
         app: String,
         from: u32,
         to: u32,
-        /// The target that decided it.
-        reason: String,
+        reason: ScaleReason,
     },
     /// An update failed and is rolled back.
     Undone {
         /// `ns/app`
         app: String,
-        /// The failure.
-        reason: String,
+        reason: UpdateFault,
     },
     /// A surplus pod of a slot is stopped.
     Duplicate {
@@ -343,9 +346,10 @@ pub enum Event {
         /// Where the loser runs.
         node: String,
     },
+    /// Starts are held, or free again.
     Held {
-        /// Why; empty when they are free again.
-        reason: String,
+        /// `None`: they are free again.
+        reason: Option<Hold>,
     },
     /// An app's phase changed.
     Phase {
@@ -383,6 +387,8 @@ pub enum Event {
     Malformed {
         /// The record's writer or the message's sender.
         from: String,
-        error: String,
+        /// The record's key; `None` for a message.
+        key: Option<String>,
+        error: Error,
     },
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::reason::ScaleReason;
 use crate::spec::{Scale, Spec};
 
 /// Nodes report an app's load at this interval, microseconds.
@@ -53,7 +54,7 @@ pub(crate) struct Replicas {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(crate) replicas: u32,
-    pub(crate) reason: &'static str,
+    pub(crate) reason: ScaleReason,
 }
 
 /// Since when another count has been wanted, and the least change wanted in that time.
@@ -82,8 +83,10 @@ impl Autoscaler {
         self.reports.retain(|_, (at, _)| now_us < *at + REPORT_TTL_US);
         let current = app.current;
         let (wanted, reason) = match self.wanted(now_us, spec, scale, app) {
-            (count, _) if count < app.floor && app.floor > scale.min => (app.floor, "a lost site"),
-            (count, "") => (count, "all sites reachable"),
+            (count, _) if count < app.floor && app.floor > scale.min => {
+                (app.floor, ScaleReason::SiteLost)
+            }
+
             wanted => wanted,
         };
         let wanted = wanted.clamp(app.floor, scale.max);
@@ -114,13 +117,7 @@ impl Autoscaler {
     }
 
     /// The count that the present load asks for, and the target that decides it.
-    fn wanted(
-        &self,
-        now_us: u64,
-        spec: &Spec,
-        scale: &Scale,
-        app: Replicas,
-    ) -> (u32, &'static str) {
+    fn wanted(&self, now_us: u64, spec: &Spec, scale: &Scale, app: Replicas) -> (u32, ScaleReason) {
         let current = app.current;
         // Without a figure of every replica the total may be higher: it can only scale up.
         let of = |total: u64, target: u64, measured: u64| {
@@ -152,17 +149,18 @@ impl Autoscaler {
             step.clamp(current.saturating_sub(1), current.saturating_mul(2))
         });
         let targets = [
-            (cpu, "cpu"),
-            (memory, "memory"),
-            (metric, "metric"),
-            (rate, "requests"),
-            (latency, "latency"),
+            (cpu, ScaleReason::Cpu),
+            (memory, ScaleReason::Memory),
+            (metric, ScaleReason::Metric),
+            (rate, ScaleReason::Requests),
+            (latency, ScaleReason::Latency),
         ];
         let most = targets.into_iter().filter_map(|(count, name)| Some((count?, name))).max();
         let idle = requests == 0 && self.sum(|l| l.is_active.into()) == 0;
-        match most.unwrap_or((0, "")) {
-            (..=1, _) if idle && scale.min == 0 => (0, "no requests"),
-            _ if current == 0 => (1, "a request"),
+        // Without a measured target, only `spill_over` changes the count.
+        match most.unwrap_or((0, ScaleReason::SitesReachable)) {
+            (..=1, _) if idle && scale.min == 0 => (0, ScaleReason::Idle),
+            _ if current == 0 => (1, ScaleReason::Request),
             (count, name) => (count.max(1), name),
         }
     }

@@ -51,7 +51,7 @@ impl QuorumCheck {
         let since = self.failing_since?;
         let (answered, asked) = self.last;
         (now_us >= since + REPORT_AFTER_US).then(|| {
-            format!("only {answered} of {asked} nodes that should be alive answer this one")
+            format!("only {answered} of {asked} nodes that should be alive answer the quorum check")
         })
     }
 

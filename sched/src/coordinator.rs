@@ -8,6 +8,7 @@ use crate::api::Event;
 use crate::app::{App, CoordinatorState, PendingOffer, SlotHistory};
 use crate::msg::{self, Message};
 use crate::place::Tally;
+use crate::reason::MoveReason;
 use crate::record::ClaimState;
 use crate::spec::{Kind, Spec};
 use crate::turn::{Turn, backoff_ms};
@@ -304,7 +305,7 @@ impl Turn<'_> {
                 coordination.renew_at = self.now_us + self.jitter_us(ms);
                 self.back_off(coordination, *number);
                 self.flap(coordination, node);
-                let (node, reason) = (node.clone(), reason.clone());
+                let (node, reason) = (node.clone(), MoveReason::Failed(reason.clone()));
                 self.event(Event::Moving { app: key.to_string(), slot: *number, node, reason });
             }
             let history = coordination.slots.entry(*number).or_default();

@@ -1,48 +1,42 @@
-//! Errors in decoding records and messages.
-
-use std::fmt;
+//! Errors in decoding and checking records and messages.
 
 /// Why bytes were not accepted. Nothing was changed when one of these is returned.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// A record body or message ended inside a field.
+    #[error("{what} is truncated or malformed")]
     Truncated {
         /// What was decoded: `node record`, `offer`, ...
         what: &'static str,
     },
     /// A field is there but does not hold what its tag says.
+    #[error("cannot decode field {tag} of the {what}")]
     Field { what: &'static str, tag: u16 },
     /// A field of a later build that no reader may skip.
+    #[error("{what} has the required field {tag} from a newer version; upgrade this node")]
     Critical { what: &'static str, tag: u16 },
     /// More bytes or fields than the named bound allows.
+    #[error("{what} is too large: size {size} exceeds the limit of {max}")]
     TooLarge {
         /// What was decoded or encoded.
         what: &'static str,
         size: usize,
         max: usize,
     },
-    /// A version this build does not speak.
+    /// A version this build does not know.
+    #[error("{what} has the unsupported format version {found}")]
     Version { what: &'static str, found: u8 },
+    /// A node wrote a record that belongs to another node.
+    #[error("record was written by {writer}, which does not own it")]
+    WrongWriter { writer: String },
+    /// The key of a claim does not end with a seat number.
+    #[error("pod record key ends with {text:?} instead of a number")]
+    InvalidSeat { text: String },
+    /// The body of a claim names another node or seat than its key.
+    #[error("pod record does not match its key: the body names record {seat} of node {node}")]
+    WrongSeat { node: String, seat: u32 },
+    /// The id of a claim is not one that its node can have made.
+    #[error("pod ID {id:?} does not belong to node {node}")]
+    ForeignId { node: String, id: String },
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Truncated { what } => write!(f, "{what}: ends inside a field"),
-            Error::Field { what, tag } => write!(f, "{what}: field {tag} does not decode"),
-            Error::Critical { what, tag } => write!(
-                f,
-                "{what}: field {tag} is of a later build, and only a build that knows it may act on this: upgrade this one"
-            ),
-            Error::TooLarge { what, size, max } => {
-                write!(f, "{what}: {size} is more than the {max} allowed")
-            }
-            Error::Version { what, found } => {
-                write!(f, "{what}: version {found} is not spoken here")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Error {}

@@ -17,6 +17,30 @@ use crate::view::{AppKey, Node, View};
 /// choice always wins.
 const AHEAD_MAX: u64 = 1 << 20;
 
+/// Why a slot's volumes cannot be moved. Nothing was changed. `pod` is `<app>.<slot>`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VolumeError {
+    /// The app (`ns/app`) has no running spec to place the slot by.
+    #[error("app {app} is stopped or deleted; run the app before moving its volumes")]
+    AppStopped { app: String },
+    /// The target that an operator named is not on the roster.
+    #[error("node {node} not found; see `quelea nodes`")]
+    UnknownNode { node: String },
+    /// Placement rejects every target. Each rejection names nodes and their reason.
+    #[error("no other node can take {pod} ({})", .rejections.join("; "))]
+    NoTarget { pod: String, rejections: Vec<String> },
+    /// The sender does not announce a current copy.
+    #[error("node {node} is not known to have a current volume of {pod}; see `quelea volume ls`")]
+    NoCurrentCopy { node: String, pod: String },
+    /// An earlier owner names another successor than the sender.
+    #[error(
+        "nodes disagree on whether {from} or {other} has the current volume of {pod}; choose one \
+         with `quelea volume restore {namespace}/{pod} --from NODE`"
+    )]
+    Conflict { from: String, other: String, namespace: String, pod: String },
+}
+
 impl View {
     /// The copies of a slot's files on all nodes, including dead ones. `signed` is the epoch that
     /// an operator chose last.
@@ -73,11 +97,10 @@ impl Sched {
         (namespace, app): (&str, &str),
         slot: u32,
         wanted: Option<&str>,
-    ) -> Result<String, String> {
+    ) -> Result<String, VolumeError> {
         let key = AppKey::new(namespace, app);
-        let spec = self.apps.get(&key).and_then(|app| app.wanted()).ok_or_else(|| {
-            format!("{key} is stopped or deleted: run it, then its files can be moved")
-        })?;
+        let spec = self.apps.get(&key).and_then(|app| app.wanted());
+        let spec = spec.ok_or_else(|| VolumeError::AppStopped { app: key.to_string() })?;
         let of_slot = |id: &str| self.view.claim(id).is_some_and(|c| c.record.slot == slot);
         let tally = Tally::new(&self.view, &key, spec, &of_slot);
         let avoid = |node: &str| node == self.node() || wanted.is_some_and(|wanted| node != wanted);
@@ -96,15 +119,15 @@ impl Sched {
                 let mut nodes = nodes.to_vec();
                 nodes.retain(|node| wanted.is_none_or(|wanted| *node == wanted));
                 let word = match reject {
-                    Reject::Avoided => "it is there".to_owned(),
+                    Reject::Avoided => "volume is already there".to_owned(),
                     reject => reject_text(reject, spec, &tally),
                 };
                 (!nodes.is_empty()).then(|| format!("{}: {word}", nodes.join(", ")))
             });
             let words: Vec<String> = words.collect();
             match (wanted, words.is_empty()) {
-                (Some(wanted), true) => format!("there is no node {wanted}; see `quelea nodes`"),
-                _ => format!("no other node can take {app}.{slot} ({})", words.join("; ")),
+                (Some(wanted), true) => VolumeError::UnknownNode { node: wanted.to_owned() },
+                _ => VolumeError::NoTarget { pod: format!("{app}.{slot}"), rejections: words },
             }
         })
     }
@@ -150,13 +173,14 @@ impl Sched {
         from: &str,
         (namespace, app): (&str, &str),
         slot: u32,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, VolumeError> {
         let place = (namespace, app);
         let signed = self.signed_files(&AppKey::new(namespace, app), slot);
         let on = |node: &str| self.files_on(node, place, slot).filter(|f| f.epoch >= signed);
         let its = on(from).filter(|files| !files.old_copy && files.epoch - signed < AHEAD_MAX);
-        let its = its.ok_or_else(|| {
-            format!("{from} is not known here to have files of {app}.{slot} that count")
+        let its = its.ok_or_else(|| VolumeError::NoCurrentCopy {
+            node: from.to_owned(),
+            pod: format!("{app}.{slot}"),
         })?;
         let data = data_hash(namespace, app, slot);
         let next = |node: &str| self.view.nodes.get(node)?.record.as_ref()?.moved_to(data);
@@ -175,9 +199,12 @@ impl Sched {
                 }
             }
             if at != from {
-                return Err(format!(
-                    "{from} says that it has the files of {app}.{slot}, others say {at} has them: `quelea volume restore {namespace}/{app}.{slot} --from NODE` says which count"
-                ));
+                return Err(VolumeError::Conflict {
+                    from: from.to_owned(),
+                    other: at.to_owned(),
+                    namespace: namespace.to_owned(),
+                    pod: format!("{app}.{slot}"),
+                });
             }
         }
         Ok(its.epoch)

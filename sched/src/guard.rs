@@ -14,8 +14,9 @@ const MASS_MIN: usize = 3;
 /// ... and more than this percentage of the roster.
 const MASS_PERCENT: usize = 10;
 
+/// Why no pods are started. Its text is stored in rollout records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub enum Hold {
     /// At most half of the known roster lives: this may be the minority.
     Minority { live: usize, roster: usize },
     /// Exactly half lives and reaches the tiebreaker: it starts what may run twice.
@@ -28,6 +29,21 @@ pub(crate) enum Hold {
     RecentLoss,
     /// Nodes came back just now; their claims may not have arrived.
     Rejoin,
+}
+
+impl Hold {
+    /// A name for scripts that does not change between releases.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Hold::Minority { .. } => "Minority",
+            Hold::EvenSplit { .. } => "EvenSplit",
+            Hold::MassLoss { .. } => "MassLoss",
+            Hold::Alone => "Alone",
+            Hold::RecentLoss => "RecentLoss",
+            Hold::Rejoin => "Rejoin",
+        }
+    }
 }
 
 impl std::fmt::Display for Hold {
@@ -48,12 +64,12 @@ impl std::fmt::Display for Hold {
             Hold::MassLoss { lost, roster } => {
                 write!(
                     f,
-                    "{lost} of {roster} nodes were lost within seconds; waiting for more to show"
+                    "{lost} of {roster} nodes were lost within seconds; waiting in case more fail"
                 )
             }
-            Hold::Alone => write!(f, "this node has not met its flock yet"),
-            Hold::RecentLoss => write!(f, "a node was lost a moment ago"),
-            Hold::Rejoin => write!(f, "nodes came back a moment ago"),
+            Hold::Alone => write!(f, "this node has not reached any other node since it started"),
+            Hold::RecentLoss => write!(f, "a node was just lost; waiting in case more fail"),
+            Hold::Rejoin => write!(f, "nodes have just rejoined; waiting for their pod lists"),
         }
     }
 }

@@ -65,6 +65,7 @@ pub mod packed;
 mod place;
 mod plan;
 pub mod quota;
+mod reason;
 pub mod rebalance;
 pub mod record;
 mod rollouts;
@@ -81,8 +82,11 @@ pub use api::{
     Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
+pub use files::VolumeError;
 pub use forecast::Failover;
+pub use guard::Hold;
 pub use plan::Plan;
+pub use reason::{FaultCause, MoveReason, ScaleReason, UpdateFault};
 pub use record::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
 pub use sched::{AppStatus, NamespaceStatus, Sched};
 pub use spec::Spec;

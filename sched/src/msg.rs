@@ -188,29 +188,56 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// A name for scripts that does not change between releases.
     #[must_use]
-    pub fn as_str(&self) -> &'static str {
+    pub fn code(&self) -> &'static str {
         match self {
-            Refusal::Recovering => "it has just started",
-            Refusal::StaleTerm { .. } => "this coordinator has used a later term",
-            Refusal::StaleGeneration => "it knows a newer generation",
-            Refusal::NoSpec => "the spec has not reached it",
-            Refusal::NotWanted => "the app does not want this slot",
-            Refusal::Draining => "it drains",
-            Refusal::Require => "place.require does not hold",
+            Refusal::Recovering => "Recovering",
+            Refusal::StaleTerm { .. } => "StaleTerm",
+            Refusal::StaleGeneration => "StaleGeneration",
+            Refusal::NoSpec => "NoSpec",
+            Refusal::NotWanted => "NotWanted",
+            Refusal::Draining => "Draining",
+            Refusal::Require => "Require",
+            Refusal::Cpu => "Cpu",
+            Refusal::Memory => "Memory",
+            Refusal::Pods => "Pods",
+            Refusal::UniqueHost => "UniqueHost",
+            Refusal::Cordoned => "Cordoned",
+            Refusal::Lacks => "Lacks",
+            Refusal::Taken => "Taken",
+            Refusal::Data => "Data",
+            Refusal::Disk => "Disk",
+            Refusal::Devices => "Devices",
+            Refusal::Affinity => "Affinity",
+            Refusal::Preempting => "Preempting",
+        }
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Refusal::Recovering => "node has just started and is still recovering its pods",
+            Refusal::StaleTerm { .. } => "the placement request is outdated",
+            Refusal::StaleGeneration => "node has a newer version of the app",
+            Refusal::NoSpec => "node has not received the app's spec yet",
+            Refusal::NotWanted => "the app was stopped or scaled down",
+            Refusal::Draining => "node is draining",
+            Refusal::Require => "node labels do not match place.require",
             Refusal::Cpu => "not enough cpu",
             Refusal::Memory => "not enough memory",
-            Refusal::Pods => "no room for another pod",
-            Refusal::UniqueHost => "one of this app is already there",
-            Refusal::Cordoned => "it is cordoned",
-            Refusal::Lacks => "it lacks a feature that the spec needs",
-            Refusal::Taken => "another node serves this slot",
-            Refusal::Data => "the files of this slot are on another node",
-            Refusal::Disk => "its disk has no room for the volumes",
+            Refusal::Pods => "node has reached its pod limit",
+            Refusal::UniqueHost => "node already runs a pod of this app (place.unique)",
+            Refusal::Cordoned => "node is cordoned",
+            Refusal::Lacks => "node lacks a feature that the spec needs",
+            Refusal::Taken => "another node already runs this replica",
+            Refusal::Data => "the replica's volumes are on another node",
+            Refusal::Disk => "not enough disk space for the volumes",
             Refusal::Devices => "not enough free devices",
-            Refusal::Affinity => "place.apart does not hold",
-            Refusal::Preempting => "it is evicting pods of a lower priority",
-        }
+            Refusal::Affinity => "an anti-affinity rule (place.apart) excludes the node",
+            Refusal::Preempting => "node is still evicting pods of a lower priority",
+        })
     }
 }
 

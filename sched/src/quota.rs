@@ -145,7 +145,7 @@ impl Quota {
         };
         let (others, Line { name, limit, amount, show }) = lines.find(short)?;
         let (amount, taken, limit) = (show(amount), show(others.amount), show(limit));
-        Some(format!("it needs {name} {amount}, and other apps have {taken} of {limit}"))
+        Some(format!("the app needs {name} {amount}, and other apps have {taken} of {limit}"))
     }
 
     /// A limit that the spec has to state: without it a pod could use any amount.

@@ -156,7 +156,7 @@ impl Planner<'_> {
             None => node.to_owned(),
         };
         let (from, most, fewest) = (name(&subject.pods[at].node), here[level] + 1, there[level]);
-        let reason = format!("{from} has {most} of its replicas, {} has {fewest}", name(&to));
+        let reason = format!("{from} has {most} replicas of the app, {} has {fewest}", name(&to));
         self.commit(subject, at, to, reason);
         true
     }

@@ -106,12 +106,16 @@ tagged! {
         /// The UDP port of its links to other sites; 0 in a flock that is no site, and for builds
         /// that cannot be a gateway.
         60 => site_port: u16,
+        /// The reason code of each entry of `conditions`; empty from older builds.
+        61 => condition_reasons: Vec<String>,
+        /// Why this node cannot publish an app, by `namespace/app`; the agent bounds its size.
+        62 => port_conflicts: BTreeMap<String, String>,
     }
 }
 
 tagged! {
     /// The authoritative state of one pod, written by its node.
-    pub struct ClaimRecord("claim record", max BODY_MAX) {
+    pub struct ClaimRecord("pod record", max BODY_MAX) {
         /// Namespace of the app.
         1 => namespace: String,
         2 => app: String,
@@ -241,7 +245,9 @@ impl NodeRecord {
     /// Its agent runs no pods and forwards no packets, so its former pods are unreachable.
     #[must_use]
     pub fn in_maintenance(&self) -> bool {
-        self.conditions.iter().any(|condition| condition.starts_with(MAINTENANCE))
+        // Older builds send no reason codes, only the text with its prefix.
+        self.condition_reasons.iter().any(|reason| reason == MAINTENANCE_REASON)
+            || self.conditions.iter().any(|condition| condition.starts_with(MAINTENANCE))
     }
 
     /// It takes no new pods but daemons.
@@ -251,14 +257,17 @@ impl NodeRecord {
     }
 }
 
-/// The prefix of a node's maintenance condition.
+/// The reason code of a node's maintenance condition.
+pub const MAINTENANCE_REASON: &str = "Maintenance";
+/// The prefix of that condition's text, by which older builds recognise it.
 pub const MAINTENANCE: &str = "maintenance: ";
 
-/// The status of a running, unready pod without a more specific reason.
+/// The status of a running, unready pod without a more specific reason. Released clients compare
+/// these words.
 pub const UNREADY_TEXT: &str = "its probes have not passed";
 /// The status of a pod that is being stopped.
 const STOPPING_WORDS: &str =
-    "it was told to end; it is killed if it still runs after its grace period (`stop`)";
+    "the pod is stopping, and is killed if it still runs after its grace period (`stop`)";
 
 impl ClaimRecord {
     /// `<app>.<slot>`, for a daemon `<app>.<node>`.

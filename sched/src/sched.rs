@@ -230,8 +230,8 @@ impl Sched {
             }
             Input::Message { from, bytes } => match Message::decode(bytes) {
                 Ok(message) => self.message(now_us, wall_ms, from, message, rng, out),
-                Err(e) => {
-                    let event = Event::Malformed { from: from.to_owned(), error: e.to_string() };
+                Err(error) => {
+                    let event = Event::Malformed { from: from.to_owned(), key: None, error };
                     out.push(Output::Event(event));
                 }
             },

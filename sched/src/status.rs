@@ -76,7 +76,7 @@ pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String
     match reject {
         Reject::Dead => "dead".into(),
         Reject::Suspect => "suspect".into(),
-        Reject::NoRecord => "no node record yet".into(),
+        Reject::NoRecord => "node has not reported its capacity yet".into(),
         Reject::Draining => "draining".into(),
         Reject::Cordoned => "cordoned".into(),
         Reject::Tiebreaker => "runs no pods".into(),
@@ -89,9 +89,9 @@ pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String
         }
         Reject::Lacks(at) => match spec.demands().get(*at) {
             Some(demand) => format!("lacks {demand}"),
-            None => "lacks something".into(),
+            None => "lacks a required feature".into(),
         },
-        Reject::Data => "its files are elsewhere".into(),
+        Reject::Data => "volume is on another node".into(),
         Reject::Disk => "disk".into(),
         Reject::Unique => "unique host".into(),
         Reject::Cpu => "cpu".into(),
@@ -100,7 +100,7 @@ pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String
         Reject::Skew(at) => {
             format!("{} skew", spec.place.spread.get(*at).map_or("", |s| s.by.as_str()))
         }
-        Reject::Avoided => "refused a moment ago".into(),
+        Reject::Avoided => "node refused the pod recently".into(),
     }
 }
 

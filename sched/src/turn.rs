@@ -53,8 +53,8 @@ impl Turn<'_> {
         }
         match message.encode() {
             Ok(bytes) => self.out.push(Output::Send { to: to.to_owned(), bytes }),
-            Err(e) => {
-                self.event(Event::Malformed { from: self.me().to_owned(), error: e.to_string() })
+            Err(error) => {
+                self.event(Event::Malformed { from: self.me().to_owned(), key: None, error })
             }
         }
     }

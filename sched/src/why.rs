@@ -76,6 +76,9 @@ pub struct SlotWhy {
     pub rejected: Vec<Rejection>,
     /// The change that would place it; empty if no single one would.
     pub fix: String,
+    /// No live node has its current volumes.
+    #[serde(default)]
+    pub awaits_volumes: bool,
 }
 
 /// Nodes rejected for one reason.
@@ -84,7 +87,7 @@ pub struct Rejection {
     /// `memory`, `cpu`, `rack skew`, `unique host`, `require arch == amd64`, ...
     pub reason: String,
     pub nodes: u32,
-    /// What was needed and the nearest miss: `need 256Mi; best r12-n04, 190Mi`.
+    /// What was needed and the nearest miss: `need 256Mi; best node r12-n04 has 190Mi free`.
     pub detail: String,
 }
 
@@ -135,20 +138,26 @@ impl fmt::Display for Why {
             write!(f, ", coordinated by {}", self.coordinator)?;
         }
         if !self.held.is_empty() {
-            write!(f, "\nstarts are held: {}", self.held)?;
+            write!(f, "\npod starts are on hold: {}", self.held)?;
         }
         if !self.fault.is_empty() {
             write!(f, "\nthe update failed: {}", self.fault)?;
             f.write_str(match self.undone {
-                true => "\n  what was there before it runs again; fix the spec or the image and submit it again",
-                false => "\n  it goes no further (`on_failure = \"pause\"`); submit another spec to go on",
+                true => {
+                    "\n  rolled back to the previous version; fix the spec or the image and \
+                     submit it again"
+                }
+                false => {
+                    "\n  the rollout is paused (`on_failure = \"pause\"`); submit a fixed spec to \
+                     continue"
+                }
             })?;
         }
         for slot in &self.slots {
             write!(f, "\n{name} {slot}")?;
         }
         if self.more > 0 {
-            write!(f, "\n… and {} more slots", self.more)?;
+            write!(f, "\n… and {} more replicas", self.more)?;
         }
         if !self.past.is_empty() {
             write!(f, "\n  last failure of this generation: {}", self.past)?;
@@ -222,17 +231,19 @@ impl Sched {
             match best.get(&slot).map(|c| &c.record) {
                 Some(r) if self.is_drained(&r.node) && r.holds() && spec.has_data() => {
                     let node = r.node.clone();
-                    let state = format!("{}, leaves with its files", r.state.as_str());
-                    let fix = "`quelea volume ls` shows how far they are".to_owned();
+                    let state = format!("{}, moving with its volumes", r.state.as_str());
+                    let fix = "wait for the volumes to move; `quelea volume ls` shows the progress"
+                        .to_owned();
                     list.push(SlotWhy { slot, state, node, fix, ..SlotWhy::default() });
                 }
                 Some(r) if self.is_drained(&r.node) && r.holds() && !spec.kind.is_work() => {
-                    let state = format!("{}, has to leave and cannot", r.state.as_str());
+                    let state = format!("{}, blocks the drain", r.state.as_str());
                     let mut answer = self.pending(key, spec, slot, &tally);
                     let may_move = app.permitted(r.template).is_some();
                     if spec.update.paused && r.template != app.template && !may_move {
                         answer.fix = format!(
-                            "its update is paused, and its own version may not start any more: `quelea resume {key}` or `quelea rollback {key}`"
+                            "the rollout is paused, and this pod's old version can no longer be \
+                             started: run `quelea resume {key}` or `quelea rollback {key}`"
                         );
                     }
                     list.push(SlotWhy { state, node: r.node.clone(), ..answer });
@@ -240,17 +251,15 @@ impl Sched {
                 Some(r) if self.view.is_ready(r) && r.template == app.template => {}
                 Some(r) if r.holds() && self.is_in_maintenance(&r.node) => {
                     let (node, state) = (r.node.clone(), r.state.as_str().to_owned());
-                    let reason = "its node is in maintenance: nobody reaches it".to_owned();
-                    let fix = format!("`quelea node {node}` says why");
+                    let reason =
+                        "the pod is unreachable because its node is in maintenance".to_owned();
+                    let fix = format!("`quelea node {node}` shows the cause");
                     list.push(SlotWhy { slot, state, node, reason, fix, ..SlotWhy::default() });
                 }
                 Some(r) if r.holds() => {
                     let old = r.template != app.template;
-                    let state = if old {
-                        "has an older generation".into()
-                    } else {
-                        r.state.as_str().into()
-                    };
+                    let state =
+                        if old { "runs an older version".into() } else { r.state.as_str().into() };
                     let reason = if old { r.reason.clone() } else { r.said() };
                     let node = r.node.clone();
                     list.push(SlotWhy { slot, state, node, reason, ..SlotWhy::default() });
@@ -294,9 +303,10 @@ impl Sched {
             })
             .collect();
         list.sort_by_key(|r| std::cmp::Reverse(r.nodes));
+        let awaits_volumes = feasible.is_empty() && self.is_without_home(key, spec, slot);
         let fix = match feasible.is_empty() {
             // Without its files it starts on no node, whatever else they lack.
-            true if self.is_without_home(key, spec, slot) => self.wait_for_files(key, spec, slot),
+            true if awaits_volumes => self.wait_for_files(key, spec, slot),
             true => self.fix(&placement, &rejected),
             false => String::new(),
         };
@@ -307,6 +317,7 @@ impl Sched {
             feasible: feasible.len() as u32,
             rejected: list,
             fix,
+            awaits_volumes,
             ..SlotWhy::default()
         }
     }
@@ -317,7 +328,8 @@ impl Sched {
         self.view.homes(key, spec, slot).is_some_and(|homes| !homes.iter().any(lives))
     }
 
-    /// Names the node whose disk a slot waits for, and the ways out.
+    /// Names the node whose disk a slot waits for, and the ways out. Released clients look for
+    /// the words `quelea volume restore POD `.
     fn wait_for_files(&self, key: &AppKey, spec: &Spec, slot: u32) -> String {
         let pod = format!(
             "{}.{slot}",
@@ -330,7 +342,8 @@ impl Sched {
         let chosen = spec.files.get(&slot).filter(|chosen| newest < chosen.epoch);
         if let Some(chosen) = chosen {
             return format!(
-                "an operator chose the files on {}, which has not said yet that it has them; `quelea volume abandon {pod}` starts it without any",
+                "an operator chose the volume on {}, but that node has not reported it yet; \
+                 `quelea volume abandon {pod}` starts the pod with an empty volume",
                 chosen.node
             );
         }
@@ -342,20 +355,27 @@ impl Sched {
         let nodes = names(&last);
         match last.as_slice() {
             [(node, files)] if files.old_copy => format!(
-                "its files were moved on from {node}, and the node that has them is not known here yet. If it is lost, `quelea volume restore {pod} --from {node}` goes back to what {node} kept"
+                "the volume was moved away from {node}, and its new node is not known yet. If \
+                 that node is lost, `quelea volume restore {pod} --from {node}` restores the copy \
+                 that {node} kept"
             ),
             [(node, _)] => {
                 // Scheduled copies are not listed: nodes do not announce them.
                 let older = match older.as_slice() {
                     [] => String::new(),
-                    older => format!(" (older files are on {})", names(older)),
+                    older => format!(" (older copies are on {})", names(older)),
                 };
                 format!(
-                    "its files are on {node}: it starts there again, never empty elsewhere. If {node} will not come back, `quelea volume ls` shows what other nodes keep of it{older}, `quelea volume restore {pod} --from NODE` goes on with that, and `quelea volume abandon {pod}` gives all of it up"
+                    "the volume is on {node}, so the pod waits for that node. If {node} will not \
+                     come back, `quelea volume ls` lists the copies on other nodes{older}, `quelea \
+                     volume restore {pod} --from NODE` restores one, and `quelea volume abandon \
+                     {pod}` starts the pod with an empty volume"
                 )
             }
             _ => format!(
-                "{nodes} have files of it, and nothing says which are newer: `quelea volume ls` shows when each was written last, `quelea volume restore {pod} --from NODE` chooses"
+                "{nodes} each have a copy of the volume, and it is unknown which is newer: \
+                 `quelea volume ls` shows when each was last written; choose one with `quelea \
+                 volume restore {pod} --from NODE`"
             ),
         }
     }
@@ -369,21 +389,24 @@ impl Sched {
                     return String::new();
                 };
                 let have = show_cpu(free(&best).cpu_milli);
-                format!("need {}; best {best}, {have}", show_cpu(spec.cpu_milli()))
+                format!("need {}; best node {best} has {have} free", show_cpu(spec.cpu_milli()))
             }
             Reject::Memory => {
                 let Some(best) = nodes.iter().max_by_key(|n| free(n).memory_bytes) else {
                     return String::new();
                 };
                 let have = show_size(free(&best).memory_bytes);
-                format!("need {}; best {best}, {have}", show_size(spec.memory_bytes()))
+                format!("need {}; best node {best} has {have} free", show_size(spec.memory_bytes()))
             }
             Reject::Disk => {
                 let free = |name: &&str| self.view.nodes.get(*name)?.record.as_ref()?.volume_bytes;
                 let best = nodes.iter().filter_map(|n| Some((free(n)?, n))).max();
                 let need = show_size(spec.volume_bytes());
                 best.map_or_else(String::new, |(have, best)| {
-                    format!("need {need} for volumes; best {best}, {}", show_size(have))
+                    format!(
+                        "need {need} for volumes; best node {best} has {} free",
+                        show_size(have)
+                    )
                 })
             }
             Reject::Devices(at) => {
@@ -393,7 +416,7 @@ impl Sched {
                 let free = |name: &&str| Some(self.view.nodes.get(*name)?.free_devices(&kind));
                 let best = nodes.iter().filter_map(|name| Some((free(name)?, *name))).max();
                 let (have, best) = best.unwrap_or_default();
-                format!("need {need}; best {best}, {have} free")
+                format!("need {need}; best node {best} has {have} free")
             }
             Reject::Taint => {
                 let labels = nodes.iter().filter_map(|n| self.view.nodes.get(*n)?.record.as_ref());
@@ -409,7 +432,7 @@ impl Sched {
                 let Some((count, domain)) = nodes.iter().map(domain).min() else {
                     return String::new();
                 };
-                format!("max_skew {}; emptiest of them {domain} has {count}", spread.max_skew)
+                format!("max_skew {}; {domain} has the fewest pods: {count}", spread.max_skew)
             }
             Reject::Dead | Reject::Suspect | Reject::Draining | Reject::Cordoned
                 if nodes.len() <= 3 =>
@@ -444,17 +467,23 @@ impl Sched {
                     advice = demand.map_or_else(String::new, |d| d.fix());
                 }
                 Reject::Disk => {
-                    advice = "make room: `quelea volume ls` shows what is kept on each disk, `quelea volume rm` gives it back; or lower `size`".into();
+                    advice = "free disk space (`quelea volume ls` lists volumes, `quelea volume \
+                              rm` deletes one), or lower the volume's `size`"
+                        .into();
                 }
                 Reject::Taint => {
                     changed.place.tolerate.push("*".into());
                     attempt(&changed, "`tolerate` the taint in `[place]`".into());
                 }
                 Reject::Devices(_) => {
-                    advice = "free a device or add one: `quelea nodes -o wide` shows what each node found in /etc/cdi and /var/run/cdi".into();
+                    advice = "free a device or add one: `quelea nodes -o wide` shows what each \
+                              node found in /etc/cdi and /var/run/cdi"
+                        .into();
                 }
                 Reject::Affinity(_) => {
-                    advice = "start the apps that `place.with` names, or add a node or rack that `place.apart` allows".into();
+                    advice = "start the apps that `place.with` names, or add a node or rack that \
+                              `place.apart` allows"
+                        .into();
                 }
                 Reject::Unique => {
                     changed.place.unique_host = false;
@@ -498,10 +527,10 @@ impl Sched {
         }
         match best {
             (0, _) if rejected.contains_key(&Reject::Draining) => {
-                "end a drain, or add nodes".into()
+                "uncordon a drained node with `quelea uncordon NODE`, or add nodes".into()
             }
             (0, _) if rejected.contains_key(&Reject::Cordoned) => {
-                "end a cordon by `quelea uncordon NODE`, or add nodes".into()
+                "uncordon a node with `quelea uncordon NODE`, or add nodes".into()
             }
             (0, _) => advice,
             (1, text) => format!("{text} → 1 node"),
@@ -525,7 +554,9 @@ impl Sched {
                 Some(r) if self.view.is_ready(r) && r.template == app.template => continue,
                 Some(r) if r.state == ClaimState::Failed => ("failed".to_owned(), r.reason.clone()),
                 Some(r) => (r.state.as_str().to_owned(), r.reason.clone()),
-                None if node.draining() => ("pending".to_owned(), "the node drains".to_owned()),
+                None if node.draining() => {
+                    ("pending".to_owned(), "the node is draining".to_owned())
+                }
                 None => ("pending".to_owned(), self.daemon_miss(node, spec)),
             };
             list.push(SlotWhy { state, node: name.clone(), reason, ..SlotWhy::default() });
@@ -537,16 +568,20 @@ impl Sched {
         let free = node.free();
         let features = node.record.as_ref().map(|r| &r.features);
         if let Some((_, demand)) = features.and_then(|f| spec.lacking(f)) {
-            return format!("it lacks {demand}: {}", demand.fix());
+            return format!("the node lacks {demand}: {}", demand.fix());
         }
         let short = spec.devices().into_iter().find(|(kind, need)| node.free_devices(kind) < *need);
         if let Some((kind, need)) = short {
-            format!("need {need} of {kind}; it has {} free", node.free_devices(&kind))
+            format!("need {need} of {kind}; the node has {} free", node.free_devices(&kind))
         } else if free.cpu_milli < spec.cpu_milli() {
-            format!("need cpu {}; it has {}", show_cpu(spec.cpu_milli()), show_cpu(free.cpu_milli))
+            format!(
+                "need cpu {}; the node has {} free",
+                show_cpu(spec.cpu_milli()),
+                show_cpu(free.cpu_milli)
+            )
         } else if free.memory_bytes < spec.memory_bytes() {
             let (need, have) = (show_size(spec.memory_bytes()), show_size(free.memory_bytes));
-            format!("need memory {need}; it has {have}")
+            format!("need memory {need}; the node has {have} free")
         } else {
             String::new()
         }

@@ -64,7 +64,7 @@ impl Turn<'_> {
             if history.refused.is_multiple_of(TRIES_MAX) {
                 history.not_before = self.now_us + self.jitter_us(self.config.backoff_ms);
             }
-            let (node, reason) = (from.to_owned(), reason.as_str().to_owned());
+            let (node, reason) = (from.to_owned(), reason.clone());
             self.event(Event::Refused { app: key.to_string(), slot, node, reason });
         }
         app.coordination = Some(coordination);

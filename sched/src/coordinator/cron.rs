@@ -62,20 +62,20 @@ impl Turn<'_> {
         let due = schedule.times().ok().and_then(|times| times.last(now));
         let Some(due) = due.filter(|due| *due > runs.decided) else { return };
         let why = if u64::from(now - due) * 60_000 > schedule.catch_up_ms {
-            "no node could begin it in time (`catch_up`)"
+            "no node could start the run within `catch_up`"
         } else if runs.last > runs.done && schedule.overlap != Overlap::Replace {
             if schedule.overlap == Overlap::Queue {
                 runs.looked = 0;
                 return;
             }
-            "the previous run was still going (`overlap`)"
+            "the previous run was still active (`overlap`)"
         } else {
             (runs.last, runs.decided) = (due, due);
             return;
         };
         runs.decided = due;
         coordination.last_failure =
-            format!("the run of {} was left out: {why}", schedule::text(due));
+            format!("the run of {} was skipped: {why}", schedule::text(due));
     }
 
     /// Learns of runs from claims and other coordinators, and ignores runs in the future.

@@ -7,6 +7,7 @@ use super::{OFFERS_MAX, RankedClaim, Slot};
 use crate::api::Event;
 use crate::app::{App, CoordinatorState};
 use crate::place::Tally;
+use crate::reason::MoveReason;
 use crate::spec::Spec;
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -123,12 +124,12 @@ impl Turn<'_> {
     fn moving(&mut self, key: &AppKey, slot: u32, old: &RankedClaim) {
         let drains = old.current || old.draining;
         let reason = match self.view.claim(&old.id).map(|claim| claim.record) {
-            Some(r) if r.moving && r.move_to.is_empty() => "an affinity rule",
-            Some(r) if r.moving => "a rebalance",
-            _ if drains => "its node drains",
-            _ => "a new generation",
+            Some(r) if r.moving && r.move_to.is_empty() => MoveReason::Affinity,
+            Some(r) if r.moving => MoveReason::Rebalance,
+            _ if drains => MoveReason::Drain,
+            _ => MoveReason::Update,
         };
-        let (node, reason) = (old.node.clone(), reason.to_owned());
+        let node = old.node.clone();
         self.event(Event::Moving { app: key.to_string(), slot, node, reason });
     }
 

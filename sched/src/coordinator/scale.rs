@@ -40,7 +40,7 @@ impl Turn<'_> {
             return;
         }
         app.scale_to(decision.replicas);
-        let (from, to, reason) = (replicas.current, decision.replicas, decision.reason.to_owned());
+        let (from, to, reason) = (replicas.current, decision.replicas, decision.reason);
         self.event(Event::Scaled { app: key.to_string(), from, to, reason });
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::api::Event;
 use crate::app::{App, CoordinatorState, Revision};
-use crate::record::{ClaimRecord, ClaimState};
+use crate::reason::{FaultCause, UpdateFault};
+use crate::record::ClaimState;
 use crate::spec::{OnFailure, Spec};
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -45,7 +46,7 @@ impl Turn<'_> {
             return;
         }
         let undo = newest.spec.update.on_failure == OnFailure::Undo;
-        app.fail(&fault, undo);
+        app.fail(&fault.to_string(), undo);
         if undo {
             self.reset_failures(coordination);
             self.event(Event::Undone { app: key.to_string(), reason: fault });
@@ -66,31 +67,29 @@ impl Turn<'_> {
         key: &AppKey,
         newest: &Revision,
         coordination: &CoordinatorState,
-    ) -> Option<String> {
+    ) -> Option<UpdateFault> {
         let within_us = newest.spec.update.ready_within_ms * 1000;
-        let because = |r: &ClaimRecord, what: &str| {
-            let said = r.said();
-            let said = if said.is_empty() { said } else { format!(": {said}") };
-            format!("{} on {} {what}{said}", r.pod_name(), r.node)
-        };
         for claim in self.view.claims_of(key) {
             let r = &claim.record;
             let proven = coordination.slots.get(&r.slot).is_some_and(|history| history.proven);
             if r.template != newest.template || !self.view.is_live(r) || r.ready || proven {
                 continue;
             }
-            let what = match r.state {
+            let cause = match r.state {
                 ClaimState::Stopping | ClaimState::Completed => continue,
                 // It may have completed; if not, it will exit again.
                 ClaimState::Exited if newest.spec.ends() && r.restarts < RESTARTS_MIN => continue,
-                ClaimState::Failed if coordination.failures >= FAILED_MIN => "could not run",
+                ClaimState::Failed if coordination.failures >= FAILED_MIN => {
+                    FaultCause::CannotStart
+                }
                 ClaimState::Failed => continue,
-                ClaimState::Exited => "ended",
-                _ if r.restarts >= RESTARTS_MIN => "ends again and again",
-                _ if claim.seen_us + within_us <= self.now_us => "is not ready in time",
+                ClaimState::Exited => FaultCause::Exited,
+                _ if r.restarts >= RESTARTS_MIN => FaultCause::CrashLoop,
+                _ if claim.seen_us + within_us <= self.now_us => FaultCause::NotReady,
                 _ => continue,
             };
-            return Some(because(r, what));
+            let (pod, node) = (r.pod_name(), r.node.clone());
+            return Some(UpdateFault { pod, node, cause, detail: r.said() });
         }
         None
     }

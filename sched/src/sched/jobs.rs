@@ -42,9 +42,13 @@ impl Sched {
     fn lacks(&self, key: &AppKey) -> Option<String> {
         let name = key.app();
         let Some(app) = self.apps.get(key).filter(|app| app.spec.is_some()) else {
-            return Some(format!("there is no app {name} (`before`): submit it"));
+            return Some(format!(
+                "dependency {name} (`before`) does not exist; deploy it with `quelea run`"
+            ));
         };
-        let Some(spec) = app.wanted() else { return Some(format!("{name} (`before`) is stopped")) };
+        let Some(spec) = app.wanted() else {
+            return Some(format!("dependency {name} (`before`) is stopped"));
+        };
         let claims = self.view.claims_of(key).filter(|claim| {
             claim.record.template == app.template && claim.record.slot < spec.replicas
         });
@@ -58,20 +62,19 @@ impl Sched {
             }
         }
         match spec.kind {
-            Kind::Cron => Some(format!("{name} (`before`) is a cron app and never done")),
+            Kind::Cron => {
+                Some(format!("dependency {name} (`before`) is a cron app, which never completes"))
+            }
             Kind::Job => {
                 let all = spec.replicas as usize;
                 (done.len() < all).then(|| {
-                    format!(
-                        "{} of {all} parts of the job {name} have ended well{failed}",
-                        done.len()
-                    )
+                    format!("{} of {all} pods of the job {name} have completed{failed}", done.len())
                 })
             }
             // An app that only names other backends has no pods.
             Kind::Service | Kind::Daemon => {
                 let fine = ready || !done.is_empty() || spec.containers.is_empty();
-                (!fine).then(|| format!("{name} (`before`) is not ready yet{failed}"))
+                (!fine).then(|| format!("dependency {name} (`before`) is not ready yet{failed}"))
             }
         }
     }

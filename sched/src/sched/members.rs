@@ -209,8 +209,7 @@ impl Sched {
             let goes_on = self.hold.is_some() && hold.is_some();
             self.hold = hold;
             self.held = hold.map(|hold| hold.to_string());
-            let reason = self.held.clone().unwrap_or_default();
-            out.push(Output::Event(Event::Held { reason }));
+            out.push(Output::Event(Event::Held { reason: hold }));
             self.wake_active(if goes_on { self.after_joins(now_us) } else { now_us });
         }
     }

@@ -5,6 +5,7 @@ use rand::Rng;
 use super::Sched;
 use crate::admit::REWRITE_US;
 use crate::api::{Event, Output};
+use crate::error::Error;
 use crate::record::{ClaimRecord, NodeRecord, RolloutRecord, owns_id};
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -55,7 +56,7 @@ impl Sched {
                     }
                     self.claim_record(now_us, wall_ms, (node, number), body, writer, rng, out)
                 }
-                _ => Err(format!("{seat} is no seat")),
+                _ => Err(Error::InvalidSeat { text: seat.to_owned() }),
             },
             (Some("r"), (Some(namespace), Some(app), Some(node))) if end.is_none() => {
                 let key = AppKey::new(namespace, app);
@@ -69,7 +70,7 @@ impl Sched {
         };
         if let Err(error) = result {
             let from = writer.to_owned();
-            out.push(Output::Event(Event::Malformed { from, error: format!("{key}: {error}") }));
+            out.push(Output::Event(Event::Malformed { from, key: Some(key.to_owned()), error }));
         }
     }
 
@@ -79,10 +80,12 @@ impl Sched {
         node: &str,
         body: Option<&[u8]>,
         writer: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let record = match body {
-            Some(_) if writer != node => return Err(format!("written by {writer}")),
-            Some(body) => Some(NodeRecord::decode(body).map_err(|e| e.to_string())?),
+            Some(_) if writer != node => {
+                return Err(Error::WrongWriter { writer: writer.to_owned() });
+            }
+            Some(body) => Some(NodeRecord::decode(body)?),
             None => None,
         };
         let before = self.view.nodes.get(node).map(|n| n.standing()).unwrap_or_default();
@@ -101,18 +104,20 @@ impl Sched {
         writer: &str,
         rng: &mut dyn Rng,
         out: &mut Vec<Output>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let record = match body {
-            Some(_) if writer != node => return Err(format!("written by {writer}")),
-            Some(body) => Some(ClaimRecord::decode(body).map_err(|e| e.to_string())?),
+            Some(_) if writer != node => {
+                return Err(Error::WrongWriter { writer: writer.to_owned() });
+            }
+            Some(body) => Some(ClaimRecord::decode(body)?),
             None => None,
         };
         if let Some(r) = &record {
             if (r.node.as_str(), r.seat) != (node, seat) {
-                return Err(format!("speaks of seat {} of node {}", r.seat, r.node));
+                return Err(Error::WrongSeat { node: r.node.clone(), seat: r.seat });
             }
             if !owns_id(node, &r.id) {
-                return Err(format!("{:?} is no claim id of {node}", r.id));
+                return Err(Error::ForeignId { node: node.to_owned(), id: r.id.clone() });
             }
         }
         let id = record.as_ref().map(|r| r.id.as_str());
@@ -247,11 +252,11 @@ impl Sched {
         node: &str,
         body: Option<&[u8]>,
         writer: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         if body.is_some() && writer != node {
-            return Err(format!("written by {writer}"));
+            return Err(Error::WrongWriter { writer: writer.to_owned() });
         }
-        let record = body.map(RolloutRecord::decode).transpose().map_err(|e| e.to_string())?;
+        let record = body.map(RolloutRecord::decode).transpose()?;
         let local_pod = node == self.config.node;
         let Some(app) = self.app(key) else { return Ok(()) };
         if local_pod

@@ -24,7 +24,7 @@ impl Bounds {
     /// The suffix for an error about a limit of this level.
     #[must_use]
     pub fn hint(level: u32) -> &'static str {
-        if level == 0 { "; more once no node of the flock has an earlier build" } else { "" }
+        if level == 0 { "; this limit is raised once all nodes are upgraded" } else { "" }
     }
 }
 

@@ -99,13 +99,17 @@ impl Demand {
     pub fn fix(&self) -> String {
         match self {
             Self::Controller(name) => {
-                format!("give the node the {name} controller of cgroup v2, or take the limit out")
+                format!(
+                    "enable the cgroup v2 {name} controller on a node, or remove the limit from \
+                     the spec"
+                )
             }
             Self::Scheduling(_) => "upgrade the nodes: `quelea upgrade --all`".to_owned(),
-            Self::Cpus(_) => "name CPUs that the nodes have".to_owned(),
+            Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
-                    "set {page} pages aside on a node (vm.nr_hugepages or the kernel's command line), then restart its agent"
+                    "reserve {page} huge pages on a node (vm.nr_hugepages or the kernel command \
+                     line), then restart its agent"
                 )
             }
             Self::Device(name) => {
@@ -122,7 +126,7 @@ impl Demand {
             Self::Seccomp(name) => {
                 let line =
                     format!("[grants] seccomp = {{ {name} = \"/etc/quelea/seccomp/{name}\" }}");
-                format!("put the filter on a node, {}", in_node_toml(&line))
+                format!("copy the seccomp filter to a node, {}", in_node_toml(&line))
             }
             Self::HostPath(path) => {
                 let grant = in_node_toml(&format!("[grants] host_paths = [{path:?}]"));
@@ -135,11 +139,12 @@ impl Demand {
             }
             Self::DiskClass(class) => {
                 let line = format!("[capacity] disk_class = \"{class}\"");
-                format!("take `class` out, or {}", in_node_toml(&line))
+                format!("remove `class` from the volume, or {}", in_node_toml(&line))
             }
             Self::Rlimit(name) => {
                 format!(
-                    "give the node's agent CAP_SYS_RESOURCE, which its machine withholds, or lower `rlimits.{name}`"
+                    "give the node's agent CAP_SYS_RESOURCE, or \
+                     lower `rlimits.{name}`"
                 )
             }
         }
@@ -163,11 +168,11 @@ impl fmt::Display for Demand {
             Self::Device(name) => write!(f, "a device named {name}"),
             Self::HostTool(path) => write!(f, "the permission to run {path} of the host"),
             Self::Seccomp(name) => write!(f, "a system call filter named {name}"),
-            Self::Rlimit(name) => write!(f, "the right to raise the limit {name} so far"),
-            Self::HostPath(path) => write!(f, "the path {path} of the host for pods"),
+            Self::Rlimit(name) => write!(f, "permission to raise the rlimit {name} this high"),
+            Self::HostPath(path) => write!(f, "a grant for the path {path} of the host"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
             Self::Scheduling(_) => f.write_str(
-                "a build that knows `with`, `apart`, `priority`, [scale] and counted devices",
+                "a Quelea version with `with`, `apart`, `priority`, [scale] and counted devices",
             ),
         }
     }

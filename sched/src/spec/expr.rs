@@ -7,6 +7,8 @@ use std::net::Ipv6Addr;
 
 use serde::{Deserialize, Serialize};
 
+use super::ValueError;
+
 /// One expression of `place.require`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expr {
@@ -43,8 +45,8 @@ impl Expr {
     /// Reads one expression.
     ///
     /// # Errors
-    /// A message for the operator.
-    pub fn parse(text: &str) -> Result<Expr, String> {
+    /// The text is not valid.
+    pub fn parse(text: &str) -> Result<Expr, ValueError> {
         let text = text.trim();
         if let Some(key) = text.strip_prefix('!').filter(|k| !k.starts_with('=')) {
             return Ok(Expr { key: label(key)?, op: Op::HasNot, values: Vec::new() });
@@ -57,19 +59,19 @@ impl Expr {
                 let value = unquote(value)?;
                 let ordered = matches!(op, Op::Ge | Op::Le | Op::Gt | Op::Lt);
                 if ordered && value.parse::<i64>().is_err() {
-                    return Err(format!("`{word}` compares whole numbers, and `{value}` is none"));
+                    return Err(ValueError::NotAnInteger { operator: word, value });
                 }
                 return Ok(Expr { key: label(key)?, op, values: vec![value] });
             }
         }
         if let Some((key, list)) = text.split_once(" in ") {
             let inner = list.trim().strip_prefix('[').and_then(|l| l.strip_suffix(']'));
-            let inner = inner.ok_or("`in` expects a list: `disk in [ssd, nvme]`")?;
+            let inner = inner.ok_or(ValueError::NotAList)?;
             let values = inner.split(',').map(unquote).collect::<Result<Vec<_>, _>>()?;
             return Ok(Expr { key: label(key)?, op: Op::In, values });
         }
         if text.contains('=') {
-            return Err("to compare, write `==`".to_owned());
+            return Err(ValueError::SingleEquals);
         }
         Ok(Expr { key: label(text)?, op: Op::Has, values: Vec::new() })
     }
@@ -118,38 +120,36 @@ impl fmt::Display for Expr {
     }
 }
 
-fn label(text: &str) -> Result<String, String> {
+fn label(text: &str) -> Result<String, ValueError> {
     let key = text.trim();
     let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
     if key.is_empty() || key.len() > 63 || !key.chars().all(fine) {
         let help = match key {
-            "*" => "without conditions all are meant",
-            _ if key.contains("://") => "write the address of that host, such as 192.0.2.7",
+            "*" => "wildcards are not supported: leave the conditions out to match all",
+            _ if key.contains("://") => {
+                "URLs are not supported: write the address of that host, such as 192.0.2.7"
+            }
             _ if key.parse::<std::net::SocketAddrV4>().is_ok() => {
-                "ports stand at the end: `192.0.2.7 on 5432`"
+                "write ports after `on`: `192.0.2.7 on 5432`"
             }
             _ if key.split('/').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()) => {
-                "addresses are those of IPv4"
+                "only IPv4 addresses are supported"
             }
-            _ => "an expression reads `arch == amd64`",
+            _ => "write a label expression like `arch == amd64`",
         };
-        return Err(format!("`{key}` is not a valid label; {help}"));
+        return Err(ValueError::Label { key: key.to_owned(), help });
     }
     Ok(key.to_owned())
 }
 
-fn unquote(text: &str) -> Result<String, String> {
+fn unquote(text: &str) -> Result<String, ValueError> {
     let text = text.trim();
     let quoted = |q: char| text.strip_prefix(q).and_then(|t| t.strip_suffix(q));
     let value = quoted('"').or_else(|| quoted('\'')).unwrap_or(text);
     if value.is_empty() || value.len() > 63 || value.contains(['=', '<', '>', '[', ']', ',']) {
         let several = [" or ", "||", "&&", " and ", ","].iter().any(|word| text.contains(word));
-        let help = if several {
-            ": one entry is one condition (in [allow] ` and ` joins several), and `disk in [ssd, nvme]` names several values"
-        } else {
-            ""
-        };
-        return Err(format!("`{text}` is not a valid label value{help}"));
+        let error = if several { ValueError::SeveralConditions } else { ValueError::LabelValue };
+        return Err(error(text.to_owned()));
     }
     Ok(value.to_owned())
 }

@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 use super::bounds::Bounds;
 use super::diag::nearest;
 use super::keys::{JOB_KEYS, SPEC, Section, elsewhere, right_place};
-use super::{Diagnostic, ENTRIES_MAX, shape, units};
+use super::{Diagnostic, ENTRIES_MAX, ValueError, shape, units};
 
 /// Errors reported for one spec; more would be noise.
 pub(super) const DIAGNOSTICS_MAX: usize = 50;
@@ -126,11 +126,11 @@ impl<'a, 'i> Table<'a, 'i> {
             let help = if let Some(place) = right_place(word) {
                 place
             } else if let Some(here) = elsewhere(word) {
-                format!("here it is: {here}")
+                format!("in Quelea: {here}")
             } else if let Some(near) = nearest(word, &all) {
                 format!("did you mean `{near}`?")
             } else {
-                format!("known here: {}", known.join(", "))
+                format!("valid keys in this table: {}", known.join(", "))
             };
             cx.error_help(key.span(), format!("unknown key `{word}` in {name}"), help);
         }
@@ -209,7 +209,7 @@ impl<'a, 'i> Table<'a, 'i> {
         &self,
         cx: &mut Cx<'_>,
         key: &str,
-        read: impl Fn(&str) -> Result<T, String>,
+        read: impl Fn(&str) -> Result<T, ValueError>,
     ) -> Option<T> {
         let at = self.string(cx, key)?;
         match read(&at.value) {
@@ -226,7 +226,7 @@ impl<'a, 'i> Table<'a, 'i> {
         &self,
         cx: &mut Cx<'_>,
         key: &str,
-        read: impl Fn(&str) -> Result<T, String>,
+        read: impl Fn(&str) -> Result<T, ValueError>,
     ) -> Option<T> {
         let value = self.get(key)?;
         let text = match value.get_ref() {
@@ -256,12 +256,12 @@ impl<'a, 'i> Table<'a, 'i> {
         if later.contains(&at.value.as_str()) {
             let message =
                 format!("`{key} = \"{}\"` is not supported yet by this version", at.value);
-            cx.error_help(at.span, message, format!("this version knows {}", known.join(", ")));
+            cx.error_help(at.span, message, format!("supported values: {}", known.join(", ")));
             return None;
         }
         let help = match nearest(&at.value, &known) {
             Some(near) => format!("did you mean `{near}`?"),
-            None => format!("one of {}", known.join(", ")),
+            None => format!("use one of {}", known.join(", ")),
         };
         cx.error_help(at.span, format!("`{key}` in {} cannot be `{}`", self.name, at.value), help);
         None
@@ -302,7 +302,7 @@ impl<'a, 'i> Table<'a, 'i> {
         if entries > max {
             let name = self.name;
             let message =
-                format!("`{key}` in {name} has {entries} entries, {max} are allowed{hint}");
+                format!("`{key}` in {name} has {entries} entries; at most {max} are allowed{hint}");
             cx.error(value.span(), message);
         }
         entries > max
@@ -361,8 +361,10 @@ impl<'a, 'i> Table<'a, 'i> {
             let is_foreign = word.contains('_') || word.contains(char::is_uppercase);
             let is_foreign = is_foreign && word.starts_with(char::is_lowercase);
             if let Some(here) = elsewhere(word).filter(|_| is_foreign) {
-                let message = format!("`{word}` stands below {header}: it would be one of these");
-                let help = format!("here it is: {here}; to keep it, write the name in quotes");
+                let message =
+                    format!("`{word}` is below {header}, so TOML makes it an entry of that table");
+                let help =
+                    format!("in Quelea: {here}; to keep it as an entry, write the name in quotes");
                 cx.refuse(name.span(), message, help);
                 return true;
             }
@@ -373,8 +375,10 @@ impl<'a, 'i> Table<'a, 'i> {
         } else {
             ("the spec", "above all tables".to_owned())
         };
-        let message =
-            format!("`{word}` stands below {header}: it would not be the `{word}` of {of}");
+        let message = format!(
+            "`{word}` is below {header}, so TOML makes it an entry of that table, not the \
+                 `{word}` key of {of}"
+        );
         let help =
             format!("move the line {to}; to keep it here, write the name in quotes: \"{word}\"");
         cx.refuse(name.span(), message, help);

@@ -28,13 +28,14 @@ mod identity;
 pub mod keys;
 mod network;
 mod parse;
-pub use parse::explained;
+pub use parse::{explained, is_cap_without_effect};
 mod placement;
 mod scale;
 pub mod schedule;
 mod shape;
 pub mod template;
 pub mod units;
+mod value_error;
 
 pub use container::{
     Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount, Probe,
@@ -49,6 +50,7 @@ pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
 pub use placement::{AFFINITIES_MAX, Affinity, PRIORITY_MAX, Place, Spread, TAINT_PREFIX};
 pub use scale::{Scale, ScaleMetric};
 pub use schedule::{Overlap, Schedule};
+pub use value_error::ValueError;
 
 /// Replicas of one app.
 pub const REPLICAS_MAX: u32 = 10_000;

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Expr;
 use super::fields::Origin;
+use super::{Expr, ValueError};
 
 mod web;
 
@@ -145,25 +145,26 @@ impl PeerSelector {
     /// with ` on 80,443`.
     ///
     /// # Errors
-    /// A message for the operator.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// The text is not valid.
+    pub fn parse(text: &str) -> Result<Self, ValueError> {
         if let Some((peer, ports)) = text.rsplit_once(" on ") {
             let port = |port: &str| port.trim().parse().ok().filter(|port| *port != 0);
             let ports: Option<Vec<u16>> = ports.split(',').map(port).collect();
-            let ports = ports.ok_or_else(|| {
-                format!("`{text}` names no ports: `app == db on 5432,5433` names two")
-            })?;
+            let ports = ports.ok_or_else(|| ValueError::PortList(text.to_owned()))?;
             return Self::one(peer).map(|peer| Self::On(Box::new(peer), ports));
         }
         Self::one(text)
     }
 
-    fn one(text: &str) -> Result<Self, String> {
+    fn one(text: &str) -> Result<Self, ValueError> {
         let (address, len) = text.split_once('/').unwrap_or((text, "32"));
         if let Ok(address) = address.trim().parse::<Ipv4Addr>() {
-            let len: u8 = len.trim().parse().ok().filter(|len| *len <= 32).ok_or_else(|| {
-                format!("`{text}` is not a valid range of addresses: 192.0.2.0/24 is one")
-            })?;
+            let len: u8 = len
+                .trim()
+                .parse()
+                .ok()
+                .filter(|len| *len <= 32)
+                .ok_or_else(|| ValueError::Cidr(text.to_owned()))?;
             return Ok(Self::Range(address, len));
         }
         text.split(" and ").map(Expr::parse).collect::<Result<_, _>>().map(Self::Apps)

@@ -14,6 +14,8 @@ use jiff_core::tz::posix::TimeZone;
 use jiff_core::tz::{AmbiguousOffset, Offset};
 use serde::{Deserialize, Serialize};
 
+use super::ValueError;
+
 /// The POSIX TZ rule of UTC.
 pub const UTC: &str = "UTC0";
 
@@ -84,11 +86,10 @@ impl Schedule {
     /// Reads pattern and rule.
     ///
     /// # Errors
-    /// A message for the operator.
-    pub fn times(&self) -> Result<Times, String> {
+    /// The text is not valid.
+    pub fn times(&self) -> Result<Times, ValueError> {
         let cron = pattern(&self.pattern)?;
-        let zone = TimeZone::parse(&self.rule)
-            .map_err(|error| format!("the rule {:?} of zone {}: {error}", self.rule, self.zone))?;
+        let zone = time_zone(&self.zone, &self.rule)?;
         Ok(Times { cron, zone })
     }
 }
@@ -123,17 +124,24 @@ impl Schedule {
     }
 }
 
+fn time_zone(zone: &str, rule: &str) -> Result<TimeZone, ValueError> {
+    TimeZone::parse(rule).map_err(|error| ValueError::ZoneRule {
+        zone: zone.to_owned(),
+        rule: rule.to_owned(),
+        cause: error.to_string(),
+    })
+}
+
 /// Reads a pattern of five fields.
-pub(super) fn pattern(text: &str) -> Result<Cron, String> {
-    let cron = parse(text).map_err(|error| {
-        format!(
-            "`{text}` is not a valid schedule ({error}); write minute, hour, day of the month, month and day of the week: `30 3 * * *`"
-        )
+pub(super) fn pattern(text: &str) -> Result<Cron, ValueError> {
+    let cron = parse(text).map_err(|error| ValueError::Schedule {
+        text: text.to_owned(),
+        cause: error.to_string(),
     })?;
     // Within the 28 years after which the calendar repeats.
-    let zone = TimeZone::parse(UTC).map_err(|error| error.to_string())?;
+    let zone = time_zone("UTC", UTC)?;
     if (Times { cron: cron.clone(), zone }).next(REFERENCE_MINUTE).is_none() {
-        return Err(format!("`{text}` never comes: there is no such day"));
+        return Err(ValueError::ScheduleNeverDue(text.to_owned()));
     }
     Ok(cron)
 }

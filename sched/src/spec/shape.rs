@@ -33,7 +33,7 @@ pub(super) fn help(
     };
     let example = || {
         let line = known.example.lines().find(|line| line.contains(key))?;
-        Some(format!("such as {line}"))
+        Some(format!("for example: {line}"))
     };
     line.filter(parses).or_else(example)
 }
@@ -208,7 +208,9 @@ fn table(key: &str, text: &str) -> Option<String> {
 fn map(key: &str, text: &str) -> Option<String> {
     if key == "ports" {
         let port = text.rsplit(':').next()?.parse::<u16>().ok()?;
-        return Some(format!("ports = {{ http = {port} }}; [[publish]] opens a port of the nodes"));
+        return Some(format!(
+            "ports = {{ http = {port} }}; use [[publish]] to open a port on the nodes"
+        ));
     }
     let (name, value) = text.split_once(['=', ':'])?;
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
@@ -238,7 +240,7 @@ mod tests {
                 let Some(text) = replaced(&section.whole(key), key.name, value) else { continue };
                 let Some(mistake) = mistakes(&text).into_iter().next() else { continue };
                 let line = mistake.help.as_deref().map(|help| {
-                    help.trim_start_matches("with a unit: ").trim_start_matches("such as ")
+                    help.trim_start_matches("with a unit: ").trim_start_matches("for example: ")
                 });
                 let Some((name, line)) = line.and_then(|line| line.split_once(" = ")) else {
                     continue;
@@ -281,7 +283,7 @@ mod tests {
         ] {
             let found = mistakes(&text(line));
             let message = found.first().map(ToString::to_string).unwrap_or_default();
-            assert!(message.contains("stands below [container.env]"), "{line}\n{found:#?}");
+            assert!(message.contains("is below [container.env]"), "{line}\n{found:#?}");
             let (name, value) = line.split_once(" = ").unwrap();
             assert!(mistakes(&text(&format!("\"{name}\" = {value}"))).is_empty(), "{line}");
         }
@@ -315,7 +317,7 @@ mod tests {
             ("[allow]\nto = [\"10.0.0.5:5432\"]", "`192.0.2.7 on 5432`"),
             ("[allow]\nto = [\"https://api.example.com/v1\"]", "the address of that host"),
             ("[allow]\nto = [\"::/0\"]", "IPv4"),
-            ("[allow]\nfrom = [\"*\"]", "all are meant"),
+            ("[allow]\nfrom = [\"*\"]", "to match all"),
         ] {
             let found = mistakes(&format!("app = \"a\"\n{base}{line}\n"));
             assert!(found.len() == 1 && found[0].to_string().contains(help), "{line}\n{found:#?}");

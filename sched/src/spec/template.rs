@@ -1,5 +1,7 @@
 //! `{{ pod.ip }}` in environment values and arguments; `{{{{` is `{{` itself.
 
+use super::ValueError;
+
 /// Names that a value may use.
 pub const NAMES: [&str; 10] = [
     "pod.name",
@@ -17,8 +19,8 @@ pub const NAMES: [&str; 10] = [
 /// Checks every `{{ … }}` of a value.
 ///
 /// # Errors
-/// A message for the operator.
-pub fn check(value: &str) -> Result<(), String> {
+/// The text is not valid.
+pub fn check(value: &str) -> Result<(), ValueError> {
     render(value, |name| NAMES.contains(&name).then(String::new)).map(drop)
 }
 
@@ -26,7 +28,7 @@ pub fn check(value: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// An unclosed `{{`, or a name that `lookup` does not know.
-pub fn render(value: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+pub fn render(value: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, ValueError> {
     let mut done = String::with_capacity(value.len());
     let mut rest = value;
     while let Some((before, after)) = rest.split_once("{{") {
@@ -36,12 +38,10 @@ pub fn render(value: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<St
             rest = after;
             continue;
         }
-        let (name, next) = after.split_once("}}").ok_or("`{{` without `}}`")?;
+        let (name, next) = after.split_once("}}").ok_or(ValueError::UnclosedPlaceholder)?;
         let name = name.trim();
-        let text = lookup(name).ok_or_else(|| {
-            let names = NAMES.join(", ");
-            format!("`{{{{ {name} }}}}` is not known; there are {names}; for the text itself write `{{{{{{{{ {name} }}}}`")
-        })?;
+        let text =
+            lookup(name).ok_or_else(|| ValueError::UnknownPlaceholder { name: name.to_owned() })?;
         done.push_str(&text);
         rest = next;
     }
@@ -62,8 +62,8 @@ fn is_ours(name: &str) -> bool {
 /// Checks our names in an argument and leaves the program's own templates alone.
 ///
 /// # Errors
-/// A message for the operator.
-pub fn check_argument(value: &str) -> Result<(), String> {
+/// The text is not valid.
+pub fn check_argument(value: &str) -> Result<(), ValueError> {
     let mut wrong = None;
     let _ = fill(value, |name| {
         if !NAMES.contains(&name) && wrong.is_none() {
@@ -119,7 +119,10 @@ mod tests {
         }
         assert!(check_argument("{{ .Names }} {{ node.name }} {{{{ pod.x }}").is_ok());
         assert!(
-            check_argument("{{ .Names }} {{ pod.hostname }}").unwrap_err().contains("pod.name")
+            check_argument("{{ .Names }} {{ pod.hostname }}")
+                .unwrap_err()
+                .to_string()
+                .contains("pod.name")
         );
     }
 
@@ -135,7 +138,7 @@ mod tests {
             render("{{{{ .Extension }} {{ pod.ip }}", lookup).unwrap(),
             "{{ .Extension }} 100.64.0.2"
         );
-        let message = check("{{ .Extension }}").unwrap_err();
+        let message = check("{{ .Extension }}").unwrap_err().to_string();
         assert!(message.ends_with("write `{{{{ .Extension }}`"), "{message}");
         assert!(render("{{ pod.ip", lookup).is_err());
         assert!(check("{{ secret.db.url }}").is_err());

@@ -1,14 +1,14 @@
 //! Sizes, durations, CPUs and amounts, in every spelling of Docker, Compose and Kubernetes that is
 //! unambiguous.
 
-use super::Amount;
+use super::{Amount, ValueError};
 
 /// Parses `"256Mi"`, `"1.5Gi"`, `"1g"`, `"500M"` or `"1024"` into bytes. Units that only Docker has
 /// (`g`, `mb`) are powers of two; `M` and `G` are powers of ten, as in Kubernetes.
 ///
 /// # Errors
-/// A message for the operator.
-pub fn size(text: &str) -> Result<u64, String> {
+/// The text is not valid.
+pub fn size(text: &str) -> Result<u64, ValueError> {
     let (number, unit) = split(text);
     let factor = match unit {
         "" | "b" | "B" => Some(1),
@@ -27,16 +27,16 @@ pub fn size(text: &str) -> Result<u64, String> {
     };
     factor
         .and_then(|factor| scaled(number, factor))
-        .ok_or_else(|| format!("`{text}` is not a valid size; write `256Mi`, `1.5Gi` or `500M`"))
+        .ok_or_else(|| ValueError::Size(text.to_owned()))
 }
 
 /// `"1500ms"`, `"2s"`, `"5m"`, `"1h"`, `"7d"`, `"1m30s"`, `"1m 30s"`, `"90 seconds"`: milliseconds.
 /// A number alone has seconds, as in Kubernetes.
 ///
 /// # Errors
-/// A message for the operator.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is no duration; write `1500ms`, `2s`, `5m` or `1m30s`");
+/// The text is not valid.
+pub fn duration_ms(text: &str) -> Result<u64, ValueError> {
+    let wrong = || ValueError::Duration(text.to_owned());
     let mut rest = text.trim();
     if let Some(ms) = scaled(rest, 1_000) {
         return Ok(ms);
@@ -95,12 +95,11 @@ pub fn truth(text: &str) -> Option<bool> {
 /// `"10%"` or `"2"`.
 ///
 /// # Errors
-/// A message for the operator.
-pub fn amount(text: &str) -> Result<Amount, String> {
+/// The text is not valid.
+pub fn amount(text: &str) -> Result<Amount, ValueError> {
     let share = text.trim().parse::<f64>().ok().filter(|share| *share > 0.0 && *share < 1.0);
-    let example = share.map_or(10.0, |share| (share * 100.0).round());
-    let wrong =
-        || format!("`{text}` is neither a number of replicas nor a share like `{example}%`");
+    let example = share.map_or(10, |share| (share * 100.0).round() as u32);
+    let wrong = || ValueError::Amount { text: text.to_owned(), example };
     match text.trim().strip_suffix('%') {
         Some(share) => match share.trim().parse() {
             Ok(percent) if percent <= 100 => Ok(Amount::Percent(percent)),

@@ -8,55 +8,73 @@ pub const CONTAINER: Section = Section {
     what: "One program of the pod. Containers of a pod share its network address and its volumes.",
     place: Place::Container,
     keys: &[
-        key("name", "a-z, 0-9 and -, unique in the pod. Required.", "name = \"web\""),
+        key(
+            "name",
+            "The container's name: a-z, 0-9 and -, unique in the pod. Required.",
+            "name = \"web\"",
+        ),
         key(
             "image",
-            "An image of the flock, else of a registry: `nginx:1` or `ghcr.io/org/app:v2`, as in other tools. `@sha256:DIGEST` pins it. Required unless `exec` is given.",
+            "The image, such as `nginx:1` or `ghcr.io/org/app:v2`. It is looked up in the flock \
+             first, then in its registry. `@sha256:DIGEST` pins it. Required unless `exec` is \
+             given.",
             "image = \"nginx:1\"",
         ),
         key(
             "exec",
-            "Instead of an image: a program of the host that the node's owner permits, and its arguments.",
+            "A program of the host and its arguments, run instead of an image. The node must \
+             permit the program.",
             "exec = [\"/usr/bin/rsync\", \"--daemon\"]",
         ),
         key(
             "role",
-            "`main`: the pod's workload. `init`: runs to completion before the next container starts. `sidecar`: starts before the main containers and stops after them. Default: `main`.",
+            "`main`: the pod's workload. `init`: runs to completion before the next container \
+             starts. `sidecar`: starts before the main containers and stops after them. Default: \
+             `main`.",
             "role = \"main\"",
         ),
         key(
             "command",
-            "Instead of the image's entrypoint and its default arguments. A shell has to be named: [\"sh\", \"-c\", \"...\"]. Empty: `args` are the whole command.",
+            "Overrides the image's entrypoint and default arguments. No shell is implied; for \
+             one, write [\"sh\", \"-c\", \"...\"]. If empty, `args` are the whole command.",
             "command = [\"nginx\", \"-g\", \"daemon off;\"]",
         ),
         key(
             "args",
-            "Instead of the image's default arguments. `{{ pod.ip }}` and the other names of `env` are replaced, as in `command` and probes; all other braces stay.",
+            "Overrides the image's default arguments. `{{ pod.ip }}` and the other placeholders \
+             of `env` are replaced here, in `command` and in probes; all other braces are kept.",
             "args = [\"--verbose\"]",
         ),
         key(
             "env",
-            "Environment variables; they override the image's. `{{ pod.ip }}` is replaced, as are pod.name, pod.slot, node.name, node.row, node.rack, node.power, app.name, app.namespace, app.generation; `{{{{` is a literal `{{`. Below a header [container.env], quote a variable that has the name of a spec key: `\"memory\" = \"1G\"`.",
+            "Environment variables; they override the image's. `{{ pod.ip }}` is replaced, as are \
+             pod.name, pod.slot, node.name, node.row, node.rack, node.power, app.name, \
+             app.namespace, app.generation; `{{{{` is a literal `{{`. Below a header \
+             [container.env], quote a variable that has the name of a spec key: `\"memory\" = \
+             \"1G\"`.",
             "env = { LISTEN = \"{{ pod.ip }}:80\", DEBUG = 1 }",
         ),
         key(
             "user",
-            "`USER[:GROUP]`, names of the image or numbers. Default: the image's.",
+            "`USER[:GROUP]` to run as: names from the image, or numeric IDs. Default: the image's.",
             "user = \"1000:1000\"",
         ),
         key(
             "groups",
-            "Supplementary groups beside the user's own: names of the image, or numbers.",
+            "Supplementary groups: names from the image, or numeric IDs.",
             "groups = [\"video\", \"109\"]",
         ),
         key(
             "workdir",
-            "Where the program starts, absolute; made if it is missing. Default: the image's.",
+            "The working directory, an absolute path; created if it is missing. Default: the \
+             image's.",
             "workdir = \"/srv\"",
         ),
         key(
             "init",
-            "Run a small init as PID 1. It reaps orphans and forwards signals, also to the children of a shell without `exec` once the shell has exited. false: the program is PID 1. Default: true, except for programs that have to be PID 1.",
+            "Run a small init as PID 1. It reaps orphans and forwards signals, also to the \
+             children of a shell without `exec` once the shell has exited. false: the program is \
+             PID 1. Default: true, except for programs that have to be PID 1.",
             "init = false",
         ),
         key(
@@ -66,7 +84,10 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "restart",
-            "Restart policy: `always`, `on-failure` (a non-zero exit code), `never`. A pod that ends for good leaves its slot completed or failed until the app is changed or restarted; if its node is lost before it ends, it runs again elsewhere. Default: `always`.",
+            "Restart policy: `always`, `on-failure` (a non-zero exit code), `never`. A pod that \
+             exits and is not restarted stays completed or failed until the app is changed or \
+             restarted; if its node is lost before it ends, it runs again elsewhere. Default: \
+             `always`.",
             "restart = \"on-failure\"",
         ),
         key("backoff", "The delay before a restart: see backoff.", "backoff = { first = \"1s\" }"),
@@ -75,15 +96,17 @@ pub const CONTAINER: Section = Section {
             "The stop signal and grace period: see stop.",
             "stop = { signal = \"QUIT\", grace = \"30s\" }",
         ),
-        key("ports", "Names of ports that it listens on.", "ports = { http = 80 }"),
+        key("ports", "Named ports that the container listens on.", "ports = { http = 80 }"),
         key(
             "ready",
-            "Readiness probe: see ready. It connects to the pod's address, as clients do, so a server that listens only on 127.0.0.1 is not ready.",
+            "Readiness probe: see ready. It connects to the pod's address, as clients do, so a \
+             server that listens only on 127.0.0.1 is not ready.",
             "ready = { http = \":80/healthz\" }",
         ),
         key(
             "ready_after",
-            "How long a container without `ready` and `start` must run before it counts as ready, so that one that crashes at once replaces nothing. Default: 1s.",
+            "How long a container without `ready` and `start` must run before it counts as ready, \
+             so that a container that crashes at once does not replace a working pod. Default: 1s.",
             "ready_after = \"10s\"",
         ),
         key(
@@ -98,55 +121,67 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "primary",
-            "A probe that passes on the primary replica, for `role` in [service]. It runs every second, and a failure stops nothing. See ready for the keys.",
+            "A probe that passes on the primary replica, for `role` in [service]. It runs every \
+             second, and a failure stops nothing. See ready for the keys.",
             "primary = { http = \":8008/primary\" }",
         ),
         key(
             "cpu",
-            "CPU request: used for placement, and as its share when CPUs are scarce. 0.001 to 1024. Default: 0.1.",
+            "CPU request: used for placement, and as the container's CPU share under contention. \
+             0.001 to 1024. Default: 0.1.",
             "cpu = 0.5",
         ),
         key("cpu_max", "CPU limit, even on an idle node. Default: no limit.", "cpu_max = 2"),
         key(
             "memory",
-            "Memory limit, from 1Mi; the container is killed beyond it. Default: no limit; it is placed by its actual use, and killed first when its node runs out of memory.",
+            "Memory limit, from 1Mi; the container is killed beyond it. Default: no limit; it is \
+             placed by its actual use, and killed first when its node runs out of memory.",
             "memory = \"256Mi\"",
         ),
         key(
             "memory_high",
-            "Memory use above which the kernel throttles it and reclaims memory.",
+            "Memory use above which the kernel throttles the container and reclaims memory.",
             "memory_high = \"100Mi\"",
         ),
         key(
             "oom_score_adj",
-            "0 to 1000: when the node runs out of memory, containers with a higher value are killed first. Default: 0 with `memory`, else 1000.",
+            "0 to 1000: when the node runs out of memory, containers with a higher value are \
+             killed first. Default: 0 with `memory`, else 1000.",
             "oom_score_adj = 500",
         ),
-        key("pids", "Processes and threads at most. Default: 1024.", "pids = 200"),
+        key("pids", "The maximum number of processes and threads. Default: 1024.", "pids = 200"),
         key(
             "disk",
-            "Bytes that it may write beside its image and volumes. Default: the node's.",
+            "Size limit of the container's writable layer, not counting volumes. Default: the \
+             node's setting.",
             "disk = \"1Gi\"",
         ),
         key("io", "Disk bandwidth: see io.", "io = { read = \"50Mi\" }"),
-        key("cpuset", "CPUs that it may run on, as the kernel lists them.", "cpuset = \"0-3,8\""),
+        key(
+            "cpuset",
+            "The CPUs that the container may run on, in the kernel's cpuset list format.",
+            "cpuset = \"0-3,8\"",
+        ),
         key(
             "hugepages",
-            "Bytes of huge pages by their size, 2Mi or 1Gi.",
+            "The amount of huge page memory for each page size, 2Mi or 1Gi.",
             "hugepages = { \"2Mi\" = \"64Mi\" }",
         ),
         key(
             "rlimits",
-            "Limits of its processes by the names of prlimit(1): a number, `SOFT:HARD`, or `unlimited`. Default: 1,048,576 open files (`nofile`), 8Mi of stack and of locked memory, no core files; the same on all nodes.",
+            "Process resource limits, named as in prlimit(1): a number, `SOFT:HARD`, or \
+             `unlimited`. Default: 1,048,576 open files (`nofile`), 8Mi of stack and of locked \
+             memory, no core files; the same on all nodes.",
             "rlimits = { nofile = \"1024:65536\", core = 0 }",
         ),
         key(
             "read_only",
-            "Its root file system cannot be written. Volumes, tmpfs and the image's own volumes can. Default: false.",
+            "Mount the root file system read-only. Volumes, tmpfs and the image's own volumes \
+             stay writable. Default: false.",
             "read_only = true",
         ),
         key("tmpfs", "Directories held in memory: see tmpfs.", "tmpfs = [{ path = \"/tmp\" }]"),
-        key("mounts", "Where it sees volumes of the pod: see mounts.", "mounts = []"),
+        key("mounts", "The pod's volumes to mount in this container: see mounts.", "mounts = []"),
         key(
             "secrets",
             "The secrets to mount: see secrets.",
@@ -159,22 +194,27 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "devices",
-            "Devices, by the names under which nodes grant them, or counted: `VENDOR/CLASS=N` asks for N devices of a CDI kind (default 1; N is a count, not an index), each of which one pod has at a time. A pod has at most 64 counted devices of 4 kinds; a container with `exec` has none.",
+            "Devices, by the names under which nodes grant them, or counted: `VENDOR/CLASS=N` \
+             asks for N devices of a CDI kind (default 1; N is a count, not an index), each \
+             assigned to one pod at a time. A pod has at most 64 counted devices of 4 kinds; a \
+             container with `exec` has none.",
             "devices = [\"kvm\", \"nvidia.com/gpu=1\"]",
         ),
         key(
             "profile",
-            "`strict`: eight capabilities. `compat`: SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) as well, as some images expect. Default: `strict`.",
+            "`strict`: eight capabilities. `compat`: SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) \
+             as well, as some images expect. Default: `strict`.",
             "profile = \"compat\"",
         ),
         key(
             "caps",
-            "The capabilities that it has, instead of the profile's.",
+            "The container's full list of Linux capabilities; replaces those of `profile`.",
             "caps = [\"NET_BIND_SERVICE\"]",
         ),
         key(
             "seccomp",
-            "The filter of system calls: `default`, `compat`, `i386` (the default, also for 32-bit x86 programs), or one that nodes have under this name. Default: the profile's.",
+            "The seccomp filter: `default`, `compat`, `i386` (the default, also for 32-bit x86 \
+             programs), or the name of a filter installed on the nodes. Default: the profile's.",
             "seccomp = \"compat\"",
         ),
         key("log", "Log retention: see log.", "log = { size = \"16Mi\" }"),
@@ -188,8 +228,16 @@ pub const BACKOFF: Section = Section {
     what: "The delay before a container is restarted. It doubles with each restart.",
     place: Place::Container,
     keys: &[
-        key("first", "The first wait. Default: 200ms.", "backoff = { first = \"1s\" }"),
-        key("max", "The longest wait. Default: 30s.", "backoff = { max = \"5m\" }"),
+        key(
+            "first",
+            "The delay before the first restart. Default: 200ms.",
+            "backoff = { first = \"1s\" }",
+        ),
+        key(
+            "max",
+            "The longest delay between restarts. Default: 30s.",
+            "backoff = { max = \"5m\" }",
+        ),
         key(
             "reset",
             "After a run of this length the delay starts over at `first`. Default: 1m.",
@@ -207,7 +255,7 @@ pub const STOP: Section = Section {
     keys: &[
         key(
             "signal",
-            "A signal by its name or number, `RTMIN+3` too. Default: the image's, else TERM.",
+            "The stop signal, by name (also `RTMIN+3`) or number. Default: the image's, else TERM.",
             "stop = { signal = \"QUIT\" }",
         ),
         key(
@@ -222,14 +270,22 @@ pub const STOP: Section = Section {
 const PROBE: &[Key] = &[
     key(
         "http",
-        "GET `:PORT/PATH`; a status from 200 to 399 is good.",
+        "HTTP GET of `:PORT/PATH`; the probe passes on a status from 200 to 399.",
         "ready = { http = \":8080/healthz\" }",
     ),
-    key("tcp", "`:PORT`; a connection is enough.", "ready = { tcp = \":5432\" }"),
-    key("grpc", "`:PORT` or `:PORT/SERVICE`, by grpc.health.v1.", "ready = { grpc = \":50051\" }"),
+    key(
+        "tcp",
+        "`:PORT`; the probe passes if a TCP connection opens.",
+        "ready = { tcp = \":5432\" }",
+    ),
+    key(
+        "grpc",
+        "`:PORT` or `:PORT/SERVICE`, checked with the gRPC health protocol (grpc.health.v1).",
+        "ready = { grpc = \":50051\" }",
+    ),
     key(
         "exec",
-        "A program in the container; its exit code 0 is good.",
+        "A command to run in the container; the probe passes on exit code 0.",
         "ready = { exec = [\"pg_isready\", \"-q\"] }",
     ),
     key(
@@ -239,7 +295,7 @@ const PROBE: &[Key] = &[
     ),
     key(
         "timeout",
-        "No answer after this is a failure. Default: 1s.",
+        "A check fails if it takes longer than this. Default: 1s.",
         "ready = { tcp = \":80\", timeout = \"3s\" }",
     ),
     key(
@@ -254,7 +310,7 @@ const PROBE: &[Key] = &[
     ),
     key(
         "start_grace",
-        "Failures this soon after the start do not count. Default: 0.",
+        "Probe failures within this time after the container starts are ignored. Default: 0.",
         "ready = { tcp = \":80\", start_grace = \"30s\" }",
     ),
 ];
@@ -262,7 +318,8 @@ const PROBE: &[Key] = &[
 /// `ready` of a container.
 pub const READY: Section = Section {
     name: "`ready`",
-    what: "A probe: one of http, tcp, grpc or exec. `live`, `start` and `primary` have the same keys.",
+    what: "A probe: one of http, tcp, grpc or exec. `live`, `start` and `primary` have the same \
+         keys.",
     place: Place::Container,
     keys: PROBE,
     later: &[],
@@ -280,13 +337,13 @@ pub const IO: Section = Section {
     what: "Disk bandwidth of a container on the disk that holds its files.",
     place: Place::Container,
     keys: &[
-        key("read", "Bytes a second.", "io = { read = \"50Mi\" }"),
-        key("write", "Bytes a second.", "io = { write = \"20Mi\" }"),
-        key("read_ops", "Reads a second.", "io = { read_ops = 500 }"),
-        key("write_ops", "Writes a second.", "io = { write_ops = 500 }"),
+        key("read", "Read limit, in bytes per second.", "io = { read = \"50Mi\" }"),
+        key("write", "Write limit, in bytes per second.", "io = { write = \"20Mi\" }"),
+        key("read_ops", "Read operations per second.", "io = { read_ops = 500 }"),
+        key("write_ops", "Write operations per second.", "io = { write_ops = 500 }"),
         key(
             "weight",
-            "Its share among containers, 1 to 10000. Default: 100.",
+            "The container's IO weight relative to others, 1 to 10000. Default: 100.",
             "io = { weight = 50 }",
         ),
     ],
@@ -296,18 +353,19 @@ pub const IO: Section = Section {
 /// `tmpfs` of a container.
 pub const TMPFS: Section = Section {
     name: "`tmpfs`",
-    what: "A directory that is empty at each start and held in memory, which counts as the container's.",
+    what: "A directory that is empty at each start and held in memory; it counts toward the \
+         container's memory use.",
     place: Place::Container,
     keys: &[
-        key("path", "Where, absolute. Required.", "tmpfs = [{ path = \"/run\" }]"),
+        key("path", "The absolute mount path. Required.", "tmpfs = [{ path = \"/run\" }]"),
         key(
             "size",
-            "Bytes that it may hold. Default: 64Mi.",
+            "Size limit of the tmpfs. Default: 64Mi.",
             "tmpfs = [{ path = \"/tmp\", size = \"1Gi\" }]",
         ),
         key(
             "mode",
-            "Its mode. Default: 1777.",
+            "Permission bits of the directory, in octal. Default: 1777.",
             "tmpfs = [{ path = \"/run/app\", mode = \"0750\" }]",
         ),
     ],
@@ -317,7 +375,7 @@ pub const TMPFS: Section = Section {
 /// `mounts` of a container.
 pub const MOUNTS: Section = Section {
     name: "`mounts`",
-    what: "A volume of the pod, in a container.",
+    what: "Mounts one of the pod's volumes in a container.",
     place: Place::Container,
     keys: &[
         key(
@@ -327,12 +385,12 @@ pub const MOUNTS: Section = Section {
         ),
         key(
             "path",
-            "Where, absolute. Required.",
+            "The absolute mount path. Required.",
             "mounts = [{ volume = \"data\", path = \"/var/lib/postgresql/data\" }]",
         ),
         key(
             "read_only",
-            "This container cannot write to it. Default: false.",
+            "Mount the volume read-only in this container. Default: false.",
             "mounts = [{ volume = \"data\", path = \"/data\", read_only = true }]",
         ),
     ],
@@ -342,17 +400,18 @@ pub const MOUNTS: Section = Section {
 const GIVEN: &[Key] = &[
     key(
         "name",
-        "Its name in the app's namespace. Required.",
+        "The name of the secret or config object in the app's namespace. Required.",
         "secrets = [{ name = \"db-password\" }]",
     ),
     key(
         "path",
-        "A file of its own, which keeps the version that the container started with. Without it: /run/secrets/NAME (or /run/configs/NAME), which is updated at once.",
+        "The file to mount the value at; it keeps the version that the container started with. \
+         Default: /run/secrets/NAME (or /run/configs/NAME), which is updated at once.",
         "secrets = [{ name = \"tls-key\", path = \"/etc/ssl/key.pem\" }]",
     ),
     key(
         "env",
-        "An environment variable that holds it as well.",
+        "Also pass the value in this environment variable.",
         "secrets = [{ name = \"db-password\", env = \"PGPASSWORD\" }]",
     ),
     key(
@@ -362,12 +421,12 @@ const GIVEN: &[Key] = &[
     ),
     key(
         "owner",
-        "`UID` or `UID:GID`, numbers. Default: 0:0.",
+        "Owner of the file: numeric `UID` or `UID:GID`. Default: 0:0.",
         "secrets = [{ name = \"tls-key\", owner = \"101:101\" }]",
     ),
     key(
         "reload",
-        "The signal that tells the container of a new version.",
+        "The signal sent to the container when the value changes.",
         "secrets = [{ name = \"tls-key\", reload = \"HUP\" }]",
     ),
 ];
@@ -375,7 +434,8 @@ const GIVEN: &[Key] = &[
 /// `secrets` of a container.
 pub const SECRETS: Section = Section {
     name: "`secrets`",
-    what: "A value that `quelea secret set` sealed, or for `configs` one of `quelea config set`.",
+    what: "Mounts a secret stored with `quelea secret set` or, for `configs`, a config object \
+         stored with `quelea config set`.",
     place: Place::Container,
     keys: GIVEN,
     later: &[],
@@ -389,11 +449,16 @@ pub const LOG: Section = Section {
     what: "How much of a container's output is kept.",
     place: Place::Container,
     keys: &[
-        key("size", "Bytes of one file, 64Ki to 1Gi. Default: 4Mi.", "log = { size = \"16Mi\" }"),
-        key("files", "Files kept. Default: 3.", "log = { files = 10 }"),
+        key(
+            "size",
+            "Size of one log file, 64Ki to 1Gi. Default: 4Mi.",
+            "log = { size = \"16Mi\" }",
+        ),
+        key("files", "Number of log files to keep. Default: 3.", "log = { files = 10 }"),
         key(
             "rate",
-            "Bytes a second that are kept; the rest is dropped and counted. Default: the program waits for the disk.",
+            "Log rate limit in bytes per second; excess output is dropped and counted. Default: \
+             no limit; writes block until the disk catches up.",
             "log = { rate = \"1Mi\" }",
         ),
     ],

@@ -4,12 +4,14 @@
 pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     (
         "volumes",
-        "declare [[volume]] with `name` and `kind = \"local\"`, and mount it: mounts = [{ volume = \"data\", path = \"/data\" }]",
+        "declare [[volume]] with `name` and `kind = \"local\"`, and mount it: mounts = [{ volume \
+         = \"data\", path = \"/data\" }]",
     ),
     ("volumeMounts", "mounts = [{ volume = \"data\", path = \"/data\" }]"),
     (
         "healthcheck",
-        "ready = { exec = [\"/check\"] } for traffic, live = { exec = [\"/check\"] } to start it again",
+        "ready = { exec = [\"/check\"] } for readiness, live = { exec = [\"/check\"] } for \
+         liveness",
     ),
     ("readinessProbe", "ready = { http = \":80/\" }"),
     ("livenessProbe", "live = { http = \":80/\" }"),
@@ -17,27 +19,29 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("environment", "env = { NAME = \"value\" }"),
     (
         "env_file",
-        "env = { NAME = \"value\" }, or a config object: `quelea config set`, then configs = [{ name = \"settings\" }]",
+        "env = { NAME = \"value\" }, or a config object: `quelea config set`, then configs = [{ \
+         name = \"settings\" }]",
     ),
     ("envFrom", "env = { NAME = \"value\" }, or secrets = [{ name = \"key\", env = \"KEY\" }]"),
     ("entrypoint", "command = [\"/program\"]"),
     ("cmd", "args = [\"--option\"]"),
     ("working_dir", "workdir = \"/srv\""),
     ("workingDir", "workdir = \"/srv\""),
-    ("cap_add", "caps = [\"CHOWN\", \"NET_RAW\"]: all that it has"),
-    ("cap_drop", "caps = [\"CHOWN\"]: all that it has; [] for none"),
-    ("privileged", "no container is: name what it needs in `caps` and `devices`"),
+    ("cap_add", "caps = [\"CHOWN\", \"NET_RAW\"], the container's full list of capabilities"),
+    ("cap_drop", "caps = [\"CHOWN\"], the container's full list of capabilities; [] drops all"),
+    ("privileged", "privileged containers are not supported; use `caps` and `devices`"),
     ("security_opt", "seccomp = \"compat\", profile = \"compat\""),
     ("securityContext", "`user`, `caps`, `read_only` and `seccomp`"),
     ("ulimits", "rlimits = { nofile = 65536 }"),
     (
         "mem_limit",
-        "memory = \"256Mi\"; Compose's `512M` is `512Mi` or `512m` here: `M` and `G` are powers of ten, as in Kubernetes",
+        "memory = \"256Mi\"; Compose's `512M` is `512Mi` or `512m` here: `M` and `G` are powers \
+         of ten, as in Kubernetes",
     ),
     ("memswap_limit", "memory = \"256Mi\"; containers do not swap beyond it"),
     ("nocopy", "fill = false in [[volume]]"),
     ("shm_size", "tmpfs = [{ path = \"/dev/shm\", size = \"1Gi\" }]"),
-    ("cpus", "cpu = 0.5 to be placed by, cpu_max = 2 as a bound"),
+    ("cpus", "cpu = 0.5 as the request, cpu_max = 2 as the limit"),
     ("cpu_shares", "cpu = 0.5"),
     ("pids_limit", "pids = 200"),
     ("resources", "cpu = 0.5, memory = \"256Mi\""),
@@ -64,19 +68,25 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("terminationGracePeriodSeconds", "stop = { grace = \"30s\" } in [[container]]"),
     (
         "depends_on",
-        "before = [\"db\"]: the app begins once db is ready, or has ended well if it is a job",
+        "before = [\"db\"]: the app starts once db is ready or, if db is a job, has completed",
     ),
     ("initContainers", "[[container]] with role = \"init\""),
-    ("containers", "[[container]], one for each"),
-    ("services", "one spec for each app; containers that belong together are [[container]] of one"),
-    ("container_name", "`name` in [[container]], `app` for the whole"),
+    ("containers", "one [[container]] table per container"),
+    (
+        "services",
+        "one spec per service; containers that share a pod are [[container]] tables of one spec",
+    ),
+    ("container_name", "`name` in [[container]], `app` for the app's name"),
     ("extra_hosts", "hosts = { db = \"10.0.0.9\" } above all tables"),
     ("hostAliases", "hosts = { db = \"10.0.0.9\" } above all tables"),
-    ("hostname", "a pod is named by its app and slot: web-0"),
+    ("hostname", "not configurable; a pod's host name is its app and replica index: web-0"),
     ("expose", "ports = { http = 80 }"),
     ("hostPort", "[[publish]] with port = 80"),
-    ("network_mode", "each pod has an address of its own; its containers share it"),
-    ("networks", "each pod has an address of its own that all others reach"),
+    (
+        "network_mode",
+        "not configurable; each pod has its own IP address, which its containers share",
+    ),
+    ("networks", "all pods share one network; restrict traffic with [allow]"),
     ("tty", "stdin = \"terminal\""),
     ("stdin_open", "stdin = \"pipe\""),
     ("restartPolicy", "restart = \"on-failure\" in [[container]]"),
@@ -85,7 +95,7 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("affinity", "[place] with `require`, `spread`, `unique`, `with` and `apart`"),
     ("logging", "log = { size = \"16Mi\", files = 3 }"),
     ("group_add", "groups = [\"video\"]"),
-    ("build", "build the image where you build images, then `quelea image import`"),
+    ("build", "build the image with your usual tool, then run `quelea image import`"),
     ("platform", "[place] with require = [\"arch == arm64\"]"),
 ];
 
@@ -101,19 +111,20 @@ pub(in crate::spec) fn foreign(text: &str) -> Option<(&'static str, &'static str
     let begins = |word: &str| text.lines().any(|line| line.starts_with(word));
     if begins("services:") {
         return Some((
-            "this is a Compose file, and a spec is wanted",
-            "`quelea run` takes the file itself; `quelea convert` prints the specs that it becomes",
+            "expected a TOML spec, but this is a Compose file",
+            "`quelea run` accepts the file directly; `quelea convert` prints the equivalent specs",
         ));
     }
     if begins("apiVersion:") || begins("kind:") {
         return Some((
-            "this is a Kubernetes manifest, and a spec is wanted",
-            "`quelea run` takes the file itself; `quelea convert` prints the specs that it becomes",
+            "expected a TOML spec, but this is a Kubernetes manifest",
+            "`quelea run` accepts the file directly; `quelea convert` prints the equivalent specs",
         ));
     }
     let first = text.lines().find(|line| !line.trim().is_empty() && !line.starts_with('#'))?;
     first.to_ascii_uppercase().starts_with("FROM ").then_some((
-        "this is a Dockerfile; a spec names an image that is built",
-        "build it, bring it in with `quelea image import`, and name it: image = \"web:latest\"",
+        "expected a TOML spec, but this is a Dockerfile",
+        "build the image, load it with `quelea image import`, and name it in a spec: image = \
+         \"web:latest\"",
     ))
 }

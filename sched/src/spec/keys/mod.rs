@@ -19,7 +19,7 @@ pub use container::*;
 pub use foreign::elsewhere;
 pub(super) use foreign::foreign;
 pub use network::*;
-pub use reference::{help, page};
+pub use reference::{UnknownKey, help, page};
 pub use scheduling::*;
 pub use volume::*;
 
@@ -71,7 +71,9 @@ pub const SECTIONS: [&Section; 23] = [
 pub(super) fn right_place(key: &str) -> Option<String> {
     let has = |section: &Section| section.names().any(|name| name == key);
     if has(&SPEC) {
-        Some(format!("`{key}` belongs above all tables: move it up to `app`"))
+        Some(format!(
+            "`{key}` belongs above all tables: move it to the top of the file, next to `app`"
+        ))
     } else {
         has(&CONTAINER).then(|| format!("`{key}` belongs in [[container]]"))
     }

@@ -6,12 +6,28 @@ use super::foreign::ELSEWHERE;
 use super::{SECTIONS, elsewhere};
 use crate::spec::diag::nearest;
 
+/// A word that names no key of a spec.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown spec key `{key}`; {}", advice(*.nearest))]
+pub struct UnknownKey {
+    pub key: String,
+    /// A known key with a similar spelling.
+    pub nearest: Option<&'static str>,
+}
+
+fn advice(nearest: Option<&str>) -> String {
+    match nearest {
+        Some(near) => format!("did you mean `{near}`?"),
+        None => "`quelea spec --help` lists all keys".to_owned(),
+    }
+}
+
 /// What `quelea spec --help` prints: all keys, or those that `word` names: `cpu`, `stop.signal`,
 /// `place`.
 ///
 /// # Errors
-/// For an unknown key, a message with the nearest known one.
-pub fn help(word: Option<&str>) -> Result<String, String> {
+/// No key or table has that name.
+pub fn help(word: Option<&str>) -> Result<String, UnknownKey> {
     let mut out = String::new();
     let Some(word) = word else {
         out.push_str(
@@ -50,13 +66,10 @@ pub fn help(word: Option<&str>) -> Result<String, String> {
         return Ok(out.trim_end().to_owned() + "\n");
     }
     if let Some(here) = elsewhere(bare) {
-        return Ok(format!("{bare} is not a key of a spec. Here it is: {here}\n"));
+        return Ok(format!("{bare} is not a key of a spec. In Quelea: {here}\n"));
     }
     let all: Vec<&str> = SECTIONS.iter().flat_map(|s| s.names()).collect();
-    Err(match nearest(last, &all) {
-        Some(near) => format!("no key of a spec is called `{word}`; did you mean `{near}`?"),
-        None => format!("no key of a spec is called `{word}`; `quelea spec --help` lists them all"),
-    })
+    Err(UnknownKey { key: word.to_owned(), nearest: nearest(last, &all) })
 }
 
 /// `docs/spec.md`.
@@ -105,7 +118,7 @@ mod tests {
         );
         assert!(help(Some("[place]")).unwrap().contains("unique"));
         assert!(help(Some("healthcheck")).unwrap().contains("ready = {"));
-        assert!(help(Some("memry")).unwrap_err().contains("did you mean `memory`?"));
+        assert!(help(Some("memry")).unwrap_err().to_string().contains("did you mean `memory`?"));
         let all = help(None).unwrap();
         assert!(SECTIONS.iter().flat_map(|s| s.names()).all(|name| all.contains(name)));
     }

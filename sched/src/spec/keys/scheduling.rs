@@ -15,7 +15,8 @@ pub const PLACE: Section = Section {
         ),
         key(
             "spread",
-            "Over which labels pods are spread: see spread. Default: row, then rack, both soft.",
+            "The node labels (topology keys) to spread pods over: see spread. Default: row, then \
+             rack, both soft.",
             "spread = [{ by = \"rack\" }]",
         ),
         key(
@@ -25,22 +26,27 @@ pub const PLACE: Section = Section {
         ),
         key(
             "with",
-            "Pod affinity: a pod runs only on a node that runs a pod of these apps, for each of up to 8 entries. An entry is an app (`NAME`, `NAMESPACE/NAME`), a selector as in [allow], or a table: see with. Not for daemons.",
+            "Pod affinity: a pod runs only on a node that runs a pod of these apps, for each of \
+             up to 8 entries. An entry is an app (`NAME`, `NAMESPACE/NAME`), a selector as in \
+             [allow], or a table: see with. Not for daemons.",
             "with = [\"cache\"]",
         ),
         key(
             "apart",
-            "Pod anti-affinity: a pod runs only on a node that runs no pod of these apps. Written like `with`; an entry may select the app itself. Not for daemons.",
+            "Pod anti-affinity: a pod runs only on a node that runs no pod of these apps. Written \
+             like `with`; an entry may select the app itself. Not for daemons.",
             "apart = [\"tier == db\"]",
         ),
         key(
             "tolerate",
-            "Taints that the pods tolerate: `KEY` with any value, `KEY=VALUE`, or `*` for all. A taint is a node label `taint/KEY = VALUE`; no other pod is placed on that node.",
+            "Taints that the pods tolerate: `KEY` with any value, `KEY=VALUE`, or `*` for all. A \
+             taint is a node label `taint/KEY = VALUE`; no other pod is placed on that node.",
             "tolerate = [\"gpu\", \"dedicated=db\"]",
         ),
         key(
             "priority",
-            "-1000 to 1000. A pod that fits nowhere may preempt pods of a lower priority. Default: 0.",
+            "-1000 to 1000. A pod that fits nowhere may preempt pods of a lower priority. \
+             Default: 0.",
             "priority = 100",
         ),
     ],
@@ -50,7 +56,7 @@ pub const PLACE: Section = Section {
 /// An entry of `with` in `[place]`.
 pub const WITH: Section = Section {
     name: "`with`",
-    what: "An entry of `with` or `apart` that is about a group of nodes, such as a rack.",
+    what: "An entry of `with` or `apart` that applies to a group of nodes, such as a rack.",
     place: Place::Table("[place]", ""),
     keys: &[
         key(
@@ -60,7 +66,8 @@ pub const WITH: Section = Section {
         ),
         key(
             "by",
-            "A node label: nodes with the same value count as one place. Default: `host`, the node itself.",
+            "A node label: nodes with the same value form one topology domain. Default: `host`, \
+             the node itself.",
             "apart = [{ apps = \"tier == db\", by = \"rack\" }]",
         ),
     ],
@@ -72,28 +79,33 @@ pub const APART: Section = Section { name: "`apart`", ..WITH };
 /// `[scale]`.
 pub const SCALE: Section = Section {
     name: "[scale]",
-    what: "Autoscaling of a service without `local` volumes. Of several targets, the one that needs the most replicas decides.",
+    what: "Autoscaling of a service without `local` volumes. Of several targets, the one that needs \
+         the most replicas decides.",
     place: Place::Table("[scale]", "max = 10"),
     keys: &[
         key(
             "min",
-            "Fewest replicas. 0 needs a published `host`: a request wakes the app. Default: 1.",
+            "Minimum number of replicas. 0 needs a published `host`: a request wakes the app. \
+             Default: 1.",
             "min = 2",
         ),
-        key("max", "Most replicas, 1 to 10000. Required.", "max = 10"),
+        key("max", "Maximum number of replicas, 1 to 10000. Required.", "max = 10"),
         key(
             "cpu",
-            "Target CPU use, as a share of the pod's `cpu`. Default: 70% if no target is named.",
+            "Target CPU use, as a percentage of the pod's `cpu`. Default: 70% if no target is \
+             named.",
             "cpu = \"70%\"",
         ),
         key(
             "memory",
-            "Target memory use, as a share of the pod's limit. Its containers then need `memory`.",
+            "Target memory use, as a percentage of the pod's limit. Its containers then need \
+             `memory`.",
             "memory = \"80%\"",
         ),
         key(
             "requests",
-            "Target requests per second and replica, counted at the ingress. Needs a published `host`.",
+            "Target requests per second and replica, counted at the ingress. Needs a published \
+             `host`.",
             "requests = 50",
         ),
         key(
@@ -113,7 +125,8 @@ pub const SCALE: Section = Section {
         ),
         key(
             "spill_over",
-            "By site, the replicas that are added to `min` while that site is unreachable: see sites.md. It counts as a target.",
+            "By site, the replicas that are added to `min` while that site is unreachable: see \
+             sites.md. It counts as a target.",
             "spill_over = { oslo = 2 }",
         ),
     ],
@@ -135,7 +148,11 @@ pub const METRIC: Section = Section {
             "http = \":9100/metrics\"",
         ),
         key("name", "The metric's name, without labels. Required.", "name = \"queue_length\""),
-        key("target", "The wanted mean over the replicas, from 0.001. Required.", "target = 30"),
+        key(
+            "target",
+            "The target average of the metric across the replicas, from 0.001. Required.",
+            "target = 30",
+        ),
     ],
     later: &[],
 };
@@ -143,18 +160,20 @@ pub const METRIC: Section = Section {
 /// `spread` of `[place]`.
 pub const SPREAD: Section = Section {
     name: "`spread`",
-    what: "One level of spreading.",
+    what: "A topology spread constraint.",
     place: Place::Table("[place]", ""),
     keys: &[
-        key("by", "A label of nodes. Required.", "spread = [{ by = \"power\" }]"),
+        key("by", "The node label to spread over. Required.", "spread = [{ by = \"power\" }]"),
         key(
             "max_skew",
-            "Largest difference in pods between the fullest and the emptiest domain, from 1. Default: 1.",
+            "Largest difference in pods between the fullest and the emptiest domain, from 1. \
+             Default: 1.",
             "spread = [{ by = \"rack\", max_skew = 2 }]",
         ),
         key(
             "mode",
-            "`hard`: a pod waits rather than exceed it. `soft`: it is preferred. Default: `soft`.",
+            "`hard`: a pod stays pending rather than exceed `max_skew`. `soft`: spreading is only \
+             preferred. Default: `soft`.",
             "spread = [{ by = \"rack\", mode = \"hard\" }]",
         ),
     ],
@@ -164,37 +183,42 @@ pub const SPREAD: Section = Section {
 /// `[update]`.
 pub const UPDATE: Section = Section {
     name: "[update]",
-    what: "How a new version replaces the old one, and when it is undone: see updates.md.",
+    what: "How a new version replaces the old one, and when it is rolled back: see updates.md.",
     place: Place::Table("[update]", ""),
     keys: &[
         key(
             "max_unavailable",
-            "Replicas that may be missing meanwhile: a number or a share. Default: 10%.",
+            "Replicas that may be unavailable during an update: a number or a percentage. \
+             Default: 10%.",
             "max_unavailable = 1",
         ),
         key(
             "max_surge",
-            "Extra replicas allowed during the update. Default: 10%, but 0 if a container has a device or writes to a host directory: then the old pod stops first.",
+            "Extra replicas allowed during the update. Default: 10%, but 0 if a container has a \
+             device or writes to a host directory: then the old pod stops first.",
             "max_surge = \"25%\"",
         ),
         key(
             "watch",
-            "How long the first new pods must serve before the others follow, and all pods before the update is done. Default: 10s.",
+            "How long the first new pods must serve before the others follow, and all pods before \
+             the update is done. Default: 10s.",
             "watch = \"1m\"",
         ),
         key(
             "ready_within",
-            "How long a new pod may take to get ready, its image included. Default: 5m.",
+            "How long a new pod may take to become ready, including the image pull. Default: 5m.",
             "ready_within = \"30m\"",
         ),
         key(
             "on_failure",
-            "`undo`: roll back to the previous version. `pause`: stop the rollout. Default: `undo`.",
+            "`undo`: roll back to the previous version. `pause`: stop the rollout. Default: \
+             `undo`.",
             "on_failure = \"pause\"",
         ),
         key(
             "canary",
-            "Canary pods that serve for `bake` before the others follow. Default: one, for `watch`.",
+            "Canary pods that serve for `bake` before the others follow. Default: one, for \
+             `watch`.",
             "canary = { replicas = 2, bake = \"5m\" }",
         ),
     ],
@@ -207,8 +231,13 @@ pub const CANARY: Section = Section {
     what: "The first pods of a new version.",
     place: Place::Table("[update.canary]", ""),
     keys: &[
-        key("replicas", "How many, from 1. Default: 1.", "replicas = 2"),
-        key("bake", "How long they have to serve, up to a day. Default: `watch`.", "bake = \"5m\""),
+        key("replicas", "Number of canary pods, from 1. Default: 1.", "replicas = 2"),
+        key(
+            "bake",
+            "How long the canary pods must serve before the rollout continues, up to a day. \
+             Default: `watch`.",
+            "bake = \"5m\"",
+        ),
     ],
     later: &[],
 };
@@ -221,18 +250,24 @@ pub const PARTITION: Section = Section {
     keys: &[
         key(
             "replace_after",
-            "From a node's known death to the replacement of its pods, up to a day. Default: 0s, as soon as the scheduler can rule out a partition.",
+            "How long after a node is declared dead its pods are replaced, up to a day. Default: \
+             0s, as soon as the scheduler can rule out a partition.",
             "replace_after = \"1m\"",
         ),
         key(
             "duplicates",
-            "When the flock is split into equal halves, replicas without `local` volumes may start on both sides until it heals. false: they never do. Default: true.",
+            "When the flock is split into equal halves, replicas without `local` volumes may \
+             start on both sides until it heals. false: they never do. Default: true.",
             "duplicates = false",
         ),
-        key("minority", "`keep`: pods on the smaller side go on.", "minority = \"keep\""),
+        key(
+            "minority",
+            "`keep`: pods on the smaller side of a partition keep running.",
+            "minority = \"keep\"",
+        ),
         key(
             "reconcile",
-            "`oldest`: of two pods of a slot the older stays.",
+            "`oldest`: if a replica runs twice after a partition, the older pod is kept.",
             "reconcile = \"oldest\"",
         ),
     ],

@@ -10,7 +10,7 @@ use super::{
 use crate::spec::fields::{At, Cx, Table, integer};
 use crate::spec::{
     Backoff, CONTAINERS_MAX, Container, Kind, Log, MOUNTS_MAX, Mount, Restart, Role, Stdin, Stop,
-    Tmpfs, Volume, keys, template,
+    Tmpfs, ValueError, Volume, keys, template,
 };
 
 pub(super) fn containers(
@@ -20,7 +20,11 @@ pub(super) fn containers(
     volumes: &[Volume],
 ) -> Vec<Container> {
     if top.get("container").is_none() {
-        cx.error_help(0..0, "there is no `[[container]]`", "add one with `name` and `image`");
+        cx.error_help(
+            0..0,
+            "the spec has no `[[container]]`",
+            "add a [[container]] with `name` and `image`",
+        );
         return Vec::new();
     }
     let tables = top.tables(cx, "container", &keys::CONTAINER).unwrap_or_default();
@@ -46,7 +50,8 @@ pub(super) fn containers(
             if let Some(other) = list.iter().find(clash) {
                 let span = table.get("ports").map_or(table.span.clone(), Spanned::span);
                 let message = format!(
-                    "port `{port_name} = {port}` is also of container `{}`: they share one network",
+                    "port `{port_name} = {port}` conflicts with a port of container `{}`: the \
+                     containers of a pod share one network",
                     other.name
                 );
                 cx.error(span, message);
@@ -56,7 +61,7 @@ pub(super) fn containers(
         list.push(container);
     }
     if !list.is_empty() && !list.iter().any(|c| c.role == Role::Main) {
-        let help = "leave `role` out of the one that the pod is for";
+        let help = "remove `role` from the pod's main container";
         cx.error_help(top.span.clone(), "none of the containers has the role `main`", help);
     }
     list
@@ -79,7 +84,7 @@ fn known_volumes(cx: &mut Cx<'_>, table: &Table<'_, '_>, of: &Container, volumes
     let mut seen: Vec<&str> = Vec::new();
     for path in paths.map(|p| p.trim_end_matches('/')) {
         if seen.contains(&path) {
-            cx.error(span(), format!("two mounts of `{}` are at `{path}`", of.name));
+            cx.error(span(), format!("container `{}` has two mounts at `{path}`", of.name));
         }
         seen.push(path);
     }
@@ -91,7 +96,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         if !fine {
             cx.error(
                 at.span.clone(),
-                format!("`{}` is not a valid container name: a-z, 0-9, -", at.value),
+                format!("`{}` is not a valid container name: use a-z, 0-9 and -", at.value),
             );
         }
         fine
@@ -104,8 +109,8 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         && args.as_ref().is_none_or(Vec::is_empty)
     {
         let message =
-            "`command` in [[container]] is empty, and so are `args`: nothing is left to run";
-        let help = "leave `command` out for the image's program, or name one in `args`";
+            "`command` and `args` in [[container]] are both empty: there is no program to run";
+        let help = "remove `command` to use the image's entrypoint, or name a program in `args`";
         cx.error_help(value.span(), message, help);
     }
     let memory_bytes = limits::memory(cx, table).or((cx.level < 1).then_some(128 << 20));
@@ -173,7 +178,7 @@ fn image(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
     let dots = at.value.split('/').any(|part| part.is_empty() || part == "." || part == "..");
     let text = &at.value;
     if text.is_empty() || text.len() > 255 || !text.chars().all(fine) || dots {
-        cx.error(at.span, format!("`{text}` is no image reference"));
+        cx.error(at.span, format!("`{text}` is not a valid image reference"));
         return None;
     }
     Some(at.value)
@@ -186,7 +191,7 @@ fn exec(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>> {
     let Some(program) = argv.first() else {
         cx.error(
             span,
-            "`exec` in [[container]] is empty: exec = [\"/usr/bin/rsync\", \"--daemon\"]",
+            "`exec` in [[container]] is empty; write exec = [\"/usr/bin/rsync\", \"--daemon\"]",
         );
         return None;
     };
@@ -197,8 +202,9 @@ fn exec(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>> {
     }
     for other in ["image", "command", "args", "init", "disk"] {
         if let Some(value) = table.get(other) {
-            let message =
-                format!("`{other}` cannot stand beside `exec`, which runs the host's own program");
+            let message = format!(
+                "`{other}` cannot be combined with `exec`, which runs a program of the host"
+            );
             cx.error(value.span(), message);
         }
     }
@@ -221,7 +227,7 @@ fn exit_codes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<u8> {
     };
     let codes = items.and_then(|list| list.iter().map(code).collect::<Option<Vec<u8>>>());
     codes.unwrap_or_else(|| {
-        let help = "no_retry = [2, 78]; 128 + N stands for signal N";
+        let help = "no_retry = [2, 78]; 128 + N means killed by signal N";
         cx.error_help(value.span(), "`no_retry` expects a list of exit codes, 1 to 255", help);
         Vec::new()
     })
@@ -238,8 +244,12 @@ fn apply_job_restart(
     match table.get("restart") {
         None => container.restart = Restart::OnFailure,
         Some(value) if container.restart == Restart::Always && container.role == Role::Main => {
-            let help = "restart = \"on-failure\", up to `retries` times, or \"never\"";
-            cx.error_help(value.span(), "a job ends: `always` would begin it again", help);
+            let help = "use restart = \"on-failure\" (up to `retries` times) or \"never\"";
+            cx.error_help(
+                value.span(),
+                "a job cannot have `restart = \"always\"`: it would never complete",
+                help,
+            );
         }
         Some(_) => {}
     }
@@ -293,24 +303,18 @@ fn stop(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Stop {
 
 /// A signal's name without `SIG`, or its number. Only capitals pass: the text is part of the
 /// template, and older nodes accept no other spelling.
-pub(super) fn signal(text: &str) -> Result<String, String> {
+pub(super) fn signal(text: &str) -> Result<String, ValueError> {
     let upper = text.trim().to_uppercase();
     match abi::signal::number(text) {
         Some(_) if upper == text => Ok(text.strip_prefix("SIG").unwrap_or(text).to_owned()),
-        Some(_) => Err(format!("`{text}` is written in capitals: `{upper}`")),
-        None => {
-            let common: Vec<&str> = abi::signal::NAMES.iter().take(9).map(|(n, _)| *n).collect();
-            let common = common.join(", ");
-            Err(format!(
-                "`{text}` is not a valid signal; write one of {common}, `RTMIN+3` or a number"
-            ))
-        }
+        Some(_) => Err(ValueError::SignalCase { text: text.to_owned(), upper }),
+        None => Err(ValueError::Signal(text.to_owned())),
     }
 }
 
-fn workdir(text: &str) -> Result<String, String> {
+fn workdir(text: &str) -> Result<String, ValueError> {
     let fine = text.starts_with('/') && text.len() <= super::STRING_MAX && !text.contains('\0');
-    fine.then(|| text.to_owned()).ok_or_else(|| format!("`{text}` is not a valid absolute path"))
+    fine.then(|| text.to_owned()).ok_or_else(|| ValueError::Workdir(text.to_owned()))
 }
 
 fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
@@ -321,7 +325,10 @@ fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
         let size_bytes = size(cx, at, "size", 4096..=1 << 46).unwrap_or(64 << 20);
         let mode = at.read(cx, "mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
-            mode.ok_or_else(|| format!("`{text}` is not a valid mode; write `1777` or `0755`"))
+            mode.ok_or_else(|| ValueError::Mode {
+                text: text.to_owned(),
+                examples: "`1777` or `0755`",
+            })
         });
         if required(cx, at, "path").is_some()
             && let Some(path) = at.read(cx, "path", path)
@@ -386,8 +393,10 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
             // 0o644 is TOML's way to write what programs read as 0644.
             let written =
                 written.strip_prefix("0o").map_or(written.to_owned(), |n| format!("0{n}"));
-            let message = format!("`{key}` would be the decimal number {number}");
-            let help = format!("in quotes it stays as it is: {key} = \"{written}\"");
+            let message = format!(
+                "environment variable `{key}` would be converted to the decimal number {number}"
+            );
+            let help = format!("quote the value to keep it as written: {key} = \"{written}\"");
             cx.refuse(value.span(), message, help);
             integer(value.get_ref())?.to_string()
         }
@@ -404,11 +413,12 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
             return None;
         }
     };
-    if let Err(message) = template::check(&text) {
+    if let Err(error) = template::check(&text) {
+        let message = error.to_string();
         let secret = text.contains("{{ secret.") || text.contains("{{secret.");
         if secret {
-            let help =
-                "give the secret a variable: secrets = [{ name = \"db\", env = \"PASSWORD\" }]";
+            let help = "pass a secret as an environment variable with secrets = [{ name = \"db\", env = \
+                 \"PASSWORD\" }]";
             cx.error_help(value.span(), message, help);
         } else {
             cx.error(value.span(), message);
@@ -421,7 +431,7 @@ fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option
 
 fn port_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option<u16> {
     if !name(key) {
-        cx.error(value.span(), format!("`{key}` is not a valid port name: a-z, 0-9, -"));
+        cx.error(value.span(), format!("`{key}` is not a valid port name: use a-z, 0-9 and -"));
     }
     let port = integer(value.get_ref()).and_then(|n| u16::try_from(n).ok()).filter(|p| *p > 0);
     if port.is_none() {

@@ -14,20 +14,20 @@ pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
         if name(&at.value) {
             list.push(at.value);
         } else if !is_cdi_kind(kind) {
-            let message = format!("`{}` is no device name: a-z, 0-9, -", at.value);
-            let help = "devices go by the names that nodes grant in node.toml: [grants] devices, \
-                        or by CDI kind and count: \"nvidia.com/gpu=1\"";
+            let message = format!("`{}` is not a valid device name: use a-z, 0-9 and -", at.value);
+            let help = "use a name from [grants] devices in the nodes' node.toml, or a CDI kind \
+                        and count: \"nvidia.com/gpu=1\"";
             cx.error_help(at.span, message, help);
         } else if list.iter().any(|entry| entry.split('=').next() == Some(kind)) {
-            let help = format!("one entry asks for several: \"{kind}=2\"");
+            let help = format!("request several devices in one entry: \"{kind}=2\"");
             cx.error_help(at.span, format!("`devices` names `{kind}` twice"), help);
         } else if let Ok(count @ 1..=DEVICES_MAX) = count.parse() {
             list.push(format!("{kind}={count}"));
         } else {
             let message = format!("`{count}` is not a count of devices from 1 to {DEVICES_MAX}");
             let help = format!(
-                "say how many, and the node picks free ones: \"{kind}=1\"; \
-                 `require` in [place] chooses among nodes"
+                "give a count, and the node picks free devices: \"{kind}=1\"; to choose the node, \
+                 use `require` in [place]"
             );
             cx.error_help(at.span, message, help);
         }

@@ -3,7 +3,7 @@
 use super::{DAY_MS, duration};
 use crate::spec::fields::{Cx, Table};
 use crate::spec::schedule::{UTC, pattern};
-use crate::spec::{Kind, Overlap, REPLICAS_MAX, Schedule};
+use crate::spec::{Kind, Overlap, REPLICAS_MAX, Schedule, ValueError};
 
 /// Entries of `before`.
 const BEFORE_MAX: usize = 32;
@@ -23,18 +23,18 @@ pub(super) fn replicas(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> u32 
     };
     let others = [
         ("replicas", "a daemon runs once on every node, a job has `completions`"),
-        ("completions", "only a job has them: kind = \"job\""),
-        ("parallelism", "only a job has it: kind = \"job\""),
-        ("retries", "only work that ends has them: kind = \"job\" or \"cron\""),
-        ("no_retry", "only work that ends has it: kind = \"job\" or \"cron\""),
-        ("deadline", "only work that ends has one: kind = \"job\" or \"cron\""),
+        ("completions", "`completions` needs kind = \"job\""),
+        ("parallelism", "`parallelism` needs kind = \"job\""),
+        ("retries", "`retries` needs kind = \"job\" or \"cron\""),
+        ("no_retry", "`no_retry` needs kind = \"job\" or \"cron\""),
+        ("deadline", "`deadline` needs kind = \"job\" or \"cron\""),
     ];
     for (key, help) in others {
         let fits = key == own
             || (key == "parallelism" && kind == Kind::Job)
             || (["retries", "no_retry", "deadline"].contains(&key) && kind.is_work());
         if let Some(value) = top.get(key).filter(|_| !fits) {
-            let message = format!("a {} has no `{key}`", name(kind));
+            let message = format!("a {} cannot have `{key}`", name(kind));
             cx.error_help(value.span(), message, help);
         }
     }
@@ -48,16 +48,20 @@ pub(super) fn before(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Vec<St
     if kind == Kind::Cron
         && let Some(value) = top.get("before")
     {
-        let help = "its runs begin by `schedule` alone";
-        cx.error_help(value.span(), "a cron app has no `before`", help);
+        let help = "the runs of a cron app start only by `schedule`";
+        cx.error_help(value.span(), "a cron app cannot have `before`", help);
     }
     let mut apps = Vec::new();
     for app in named {
         if !super::name(&app.value) {
-            let message = format!("`{}` is no name of an app: a-z, 0-9, -", app.value);
-            cx.error_help(app.span, message, "apps of the same namespace, by their bare names");
+            let message = format!("`{}` is not a valid app name: use a-z, 0-9 and -", app.value);
+            cx.error_help(
+                app.span,
+                message,
+                "`before` lists apps of the same namespace, without the namespace prefix",
+            );
         } else if apps.len() >= BEFORE_MAX {
-            cx.error(app.span, format!("an app waits for at most {BEFORE_MAX} others"));
+            cx.error(app.span, format!("`before` can list at most {BEFORE_MAX} apps"));
             break;
         } else {
             apps.push(app.value);
@@ -72,7 +76,7 @@ pub(super) fn schedule(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Opti
     let zone = top.read(cx, "zone", |text| {
         let fine = |c: char| c.is_ascii_alphanumeric() || "+-_/".contains(c);
         let name = !text.is_empty() && text.len() <= 64 && text.chars().all(fine);
-        let error = || format!("`{text}` is not a valid time zone; write one like `Europe/Berlin`");
+        let error = || ValueError::Zone(text.to_owned());
         name.then(|| text.to_owned()).ok_or_else(error)
     });
     let overlap = top.word(cx, "overlap", &words, &[]);
@@ -81,14 +85,14 @@ pub(super) fn schedule(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Opti
     if kind != Kind::Cron {
         for key in ["schedule", "zone", "overlap", "catch_up", "splay"] {
             if let Some(value) = top.get(key) {
-                let message = format!("a {} has no `{key}`", name(kind));
-                cx.error_help(value.span(), message, "only a cron app has it: kind = \"cron\"");
+                let message = format!("a {} cannot have `{key}`", name(kind));
+                cx.error_help(value.span(), message, "this key needs kind = \"cron\"");
             }
         }
         return None;
     }
     if top.get("schedule").is_none() {
-        let help = "schedule = \"30 3 * * *\" runs it each night at half past three";
+        let help = "schedule = \"30 3 * * *\" runs the app every day at 03:30";
         cx.error_help(top.span.clone(), "a cron app needs a `schedule`", help);
     }
     let zone = zone.unwrap_or_else(|| "UTC".to_owned());

@@ -8,7 +8,7 @@ use toml::de::DeValue;
 use super::size;
 use crate::spec::diag::nearest;
 use crate::spec::fields::{Cx, Table, integer};
-use crate::spec::{Io, Rlimit, keys, units};
+use crate::spec::{Io, Rlimit, ValueError, keys, units};
 
 const CPU_MILLI_MAX: u64 = 1_024_000;
 const MEMORY_MIN: u64 = 1 << 20;
@@ -85,7 +85,7 @@ pub(super) fn io(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Io {
 
 pub(super) fn cpuset(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
     table.read(cx, "cpuset", |text| {
-        let wrong = || format!("`{text}` is not a valid list of CPUs; write `0-3,8`");
+        let wrong = || ValueError::Cpuset(text.to_owned());
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let number = |n: &str| {
@@ -107,12 +107,15 @@ pub(super) fn hugepages(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<Stri
         let Ok(page_bytes) = units::size(page).map_err(drop) else {
             cx.error(
                 value.span(),
-                format!("`{page}` is not a valid size of huge pages; there are 2Mi, 1Gi"),
+                format!("`{page}` is not a valid huge page size; use 2Mi or 1Gi"),
             );
             return None;
         };
         if !pages.contains(&page) {
-            cx.error(value.span(), format!("no huge pages have {page}; there are 2Mi, 1Gi"));
+            cx.error(
+                value.span(),
+                format!("huge pages of {page} are not supported; use 2Mi or 1Gi"),
+            );
             return None;
         }
         let text = value.get_ref().as_str().unwrap_or_default();
@@ -135,7 +138,7 @@ pub(super) fn rlimits(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<String
             let message = format!("`{name}` is not an rlimit");
             let help = match nearest(name, &names) {
                 Some(near) => format!("did you mean `{near}`?"),
-                None => format!("one of {}", names.join(", ")),
+                None => format!("use one of {}", names.join(", ")),
             };
             cx.error_help(value.span(), message, help);
             return None;
@@ -149,7 +152,8 @@ pub(super) fn rlimits(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> BTreeMap<String
         };
         if limit.is_none() {
             let message = format!(
-                "`rlimits.{name}` expects a number, \"unlimited\" or \"SOFT:HARD\" with SOFT not above HARD"
+                "`rlimits.{name}` expects a number, \"unlimited\" or \"SOFT:HARD\" with SOFT not \
+                 above HARD"
             );
             cx.error(value.span(), message);
         }

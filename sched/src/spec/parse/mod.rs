@@ -11,6 +11,7 @@ mod security;
 mod selector_lint;
 mod syntax;
 mod values;
+pub use security::is_cap_without_effect;
 pub use syntax::explained;
 mod job;
 #[cfg(test)]
@@ -26,7 +27,9 @@ use super::bounds::Bounds;
 use super::defaults::LEVEL;
 use super::diag::Diagnostic;
 use super::fields::{At, Cx, Origin, Table};
-use super::{Allow, Kind, REPLICAS_MAX, Spec, VolumeKind, keys, shape, template, units};
+use super::{
+    Allow, Kind, REPLICAS_MAX, Spec, ValueError, VolumeKind, keys, shape, template, units,
+};
 
 /// Bytes of a path.
 const STRING_MAX: usize = 4096;
@@ -47,7 +50,8 @@ pub(super) fn parse(
     let text_max = Bounds::of(level).text_bytes;
     if text.len() > text_max {
         let message = format!(
-            "the spec has {} bytes; at most {text_max} are allowed{}: give what is large as a config object (`quelea config set`), or put it into the image",
+            "the spec has {} bytes; at most {text_max} are allowed{}: move large content into a \
+             config object (`quelea config set`) or the image",
             text.len(),
             Bounds::hint(level)
         );
@@ -99,8 +103,10 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         let own = name.as_ref().filter(|_| matches!(key, "app" | "namespace"));
         let own = own.map(|(namespace, app)| if key == "app" { app } else { namespace });
         if own.is_some_and(|own| value.get_ref().as_str() != Some(own)) {
-            let message = format!("the label `{key}` is what `app` says, and cannot be another");
-            let help = "call it otherwise: labels = { tier = \"front\" }";
+            let message = format!(
+                "the label `{key}` is set automatically from the app's name and cannot be changed"
+            );
+            let help = "use another label name: labels = { tier = \"front\" }";
             cx.refuse(value.span(), message, help);
         }
         let text = value.get_ref().as_str();
@@ -126,8 +132,8 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         && let Some(value) = top.get("volume")
     {
         // Each run would leave files of its own behind.
-        let help = "send what is to stay to a service that has the volume";
-        cx.error_help(value.span(), "jobs and cron apps keep no `local` volumes", help);
+        let help = "store persistent data in a service that has the volume";
+        cx.error_help(value.span(), "jobs and cron apps cannot have `local` volumes", help);
     }
     let (serve, for_others) = network::serve(cx, &top, kind);
     let containers =
@@ -135,7 +141,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let has_primary_probe = containers.iter().any(|c| c.primary.is_some());
     if serve.primary && !for_others && !has_primary_probe {
         let span = top.get("service").map_or(0..0, Spanned::span);
-        let help = "add one, such as primary = { http = \":8008/primary\" }";
+        let help = "add a probe such as primary = { http = \":8008/primary\" }";
         cx.error_help(span, "`role = \"primary\"` needs a container with a probe `primary`", help);
     }
     let replicas = if for_others { 0 } else { replicas };
@@ -180,7 +186,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
 
 fn kind(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Kind {
     if let Some(value) = top.get("kind").filter(|v| v.get_ref().as_str() == Some("singleton")) {
-        let help = "a service with `replicas = 1` and `duplicates = false` in [partition] is one";
+        let help = "use a service with `replicas = 1`, and `duplicates = false` in [partition]";
         cx.error_help(value.span(), "there is no kind `singleton`", help);
         return Kind::Service;
     }
@@ -203,7 +209,7 @@ fn size(
             return Some(bytes);
         }
         let help = match n {
-            ..=0 => format!("leave `{key}` out where there is no limit"),
+            ..=0 => format!("leave `{key}` out for no limit"),
             _ => format!("with a unit: {key} = \"{n}Mi\""),
         };
         let message = format!("`{key}` in {} expects a size in quotes", table.name);
@@ -213,7 +219,7 @@ fn size(
     let bytes = table.read(cx, key, |text| match text.trim() {
         // How Docker, systemd and the kernel spell "no limit".
         "0" | "-1" | "unlimited" | "infinity" | "max" | "none" => {
-            Err(format!("`{text}` is not a valid size; leave the line out where there is no limit"))
+            Err(ValueError::UnlimitedSize(text.to_owned()))
         }
         text => units::size(text),
     })?;
@@ -228,25 +234,30 @@ fn size(
 }
 
 /// A path inside a container: absolute, without dots.
-fn path(text: &str) -> Result<String, String> {
+fn path(text: &str) -> Result<String, ValueError> {
     let dots = text.split('/').any(|part| part == "." || part == "..");
     let fine = text.starts_with('/') && text.len() <= STRING_MAX && !text.contains('\0');
     if fine && !dots && !text.trim_matches('/').is_empty() {
         return Ok(text.to_owned());
     }
-    Err(format!("`{text}` is not a valid absolute path below / without dots"))
+    Err(ValueError::Path(text.to_owned()))
 }
 
 fn app_name(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Option<(String, String)> {
     if top.get("app").is_none() {
-        cx.error_help(0..0, "`app` is missing", "name it: app = \"shop/web\"");
+        cx.error_help(0..0, "`app` is missing", "name the app: app = \"shop/web\"");
         return None;
     }
     let At { value, span } = top.string(cx, "app")?;
     let (namespace, app) = value.split_once('/').unwrap_or(("default", &value));
     if !name(namespace) || !name(app) {
-        let help = "each of the two is 1 to 63 of a-z, 0-9 and -, neither first nor last a -";
-        cx.error_help(span, format!("`{value}` is no app name; write `web` or `shop/web`"), help);
+        let help = "namespace and name each have 1 to 63 characters of a-z, 0-9 and -, and cannot \
+                    start or end with -";
+        cx.error_help(
+            span,
+            format!("`{value}` is not a valid app name; write `web` or `shop/web`"),
+            help,
+        );
         return None;
     }
     Some((namespace.to_owned(), app.to_owned()))
@@ -273,8 +284,9 @@ fn arguments(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Vec<St
     let list = table.strings(cx, key)?;
     for item in &list {
         plain(cx, key, item);
-        if let Err(message) = template::check_argument(&item.value) {
-            cx.refuse(item.span.clone(), format!("`{key}` in {}", table.name), message);
+        if let Err(error) = template::check_argument(&item.value) {
+            let message = format!("invalid placeholder in `{key}` in {}", table.name);
+            cx.refuse(item.span.clone(), message, error.to_string());
         }
     }
     Some(list.into_iter().map(|at| at.value).collect())
@@ -298,7 +310,11 @@ fn refuse_command_line(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str, argv: 
         || words.clone().any(|word| word.contains(['-', '/', ':', '\'', '"', '$']));
     if words.next().is_some() && line {
         let help = format!("{key} = {}", shape::command_line(key, program, rest));
-        let message = format!("`{key}` in {}: no program is called `{program}`", table.name);
+        let message = format!(
+            "`{key}` in {}: `{program}` looks like a whole command line; list the program and \
+             each argument separately",
+            table.name
+        );
         cx.refuse(span, message, help);
     }
 }
@@ -308,7 +324,8 @@ fn plain(cx: &mut Cx<'_>, key: &str, at: &At<String>) -> bool {
     let (max, hint) = (Bounds::of(cx.level).string_bytes, Bounds::hint(cx.level));
     let fine = at.value.len() <= max && !at.value.contains('\0');
     if !fine {
-        let message = format!("`{key}`: at most {max} bytes and no NUL{hint}");
+        let message =
+            format!("a value of `{key}` must have at most {max} bytes and no NUL character{hint}");
         cx.error(at.span.clone(), message);
     }
     fine
@@ -326,8 +343,7 @@ fn duration(
         if (min_ms..=max_ms).contains(&ms) {
             return Ok(ms);
         }
-        let (min, max) = (units::show_duration(min_ms), units::show_duration(max_ms));
-        Err(format!("must be between {min} and {max}"))
+        Err(ValueError::DurationRange { min_ms, max_ms })
     })
 }
 

@@ -9,7 +9,7 @@ use toml::de::DeValue;
 use super::selector_lint;
 use crate::spec::fields::{Cx, Table};
 use crate::spec::network::PUBLISHED_PORTS_MAX;
-use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, keys};
+use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, ValueError, keys};
 
 mod web;
 
@@ -28,7 +28,11 @@ pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) ->
     let address = text.parse().ok();
     if address.is_none() && name.parse::<IpAddr>().is_ok() {
         let help = format!("hosts = {{ {text:?} = {name:?} }}");
-        cx.error_help(value.span(), "`hosts` has the name first, then its address", help);
+        cx.error_help(
+            value.span(),
+            "entries of `hosts` have the name first, then the address",
+            help,
+        );
     } else if address.is_none() {
         let message = format!("`{name}` in `hosts` expects an address: {name:?} = \"10.0.0.9\"");
         cx.error(value.span(), message);
@@ -37,23 +41,25 @@ pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) ->
 }
 
 /// Parses `address`. `None` stands for all addresses of a node.
-fn published_at(text: &str) -> Result<Option<Ipv4Addr>, String> {
+fn published_at(text: &str) -> Result<Option<Ipv4Addr>, ValueError> {
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let help = match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => return Ok(None),
         Ok(IpAddr::V4(ip)) => return Ok(Some(ip)),
-        Ok(IpAddr::V6(ip)) if !ip.is_loopback() => "leave `address` out for all that nodes have",
+        Ok(IpAddr::V6(ip)) if !ip.is_loopback() => {
+            "leave `address` out to listen on all addresses of the nodes"
+        }
         Err(_) if bare != "localhost" => "write one like `203.0.113.7`",
-        _ => "for programs of the node itself write `127.0.0.1`",
+        _ => "write `127.0.0.1` to accept connections only from the node itself",
     };
-    Err(format!("`{text}` is not a valid IPv4 address; {help}"))
+    Err(ValueError::Address { text: text.to_owned(), help })
 }
 
 pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
     let tables = top.tables(cx, "publish", &keys::PUBLISH).unwrap_or_default();
     if let Some(extra) = tables.get(PUBLISH_MAX) {
         let message = format!("an app has at most {PUBLISH_MAX} entries in [[publish]]");
-        cx.error_help(extra.span.clone(), message, "`end_port` makes an entry a range of ports");
+        cx.error_help(extra.span.clone(), message, "use `end_port` for a range of ports");
     }
     let mut list: Vec<Publish> = Vec::new();
     for table in &tables {
@@ -79,7 +85,7 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
                     selector_lint::nodes(cx, &at, &expr);
                     nodes.push(expr);
                 }
-                Err(message) => cx.error(at.span, message),
+                Err(error) => cx.error(at.span, error.to_string()),
             }
         }
         let address = table.read(cx, "address", published_at).flatten();
@@ -138,7 +144,7 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
     let for_others = apps.is_some() || external.is_some();
     let (apps, external) = (apps.unwrap_or_default(), external.unwrap_or_default());
     if for_others && apps.is_empty() && external.is_empty() {
-        cx.error(table.span.clone(), "[service] names nobody");
+        cx.error(table.span.clone(), "[service] has no backends: `apps` and `external` are empty");
     }
     for at in apps {
         match PeerSelector::parse(&at.value) {
@@ -148,10 +154,10 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
             }
             Ok(_) => cx.error_help(
                 at.span,
-                "`apps` in [service] names apps by their labels",
-                "addresses are for `external`; all ports of the replicas are reached",
+                "`apps` in [service] accepts only label selectors, not addresses or ports",
+                "list addresses in `external`; all ports of the selected apps are reachable",
             ),
-            Err(message) => cx.error(at.span, message),
+            Err(error) => cx.error(at.span, error.to_string()),
         }
     }
     for at in external {
@@ -163,7 +169,8 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
             _ => cx.error(
                 at.span,
                 format!(
-                    "`{}` is not a valid IPv4 address with or without a port: 10.0.0.5:3306",
+                    "`{}` is not a valid IPv4 address with an optional port; write it like \
+                     10.0.0.5:3306",
                     at.value
                 ),
             ),
@@ -175,18 +182,23 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
     if let Some(value) = top.get("kind").filter(|_| kind != Kind::Service) {
         cx.error(
             value.span(),
-            "an app whose [service] names others is of no kind: it runs nothing",
+            "`kind` is not allowed: an app with `apps` or `external` in [service] runs no pods",
         );
     }
     for key in POD_KEYS {
         if let Some(value) = top.get(key) {
-            let message =
-                format!("`{key}`: an app whose [service] names others runs nothing itself");
-            cx.error_help(value.span(), message, "give the address a spec of its own");
+            let message = format!(
+                "`{key}` is not allowed: an app with `apps` or `external` in [service] runs \
+                     no pods"
+            );
+            cx.error_help(value.span(), message, "move the [service] table to a separate spec");
         }
     }
     if let Some(value) = top.get("publish").filter(|_| !serve.external.is_empty()) {
-        cx.error(value.span(), "nodes publish no ports for what is outside of the flock");
+        cx.error(
+            value.span(),
+            "[[publish]] cannot be combined with `external` backends in [service]",
+        );
     }
     (serve, true)
 }
@@ -206,7 +218,7 @@ pub(super) fn sides(
                     selector_lint::apps(cx, &at, &selector, own);
                     list.push(selector);
                 }
-                Err(message) => cx.error(at.span, message),
+                Err(error) => cx.error(at.span, error.to_string()),
             }
         }
         Some(list)
@@ -231,8 +243,9 @@ pub(super) fn allow(
     if published && allow.from.as_ref().is_some_and(closed) {
         cx.error_help(
             table.span.clone(),
-            "the app publishes a port, and `from` lets in nobody from outside of the flock",
-            "add \"0.0.0.0/0\" to `from`, or the addresses of those who may",
+            "the app publishes a port, but `from` in [allow] admits no client from outside the \
+             flock",
+            "add \"0.0.0.0/0\" to `from`, or the address ranges of the allowed clients",
         );
     }
     allow

@@ -8,7 +8,7 @@ use super::{DAY_MS, duration, label, name, required, selector_lint};
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::{
     AFFINITIES_MAX, Affinity, Amount, Canary, Expr, Kind, OnFailure, PRIORITY_MAX, Partition,
-    PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, keys, units,
+    PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, ValueError, keys, units,
 };
 
 pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
@@ -25,7 +25,7 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
                 selector_lint::nodes(cx, &at, &expr);
                 require.push(expr);
             }
-            Err(message) => cx.error(at.span, message),
+            Err(error) => cx.error(at.span, error.to_string()),
         }
     }
     let spread = match table.tables(cx, "spread", &keys::SPREAD) {
@@ -38,7 +38,7 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
             if let Some(value) = table.get(key) {
                 cx.error(
                     value.span(),
-                    format!("a daemon has no `{key}`: it runs once on every node"),
+                    format!("a daemon cannot have `{key}`: it runs once on every node"),
                 );
             }
         }
@@ -58,7 +58,9 @@ fn unique_host(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> bool {
     if let Some(value) = table.get("unique")
         && let Some(by @ ("rack" | "row")) = value.get_ref().as_str()
     {
-        let help = format!("name the app itself: apart = [{{ apps = \"NAME\", by = \"{by}\" }}]");
+        let help = format!(
+            "use anti-affinity to the app itself: apart = [{{ apps = \"NAME\", by = \"{by}\" }}]"
+        );
         cx.error_help(value.span(), format!("`unique` in [place] cannot be `{by}`"), help);
         return false;
     }
@@ -91,7 +93,7 @@ fn affinities(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Vec<Affinity
             DeValue::Table(entries) => {
                 let entry = Table::new(cx, section, item.span(), entries);
                 let by = entry.read(cx, "by", |text| {
-                    let error = || format!("`{text}` is not a node label; write `rack` or `host`");
+                    let error = || ValueError::NodeLabel(text.to_owned());
                     label(text).then(|| text.to_owned()).ok_or_else(error)
                 });
                 (required(cx, &entry, "apps"), by.filter(|by| by != "host"))
@@ -126,7 +128,7 @@ fn app_selector(cx: &mut Cx<'_>, key: &str, at: &At<String>) -> Option<PeerSelec
             let message = format!("`{key}` in [place] selects apps, not addresses or ports");
             cx.error_help(at.span.clone(), message, "write `cache`, `shop/cache` or `tier == db`");
         }
-        Err(message) => cx.error(at.span.clone(), message),
+        Err(error) => cx.error(at.span.clone(), error.to_string()),
     }
     None
 }
@@ -136,7 +138,9 @@ fn tolerations(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
     for at in table.strings(cx, "tolerate").unwrap_or_default() {
         let parts: Vec<&str> = at.value.splitn(2, '=').map(str::trim).collect();
         if let Some(bare) = at.value.strip_prefix(TAINT_PREFIX) {
-            let message = format!("`tolerate` in [place] names taints without `{TAINT_PREFIX}`");
+            let message = format!(
+                "`tolerate` in [place] expects taint names without the prefix `{TAINT_PREFIX}`"
+            );
             cx.error_help(at.span, message, format!("write \"{bare}\""));
         } else if parts == ["*"] || parts.iter().all(|part| label(part)) {
             list.push(parts.join("="));
@@ -222,14 +226,13 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
         paused: false,
     };
     if none(update.max_unavailable) && none(update.max_surge) {
-        let message =
-            "with neither `max_unavailable` nor `max_surge` nothing could ever be updated";
+        let message = "`max_unavailable` and `max_surge` cannot both be 0: no pod could be updated";
         cx.error(table.span.clone(), message);
     }
     if none(update.max_unavailable) && place.unique_host {
         let message =
             "`unique = \"host\"` with `max_unavailable = 0` can only update onto spare nodes";
-        cx.error_help(table.span.clone(), message, "allow max_unavailable = 1");
+        cx.error_help(table.span.clone(), message, "set max_unavailable = 1");
     }
     update
 }

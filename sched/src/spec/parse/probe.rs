@@ -4,7 +4,7 @@ use toml::Spanned;
 
 use super::{DAY_MS, argv, duration};
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{Check, Container, Probe, Role, keys};
+use crate::spec::{Check, Container, Probe, Role, ValueError, keys};
 
 /// Longest name of a gRPC service; a pod's shim takes no more.
 const SERVICE_BYTES_MAX: usize = 256;
@@ -23,7 +23,8 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
     let found: Vec<&str> = CHECKS.into_iter().filter(|c| probe.get(c).is_some()).collect();
     if found.len() != 1 {
         let message = format!(
-            "{name} expects one of `http = \":80/path\"`, `tcp = \":80\"`, `grpc = \":80\"` or `exec = [\"/check\"]`"
+            "{name} expects one of `http = \":80/path\"`, `tcp = \":80\"`, `grpc = \":80\"` or \
+             `exec = [\"/check\"]`"
         );
         cx.error(probe.span.clone(), message);
     }
@@ -44,7 +45,7 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         && pass != 1
         && let Some(value) = probe.get("pass")
     {
-        let message = format!("{name} has no `pass`: one success is enough");
+        let message = format!("the probe {name} cannot have `pass`: one success is enough");
         cx.error(value.span(), message);
     }
     Some(Probe { check: check?, every_ms, timeout_ms, fail, pass, start_grace_ms })
@@ -55,35 +56,38 @@ fn exec(cx: &mut Cx<'_>, probe: &Table<'_, '_>) -> Option<Check> {
     // A Compose `test` starts with one of these words.
     if let Some(word @ ("CMD" | "CMD-SHELL" | "NONE")) = argv.first().map(String::as_str) {
         let help = match (word, &argv[1..]) {
-            ("NONE", _) | (_, []) => "leave the probe out where there is none".to_owned(),
+            ("NONE", _) | (_, []) => "to disable the probe, remove it".to_owned(),
             ("CMD", rest) => format!("exec = {rest:?}"),
             (_, rest) => format!("exec = [\"sh\", \"-c\", {:?}]", rest.join(" ")),
         };
         let span = probe.get("exec").map_or(probe.span.clone(), Spanned::span);
-        let message =
-            format!("`exec` in {}: `{word}` is a word of Compose, no program", probe.name);
+        let message = format!(
+            "`exec` in {}: `{word}` is a Compose healthcheck keyword, not a program",
+            probe.name
+        );
         cx.refuse(span, message, help);
     }
     if argv.first().is_none_or(String::is_empty) {
         let span = probe.get("exec").map_or(probe.span.clone(), Spanned::span);
-        cx.error(span, format!("`exec` in {} is empty: exec = [\"/check\", \"-q\"]", probe.name));
+        cx.error(
+            span,
+            format!("`exec` in {} is empty; write exec = [\"/check\", \"-q\"]", probe.name),
+        );
         return None;
     }
     Some(Check::Exec { argv })
 }
 
-pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
+pub(super) fn network(kind: &str, text: &str) -> Result<Check, ValueError> {
     if !text.starts_with(':')
         && let Some(suggestion) = suggestion(text)
     {
-        return Err(format!(
-            "`{text}` does not begin with a port; write `{suggestion}`: a probe always connects to its own container"
-        ));
+        return Err(ValueError::ProbeHost { text: text.to_owned(), suggestion });
     }
     let (port, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
     let clean = rest.len() <= 1024 && rest.chars().all(|c| c.is_ascii_graphic());
     if !clean {
-        return Err("a path of printable ASCII, at most 1024 bytes".to_owned());
+        return Err(ValueError::ProbePath);
     }
     match kind {
         "http" => {
@@ -93,7 +97,7 @@ pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
         "grpc" => {
             let service = rest.strip_prefix('/').unwrap_or(rest).to_owned();
             if service.len() > SERVICE_BYTES_MAX {
-                return Err(format!("a service of at most {SERVICE_BYTES_MAX} bytes"));
+                return Err(ValueError::GrpcService { max: SERVICE_BYTES_MAX });
             }
             Ok(Check::Grpc { port: self::port(port)?, service })
         }
@@ -101,9 +105,9 @@ pub(super) fn network(kind: &str, text: &str) -> Result<Check, String> {
     }
 }
 
-fn port(text: &str) -> Result<u16, String> {
+fn port(text: &str) -> Result<u16, ValueError> {
     let port = text.strip_prefix(':').and_then(|p| p.parse().ok()).filter(|p| *p > 0);
-    port.ok_or_else(|| format!("`{text}` is not a valid port; write `:80`"))
+    port.ok_or_else(|| ValueError::Port(text.to_owned()))
 }
 
 /// Turns a bare port, an address or a URL into the `:PORT/PATH` that was probably meant.
@@ -129,7 +133,9 @@ pub(super) fn fits_role(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &Cont
         if let Some(value) = table.get(key) {
             cx.error(
                 value.span(),
-                format!("an init container has no `{key}`: it only runs to completion"),
+                format!(
+                    "an init container cannot have a `{key}` probe: it only runs to completion"
+                ),
             );
         }
     }

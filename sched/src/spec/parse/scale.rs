@@ -4,7 +4,9 @@ use toml::Spanned;
 
 use super::{DAY_MS, duration, probe, required};
 use crate::spec::fields::{Cx, Table, integer};
-use crate::spec::{Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, keys, units};
+use crate::spec::{
+    Check, Kind, REPLICAS_MAX, Role, Scale, ScaleMetric, Spec, ValueError, keys, units,
+};
 
 /// The target of a `[scale]` that names none.
 const CPU_PERCENT_DEFAULT: u32 = 70;
@@ -21,12 +23,13 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
     let Some(table) = top.table(cx, "scale", &keys::SCALE) else { return };
     if spec.kind != Kind::Service {
         let help = "a daemon runs once on every node, a job has `completions`";
-        cx.error_help(table.span.clone(), "only a service has [scale]", help);
+        cx.error_help(table.span.clone(), "only a service can have [scale]", help);
         return;
     }
     if spec.has_data() {
-        let message = "an app with a `local` volume has no [scale]: each replica owns its files";
-        let help = "set `replicas`, or keep the files in an app of their own";
+        let message =
+            "an app with a `local` volume cannot have [scale]: each replica has its own data";
+        let help = "set `replicas`, or move the volume to a separate app";
         cx.error_help(table.span.clone(), message, help);
         return;
     }
@@ -62,8 +65,9 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
     match top.get("replicas") {
         None => spec.replicas = min.max(1),
         Some(value) if !(min..=max).contains(&spec.replicas) => {
-            let message = format!("`replicas` must lie in the range of [scale], {min} to {max}");
-            let help = "it is only the count to start with: leave it out, or change `min` or `max`";
+            let message = format!("`replicas` must be in the range of [scale], {min} to {max}");
+            let help =
+                "`replicas` is only the initial count: leave it out, or change `min` or `max`";
             cx.error_help(value.span(), message, help);
         }
         Some(_) => {}
@@ -73,7 +77,7 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
 
 fn range(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<(u32, u32)> {
     if table.get("max").is_none() {
-        let help = "say how many replicas there may be at most: max = 10";
+        let help = "set the maximum number of replicas: max = 10";
         cx.error_help(table.span.clone(), "`max` is missing in [scale]", help);
     }
     let min = table.number(cx, "min", 0, REPLICAS_MAX).unwrap_or(1);
@@ -94,7 +98,8 @@ fn check_measurable(cx: &mut Cx<'_>, table: &Table<'_, '_>, scale: &Scale, spec:
         && let Some(container) = long_running.find(|c| c.memory_bytes.is_none())
     {
         let message = format!(
-            "`memory` in [scale] is a share of the limit, and container `{}` has none",
+            "`memory` in [scale] is a percentage of the memory limit, but container `{}` has no \
+             limit",
             container.name
         );
         cx.error_help(span("memory"), message, "add memory = \"256Mi\" to that [[container]]");
@@ -120,7 +125,7 @@ fn metric(cx: &mut Cx<'_>, scale: &Table<'_, '_>) -> Option<ScaleMetric> {
     let endpoint = required(cx, &table, "http").and_then(|_| table.read(cx, "http", endpoint));
     let name = required(cx, &table, "name").and_then(|_| table.read(cx, "name", metric_name));
     if table.get("target").is_none() {
-        let help = "say which mean over the replicas is wanted: target = 30";
+        let help = "set the target average across the replicas: target = 30";
         cx.error_help(table.span.clone(), "`target` is missing in `metric`", help);
     }
     let target_milli = table.read_number(cx, "target", target_milli)?;
@@ -129,7 +134,7 @@ fn metric(cx: &mut Cx<'_>, scale: &Table<'_, '_>) -> Option<ScaleMetric> {
 }
 
 /// `:PORT/PATH` as in a probe, but the path defaults to `/metrics`.
-fn endpoint(text: &str) -> Result<(u16, String), String> {
+fn endpoint(text: &str) -> Result<(u16, String), ValueError> {
     match probe::network("http", text)? {
         Check::Http { port, path } if text.contains('/') => Ok((port, path)),
         Check::Http { port, .. } => Ok((port, "/metrics".to_owned())),
@@ -137,24 +142,22 @@ fn endpoint(text: &str) -> Result<(u16, String), String> {
     }
 }
 
-fn metric_name(text: &str) -> Result<String, String> {
+fn metric_name(text: &str) -> Result<String, ValueError> {
     let is_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'))
         && text.starts_with(|c: char| !c.is_ascii_digit())
         && text.len() <= METRIC_NAME_BYTES_MAX;
-    is_valid.then(|| text.to_owned()).ok_or_else(|| {
-        format!("`{text}` is not a metric name; write it without labels: `queue_length`")
-    })
+    is_valid.then(|| text.to_owned()).ok_or_else(|| ValueError::MetricName(text.to_owned()))
 }
 
-fn percent(text: &str, max: u32) -> Result<u32, String> {
+fn percent(text: &str, max: u32) -> Result<u32, ValueError> {
     let number = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
     number
         .filter(|number| (1..=max).contains(number))
-        .ok_or_else(|| format!("`{text}` is not a share from 1% to {max}%; write \"70%\""))
+        .ok_or_else(|| ValueError::Percent { text: text.to_owned(), max })
 }
 
-fn target_milli(text: &str) -> Result<u64, String> {
+fn target_milli(text: &str) -> Result<u64, ValueError> {
     units::milli(text)
         .filter(|milli| (1..=TARGET_MILLI_MAX).contains(milli))
-        .ok_or_else(|| format!("`{text}` is not a number from 0.001 to 10^12"))
+        .ok_or_else(|| ValueError::Target(text.to_owned()))
 }

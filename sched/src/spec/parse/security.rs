@@ -4,8 +4,8 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::name;
-use crate::spec::Profile;
 use crate::spec::fields::{Cx, Table};
+use crate::spec::{Profile, ValueError};
 
 /// The capabilities that a spec may give a container, without `CAP_`: all of them act inside the
 /// pod's own user namespace only.
@@ -30,15 +30,16 @@ const CAPS: [&str; 15] = [
 /// Capabilities that the kernel checks in the initial user namespace, so they have no effect in a
 /// pod; each with its alternative.
 const CAPS_WITHOUT_EFFECT: [(&str, &str); 7] = [
-    ("AUDIT_WRITE", "leave it out: programs that write to the audit log go on without"),
-    ("IPC_LOCK", "rlimits = { memlock = \"unlimited\" }"),
-    ("IPC_OWNER", "leave it out: the owner of the memory can give others access"),
-    ("LEASE", "leave it out: an owner may lease its own files"),
-    ("LINUX_IMMUTABLE", "read_only = true, or `read_only` of a mount"),
-    ("MKNOD", "devices = [\"NAME\"], by the names under which nodes grant them"),
+    ("AUDIT_WRITE", "remove the capability: programs that write to the audit log work without it"),
+    ("IPC_LOCK", "use rlimits = { memlock = \"unlimited\" }"),
+    ("IPC_OWNER", "remove the capability: the owner of an IPC object can grant others access"),
+    ("LEASE", "remove the capability: a process can take leases on its own files without it"),
+    ("LINUX_IMMUTABLE", "use read_only = true on the container or on a mount"),
+    ("MKNOD", "use devices = [\"NAME\"], with a device that the nodes grant in node.toml"),
     (
         "SYS_NICE",
-        "`cpu` for its share of the processors, rlimits = { nice = 30 } for its own order",
+        "use `cpu` for the container's CPU share, and rlimits = { nice = 30 } to let it raise the \
+         priority of its processes",
     ),
 ];
 
@@ -65,6 +66,12 @@ const CAPS_NEVER: [&str; 19] = [
     "WAKE_ALARM",
 ];
 
+/// Whether a capability (without `CAP_`) is refused only because it does nothing in a pod.
+#[must_use]
+pub fn is_cap_without_effect(cap: &str) -> bool {
+    CAPS_WITHOUT_EFFECT.iter().any(|(name, _)| *name == cap)
+}
+
 pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>> {
     let mut caps = Vec::new();
     for at in table.strings(cx, "caps")? {
@@ -78,16 +85,12 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
             continue;
         }
         if let Some((_, help)) = without_effect {
-            cx.error_help(
-                at.span,
-                format!("`{bare}` has no effect in a pod"),
-                format!("instead: {help}"),
-            );
+            cx.error_help(at.span, format!("capability `{bare}` has no effect in a pod"), *help);
             continue;
         }
         if CAPS_NEVER.contains(&bare) {
-            let message = format!("`{bare}` is given to no container: it reaches beyond the pod");
-            cx.error_help(at.span, message, format!("there are {}", CAPS.join(", ")));
+            let message = format!("capability `{bare}` is not allowed: it affects the whole node");
+            cx.error_help(at.span, message, format!("allowed capabilities: {}", CAPS.join(", ")));
             continue;
         }
         let message = format!("`{}` is not a valid capability", at.value);
@@ -115,7 +118,7 @@ pub(super) fn user(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
         if is_word(user) && is_word(group) {
             Ok(text.to_owned())
         } else {
-            Err(format!("`{text}` is not a valid user; write `1000`, `www` or `1000:1000`"))
+            Err(ValueError::User(text.to_owned()))
         }
     })
 }
@@ -151,14 +154,19 @@ pub(super) fn sysctl(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) 
         DeValue::Integer(number) if number.radix() == 10 => number.as_str().replace('_', ""),
         _ => {
             let message = format!("the sysctl `{name}` expects a number or a string");
-            let help = "names stand in quotes: sysctls = { \"net.core.somaxconn\" = 4096 }";
+            let help = "quote sysctl names: sysctls = { \"net.core.somaxconn\" = 4096 }";
             cx.error_help(value.span(), message, help);
             return None;
         }
     };
     if !is_word(name) || !NAMESPACED.iter().any(|prefix| name.starts_with(prefix)) {
-        let help = format!("set it on the nodes; a pod can set {}*", NAMESPACED.join("*, "));
-        cx.error_help(value.span(), format!("`{name}` is no sysctl of a pod's namespaces"), help);
+        let help =
+            format!("set this sysctl on the nodes; a pod can set {}*", NAMESPACED.join("*, "));
+        cx.error_help(
+            value.span(),
+            format!("sysctl `{name}` is not namespaced, so a pod cannot set it"),
+            help,
+        );
         return None;
     }
     Some(text)
@@ -170,12 +178,9 @@ pub(super) fn profile(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Profile {
 }
 
 pub(super) fn seccomp(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<String> {
-    table.read(cx, "seccomp", |text| {
-        let help = "write `default`, `compat`, or the name under which nodes have a filter";
-        match text {
-            "unconfined" | "none" => Err(format!("no container runs without a filter; {help}")),
-            _ if name(text) => Ok(text.to_owned()),
-            _ => Err(format!("`{text}` is no name of a filter; {help}")),
-        }
+    table.read(cx, "seccomp", |text| match text {
+        "unconfined" | "none" => Err(ValueError::Unconfined),
+        _ if name(text) => Ok(text.to_owned()),
+        _ => Err(ValueError::Seccomp(text.to_owned())),
     })
 }

@@ -62,8 +62,8 @@ pub(super) fn apps(
     let finding = match selector {
         PeerSelector::On(peer, _) => return apps(cx, at, peer, own),
         PeerSelector::Range(address, 32) if address.is_unspecified() => Some((
-            "`0.0.0.0` is one address, and nobody has it".to_owned(),
-            "0.0.0.0/0 is everybody outside of the flock".to_owned(),
+            "`0.0.0.0` without a prefix length matches no client or server".to_owned(),
+            "write 0.0.0.0/0 for all addresses outside the flock".to_owned(),
         )),
         PeerSelector::Range(..) => None,
         PeerSelector::Apps(all) => all.iter().find_map(|expr| match expr.op {
@@ -87,26 +87,31 @@ pub(super) fn nodes(cx: &mut Cx<'_>, at: &At<String>, expr: &Expr) {
     }
     let key = &expr.key;
     let finding = if ALL.contains(&&**key) {
-        Some("leave the entry out: without conditions all nodes are meant".to_owned())
+        Some("leave the entry out to select all nodes".to_owned())
     } else if key.parse::<Ipv4Addr>().is_ok() {
-        Some("name nodes by their labels: `node == n1`".to_owned())
+        Some("select nodes by label, not by address: `node == n1`".to_owned())
     } else {
-        is_host(key).then(|| format!("a node is named by `node == {key}`"))
+        is_host(key).then(|| format!("select a node by name with `node == {key}`"))
     };
     if let Some(help) = finding {
-        cx.refuse(at.span.clone(), format!("`{key}` would be a label that nodes have"), help);
+        cx.refuse(
+            at.span.clone(),
+            format!("`{key}` would be read as the name of a node label"),
+            help,
+        );
     }
 }
 
 /// Recognises a bare word that cannot have been meant as an app's label.
 fn word(key: &str) -> Option<Finding> {
-    let label = format!("`{key}` would be a label that apps have");
+    let label = format!("`{key}` would be read as the name of an app label");
     if ALL.contains(&key) {
-        let help = "leave the list out for everybody; `namespace` is each app, 0.0.0.0/0 the world outside";
+        let help = "leave the list out to allow all traffic; `namespace` selects every app, and \
+                    0.0.0.0/0 every address outside the flock";
         return Some((label, help.to_owned()));
     }
     if NONE.contains(&key) {
-        return Some((label, "an empty list, [], is nobody".to_owned()));
+        return Some((label, "write an empty list, [], to allow nothing".to_owned()));
     }
     if let Some((first, last)) = key.split_once('-')
         && let (Ok(first), Ok(last)) = (first.parse(), last.parse())
@@ -118,12 +123,19 @@ fn word(key: &str) -> Option<Finding> {
         ));
     }
     if key.chars().all(|c| c.is_ascii_digit() || "./-".contains(c)) {
-        let message = format!("`{key}` is neither an address nor a range of them");
-        return Some((message, "192.0.2.7 is one, 192.0.2.0/24 the other".to_owned()));
+        let message = format!("`{key}` is neither an IPv4 address nor a CIDR range");
+        return Some((
+            message,
+            "write an address like 192.0.2.7 or a range like 192.0.2.0/24".to_owned(),
+        ));
     }
     is_host(key).then(|| {
-        let message = format!("`{key}` is the name of a host; rules know apps and addresses");
-        (message, "write its address, such as 192.0.2.7, or `app == web` for an app".to_owned())
+        let message =
+            format!("`{key}` is a host name; selectors accept only apps and IP addresses");
+        (
+            message,
+            "write the host's address, such as 192.0.2.7, or `app == web` for an app".to_owned(),
+        )
     })
 }
 
@@ -138,8 +150,8 @@ fn is_host(key: &str) -> bool {
 /// Recognises `shop/web`. The prefix of a real label is a domain: `example.com/tier`.
 fn app_of_namespace(key: &str) -> Option<Finding> {
     let (namespace, app) = key.split_once('/').filter(|(n, a)| name(n) && name(a))?;
-    let message = format!("`{key}` would be a label that apps have");
-    Some((message, format!("the app is `app == {app} and namespace == {namespace}`")))
+    let message = format!("`{key}` would be read as the name of an app label");
+    Some((message, format!("select that app with `app == {app} and namespace == {namespace}`")))
 }
 
 /// Recognises a value that is not a valid app or namespace name.
@@ -151,17 +163,17 @@ fn identity(key: &str, value: &str) -> Option<Finding> {
         Some((namespace, app)) if name(namespace) && name(app) => {
             format!("write `app == {app} and namespace == {namespace}`")
         }
-        _ if value == "*" => format!("`{key}` alone is each of them"),
+        _ if value == "*" => format!("write `{key}` without a value to match every {key}"),
         _ if value
             .split_once(':')
             .is_some_and(|(app, port)| name(app) && port.parse::<u16>().is_ok()) =>
         {
-            format!("its ports stand at the end: `{key} == {}`", value.replacen(':', " on ", 1))
+            format!("write ports after `on`: `{key} == {}`", value.replacen(':', " on ", 1))
         }
         _ if name(&value.to_lowercase()) => format!("write `{key} == {}`", value.to_lowercase()),
-        _ => "names are a-z, 0-9 and -".to_owned(),
+        _ => "app and namespace names consist of a-z, 0-9 and -".to_owned(),
     };
-    Some((format!("no {key} is called `{value}`"), help))
+    Some((format!("`{value}` is not a valid {key} name"), help))
 }
 
 /// The fewest ranges that hold all addresses from the first to the last.

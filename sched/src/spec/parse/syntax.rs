@@ -52,41 +52,37 @@ fn line(text: &str, at: usize) -> (usize, usize) {
 
 fn cause(text: &str, (start, end): (usize, usize), at: usize, error: &str) -> Option<Cause> {
     let line = &text[start..end];
-    if let Some((offset, found, instead)) = foreign_character(line) {
+    if let Some((offset, found, kind)) = foreign_character(line) {
         let span = start + offset..start + offset + found.len_utf8();
-        let message = format!("this is {instead}, U+{:04X}", u32::from(found));
-        let help = match instead {
-            "a typographic quotation mark" => "write `\"` on both sides of the text",
-            "no ordinary blank" => "write a blank there, or nothing",
-            "an invisible character" => "delete it, or type the line anew",
-            _ => "write the character of ASCII: `=`, `-` or `,`",
-        };
+        let (what, help) = kind.describe();
+        let message = format!("unexpected character U+{:04X}: {what}", u32::from(found));
         return Some(Cause { span, message, help: help.to_owned() });
     }
     let at = text.floor_char_boundary(at).clamp(start, end);
     let next = text[at..end].trim_start().chars().next();
     if error.starts_with("unexpected key or value") && matches!(next, Some(';' | ',')) {
-        let message = "a line of TOML ends without `;` or `,`".to_owned();
-        return Some(Cause { span: at..at + 1, message, help: "delete it".to_owned() });
+        let message = "a TOML line must not end with `;` or `,`".to_owned();
+        return Some(Cause { span: at..at + 1, message, help: "delete that character".to_owned() });
     }
     if line.trim_start().starts_with("```") {
-        let message = "this line is Markdown around the file".to_owned();
-        return Some(Cause { span: start..end, message, help: "delete it".to_owned() });
+        let message = "this line is a Markdown code fence, not TOML".to_owned();
+        return Some(Cause { span: start..end, message, help: "delete the line".to_owned() });
     }
     if error.starts_with("key with no value") || error.starts_with("invalid unquoted key") {
         let (key, value) = line.split_once(':').filter(|(key, _)| !key.contains(['=', '"']))?;
         let help = format!("{} = {}", key.trim(), in_quotes(value.trim()));
-        let message = "`=` stands between a key and its value, not `:`".to_owned();
+        let message = "TOML separates a key from its value with `=`, not `:`".to_owned();
         return Some(Cause { span: start + key.len()..start + key.len() + 1, message, help });
     }
     if error.starts_with("carriage return") {
-        let help = "save the file with the line ends of Unix or Windows";
-        let message = "a line ends with a carriage return alone".to_owned();
+        let help = "save the file with Unix (LF) or Windows (CRLF) line endings";
+        let message = "a line ends with a carriage return (CR) without a line feed".to_owned();
         return Some(Cause { span: at..at, message, help: help.to_owned() });
     }
     if error.starts_with("missing escaped value") {
-        let help = "write `\\\\` for it, or put the text in single quotes, where it is itself";
-        let message = "a backslash begins an escape in double quotes".to_owned();
+        let help = "write `\\\\` for a literal backslash, or put the text in single quotes";
+        let message =
+            "invalid escape: in double quotes, a backslash starts an escape sequence".to_owned();
         return Some(Cause { span: at..at, message, help: help.to_owned() });
     }
     let unquoted = ["invalid float", "invalid boolean", "string values", "unexpected leading zero"];
@@ -115,10 +111,10 @@ fn bare_text(text: &str, start: usize, end: usize, at: usize) -> Option<Cause> {
     let help = match word.to_ascii_lowercase().as_str() {
         "yes" | "on" | "true" => format!("{}; as text {quoted}", line("true")),
         "no" | "off" | "false" => format!("{}; as text {quoted}", line("false")),
-        "null" | "nil" | "~" => "leave the line out where there is no value".to_owned(),
+        "null" | "nil" | "~" => "TOML has no null; leave the line out".to_owned(),
         _ => line(&quoted),
     };
-    let message = format!("`{word}` has no quotes; text stands in quotes");
+    let message = format!("`{word}` has no quotes; TOML strings must be quoted");
     Some(Cause { span: from + value.len() - word.len()..from + value.len(), message, help })
 }
 
@@ -131,9 +127,34 @@ fn in_quotes(text: &str) -> String {
     }
 }
 
+/// A non-ASCII character that is easily taken for TOML syntax.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lookalike {
+    Quote,
+    Space,
+    Invisible,
+    Punctuation,
+}
+
+impl Lookalike {
+    /// What the character is, and how to fix it.
+    fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Quote => ("a typographic quotation mark", "write `\"` on both sides of the text"),
+            Self::Space => ("a non-ASCII space", "replace the character with a plain space"),
+            Self::Invisible => {
+                ("an invisible character", "delete the character, or retype the line")
+            }
+            Self::Punctuation => {
+                ("non-ASCII punctuation", "write the ASCII character instead: `=`, `-` or `,`")
+            }
+        }
+    }
+}
+
 /// Finds a non-ASCII look-alike from a word processor, web page or chat: outside of quotes, or a
 /// quotation mark that was meant to close a string.
-fn foreign_character(line: &str) -> Option<(usize, char, &'static str)> {
+fn foreign_character(line: &str) -> Option<(usize, char, Lookalike)> {
     let mut quote = None;
     let mut inside = None;
     let mut escaped = false;
@@ -145,16 +166,16 @@ fn foreign_character(line: &str) -> Option<(usize, char, &'static str)> {
             | '\u{bb}'
             | '\u{2032}'
             | '\u{2033}'
-            | '\u{ff02}' => Some("a typographic quotation mark"),
+            | '\u{ff02}' => Some(Lookalike::Quote),
             '\u{200b}'..='\u{200f}'
             | '\u{202a}'..='\u{202e}'
             | '\u{2060}'
             | '\u{feff}'
-            | '\u{ad}' => Some("an invisible character"),
+            | '\u{ad}' => Some(Lookalike::Invisible),
             '\u{ff1d}' | '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{ff0c}' => {
-                Some("no sign of TOML")
+                Some(Lookalike::Punctuation)
             }
-            c if c.is_whitespace() && !c.is_ascii() => Some("no ordinary blank"),
+            c if c.is_whitespace() && !c.is_ascii() => Some(Lookalike::Space),
             _ => None,
         };
         match (quote, what) {
@@ -162,7 +183,7 @@ fn foreign_character(line: &str) -> Option<(usize, char, &'static str)> {
             (None, None) if c == '#' => return None,
             (None, None) if matches!(c, '"' | '\'') => quote = Some(c),
             (Some(open), _) if c == open && !escaped => (quote, inside) = (None, None),
-            (Some(_), Some(what)) if what.ends_with("mark") => {
+            (Some(_), Some(what)) if what == Lookalike::Quote => {
                 inside = inside.or(Some((at, c, what)));
             }
             _ => {}

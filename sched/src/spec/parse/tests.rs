@@ -38,27 +38,27 @@ fn lines_below_a_header_are_not_swallowed_as_variables() {
     let help = "move the line above [container.env]";
     refused_in_files_only(
         "[container.env]\nA = \"1\"\nmemory = \"1Gi\"",
-        "`memory` stands below [container.env]",
+        "`memory` is below [container.env]",
         help,
     );
     refused_in_files_only(
         "[container.env]\nrestart = \"never\"",
-        "the `restart` of [[container]]",
+        "the `restart` key of [[container]]",
         help,
     );
     refused_in_files_only(
         "[container.env]\nreplicas = 3",
-        "the `replicas` of the spec",
+        "the `replicas` key of the spec",
         "above all tables",
     );
     refused_in_files_only(
         "[container.ports]\nhttp = 80\npids = 300",
-        "`pids` stands below",
+        "`pids` is below",
         "\"pids\"",
     );
     refused_in_files_only(
         "[labels]\ntier = \"x\"\ndrain = \"5s\"",
-        "`drain` stands below [labels]",
+        "`drain` is below [labels]",
         "above all",
     );
     let env = &with("[container.env]\n\"memory\" = \"1Gi\"\nhttp_proxy = \"x\"\nname = \"n\"\nlog = \"info\"\nzone = \"eu\"").containers[0].env;
@@ -84,8 +84,8 @@ fn conditions_that_no_app_can_meet_are_refused() {
         ("app == Web", "`app == web`"),
         ("all", "leave the list out"),
         ("nobody", "[]"),
-        ("api.example.com", "write its address"),
-        ("localhost on 80", "write its address"),
+        ("api.example.com", "write the host's address"),
+        ("localhost on 80", "write the host's address"),
         ("10.0.0.0-10.0.0.9", "\"10.0.0.0/29\", \"10.0.0.8/31\""),
         ("0.0.0.0", "0.0.0.0/0"),
         ("10.0.0", "192.0.2.0/24"),
@@ -141,7 +141,7 @@ fn numbers_in_variables_stay_as_written() {
 fn labels_that_are_overwritten_are_refused() {
     for label in ["app = \"front\"", "namespace = \"shop\""] {
         let text = format!("labels = {{ {label} }}\n{BASE}");
-        refused(&text, "cannot be another", "call it otherwise");
+        refused(&text, "cannot be changed", "use another label name");
         assert!(Spec::read_stored(&text).is_ok());
     }
     assert!(Spec::parse(&format!("labels = {{ app = \"a\" }}\n{BASE}"), "a").is_ok());
@@ -158,15 +158,15 @@ fn text_without_quotes_is_named() {
         ("args = [web, db]", "`web` has no quotes", "\"web\""),
         ("init = True", "`True` has no quotes", "init = true"),
         ("image = `nginx`", "has no quotes", "image = \"nginx\""),
-        ("image = \"nginx\"\n```", "Markdown", "delete it"),
-        ("image = \"nginx\"\rinit = false", "carriage return", "Unix or Windows"),
+        ("image = \"nginx\"\n```", "Markdown", "delete the line"),
+        ("image = \"nginx\"\rinit = false", "carriage return", "Unix (LF) or Windows"),
         ("image: nginx", "not `:`", "image = \"nginx\""),
-        ("image = \"nginx\";", "ends without `;`", "delete it"),
+        ("image = \"nginx\";", "must not end with `;`", "delete that character"),
         ("workdir = \"C:\\data\"", "backslash", "single quotes"),
-        ("image = \u{201c}nginx\u{201d}", "typographic quotation mark, U+201C", "write `\"`"),
-        ("image = \"nginx\u{201d}", "typographic quotation mark, U+201D", "write `\"`"),
-        ("image =\u{a0}\"nginx\"", "no ordinary blank, U+00A0", "write a blank"),
-        ("\u{200b}image = \"nginx\"", "invisible character, U+200B", "delete it"),
+        ("image = \u{201c}nginx\u{201d}", "U+201C: a typographic quotation mark", "write `\"`"),
+        ("image = \"nginx\u{201d}", "U+201D: a typographic quotation mark", "write `\"`"),
+        ("image =\u{a0}\"nginx\"", "U+00A0: a non-ASCII space", "a plain space"),
+        ("\u{200b}image = \"nginx\"", "U+200B: an invisible character", "delete the"),
     ] {
         refused(&format!("app = \"a\"\n[[container]]\nname = \"c\"\n{line}\n"), message, help);
     }
@@ -230,14 +230,14 @@ fn names_in_arguments_are_checked_and_templates_of_programs_stay() {
     for key in ["args", "command"] {
         refused_in_files_only(
             &format!("{key} = [\"a\", \"{{{{ pod.address }}}}\"]"),
-            "`{{ pod.address }}` is not known",
+            "invalid placeholder in",
             "pod.ip",
         );
         with(&format!("{key} = [\"a\", \"{{{{ pod.ip }}}}\", \"{{{{ .Names }}}}\", \"{{{{\"]"));
     }
     refused_in_files_only(
         "ready = { exec = [\"a\", \"{{ node.ip }}\"] }",
-        "is not known",
+        "invalid placeholder in `exec`",
         "pod.ip",
     );
     let copy = "[[volume]]\nname = \"d\"\nkind = \"local\"\nsize = \"1Gi\"\ncopy = { every = \"1d\", run = ";
@@ -248,7 +248,7 @@ fn names_in_arguments_are_checked_and_templates_of_programs_stay() {
     );
     refused_in_files_only(
         &format!("{copy}[\"pg_dumpall -f x\"] }}"),
-        "no program is called",
+        "looks like a whole command line",
         "\"pg_dumpall\", \"-f\"",
     );
 }
@@ -258,7 +258,7 @@ fn command_lines_in_place_of_programs_are_refused() {
     for (probe, help) in [
         ("[\"CMD-SHELL\", \"pg_isready -U x\"]", "exec = [\"sh\", \"-c\", \"pg_isready -U x\"]"),
         ("[\"CMD\", \"curl\", \"-f\"]", "exec = [\"curl\", \"-f\"]"),
-        ("[\"NONE\"]", "leave the probe out"),
+        ("[\"NONE\"]", "to disable the probe, remove it"),
         ("[\"pg_isready -U x\"]", "exec = [\"pg_isready\", \"-U\", \"x\"]"),
         ("[\"/bin/check -q\"]", "exec = [\"/bin/check\", \"-q\"]"),
         ("[\"curl -f\", \"localhost\"]", "exec = [\"curl\", \"-f\", \"localhost\"]"),
@@ -268,7 +268,7 @@ fn command_lines_in_place_of_programs_are_refused() {
     }
     refused_in_files_only(
         "command = [\"nginx -g\"]",
-        "no program is called",
+        "looks like a whole command line",
         "command = [\"nginx\", \"-g\"]",
     );
     with("ready = { exec = [\"/opt/my check\"] }\nargs = [\"one argument\"]");
@@ -281,7 +281,7 @@ fn large_specs_parse_from_level_1() {
     let many: String = (0..512).map(|n| format!("V{n} = \"{n}\"\n")).collect();
     let long = format!("args = [\"{}\"]", "x".repeat(60_000));
     for (lines, message) in [
-        (format!("[container.env]\n{many}"), "512 entries, 128 are allowed"),
+        (format!("[container.env]\n{many}"), "512 entries; at most 128 are allowed"),
         (long, "the spec has 60"),
         (format!("env = {{ A = \"{}\" }}", "x".repeat(5_000)), "at most 4096 bytes"),
         ("secrets = [{ name = \"db_password\" }, { name = \"DB.pw\" }]".into(), "a-z, 0-9, -"),
@@ -289,10 +289,18 @@ fn large_specs_parse_from_level_1() {
         with(&lines);
         let text = format!("{BASE}{lines}");
         let refused = Spec::read_submitted(&text, 0).unwrap_err()[0].to_string();
-        assert!(refused.contains(message) && refused.contains("earlier build"), "{refused}");
+        assert!(refused.contains(message) && refused.contains("are upgraded"), "{refused}");
     }
-    refused(&format!("{BASE}[container.env]\n{many}MORE = 1"), "513 entries, 512 are allowed", "");
-    refused(&format!("{BASE}configs = [{{ name = \"../x\" }}]"), "`../x` is no name", "");
+    refused(
+        &format!("{BASE}[container.env]\n{many}MORE = 1"),
+        "513 entries; at most 512 are allowed",
+        "",
+    );
+    refused(
+        &format!("{BASE}configs = [{{ name = \"../x\" }}]"),
+        "`../x` is not a valid secret or config name",
+        "",
+    );
 }
 
 #[test]
@@ -301,7 +309,7 @@ fn an_empty_command_leaves_the_arguments_alone() {
     let container = &spec.containers[0];
     assert_eq!(container.command.as_deref(), Some(&[][..]));
     assert_eq!(container.args.as_ref().map(Vec::len), Some(2));
-    refused(&format!("{BASE}command = []"), "nothing is left to run", "name one in `args`");
+    refused(&format!("{BASE}command = []"), "no program to run", "name a program in `args`");
 }
 
 #[test]
@@ -335,7 +343,7 @@ fn a_host_name_is_published_with_its_certificate() {
         ("shop.example.com/api", "path ="),
         ("10.0.0.1", "port = 80"),
         ("a.*.com", "first label"),
-        ("*.localhost", "name each host"),
+        ("*.localhost", "list each host"),
         ("b\u{fc}cher.de", "xn--"),
         ("-a.com", "shop.example.com"),
         ("a..com", "shop.example.com"),
@@ -347,11 +355,15 @@ fn a_host_name_is_published_with_its_certificate() {
         ("host = \"a.de\"\nto = 80\nclient_ca = \"ca.pem\"", "config:NAME", ""),
         ("host = \"a.de\"\nto = 80\ntls = \"yes\"", "cannot be `yes`", "secret:NAME"),
         ("host = \"a.de\"\ntls = \"none\"", "`to` is missing", "to = 8080"),
-        ("host = \"a.de\"\nto = 80\ntls = \"none\"\nport = 80", "443 and 80", "`to` is the port"),
-        ("port = 80\ntls = \"internal\"", "needs a `host`", "host ="),
+        (
+            "host = \"a.de\"\nto = 80\ntls = \"none\"\nport = 80",
+            "443 and 80",
+            "use `to` for the port",
+        ),
+        ("port = 80\ntls = \"internal\"", "needs `host`", "host ="),
         ("host = \"a.de\"\nto = 80\ntls = \"none\"\npath = \"api\"", "\"/api\"", ""),
         ("host = \"a.de\"\nto = 80\ntls = \"none\"\npath = \"/a/../b\"", "`..`", ""),
-        ("host = \"a.de\"\nto = 80\ntls = \"none\"\nredirect = true", "no HTTPS", ""),
+        ("host = \"a.de\"\nto = 80\ntls = \"none\"\nredirect = true", "needs HTTPS", ""),
     ] {
         refused(&format!("{BASE}[[publish]]\n{lines}"), message, help);
     }

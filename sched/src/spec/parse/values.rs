@@ -4,7 +4,7 @@ use super::container::{signal, too_many};
 use super::{name, path, required};
 use crate::spec::bounds::{Bounds, is_value_name};
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{ValueMount, keys};
+use crate::spec::{ValueError, ValueMount, keys};
 
 pub(super) fn value_mounts(
     cx: &mut Cx<'_>,
@@ -18,7 +18,10 @@ pub(super) fn value_mounts(
     for at in &tables {
         let mode = at.read(cx, "mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-            mode.ok_or_else(|| format!("`{text}` is not a valid mode; write `0400` or `0444`"))
+            mode.ok_or_else(|| ValueError::Mode {
+                text: text.to_owned(),
+                examples: "`0400` or `0444`",
+            })
         });
         let mount = ValueMount {
             name: match required(cx, at, "name") {
@@ -29,7 +32,10 @@ pub(super) fn value_mounts(
                         0 => ("a-z, 0-9, -", Bounds::hint(0)),
                         _ => ("letters, digits, `-`, `_` and `.`, at most 63", ""),
                     };
-                    let message = format!("`{}` is no name: {letters}{hint}", named.value);
+                    let message = format!(
+                        "`{}` is not a valid secret or config name: use {letters}{hint}",
+                        named.value
+                    );
                     cx.error(named.span, message);
                     continue;
                 }
@@ -49,17 +55,15 @@ pub(super) fn value_mounts(
     list
 }
 
-fn variable(text: &str) -> Result<String, String> {
+fn variable(text: &str) -> Result<String, ValueError> {
     let fine = !text.is_empty() && !text.contains(['=', '\0']) && !text.contains(' ');
-    fine.then(|| text.to_owned()).ok_or_else(|| format!("`{text}` is no name of a variable"))
+    fine.then(|| text.to_owned()).ok_or_else(|| ValueError::Variable(text.to_owned()))
 }
 
 /// Only numbers pass: the files are created before the image's user names are known.
-fn owner(text: &str) -> Result<(u32, u32), String> {
+fn owner(text: &str) -> Result<(u32, u32), ValueError> {
     let (user, group) = text.split_once(':').unwrap_or((text, "0"));
     let id = |text: &str| text.parse::<u32>().ok().filter(|id| *id < 65_536);
     let both = id(user).zip(id(group));
-    both.ok_or_else(|| {
-        format!("`{text}` is not a valid owner; write the numbers: `999` or `999:999`")
-    })
+    both.ok_or_else(|| ValueError::Owner(text.to_owned()))
 }

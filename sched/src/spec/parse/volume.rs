@@ -5,7 +5,7 @@ use super::{
     strings,
 };
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{Copies, VOLUMES_MAX, Volume, VolumeKind, keys, template};
+use crate::spec::{Copies, VOLUMES_MAX, ValueError, Volume, VolumeKind, keys, template};
 
 /// The bound of `retain` and `every`.
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -53,7 +53,10 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     }
     let size_bytes = if kind == VolumeKind::Host {
         if let Some(value) = table.get("size") {
-            cx.error(value.span(), "a directory of the host has no `size`: its disk bounds it");
+            cx.error(
+                value.span(),
+                "a `host` volume cannot have `size`: only the host's disk limits it",
+            );
         }
         let _ = required(cx, table, "path");
         0
@@ -61,8 +64,9 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         if table.get("size").is_none() && table.get("kind").is_none() {
             // Other tools keep a volume's files by default. A silent default that loses them would
             // be noticed too late.
-            let message = "[[volume]] says neither `kind` nor `size`";
-            let help = "kind = \"local\" keeps its files on the node's disk, kind = \"empty\" holds them in memory until the pod ends";
+            let message = "[[volume]] has neither `kind` nor `size`";
+            let help = "kind = \"local\" keeps its files on the node's disk, kind = \"empty\" \
+                        holds them in memory until the pod ends";
             cx.error_help(table.span.clone(), message, help);
         }
         size(cx, table, "size", VOLUME_MIN..=VOLUME_MAX).unwrap_or(0)
@@ -70,13 +74,16 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     let path = table.read(cx, "path", path);
     let class = table.read(cx, "class", |text| match name(text) {
         true => Ok(text.to_owned()),
-        false => Err(format!("`{text}` is not a valid class of disks: a-z, 0-9, -")),
+        false => Err(ValueError::DiskClass(text.to_owned())),
     });
     let retain_ms = duration(cx, table, "retain", 0, YEAR_MS);
     let copy = table.table(cx, "copy", &keys::COPY).and_then(|copy| copies(cx, &copy));
     let named = named?;
     if !name(&named.value) {
-        cx.error(named.span, format!("`{}` is not a valid volume name: a-z, 0-9, -", named.value));
+        cx.error(
+            named.span,
+            format!("`{}` is not a valid volume name: use a-z, 0-9 and -", named.value),
+        );
         return None;
     }
     let name = named.value;
@@ -93,7 +100,7 @@ fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
     let to = table.read(cx, "to", |text| match text.starts_with('/') {
         true => path(text),
         false if name(text) => Ok(text.to_owned()),
-        false => Err(format!("`{text}` is neither a node nor an absolute path")),
+        false => Err(ValueError::CopyTarget(text.to_owned())),
     });
     let run = strings(cx, table, "run").unwrap_or_default();
     refuse_command_line(cx, table, "run", &run);
@@ -101,7 +108,8 @@ fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
         && let Some(value) = table.get("run")
     {
         let message = "`{{ }}` is replaced in `command`, `args`, `env` and probes, not in `run`";
-        let help = "a shell reads the container's variables: run = [\"sh\", \"-c\", \"dump $QUELEA_POD_IP\"]";
+        let help = "use a shell to read the container's environment variables: run = [\"sh\", \
+                    \"-c\", \"dump $QUELEA_POD_IP\"]";
         cx.refuse(value.span(), message, help);
     }
     let keep = table.number(cx, "keep", 1, KEEP_MAX).unwrap_or(KEEP);

@@ -1,5 +1,6 @@
 //! `[[publish]]` with `host`.
 
+use crate::spec::ValueError;
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::network::{HOSTS_MAX, Tls, Web};
 
@@ -15,21 +16,32 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
         for key in HOST_KEYS {
             if let Some(value) = table.get(key) {
                 let help = "add host = \"shop.example.com\"";
-                cx.error_help(value.span(), format!("`{key}` needs a `host` beside it"), help);
+                cx.error_help(
+                    value.span(),
+                    format!("`{key}` needs `host` in the same [[publish]] entry"),
+                    help,
+                );
             }
         }
         return None;
     };
     for key in PORT_KEYS {
         if let Some(value) = table.get(key) {
-            let help = "`to` is the port that its containers listen on";
-            let message = format!("`{key}`: a host name is answered at the ports 443 and 80");
+            let help = "use `to` for the port that the containers listen on";
+            let message = format!(
+                "`{key}` cannot be combined with `host`: host names are always served on ports \
+                 443 and 80"
+            );
             cx.error_help(value.span(), message, help);
         }
     }
     if table.get("to").is_none() {
-        let help = "add the port that its containers listen on: to = 8080";
-        cx.error_help(table.span.clone(), "`to` is missing beside `host`", help);
+        let help = "add the port that the containers listen on: to = 8080";
+        cx.error_help(
+            table.span.clone(),
+            "`to` is missing in a [[publish]] entry with `host`",
+            help,
+        );
     }
     let names = match value.get_ref().as_str() {
         Some(name) => vec![At { value: name.to_owned(), span: value.span() }],
@@ -42,10 +54,12 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     for at in names {
         match host(&at.value) {
             Ok(name) if hosts.contains(&name) => {
-                cx.error(at.span, format!("`{name}` is there twice"));
+                cx.error(at.span, format!("host `{name}` is listed twice"));
             }
             Ok(name) => hosts.push(name),
-            Err((message, help)) => cx.error_help(at.span, message, help),
+            Err(InvalidHost { help }) => {
+                cx.error_help(at.span, format!("`{}` is not a valid host name", at.value), help);
+            }
         }
     }
     let path = table.read(cx, "path", path).unwrap_or_else(|| "/".into());
@@ -55,15 +69,12 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
         && redirect == Some(true)
         && let Some(value) = table.get("redirect")
     {
-        cx.error(value.span(), "without `tls` there is no HTTPS to redirect to");
+        cx.error(value.span(), "`redirect = true` needs HTTPS, but `tls` is \"none\"");
     }
     let client_ca = table.read(cx, "client_ca", |text| match text.strip_prefix("config:") {
-        _ if tls == Tls::None => Err("without `tls` clients show no certificate".into()),
+        _ if tls == Tls::None => Err(ValueError::ClientCaWithoutTls),
         Some(name) if is_secret_name(name) => Ok(name.to_owned()),
-        _ => {
-            Err("write \"config:NAME\", and `quelea config set NAMESPACE/NAME --from-file ca.pem`"
-                .into())
-        }
+        _ => Err(ValueError::ClientCa),
     });
     let body_bytes_max = table.read(cx, "max_body", crate::spec::units::size);
     let redirect = redirect.unwrap_or(tls != Tls::None);
@@ -71,7 +82,8 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
 }
 
 fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
-    const HELP: &str = "`acme`: by Let's Encrypt or another CA; `internal`: by the flock's own authority; `secret:NAME`: yours; `none`: HTTP alone";
+    const HELP: &str = "use `acme` (Let's Encrypt or another ACME CA), `internal` (the flock's \
+                        own CA), `secret:NAME` (your own certificate) or `none` (HTTP only)";
     let Some(at) = table.string(cx, "tls") else { return Tls::Auto };
     match at.value.split_once(':') {
         Some(("secret", name)) if is_secret_name(name) => Tls::Secret(name.to_owned()),
@@ -91,34 +103,40 @@ fn is_secret_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 63 && name.chars().all(known)
 }
 
-/// Returns the host name in lower case, or a message and a hint.
-fn host(text: &str) -> Result<String, (String, String)> {
+/// A text that is not a host name.
+struct InvalidHost {
+    /// What to write instead.
+    help: String,
+}
+
+/// Returns the host name in lower case.
+fn host(text: &str) -> Result<String, InvalidHost> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-    let refused = |help: &str| Err((format!("`{text}` is not a valid host name"), help.to_owned()));
+    let refused = |help: &str| Err(InvalidHost { help: help.to_owned() });
     if let Some((_, rest)) = name.split_once("://") {
         let name = rest.split(['/', ':']).next().unwrap_or_default();
-        return refused(&format!("write the name alone: host = {name:?}"));
+        return refused(&format!("write the name without a scheme: host = {name:?}"));
     }
     if let Some((name, _)) = name.split_once('/') {
-        return refused(&format!(
-            "the path has a key of its own: host = {name:?}, path = \"/...\""
-        ));
+        return refused(&format!("put the path in `path`: host = {name:?}, path = \"/...\""));
     }
     if name.parse::<std::net::IpAddr>().is_ok() || name.starts_with('[') {
-        return refused("an address is published by `port`: port = 80");
+        return refused("to publish on an IP address, use `port` instead of `host`: port = 80");
     }
     if let Some((name, _)) = name.split_once(':') {
         return refused(&format!("leave the port out: host = {name:?}"));
     }
     if !name.is_ascii() {
-        return refused("write it as DNS has it: xn--...");
+        return refused("write an international name in Punycode: xn--...");
     }
     let rest = name.strip_prefix("*.").unwrap_or(&name);
     if rest.contains('*') {
-        return refused("`*` stands for the first label alone: *.example.com");
+        return refused("`*` is allowed only as the first label: *.example.com");
     }
     if rest != name && !rest.contains('.') {
-        return refused("no browser takes a certificate for it: name each host");
+        return refused(
+            "browsers reject wildcard certificates for a top-level domain; list each host",
+        );
     }
     let label = |label: &str| {
         let known = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
@@ -134,16 +152,17 @@ fn host(text: &str) -> Result<String, (String, String)> {
 }
 
 /// Parses a path prefix and drops a trailing slash.
-fn path(text: &str) -> Result<String, String> {
+fn path(text: &str) -> Result<String, ValueError> {
     let known = |c: char| c.is_ascii_graphic() && !"?#%\\*".contains(c);
-    let parts = text.strip_prefix('/').ok_or_else(|| format!("write it as \"/{text}\""))?;
+    let parts =
+        text.strip_prefix('/').ok_or_else(|| ValueError::RelativePrefix(text.to_owned()))?;
     let parts = parts.strip_suffix('/').unwrap_or(parts);
     let plain = |part: &str| !matches!(part, "" | "." | "..");
     if text.len() > PATH_BYTES_MAX || !text.chars().all(known) {
-        return Err("write one like \"/api\", without `%`, `?`, `#` and `*`".into());
+        return Err(ValueError::PrefixCharacters);
     }
     if !parts.is_empty() && !parts.split('/').all(plain) {
-        return Err("it has an empty part, `.` or `..`".into());
+        return Err(ValueError::PrefixSegment);
     }
     Ok(format!("/{parts}"))
 }
